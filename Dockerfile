@@ -11,7 +11,7 @@ COPY tools/build_hook.py tools/
 RUN python3 -m venv --without-pip /opt/meshd \
  && python3 -m pip --python /opt/meshd/bin/python3 install --no-cache-dir --constraint constraints.txt . \
  && find /opt/meshd \( -name tests -o -name _tests \) -type d -prune -exec rm -r {} + \
- && cd / && for command in sidecar gateway control; do /opt/meshd/bin/python3 -m meshd.attrs_bytecode_cache "$command"; done
+ && cd / && /opt/meshd/bin/python3 -m meshd.attrs_bytecode_cache
 
 FROM python:${PYTHON}-slim
 COPY --from=build /opt/meshd /opt/meshd

@@ -10,7 +10,7 @@ COPY meshd meshd
 COPY tools/build_hook.py tools/
 # What attrs compiles is kept for every start: pods cannot write it themselves.
 RUN pip install --no-cache-dir --constraint constraints.txt . && rm -rf /source/* \
- && cd / && for command in sidecar gateway control; do python -m meshd.attrs_bytecode_cache "$command"; done
+ && cd / && python -m meshd.attrs_bytecode_cache
 WORKDIR /
 USER 1337:1337
 ENTRYPOINT ["meshd"]

@@ -1,9 +1,9 @@
 """Caches the bytecode of the methods that attrs generates, like Python caches that of modules.
 
 attrs generates the source of a class's methods and compiles it when the class is created, at every start. For a
-sidecar this takes a sixth of the start. With this module, the methods are compiled only once. The module stores the
-bytecode in ``__pycache__``, one file for each command, and finds it again by the source text. If the file cannot be
-written or found, attrs compiles as usual. ``python -m meshd.attrs_bytecode_cache COMMAND`` creates the file before
+sidecar this takes a quarter of the start, also with compiled modules. With this module, the methods are compiled only
+once. The module stores the bytecode in one file in ``__pycache__``, and finds it again by the source text. If the file
+cannot be written or found, attrs compiles as usual. ``python -m meshd.attrs_bytecode_cache`` creates the file before
 the first start. The module also frees what attrs leaves behind while it creates classes, which saves 4 MB.
 
 This module depends on two internals of attrs: ``attr._make`` calls ``compile`` by this name, and uses ``_SALT``. If
@@ -21,56 +21,98 @@ import linecache
 import marshal
 import os
 import re
+import struct
 import sys
 from pathlib import Path
 from types import CodeType
-from typing import Final, cast
+from typing import BinaryIO, Final, cast
 
-_SALT: Final = re.compile(r"^ +-?[0-9]+,$", re.MULTILINE)
+_SALT: Final = re.compile(r"hash\(\(\n +-?[0-9]+,")
 """A number in each class's ``__hash__`` that is different in every process.
 
 It is replaced by 0. Different classes with equal fields then have equal hashes, but the values are still unequal.
 """
 
-_MOST: Final = 1000
-"""Maximum number of classes of one command. The control plane has 600."""
+_MOST: Final = 3000
+"""Maximum number of classes in the file, which is about three times those of meshd."""
 _COLLECT_EVERY: Final = 16
 """Number of classes after which the garbage collector looks at the new objects."""
-_BEGINNING: Final = importlib.util.MAGIC_NUMBER + b"3"
-"""The header of a file: Python's version of bytecode, and the version of our format."""
+_VERSION: Final = importlib.util.MAGIC_NUMBER + b"4"
+"""Python's version of bytecode, and the version of our format."""
+_HEADER: Final = struct.Struct("<5sII")
+"""The version, the size of the index and the size of the file."""
+_INDEX_ENTRY: Final = struct.Struct("<32sII")
+"""The digest of a class's source, and the offset and size of its bytecode."""
+
+
+class _CacheFile:
+    """An open cache file: the header, an index, and the bytecode of each class. A damaged file counts as empty.
+
+    A process needs a quarter of the classes. The others would use memory if the file were read completely.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._file: BinaryIO | None = None
+        self._index = b""
+        with contextlib.suppress(OSError, struct.error):
+            self._file = file = path.open("rb")
+            version, index_size, size = _HEADER.unpack(file.read(_HEADER.size))
+            if version == _VERSION and index_size < size == os.fstat(file.fileno()).st_size:
+                self._index = file.read(index_size - index_size % _INDEX_ENTRY.size)
+
+    def digests(self) -> list[bytes]:
+        """The digests of all classes in the file."""
+        return [digest for digest, _, _ in _INDEX_ENTRY.iter_unpack(self._index)]
+
+    def read(self, digest: bytes) -> bytes:
+        """The bytecode of a class; empty if the file does not have it."""
+        at = self._index.find(digest)
+        if self._file is None or at < 0:
+            return b""
+        _, offset, size = _INDEX_ENTRY.unpack_from(self._index, at)
+        return os.pread(self._file.fileno(), size, offset)
+
+    def close(self) -> None:
+        """Close the file."""
+        if self._file is not None:
+            self._file.close()
+
+
+def _file_content(classes: dict[bytes, bytes]) -> bytes:
+    """The cache file with this bytecode, which is given by digests."""
+    index_size = len(classes) * _INDEX_ENTRY.size
+    index, size = [], _HEADER.size + index_size
+    for digest, code in classes.items():
+        index.append(_INDEX_ENTRY.pack(digest, size, len(code)))
+        size += len(code)
+    return b"".join([_HEADER.pack(_VERSION, index_size, size), *index, *classes.values()])
 
 
 class Bytecode:
     """The cache of one process. The whole mutable state is set in ``__init__``."""
 
     def __init__(self) -> None:
-        self._file: Path | None = None
+        self._path: Path | None = None
         """None: attrs compiles itself."""
-        self._known: dict[bytes, bytes] = {}
-        """The loaded bytecode that is not used yet, by the digest of the source.
-
-        It stays encoded, because most of it may belong to other options of the command, and should not use memory
-        here.
-        """
+        self._stored: _CacheFile | None = None
         self._used: list[bytes] = []
         """The digests of this start."""
         self._missed: dict[bytes, bytes] = {}
         """The bytecode that this start has compiled."""
 
-    def recall(self, command: str) -> None:
-        """Give attrs the bytecode of an earlier start of this command.
-
-        Call this before any module with attrs classes is loaded.
-        """
+    def recall(self) -> None:
+        """Give attrs the bytecode of earlier starts. Call this before any module with attrs classes is loaded."""
         from attr import _make
 
         try:
             beside = importlib.util.cache_from_source(__file__)
         except NotImplementedError:
             return
-        self._file = Path(beside).with_suffix(f".{command}")
-        self._known = _read(self._file)
+        self._path = Path(beside).with_suffix(".classes")
+        self._stored = _CacheFile(self._path)
         vars(_make)["compile"] = self._compile
+        # The collections of ``_compile`` need not look at the modules that are already loaded.
+        gc.freeze()
 
     def _compile(self, source: str, filename: str, mode: str) -> CodeType:
         # attrs stores the source for debuggers, and replaces each class by one with slots. A process does not get
@@ -78,12 +120,13 @@ class Bytecode:
         linecache.cache.pop(filename, None)
         if len(self._used) % _COLLECT_EVERY == 0:
             gc.collect(0)
-        source = _SALT.sub("0,", source)
+        source = _SALT.sub("hash((0,", source)
         digest = hashlib.sha256(f"{filename}\n{source}".encode()).digest()
         self._used.append(digest)
-        kept = self._known.pop(digest, None)
-        if kept is not None:
-            return cast("CodeType", marshal.loads(kept))  # noqa: S302 - see ``_read``
+        with contextlib.suppress(OSError, ValueError, EOFError, TypeError):
+            if self._stored is not None and (stored := self._stored.read(digest)):
+                # A user who can write this file can change meshd's own modules, too.
+                return cast("CodeType", marshal.loads(stored))  # noqa: S302
         code: CodeType = compile(source, filename, mode)
         self._missed[digest] = marshal.dumps(code)
         return code
@@ -93,53 +136,51 @@ class Bytecode:
 
         From now on attrs compiles itself.
         """
-        file, self._file = self._file, None
-        if file is None:
+        path, stored, used, missed = self._path, self._stored, self._used, self._missed
+        if path is None or stored is None:
             return
         from attr import _make
 
         vars(_make).pop("compile", None)
-        used, missed = self._used, self._missed
-        self._known, self._used, self._missed = {}, [], {}
-        if not missed or sys.dont_write_bytecode:
-            return
-        kept = _read(file)
-        if missed.keys() <= kept.keys():
-            return
-        # Bytecode for other options of the command also stays, until the releases have changed too much.
-        made = kept | missed
-        if len(made) > _MOST:
-            made = {digest: made[digest] for digest in used if digest in made}
-        new = file.with_name(f"{file.name}.{os.getpid()}")
-        with contextlib.suppress(OSError):
-            file.parent.mkdir(exist_ok=True)
-            new.write_bytes(_BEGINNING + marshal.dumps(made))
-            new.replace(file)
+        stored.close()
+        self._path, self._stored, self._used, self._missed = None, None, [], {}
+        if missed and not sys.dont_write_bytecode:
+            with contextlib.suppress(OSError):
+                _add_to_file(path, missed, used)
 
 
-def _read(file: Path) -> dict[bytes, bytes]:
-    """The bytecode in a file by the digests of its sources; nothing if the file is missing or damaged."""
-    with contextlib.suppress(OSError, ValueError, EOFError, TypeError):
-        data = file.read_bytes()
-        if data.startswith(_BEGINNING):
-            # A user who can write there can change meshd's own modules, too.
-            return dict(marshal.loads(memoryview(data)[len(_BEGINNING) :]))  # noqa: S302
-    return {}
+def _add_to_file(path: Path, classes: dict[bytes, bytes], used: list[bytes]) -> None:
+    """Add the bytecode of classes. If old releases have filled the file, only the classes in ``used`` stay."""
+    path.parent.mkdir(exist_ok=True)
+    new = path.with_name(f"{path.name}.{os.getpid()}")
+    try:
+        # The file is opened first, so a process without the right to write does not read the old one.
+        with new.open("wb") as file, contextlib.closing(_CacheFile(path)) as stored:
+            digests = stored.digests()
+            if len(digests) + len(classes) > _MOST:
+                digests = used
+            file.write(_file_content({each: code for each in digests if (code := stored.read(each))} | classes))
+        new.replace(path)
+    finally:
+        new.unlink(missing_ok=True)
 
 
 BYTECODE: Final = Bytecode()
 """The cache of this process."""
 
 
-def prepare(command: str) -> None:
-    """Compile and store the classes of a command, even if Python is configured to write no bytecode."""
+def prepare() -> None:
+    """Compile and store all classes of meshd, even if Python is configured to write no bytecode."""
+    import pkgutil
+
     sys.dont_write_bytecode = False
-    BYTECODE.recall(command)
-    folder = "plane" if command == "control" else "proxies"
-    for room in ("cli", f"modes.{folder}"):
-        importlib.import_module(f"meshd.{room}.{command}")
+    BYTECODE.recall()
+    for module in pkgutil.walk_packages([str(Path(__file__).parent)], "meshd."):
+        # Some modules need a package that is optional, such as pytest.
+        with contextlib.suppress(ImportError):
+            importlib.import_module(module.name)
     BYTECODE.keep()
 
 
 if __name__ == "__main__":
-    prepare(sys.argv[1])
+    prepare()

@@ -13,7 +13,7 @@ CODE = """
 import sys
 from meshd.attrs_bytecode_cache import BYTECODE
 
-BYTECODE.recall("try")
+BYTECODE.recall()
 import attrs
 
 @attrs.frozen
@@ -52,7 +52,7 @@ def start(cache: Path) -> list[str]:
 
 
 def kept(cache: Path) -> Path:
-    [file] = cache.rglob("attrs_bytecode_cache.*.try")
+    [file] = cache.rglob("attrs_bytecode_cache.*.classes")
     return file
 
 
@@ -77,23 +77,16 @@ def test_what_cannot_be_read_is_made_anew(tmp_path: Path, damage) -> None:
 @pytest.mark.slow
 def test_it_can_be_made_before_the_first_start(tmp_path: Path) -> None:
     environment = {**os.environ, "PYTHONPYCACHEPREFIX": str(tmp_path), "PYTHONDONTWRITEBYTECODE": "1"}
-    subprocess.run(
-        [sys.executable, "-m", "meshd.attrs_bytecode_cache", "sidecar"], env=environment, check=True, timeout=60
+    subprocess.run([sys.executable, "-m", "meshd.attrs_bytecode_cache"], env=environment, check=True, timeout=120)
+    code = (
+        "from meshd.attrs_bytecode_cache import BYTECODE; BYTECODE.recall()\n"
+        "import meshd.modes.proxies.sidecar, meshd.modes.proxies.control_plane_snapshots, meshd.modes.plane.control\n"
+        "print(len(BYTECODE._used) > 300, len(BYTECODE._missed))"
     )
-    [file] = tmp_path.rglob("attrs_bytecode_cache.*.sidecar")
-    assert b"max_connections" in file.read_bytes()
+    done = subprocess.run([sys.executable, "-c", code], env=environment, capture_output=True, text=True, check=True)
+    assert done.stdout.split() == ["True", "0"]
 
 
 def test_where_nothing_can_be_written_nothing_is_missing(tmp_path: Path) -> None:
     tmp_path.joinpath("file").write_text("")
     assert start(tmp_path / "file") == ["True True Point(x=1, y='') Later(z=0.5)", "Last(x=1)"]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("command", ["sidecar", "gateway", "control"])
-def test_what_a_command_loads_can_be_prepared(command: str, tmp_path: Path) -> None:
-    """As it is when meshd is installed. The places of modules are in a string there, where no tool follows a move."""
-    environment = os.environ | {"XDG_CACHE_HOME": str(tmp_path)}
-    subprocess.run(
-        [sys.executable, "-m", "meshd.attrs_bytecode_cache", command], env=environment, check=True, timeout=60
-    )

@@ -64,4 +64,4 @@ install
 # An editable install leaves our own modules uncompiled; a sidecar that compiles first starts twice as slowly.
 "$venv/bin/python" -m compileall -q meshd
 # What attrs writes for them is kept as well.
-for command in sidecar gateway control; do "$venv/bin/python" -m meshd.attrs_bytecode_cache "$command"; done
+"$venv/bin/python" -m meshd.attrs_bytecode_cache

@@ -51,7 +51,7 @@ def main() -> NoReturn:
             if os.geteuid() == 0 and command in OPERATORS:
                 use_mesh_of_services()
             if command and command != "version":
-                BYTECODE.recall(command)
+                BYTECODE.recall()
             application([command] if command else ())(prog_name="meshd")
         finally:
             BYTECODE.keep()

@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from meshd.http.head_validation_and_path_normalization import list_members
 from meshd.http.headers import Headers, RequestHead, ResponseHead
-from meshd.snapshot.filter_config import Compression
+
+if TYPE_CHECKING:
+    # Only proxies with filters import the classes of their specifications.
+    from meshd.snapshot.filter_config import Compression
 
 TEXT: Final = (
     "text/*",

@@ -301,8 +301,9 @@ def hints_of(kind: type) -> dict[str, typing.Any]:
     """The types of a class's fields. This takes most of the time to create a codec."""
     # The modules that use these names do not import them at runtime.
     from meshd.snapshot.filter_config import FilterSpec
+    from meshd.snapshot.mixer_adapter_reports import MixerReports
 
-    return typing.get_type_hints(kind, localns={"FilterSpec": FilterSpec})
+    return typing.get_type_hints(kind, localns={"FilterSpec": FilterSpec, "MixerReports": MixerReports})
 
 
 def _record(kind: type, codecs: Codecs) -> Codec:

@@ -7,15 +7,18 @@ clients.
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import attrs
 
 from meshd.snapshot.cluster import Cluster, EndpointGroup, Peer
 from meshd.snapshot.listener import Listener
 from meshd.snapshot.match_and_header_types import WORKLOAD, single_secrets
-from meshd.snapshot.mixer_adapter_reports import MixerReports
 from meshd.snapshot.route import RouteTable
+
+if TYPE_CHECKING:
+    # Only proxies with Mixer rules import these classes.
+    from meshd.snapshot.mixer_adapter_reports import MixerReports
 
 # The metrics and access logs of Telemetry resources, for each side of a request.
 

@@ -13,11 +13,11 @@ import attrs
 
 from meshd.certs.x509_svid_and_bundle import Identity, IdentitySource
 from meshd.errors import ConfigError
-from meshd.snapshot.limits_shared_by_proxies import Allowance, Ask, Lease
 from meshd.snapshot.snapshot import Snapshot
 
 if TYPE_CHECKING:
     from meshd.certs.x509_svid_and_bundle import Secret
+    from meshd.snapshot.limits_shared_by_proxies import Allowance, Ask, Lease
 
 Apply = Callable[[Snapshot], None]
 """Run a snapshot. Raises ConfigError when this fails; then nothing has changed."""
