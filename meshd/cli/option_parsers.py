@@ -25,6 +25,8 @@ PROTOCOLS = ("http", "http2", "grpc", "grpc-web", "https", "tls", "tcp")
 """The valid protocol names, as in the name of a Service's port."""
 MOST_WORKERS = 256
 """More processors than any machine gives one proxy. Each worker needs 40 MB."""
+PORT_OFFSETS = range(100, 50_001)
+"""The default ports are between 15000 and 15090. A smaller offset can give one of them, and the last port is 65535."""
 
 
 class Label(NamedTuple):
@@ -60,6 +62,15 @@ def listening(text: str) -> Listening:
 def listening_or_off(text: str) -> Listening:
     """Parse ``[HOST]:PORT`` or ``off``."""
     return Listening(None, asked=True) if text == "off" else listening(text)
+
+
+def port_offset(text: str) -> int:
+    """Parse the number that is added to the default ports."""
+    if re.fullmatch(r"[0-9]{1,5}", text) and (int(text) == 0 or int(text) in PORT_OFFSETS):
+        return int(text)
+    raise typer.BadParameter(
+        f"{text!r} is not valid: expected 0, or a number from {PORT_OFFSETS[0]} to {PORT_OFFSETS[-1]}, as in 1000"
+    )
 
 
 def label(text: str) -> Label:

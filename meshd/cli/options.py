@@ -57,6 +57,18 @@ StatsOption = Annotated[
         show_default=":15090, or the next free port",
     ),
 ]
+PortOffsetOption = Annotated[
+    int | None,
+    typer.Option(
+        "--port-offset",
+        parser=option_parsers.port_offset,
+        metavar="N",
+        help="Add N to each default port of this proxy: with 1000, port 15090 becomes 16090. Use 1000 for the second "
+        "proxy on a machine, and 2000 for the third. If one of these ports is in use, the proxy does not start. "
+        "An address that you set stays the same.",
+        show_default="none",
+    ),
+]
 LogFormatOption = Annotated[
     str,
     typer.Option(
@@ -302,6 +314,7 @@ class Running(NamedTuple):
     """The flags that sidecars and gateways share."""
 
     state: StateOption = None
+    port_offset: PortOffsetOption = None
     admin: AdminOption = None
     health: HealthOption = None
     stats: StatsOption = None
@@ -328,6 +341,8 @@ class Running(NamedTuple):
                 raise typer.BadParameter(
                     "does not work with --envoy: only meshd's own proxy supports it", param_hint=flag
                 )
+        if self.port_offset is not None:
+            settings = with_port_offset(settings, self.port_offset)
         return attrs.evolve(
             settings,
             state=self.state,
@@ -344,6 +359,15 @@ class Running(NamedTuple):
             takeover=self.takeover,
             logging=logging_of(self.log_format, self.log_level, self.access_log),
         )
+
+
+def with_port_offset(settings: Settings, offset: int) -> Settings:
+    """The settings with ``offset`` added to each default port."""
+    values = attrs.asdict(settings, recurse=False)
+    moved: dict[str, Any] = {
+        name: value.with_offset(offset) for name, value in values.items() if isinstance(value, Listening)
+    }
+    return attrs.evolve(settings, **moved)
 
 
 def control_access(url: str, token: str, token_file: Path | None, bundle: Path | None, ca_hash: str) -> ControlAccess:

@@ -57,6 +57,9 @@ Reference counting frees nearly all garbage of a request, and fewer collections 
 PORTS_TRIED = 200
 """How many ports to try when a default one is in use."""
 DEFAULT_PORTS = frozenset({15000, 15001, 15006, 15012, 15014, 15021, 15053, 15090})
+OFFSET_ADVICE = " (for ports that never change, set --port-offset 1000 or MESHD_SIDECAR_PORT_OFFSET=1000)"
+OFFSET_ADVICE_FLAGS = frozenset({"inbound", "outbound"})
+"""Applications and firewalls depend on these two ports of a sidecar."""
 """The default ports of other programs.
 
 A control plane that starts after ten sidecars must find its port free.
@@ -302,9 +305,10 @@ def listen(world: ProcessDependencies, listening: Listening, what: str) -> Liste
         except OSError as error:
             if error.errno == errno.EADDRINUSE and candidate != candidates[-1]:
                 continue
-            raise StartError(f"--{what} {candidate}: {_why(error)}") from error
+            raise StartError(f"--{what} {candidate}: {_why(error, fixed=listening.fixed)}") from error
         if address.port not in (0, listener.address.port):
-            logger.warning("port %d is in use; %s listens at %s", address.port, what, listener.address)
+            advice = OFFSET_ADVICE if what in OFFSET_ADVICE_FLAGS else ""
+            logger.warning("port %d is in use; %s listens at %s%s", address.port, what, listener.address, advice)
         world.estate.named[what] = listener.address
         return listener
     raise AssertionError("the loop ends by return or raise")
@@ -315,7 +319,7 @@ def _candidates(listening: Listening, address: Address, before: Address | None, 
 
     ``own``: ports that this process uses at other addresses for other purposes.
     """
-    if listening.asked and address.port:
+    if (listening.asked or listening.fixed) and address.port:
         return [address]
     tries = PORTS_TRIED if address.port else 1
     ports = range(address.port, min(address.port + tries, 65536))
@@ -326,8 +330,10 @@ def _candidates(listening: Listening, address: Address, before: Address | None, 
     return found if before is None or before.host != address.host else [before, *found]
 
 
-def _why(error: OSError) -> str:
+def _why(error: OSError, *, fixed: bool) -> str:
     reason = (error.strerror or str(error)).lower()
+    if error.errno == errno.EADDRINUSE and fixed:
+        return f"{reason}; each proxy on a machine needs its own --port-offset, for example 1000, 2000 or 3000"
     if error.errno == errno.EADDRINUSE:
         return f"{reason}; stop the program that listens there, or use another port (0 selects a free one)"
     if error.errno == errno.EACCES:

@@ -26,16 +26,24 @@ class Listening:
     """An address to listen at.
 
     ``address`` None: do not listen (``off``). ``asked``: the user gave the address, so a port that is in use is an
-    error. Otherwise the next free port is used.
+    error. ``fixed``: the port is a default port plus ``--port-offset``, so a port that is in use is an error, too.
+    Otherwise the next free port is used.
     """
 
     address: Address | None
     asked: bool = False
+    fixed: bool = False
 
     @classmethod
     def default(cls, host: str, port: int) -> Listening:
         """A default address. Another port may replace it."""
         return cls(Address(host, port))
+
+    def with_offset(self, offset: int) -> Listening:
+        """A default address with ``offset`` added to its port. An address from the user stays the same."""
+        if self.asked or self.address is None:
+            return self
+        return Listening(Address(self.address.host, self.address.port + offset), fixed=True)
 
 
 @attrs.frozen

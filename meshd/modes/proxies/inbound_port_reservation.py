@@ -68,8 +68,8 @@ def reserve_inbound_port(settings: SidecarSettings, world: ProcessDependencies) 
         held = (PortPlaceholder(Address(LOOPBACK, address.port)),) if closed else ()
         return InboundPort(address, (listener, *held), taken_over)
     assert settings.inbound.address is not None
-    port = before.port if before is not None else settings.inbound.address.port
-    listener = listen(world, Listening.default(LOOPBACK, port), FLAG)
+    port = settings.inbound.address.port if before is None or settings.inbound.fixed else before.port
+    listener = listen(world, attrs.evolve(settings.inbound, address=Address(LOOPBACK, port)), FLAG)
     assert listener is not None
     # A successor finds the port by this address.
     address = estate.named[FLAG] = Address("", listener.address.port)

@@ -73,6 +73,22 @@ async def test_a_taken_port_gives_way() -> None:
     assert (port.address, bound(port)) == (Address("", 15007), [Address("127.0.0.1", 15007)])
 
 
+async def test_a_port_offset_does_not_open_the_port() -> None:
+    world, settings = memory_world(), attrs.evolve(DEFAULT, inbound=DEFAULT.inbound.with_offset(1000))
+    # A previous process had no offset.
+    world.estate.addresses = {"inbound": EVERYWHERE}
+    port = reserve_inbound_port(settings, world)
+    assert (port.address, bound(port)) == (Address("", 16006), [Address("127.0.0.1", 16006)])
+
+
+async def test_a_port_with_an_offset_does_not_give_way() -> None:
+    world = memory_world()
+    world.network.listen(Address("127.0.0.1", 16006))
+    with pytest.raises(StartError, match=r"--inbound 127.0.0.1:16006: .* needs its own --port-offset") as caught:
+        reserve_inbound_port(attrs.evolve(DEFAULT, inbound=DEFAULT.inbound.with_offset(1000)), world)
+    assert caught.value.exit_code == 78
+
+
 async def test_in_a_mesh_the_port_opens_on_all_addresses() -> None:
     world = memory_world()
     port = reserve_inbound_port(DEFAULT, world)
