@@ -237,6 +237,14 @@ def test_the_units_flags_are_ours() -> None:
         )
 
 
+def test_the_file_of_a_sidecar_can_name_its_service() -> None:
+    """A flag has priority over a variable, and in systemd ``EnvironmentFile=`` has priority over ``Environment=``."""
+    text = (UNITS / "meshd-sidecar@.service").read_text()
+    assert "--service" not in text
+    assert "\nEnvironment=MESHD_SIDECAR_SERVICE=%i\n" in text
+    assert "\nEnvironmentFile=/etc/meshd/sidecar-%i.env\n" in text
+
+
 # What stands for systemd: the socket becomes descriptor 3, and this process the service.
 ACTIVATE = """
 import os, sys
