@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -93,6 +94,25 @@ def service_bind(text: str) -> ServiceBind:
         return ServiceBind(host, int(port), Address.parse(where, default_host="127.0.0.1"))
     except ConfigError as error:
         raise typer.BadParameter(error.message) from error
+
+
+def binds_with_named_variables(
+    ctx: typer.Context, param: typer.CallbackParam, value: list[ServiceBind] | None
+) -> list[ServiceBind] | None:
+    """Add the binds of variables such as ``MESHD_SIDECAR_BIND_DB``, unless the command line has ``--bind``.
+
+    An environment file keeps only the last line of a variable. With its own variable, each bind can have its own line.
+    """
+    source = ctx.get_parameter_source(str(param.name))
+    if source is not None and source.name == "COMMANDLINE":
+        return value
+    binds = list(value or ())
+    for name in sorted(name for name in os.environ if name.startswith(f"{ctx.auto_envvar_prefix}_BIND_")):
+        try:
+            binds += map(service_bind, os.environ[name].split())
+        except typer.BadParameter as error:
+            raise typer.BadParameter(error.message, param_hint=name) from error
+    return binds or None
 
 
 def port_map(text: str) -> PortMap:

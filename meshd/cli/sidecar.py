@@ -102,8 +102,10 @@ class Places(NamedTuple):
         typer.Option(
             "--bind",
             parser=option_parsers.service_bind,
+            callback=option_parsers.binds_with_named_variables,
             metavar="SERVICE:PORT=ADDR",
-            help="An additional local port for one service of the mesh (repeatable).",
+            help="An additional local port for one service of the mesh (repeatable). Each port can have its own "
+            "variable: add a name to the variable of this flag, for example _DB.",
         ),
     ] = None
     advertise: Annotated[

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
+import typer
 from typer.testing import CliRunner
 
 from meshd.cli.commands import application
@@ -39,3 +42,33 @@ def test_a_port_offset_outside_of_the_range_is_refused(text: str) -> None:
     result = CliRunner().invoke(app, ["sidecar", "--upstream", ":1"], env={"MESHD_SIDECAR_PORT_OFFSET": text})
     assert result.exit_code == 2
     assert "expected 0, or a number from 100 to 50000" in result.output
+
+
+@pytest.mark.parametrize("name", ["sidecar", "run"])
+def test_each_bind_can_have_its_own_variable(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    group: Any = typer.main.get_command(app)
+    prefix = f"MESHD_{name.upper()}"
+
+    def hosts(*flags: str) -> list[str]:
+        arguments = [*flags, "program"] if name == "run" else list(flags)
+        context = group.commands[name].make_context(name, arguments, auto_envvar_prefix=prefix)
+        return [each.host for each in context.params["bind"] or ()]
+
+    assert hosts() == []
+    monkeypatch.setenv(f"{prefix}_BIND_RATINGS", "ratings:80=:9002")
+    monkeypatch.setenv(f"{prefix}_BIND_DB", "db:5432=:15432")
+    monkeypatch.setenv(f"{prefix}_BIND_EMPTY", "")
+    assert hosts() == ["db", "ratings"]
+    monkeypatch.setenv(f"{prefix}_BIND", "shop:80=:9000 orders:80=:9001")
+    assert hosts() == ["shop", "orders", "db", "ratings"]
+    assert hosts("--bind", "cache:6379=:16379") == ["cache"]
+
+
+@pytest.mark.parametrize(
+    ("value", "message"), [("db", "MESHD_SIDECAR_BIND_DB: 'db' is not valid"), ("db:1=:3", "db:1 is given twice")]
+)
+def test_a_mistake_in_the_variable_of_a_bind_is_explained(value: str, message: str) -> None:
+    variables = {"MESHD_SIDECAR_BIND": "db:1=:2", "MESHD_SIDECAR_BIND_DB": value}
+    result = CliRunner().invoke(app, ["sidecar", "--upstream", ":1"], env=variables)
+    assert result.exit_code == 2
+    assert message in result.output
