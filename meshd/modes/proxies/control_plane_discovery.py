@@ -62,13 +62,18 @@ def _is_same(named: ControlAccess, own: ControlAccess) -> bool:
     return len(named.addresses) == 1 and one.port == other.port and (here or one.host == other.host)
 
 
-def with_joined(settings: S, environ: Mapping[str, str]) -> S:
-    """See ``identity_sources.with_joined``, which is loaded only on machines that have joined."""
+def has_joined(environ: Mapping[str, str]) -> bool:
+    """Whether this user has run ``meshd join`` on this machine."""
     try:
-        if not (state_home(environ) / JOINED).is_dir():
-            return settings
+        return (state_home(environ) / JOINED).is_dir()
     except OSError:
         # This user may not read the home directory, as with `setpriv` or `sudo -u`.
+        return False
+
+
+def with_joined(settings: S, environ: Mapping[str, str]) -> S:
+    """See ``identity_sources.with_joined``, which is loaded only on machines that have joined."""
+    if not has_joined(environ):
         return settings
     from meshd.modes.proxies import identity_sources
 

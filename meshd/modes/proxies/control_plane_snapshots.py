@@ -27,9 +27,9 @@ from meshd.control_plane_protocol.proxy_agent_messages import Registration, read
 from meshd.control_plane_protocol.service_graph_reports import CALLS_HEADER
 from meshd.errors import StartError
 from meshd.modes.process_runtime import ProcessDependencies
-from meshd.modes.proxies.control_plane_discovery import find_local_token
+from meshd.modes.proxies.control_plane_discovery import find_local_token, has_joined
 from meshd.modes.proxies.snapshot_source_interface import Apply
-from meshd.modes.proxy_and_node_agent_settings import ControlAccess
+from meshd.modes.proxy_and_node_agent_settings import ControlAccess, Workload
 from meshd.snapshot.limits_shared_by_proxies import Allowance, Ask, Lease
 from meshd.snapshot.snapshot import FILE_CERTIFICATE
 from meshd.telemetry.service_graph_reporter import ServiceGraphReporter
@@ -256,6 +256,11 @@ def make(
         from meshd.modes.proxies.identity_sources import seed_proxy_identity
 
         seed_proxy_identity(access, place.state, world.wall_clock())
+    elif not access.token and has_joined(os.environ):
+        from meshd.modes.proxies.identity_sources import seed_for_control_flag
+
+        workload = Workload(place.namespace, place.service_account)
+        seed_for_control_flag(access, workload, place.state, world.wall_clock(), os.environ)
     control, *others = access.addresses
     config = AgentConfig(
         control=control,

@@ -10,6 +10,7 @@ identity.
 from __future__ import annotations
 
 import json
+import logging
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
@@ -33,6 +34,8 @@ from meshd.modes.proxy_state_directory import JOINED, read_control, state_home
 from meshd.net.address import Address
 
 # The control plane and the identities that ``meshd join`` has stored for the proxies of this user.
+
+logger = logging.getLogger(__name__)
 
 S = TypeVar("S", bound=ProxySettings)
 
@@ -133,6 +136,33 @@ def seed_proxy_identity(access: ControlAccess, state: Path, now: float) -> None:
     for name in (IDENTITY, JOINED_WITH):
         if (data := private_files.read(best / name)) is not None:
             private_files.write(state / name, data)
+
+
+def seed_for_control_flag(
+    access: ControlAccess, workload: Workload, state: Path, now: float, environ: Mapping[str, str]
+) -> None:
+    """Give the identity from ``meshd join`` to a proxy that has ``--control`` and no valid certificate.
+
+    The identity must have the proxy's name and one of the addresses of the flag. With another address, it can belong
+    to another mesh.
+    """
+    if has_valid_identity(state, now):
+        return
+    known = tuple(_all(environ))
+    for each in known:
+        named = (each.spiffe.namespace, each.spiffe.service_account) == (workload.namespace, workload.service_account)
+        if named and not set(each.access.addresses).isdisjoint(access.addresses):
+            seed_proxy_identity(attrs.evolve(access, identity=each.access.identity), state, now)
+            return
+    if known:
+        logger.warning(
+            "`meshd join` stored no identity for %s/%s at %s, only for %s; to use a stored identity, "
+            "remove --control or its variable, for example MESHD_SIDECAR_CONTROL",
+            workload.namespace,
+            workload.service_account,
+            access.url,
+            ", ".join(f"{each.spiffe.namespace}/{each.spiffe.service_account} at {each.access.url}" for each in known),
+        )
 
 
 def has_valid_identity(state: Path, now: float) -> bool:

@@ -17,7 +17,13 @@ from meshd.certs.x509_svid_and_bundle import Identity
 from meshd.control import local_control_plane_file
 from meshd.errors import StartError
 from meshd.modes.commands.join_and_join_tokens import store_joined_identity
-from meshd.modes.proxies.identity_sources import directory_of, seed_proxy_identity, with_joined
+from meshd.modes.proxies.identity_sources import (
+    directory_of,
+    has_valid_identity,
+    seed_for_control_flag,
+    seed_proxy_identity,
+    with_joined,
+)
 from meshd.modes.proxy_and_node_agent_settings import ControlAccess, GatewaySettings, SidecarSettings, Workload
 from meshd.modes.proxy_state_directory import remember_control
 from meshd.net.address import Address
@@ -135,6 +141,38 @@ def test_an_identity_to_begin_with(environ: dict[str, str], tmp_path: Path) -> N
     assert begin(state) != renewed.serial
 
 
+@pytest.mark.parametrize(
+    ("url", "account", "used"),
+    [
+        (ACCESS.url, "reviews", True),
+        (f"https://10.0.0.2:15012,{ACCESS.url}", "reviews", True),
+        ("https://10.0.0.2:15012", "reviews", False),
+        (ACCESS.url, "ratings", False),
+    ],
+)
+def test_a_proxy_with_the_control_flag_uses_only_its_own_identity(
+    environ: dict[str, str], caplog: pytest.LogCaptureFixture, url: str, account: str, used: bool
+) -> None:
+    state = Path(environ["XDG_STATE_HOME"]) / "meshd/sidecar/one"
+    join(identity("reviews"))
+    seed_for_control_flag(ControlAccess(url), Workload("default", account), state, time.time(), environ)
+    assert has_valid_identity(state, time.time()) is used
+    assert (f"only for default/reviews at {ACCESS.url}" in caplog.text) is not used
+
+
+@pytest.mark.parametrize(("lasts", "kept"), [(HOUR, True), (60, False)])
+def test_a_proxy_with_the_control_flag_replaces_only_an_expired_certificate(
+    environ: dict[str, str], tmp_path: Path, lasts: float, kept: bool
+) -> None:
+    state, own, joined = tmp_path / "meshd/sidecar/one", identity("reviews", lasts), identity("reviews")
+    store = Keystore.open(state)
+    store.save_identity(own)
+    store.close()
+    join(joined)
+    seed_for_control_flag(ControlAccess(ACCESS.url), Workload("default", "reviews"), state, time.time() + 120, environ)
+    assert json.loads((state / "identity.json").read_text())["serial"] == (own if kept else joined).serial
+
+
 @pytest.mark.slow
 def test_joining(tmp_path: Path) -> None:
     here, there = tmp_path / "here", tmp_path / "there"
@@ -158,4 +196,7 @@ def test_joining(tmp_path: Path) -> None:
             sidecar.wait_for("ready pid")
             rows = json.loads(finished(here, "proxy-status", "-o", "json")[1])
             assert [row["name"].partition(".")[0] for row in rows] == ["reviews"]
+        flagged = ("--control", api, "--service", "reviews", "--state", str(there / "flagged"))
+        with running(there, "sidecar", *upstream, *ports, *flagged, "--health", "off", "--stats", "off") as sidecar:
+            sidecar.wait_for("ready pid")
     assert finished(there, "join", url, made["token"])[0] == 69
