@@ -36,7 +36,7 @@ from meshd.modes.workers import supervisor_messages
 from meshd.modes.workers.limits_shared_by_workers import Place, SharedCounts
 from meshd.modes.workers.rate_limit_relay import SupervisorPool
 from meshd.modes.workers.supervisor_messages import Configuration, Order, Start, Word
-from meshd.net.address import Address
+from meshd.net.address import Address, is_everywhere
 from meshd.net.connection_and_resolver_interfaces import Connection, Listener, Network
 from meshd.net.socket_handover import BoundSocket, Channel
 from meshd.proxy.admin_server import Admin
@@ -272,6 +272,20 @@ class Worker:
         self._refused = ""
         # Decoded values are kept. Only the tree above them is decoded again next time.
         self._parts = used
+        self._close_reserved_sockets()
+
+    def _close_reserved_sockets(self) -> None:
+        """Close each unused socket on loopback whose port is now open on all addresses.
+
+        A sidecar reserves its inbound port on loopback until it joins a mesh. The kernel prefers this socket for
+        clients on the same machine, so they would wait without end.
+        """
+        for address in self._engine.addresses.values():
+            local = Address("127.0.0.1", address.port)
+            if is_everywhere(address.host) and local in self._given:
+                self._given.discard(local)
+                while (sock := self._estate.take(local)) is not None:
+                    sock.close()
 
     def _ejected(self, cluster: str, host: str, ejection: Ejection | None) -> None:
         """Tell the other workers, unless so many endpoints fail at once that they notice it themselves."""
