@@ -8,7 +8,7 @@ import attrs
 import trio
 
 from meshd.modes.process_runtime import ProcessDependencies, listen
-from meshd.modes.proxy_and_node_agent_settings import Listening, SidecarSettings
+from meshd.modes.proxy_and_node_agent_settings import SidecarSettings
 from meshd.net.address import Address, is_everywhere
 from meshd.net.connection_and_resolver_interfaces import Connection, Listener
 
