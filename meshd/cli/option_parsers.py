@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -25,6 +26,8 @@ PROTOCOLS = ("http", "http2", "grpc", "grpc-web", "https", "tls", "tcp")
 """The valid protocol names, as in the name of a Service's port."""
 MOST_WORKERS = 256
 """More processors than any machine gives one proxy. Each worker needs 40 MB."""
+PORT_OFFSETS = range(100, 50_001)
+"""The default ports are between 15000 and 15090. A smaller offset can give one of them, and the last port is 65535."""
 
 
 class Label(NamedTuple):
@@ -62,6 +65,15 @@ def listening_or_off(text: str) -> Listening:
     return Listening(None, asked=True) if text == "off" else listening(text)
 
 
+def port_offset(text: str) -> int:
+    """Parse the number that is added to the default ports."""
+    if re.fullmatch(r"[0-9]{1,5}", text) and (int(text) == 0 or int(text) in PORT_OFFSETS):
+        return int(text)
+    raise typer.BadParameter(
+        f"{text!r} is not valid: expected 0, or a number from {PORT_OFFSETS[0]} to {PORT_OFFSETS[-1]}, as in 1000"
+    )
+
+
 def label(text: str) -> Label:
     """Parse ``KEY=VALUE``."""
     key, equals, value = text.partition("=")
@@ -82,6 +94,25 @@ def service_bind(text: str) -> ServiceBind:
         return ServiceBind(host, int(port), Address.parse(where, default_host="127.0.0.1"))
     except ConfigError as error:
         raise typer.BadParameter(error.message) from error
+
+
+def binds_with_named_variables(
+    ctx: typer.Context, param: typer.CallbackParam, value: list[ServiceBind] | None
+) -> list[ServiceBind] | None:
+    """Add the binds of variables such as ``MESHD_SIDECAR_BIND_DB``, unless the command line has ``--bind``.
+
+    An environment file keeps only the last line of a variable. With its own variable, each bind can have its own line.
+    """
+    source = ctx.get_parameter_source(str(param.name))
+    if source is not None and source.name == "COMMANDLINE":
+        return value
+    binds = list(value or ())
+    for name in sorted(name for name in os.environ if name.startswith(f"{ctx.auto_envvar_prefix}_BIND_")):
+        try:
+            binds += map(service_bind, os.environ[name].split())
+        except typer.BadParameter as error:
+            raise typer.BadParameter(error.message, param_hint=name) from error
+    return binds or None
 
 
 def port_map(text: str) -> PortMap:
