@@ -57,13 +57,13 @@ Reference counting frees nearly all garbage of a request, and fewer collections 
 PORTS_TRIED = 200
 """How many ports to try when a default one is in use."""
 DEFAULT_PORTS = frozenset({15000, 15001, 15006, 15012, 15014, 15021, 15053, 15090})
-OFFSET_ADVICE = " (for ports that never change, set --port-offset 1000 or MESHD_SIDECAR_PORT_OFFSET=1000)"
-OFFSET_ADVICE_FLAGS = frozenset({"inbound", "outbound"})
-"""Applications and firewalls depend on these two ports of a sidecar."""
 """The default ports of other programs.
 
 A control plane that starts after ten sidecars must find its port free.
 """
+OFFSET_ADVICE = " (for ports that never change, set --port-offset 1000 or MESHD_SIDECAR_PORT_OFFSET=1000)"
+OFFSET_ADVICE_FLAGS = frozenset({"inbound", "outbound"})
+"""Applications and firewalls depend on these two ports of a sidecar."""
 
 
 class Work(Protocol):
