@@ -5,14 +5,12 @@ BIN := $(VENV)/bin
 # pytest-xdist: as many workers as there are processors.
 JOBS ?= auto
 # Slow tests wait for programs and clocks as often as they work.
-SLOW_JOBS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) * 2)))
+SLOW_JOBS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) * 3)))
 # Dependency groups of pyproject.toml that the first target installs.
 GROUPS ?= dev
 SHIV_ROOT ?=
-# For `make test-compiled`: the wheel, and the tests of the packages that have compiled modules or depend on their errors.
-# `COMPILED_TESTS=tests` selects all.
+# The wheel for `make test-compiled`.
 WHEEL ?= dist/*linux_*.whl
-COMPILED_TESTS ?= $(addprefix tests/,agent exchange external_services http net policy proxy snapshot telemetry traffic)
 
 .PHONY: help demo test fast test-slow test-long test-compiled lint types format coverage bench binary wheel-compiled release version docs-reference docs-check lock clean
 
@@ -46,9 +44,9 @@ test-long: $(VENV)/.dev ## many more random cases, for minutes: before a release
 test-compiled: $(VENV)/.dev ## the fast tests with the modules of `make wheel-compiled`
 	@rm -rf build/compiled
 	$(BIN)/python -m zipfile -e $(WHEEL) build/compiled
-	@cp -r tests examples docs pyproject.toml build/compiled
+	@cp -r $(filter-out meshd build dist,$(wildcard *)) .ci build/compiled
 	cd build/compiled && export PYTHONPATH=$$PWD && $(abspath $(BIN))/python -m meshd version | grep "compiled to C" && \
-		$(abspath $(BIN))/python -m pytest -q -n $(JOBS) --dist worksteal -m "not slow" $(COMPILED_TESTS) $(ARGS)
+		$(abspath $(BIN))/python -m pytest -q -n $(JOBS) --dist worksteal -m "not slow" $(ARGS)
 
 lint: $(VENV)/.dev ## ruff, and flake8-async's rules
 	$(BIN)/ruff check .

@@ -8,15 +8,37 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from tests.forked_commands import REAL, Forked
 
 PATIENCE = 120.0
 """Seconds for anything to happen on a busy machine."""
+
+
+class Waiting:
+    """The pauses between attempts. They grow, because an attempt can be a whole command, and other tests need the processor."""
+
+    def __init__(self) -> None:
+        self._began = time.monotonic()
+
+    def pause(self, problem: object = "") -> None:
+        """Wait before the next attempt. The test fails with ``problem`` when it has waited too long."""
+        waited = time.monotonic() - self._began
+        assert waited < PATIENCE, problem
+        time.sleep(min(0.02 + waited / 5, 1))
+
+
+def until(condition: Callable[[], Any], what: str = "") -> Any:
+    """Wait for the first true result."""
+    waiting = Waiting()
+    while not (result := condition()):
+        waiting.pause(what)
+    return result
 
 
 def environment(home: Path) -> dict[str, str]:

@@ -190,6 +190,8 @@ LEAST_TRAFFIC = 40
 """Minimum number of requests for the result "none failed"."""
 TRAFFIC_EVERY = 0.02
 """Seconds between the requests that run during a step."""
+SLOW_TRAFFIC_EVERY = 0.15
+"""The same while the tour waits for the renewal of a certificate, which takes many seconds."""
 
 
 class FeatureCheckFailed(MeshdError):
@@ -200,6 +202,8 @@ class FeatureCheckFailed(MeshdError):
 class Traffic:
     """Requests during a step: their number, and the failures."""
 
+    pause: float
+    """Seconds between two requests."""
     asked: int = 0
     failures: list[str] = attrs.field(factory=list)
 
@@ -207,7 +211,7 @@ class Traffic:
         """The result for the output.
 
         Raises:
-            NotSeen: a request failed.
+            FeatureCheckFailed: a request failed.
         """
         if self.failures:
             raise FeatureCheckFailed(
@@ -344,11 +348,12 @@ class Tour:
         shop = self.plan.workload("productpage-v1")
         before = now = await self.visitor.certificate(shop)
         async with self._traffic() as traffic:
+            traffic.pause = SLOW_TRAFFIC_EVERY
             with trio.move_on_after(ROTATION_WITHIN):
                 while now == before:
                     await trio.sleep(HANDSHAKE_EVERY)
                     now = await self.visitor.certificate(shop)
-            asked = traffic.asked
+            traffic.pause, asked = TRAFFIC_EVERY, traffic.asked
             while traffic.asked < asked + LEAST_TRAFFIC // 2:
                 await trio.sleep(TRAFFIC_EVERY)
         if now == before:
@@ -414,7 +419,7 @@ class Tour:
     @contextlib.asynccontextmanager
     async def _traffic(self) -> AsyncIterator[Traffic]:
         """Send regular requests for the page within the block. The record is complete afterwards."""
-        traffic = Traffic()
+        traffic = Traffic(TRAFFIC_EVERY)
         # The loop raises only bugs.
         async with trio.open_nursery() as traffic_nursery:
             traffic_nursery.start_soon(self._ask_steadily, traffic)
@@ -433,7 +438,7 @@ class Tour:
                 if not page.whole:
                     traffic.failures.append(f"status {page.status}, the page is not complete")
             traffic.asked += 1
-            await trio.sleep(TRAFFIC_EVERY)
+            await trio.sleep(traffic.pause)
 
 
 async def run_feature_checks(plan: Plan, children: Children, visitor: Visitor, say: Say, took: float) -> int:

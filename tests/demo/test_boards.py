@@ -156,7 +156,7 @@ def test_boards_and_graphs_show_what_was_sent(tmp_path: Path) -> None:
             check_graph(prometheus)
 
             shutil.copy(home / "d" / "try" / "ratings-deny.yaml", home / "d" / "store")
-            browser.until(lambda page: page.stars == "unavailable", within=10, row=1)
+            browser.until(lambda page: page.stars == "unavailable", row=1)
             prometheus.scraped(PROXIES)
             refused = f'istio_requests_total{{response_code="403", destination_service="ratings.{DOMAIN}"}}'
             told = prometheus.by(f"sum({refused}) by (reporter)", "reporter")

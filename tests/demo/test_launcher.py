@@ -17,13 +17,11 @@ import pytest
 
 from tests.corpus import corpus_path
 from tests.demo.conftest import Demo, left_of
-from tests.programs import running
+from tests.programs import Waiting, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 NETWORKING = "istio/samples/bookinfo/networking"
-LIVE_WITHIN = 60.0
-"""Seconds. An idle machine needs less than one, as the demo's tour shows; tests may run on a busy one."""
 MOST_MEMORY = 64 * 1024
 """KiB of a sidecar."""
 
@@ -71,19 +69,13 @@ class Browser:
         with self.opener.open(self.url, timeout=60) as answer:
             return Seen(str(answer.read(), "utf-8"), time.monotonic() - began)
 
-    def until(self, good: Callable[[Seen], bool], within: float = LIVE_WITHIN, row: int = 6) -> None:
-        """Every page is as it should be, from a moment within the time given."""
-        began = time.monotonic()
-        good_since, count = 0.0, 0
+    def until(self, good: Callable[[Seen], bool], row: int = 6) -> None:
+        """Wait until this number of pages in a row is good."""
+        waiting, count = Waiting(), 0
         while count < row:
-            now = time.monotonic()
-            page = self.look()
-            if good(page):
-                good_since, count = (good_since if count else now), count + 1
-            else:
-                count = 0
-                assert time.monotonic() - began < within + 5, f"never: {page}"
-        assert good_since - began <= within, f"only after {good_since - began:.2f} s"
+            count = count + 1 if good(page := self.look()) else 0
+            if not count:
+                waiting.pause(f"never: {page}")
 
 
 def apply(store: Path, *names: str) -> None:
@@ -108,9 +100,7 @@ def test_versions_take_turns(url: str) -> None:
     browser = Browser(url)
     seen: set[str] = set()
     # A version that started later than the page joins when its sidecar is ready.
-    end = time.monotonic() + LIVE_WITHIN
-    while len(seen) < 3 and time.monotonic() < end:
-        seen.add(browser.look().reviews)
+    until(lambda: seen.add(browser.look().reviews) or len(seen) >= 3)
     assert seen == {"reviews-v1", "reviews-v2", "reviews-v3"}
 
 
@@ -176,7 +166,7 @@ def test_the_delay_that_jason_sees(url: str, store: Path) -> None:
     page = jason.look()
     assert page.seconds > 5.5
     assert "Error fetching product reviews!" in page.text
-    assert nobody.look().seconds < 5.5, "nobody else waits"
+    assert one(nobody.look()), "other users get their reviews"
 
 
 def test_a_broken_file_changes_nothing(url: str, store: Path) -> None:

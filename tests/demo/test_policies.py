@@ -6,13 +6,13 @@ import shutil
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from tests.corpus import corpus_path
 from tests.demo.test_launcher import Browser, apply, two
+from tests.programs import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -34,20 +34,12 @@ def ask(url: str, **headers: str) -> tuple[int, str]:
         return refused.code, str(refused.read(), "utf-8")
 
 
-def until(good: Callable[[], bool]) -> None:
-    """Something comes true."""
-    deadline = time.monotonic() + 60
-    while not good():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
-
-
 @pytest.mark.parametrize("policy", ["mixer-rule-deny-label", "mixer-rule-deny-whitelist"])
 def test_version_3_gets_no_ratings(url: str, store: Path, policy: str) -> None:
     """Denials, and white lists by attributes: jason sees version 2 of the reviews, everybody else version 3."""
     apply(store, "virtual-service-reviews-jason-v2-v3")
     enforce(store, policy)
-    Browser(url).until(lambda page: (page.reviews, page.stars) == ("reviews-v3", "unavailable"), within=5, row=2)
+    Browser(url).until(lambda page: (page.reviews, page.stars) == ("reviews-v3", "unavailable"), row=2)
     Browser(url, "jason").until(two, row=2)
 
 

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.programs import Waiting
 from tests.telemetry.tracing.collecting import Told, read_otlp
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -76,20 +77,20 @@ def test_a_page_is_one_trace(url: str, store: Path, collector: tuple[int, list[T
     port, told = collector
     (store / "traces.yaml").write_text(TRACES % port)
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    ends = time.monotonic() + 60
+    waiting = Waiting()
     while not told:
         opener.open(url, timeout=60).close()
-        assert time.monotonic() < ends, "no span has come"
+        waiting.pause("no span has come")
     # The first ones may be of a moment when not every proxy had heard of it.
     time.sleep(3)
     early = {span.trace for span in told}
-    ends = time.monotonic() + 60
+    waiting = Waiting()
     for _ in range(PAGES):
         opener.open(url, timeout=60).close()
     traces: dict[str, list[Told]] = {}
     # Proxies tell of their spans each in its own time.
     while not (len(traces) >= PAGES and all(map(complete, traces.values())) and "ratings.default" in seen(traces)):
-        assert time.monotonic() < ends, traces
+        waiting.pause(traces)
         time.sleep(0.2)
         traces = defaultdict(list)
         for span in list(told):

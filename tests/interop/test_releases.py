@@ -10,7 +10,6 @@ from __future__ import annotations
 import json
 import re
 import subprocess
-import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -26,7 +25,7 @@ import pytest
 from tests.interop.releases import released
 from tests.journeys.test_production import Machine, blocks, server
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
-from tests.programs import PATIENCE
+from tests.programs import PATIENCE, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -180,15 +179,6 @@ def meshd(machine: Machine, *arguments: str, program: str = "meshd.new") -> Any:
     return json.loads(result.stdout) if result.returncode == 0 and result.stdout else None
 
 
-def wait_for(condition: Callable[[], Any], description: str) -> Any:
-    """The first true result."""
-    deadline = time.monotonic() + PATIENCE
-    while not (result := condition()):
-        assert time.monotonic() < deadline, description
-        time.sleep(1)
-    return result
-
-
 def wait_status(machine: Machine, description: str, condition: Callable[[dict[str, Any]], bool]) -> None:
     """Wait until both sidecars run the current configuration, or until another condition is true for reviews."""
 
@@ -196,14 +186,14 @@ def wait_status(machine: Machine, description: str, condition: Callable[[dict[st
         rows = meshd(machine, "proxy-status") or []
         return len(rows) == 2 and any(row["name"].startswith("reviews") and condition(row) for row in rows)
 
-    wait_for(check, description)
+    until(check, description)
 
 
 def synced(machine: Machine) -> None:
     def check() -> bool:
         return [row["status"] for row in meshd(machine, "proxy-status") or []] == ["SYNCED"] * 2
 
-    wait_for(check, "the proxies do not run the current configuration")
+    until(check, "the proxies do not run the current configuration")
 
 
 def new_settings(machine: Machine, release: Release) -> None:
@@ -231,7 +221,7 @@ def join(machine: Machine, token: dict[str, str], expected: str) -> None:
     with log.open("wb") as file:
         process = subprocess.Popen(line.split(), env=machine.environment, cwd=machine.root, stdout=file, stderr=file)
     try:
-        wait_for(lambda: expected in log.read_text() or process.poll() is not None, "no answer to the join token")
+        until(lambda: expected in log.read_text() or process.poll() is not None, "no answer to the join token")
         assert expected in log.read_text()
     finally:
         process.terminate()
@@ -244,8 +234,8 @@ def replace_root(machine: Machine) -> None:
     def rotate(step: str) -> bool:
         return command(machine, "ca", "rotate", step).returncode == 0
 
-    wait_for(lambda: rotate("prepare"), "the control plane does not create a root certificate")
-    wait_for(lambda: rotate("activate"), "the old proxies do not trust the new root certificate")
+    until(lambda: rotate("prepare"), "the control plane does not create a root certificate")
+    until(lambda: rotate("activate"), "the old proxies do not trust the new root certificate")
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
@@ -266,7 +256,7 @@ def test_upgrade_and_rollback(
             response.read()
             return (response.status, response.getheader("route")) == (200, "reviews")
 
-        wait_for(routed, "the old mesh does not work")
+        until(routed, "the old mesh does not work")
         connection.close()
         account = "late" if not release.bans_and_quotas else "banned"
         token = meshd(machine, "token", "create", "--service-account", account, program="bin/meshd")

@@ -6,14 +6,11 @@ import os
 import re
 import signal
 import subprocess
-import time
 from collections.abc import Collection
 from pathlib import Path
 
-import pytest
-
 from tests.ports import free_port
-from tests.programs import PATIENCE
+from tests.programs import PATIENCE, Waiting
 
 HOW_TO = Path(__file__).parents[2] / "docs" / "how-to"
 STEP = re.compile(
@@ -99,7 +96,7 @@ def start(command: str, environment: dict[str, str], directory: Path, log: Path)
 
 def run(command: str, expected: str | None, environment: dict[str, str], directory: Path) -> None:
     """Run a command until it succeeds with the expected output. A reader, too, repeats a command that came too early."""
-    deadline = time.monotonic() + PATIENCE
+    waiting = Waiting()
     while True:
         result = subprocess.run(
             command,
@@ -113,6 +110,4 @@ def run(command: str, expected: str | None, environment: dict[str, str], directo
         )
         if result.returncode == 0 and (expected is None or result.stdout.rstrip() == expected.rstrip()):
             return
-        if time.monotonic() > deadline:
-            pytest.fail(f"{command}printed {result.stdout!r} {result.stderr!r}, not {expected!r}")
-        time.sleep(0.2)
+        waiting.pause(f"{command}printed {result.stdout!r} {result.stderr!r}, not {expected!r}")

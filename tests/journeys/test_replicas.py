@@ -93,7 +93,7 @@ class Load:
         self._thread.start()
 
     def _run(self) -> None:
-        while not self._stop.is_set():
+        while not self._stop.wait(0.02):
             self.answers.append(self.call())
 
     def call(self) -> str:
@@ -150,7 +150,7 @@ def test_one_is_killed_and_nobody_notices(sites: tuple[Site, Site, Etcd], tmp_pa
         one.start(stack)
         assert "late" in finished(one.home, "token", "list")[1]
         load.stop()
-        assert len(load.answers) > 100
+        until(lambda: len(load.answers) > 100)
         assert set(load.answers) == {"ok"}
 
 

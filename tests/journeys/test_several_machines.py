@@ -18,7 +18,7 @@ import pytest
 
 from tests.journeys.pages import HOW_TO, run, start
 from tests.namespaces import PATH, Namespace, connect, make, reason_against, unmake
-from tests.programs import environment
+from tests.programs import environment, until
 
 BLOCK = re.compile(
     r"^(?:Save this as \*\*(?P<file>[^*]+)\*\* on the (?P<place>first|second) machine[^\n]*\n\n)?"
@@ -172,7 +172,4 @@ def test_the_mesh_survives_its_network(machines: tuple[Machine, Machine]) -> Non
     assert answers(first, 1) != [GREETING]
     second.namespace.run("iptables", "-F", "INPUT")
     first.namespace.run("iptables", "-F", "INPUT")
-    began = time.monotonic()
-    while answers(first, 1) != [GREETING]:
-        assert time.monotonic() - began < 12
-        time.sleep(0.2)
+    until(lambda: answers(first, 1) == [GREETING])

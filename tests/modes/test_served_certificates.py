@@ -13,7 +13,7 @@ import pytest
 from meshd.certs.served_certificate_problems import DAY
 from tests.certs.pki import make_ca
 from tests.ports import free_port
-from tests.programs import PATIENCE, finished
+from tests.programs import PATIENCE, Waiting, finished
 from tests.programs import running_forked as running
 
 pytestmark = pytest.mark.slow
@@ -47,9 +47,9 @@ def put(home: Path, kind: str, days: float) -> str:
 
 
 def wait_for_check(home: Path, expected: str) -> int:
-    deadline = time.monotonic() + PATIENCE
+    waiting = Waiting()
     while expected not in (found := finished(home, "check"))[1]:
-        assert time.monotonic() < deadline, f"{expected!r} did not come: {found[1]}"
+        waiting.pause(f"{expected!r} did not come: {found[1]}")
     return found[0]
 
 

@@ -5,14 +5,13 @@ from __future__ import annotations
 import json
 import signal
 import socket
-import time
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.ports import free_port
-from tests.programs import PATIENCE, Program, finished, running
+from tests.programs import Program, Waiting, finished, running
 
 pytestmark = pytest.mark.slow
 
@@ -26,9 +25,9 @@ def states(home: Path) -> dict[str, tuple[str, bool]]:
 
 
 def wait_for(home: Path, expected: dict[str, tuple[str, bool]]) -> None:
-    deadline = time.monotonic() + PATIENCE
+    waiting = Waiting()
     while (found := states(home)) != expected:
-        assert time.monotonic() < deadline, f"{expected} did not come: {found}"
+        waiting.pause(f"{expected} did not come: {found}")
 
 
 def control(home: Path) -> tuple[str, ...]:
@@ -59,9 +58,9 @@ def test_nobody_is_well_who_does_not_run(tmp_path: Path) -> None:
             two.signal(signal.SIGKILL)
             two.wait()
             # The control plane notices that the connection has ended. After some seconds, the proxy is silent.
-            deadline = time.monotonic() + PATIENCE
+            waiting = Waiting()
             while states(tmp_path)["two"] not in {("UNKNOWN", False), ("SILENT", False)}:
-                assert time.monotonic() < deadline
+                waiting.pause()
             code, text = finished(tmp_path, "check")
             assert (code, "the others run their configuration" in text) == (1, True)
 
@@ -74,9 +73,9 @@ def test_nobody_is_well_who_does_not_run(tmp_path: Path) -> None:
 
 def _check_after_restart(home: Path, plane: Program) -> None:
     plane.wait_for("INFO serving")
-    deadline = time.monotonic() + PATIENCE
+    waiting = Waiting()
     while states(home).get("one") != ("UNKNOWN", False):
-        assert time.monotonic() < deadline
+        waiting.pause()
     code, text = finished(home, "check")
     assert (code, "not connected" in text) == (1, True)
     assert "run their configuration" not in text

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import json
 import socket
-import time
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.ports import free_port
-from tests.programs import PATIENCE, finished, running
+from tests.programs import Waiting, finished, running
 
 pytestmark = pytest.mark.slow
 
@@ -27,14 +26,13 @@ spec:
 
 
 def wait_for_row(home: Path, healthy: bool, trouble: str) -> dict[str, Any]:
-    deadline = time.monotonic() + PATIENCE
-    rows: list[dict[str, Any]] = []
-    while time.monotonic() < deadline:
+    waiting = Waiting()
+    while True:
         code, text = finished(home, "proxy-status", "-o", "json")
         rows = json.loads(text) if code == 0 and text.startswith("[") else []
         if rows and rows[0]["healthy"] is healthy and trouble in rows[0]["trouble"]:
             return rows[0]
-    pytest.fail(f"{healthy} {trouble!r} did not come: {rows}")
+        waiting.pause(f"{healthy} {trouble!r} did not come: {rows}")
 
 
 def test_a_service_comes_and_its_command_says_whether_it_is_well(tmp_path: Path) -> None:

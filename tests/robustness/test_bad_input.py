@@ -16,14 +16,14 @@ import subprocess
 import sys
 import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from tests.certs.pki import make_ca
-from tests.programs import PATIENCE, Program, answering, environment, finished, running
+from tests.programs import Program, answering, environment, finished, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -89,13 +89,6 @@ def unprivileged(home: Path, *arguments: str) -> Iterator[Program]:
         if program.process.poll() is None:
             program.process.kill()
         program.process.wait()
-
-
-def until(good: Callable[[], bool], what: str) -> None:
-    deadline = time.monotonic() + PATIENCE
-    while not good():
-        assert time.monotonic() < deadline, what
-        time.sleep(0.02)
 
 
 def get(url: str) -> str:

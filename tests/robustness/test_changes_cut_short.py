@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from tests.programs import running
-from tests.robustness.test_full_disk import disk, fill, until  # noqa: F401 - a fixture
+from tests.programs import running, until
+from tests.robustness.test_full_disk import disk, fill  # noqa: F401 - a fixture
 
 OBJECTS = 40
 ROUTE = """\

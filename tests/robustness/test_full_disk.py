@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import os
 import subprocess
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-from tests.programs import PATIENCE, answering, running
+from tests.programs import answering, running, until
 from tests.robustness.load import under_load
 
 pytestmark = [
@@ -45,13 +44,6 @@ def fill(path: Path) -> None:
                 file.write(bytes(4096))
         except OSError:
             pass
-
-
-def until(true: Callable[[], object]) -> None:
-    deadline = time.monotonic() + PATIENCE
-    while not true():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 @pytest.mark.long

@@ -10,7 +10,7 @@ import threading
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Self
@@ -20,7 +20,7 @@ import pytest
 from tests.modes.envoy.found import envoy
 from tests.modes.workers.test_workers import get
 from tests.ports import free_port
-from tests.programs import PATIENCE, Program, finished, running
+from tests.programs import PATIENCE, Program, finished, running, until
 
 pytestmark = [
     pytest.mark.slow,
@@ -129,13 +129,6 @@ class Load:
         self._stop.set()
         for thread in self._threads:
             thread.join()
-
-
-def until(true: Callable[[], object]) -> None:
-    deadline = time.monotonic() + PATIENCE
-    while not true():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 def outbound(program: Program) -> str:

@@ -17,7 +17,7 @@ from meshd.certs.x509_with_cryptography import describe, key_to_pem
 from meshd.modes.proxy_and_node_agent_settings import ControlAccess
 from meshd.modes.proxy_state_directory import remember_control
 from tests.certs.pki import make_ca
-from tests.programs import PATIENCE, Program, finished
+from tests.programs import Program, Waiting, finished, until
 from tests.programs import running_forked as running
 
 pytestmark = pytest.mark.slow
@@ -65,11 +65,11 @@ def test_without_a_flag(home: Path, control: Program) -> None:
         program.wait_for("found a control plane on this machine")
         program.wait_for("certificate obtained identity=spiffe://cluster.local/ns/default/sa/plain")
         program.wait_for("INFO ready")
-        deadline = time.monotonic() + PATIENCE
+        waiting = Waiting()
         row: dict[str, str] = {}
         # The proxy reports its configuration with its next request to the control plane.
         while row.get("status") != "SYNCED":
-            assert time.monotonic() < deadline, row
+            waiting.pause(row)
             code, text = finished(home, "proxy-status", "plain", "-o", "json")
             assert code == 0, text
             (row,) = json.loads(text)
@@ -121,9 +121,7 @@ def test_proxies_may_be_started_before_their_control_plane(tmp_path: Path) -> No
             for program, name in (service, "hello"), (waiting, "client"):
                 program.wait_for(f"certificate obtained identity=spiffe://cluster.local/ns/default/sa/{name}")
             waiting.wait_for("INFO ready")
-            deadline = time.monotonic() + 60
-            while finished(tmp_path, "proxy-status")[1].count("SYNCED") < 3:
-                assert time.monotonic() < deadline
+            until(lambda: finished(tmp_path, "proxy-status")[1].count("SYNCED") >= 3)
             assert service.stop() == waiting.stop() == control.stop() == 0
 
 

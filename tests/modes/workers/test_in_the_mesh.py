@@ -7,13 +7,13 @@ import sys
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.ports import free_port
-from tests.programs import PATIENCE, Program, finished, running
+from tests.programs import PATIENCE, Program, finished, running, until
 
 pytestmark = [
     pytest.mark.slow,
@@ -88,13 +88,6 @@ def test_a_mesh_of_workers(tmp_path: Path, app: int) -> None:
         assert control.stop() == 0
     recorded = (tmp_path / "state" / "calls.jsonl").read_text()
     assert HELLO in recorded, "the workers report the kinds of their calls"
-
-
-def until(true: Callable[[], object]) -> None:
-    deadline = time.monotonic() + PATIENCE
-    while not true():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 def test_workers_accept_on_loopback_after_the_sidecar_has_joined(tmp_path: Path, app: int) -> None:

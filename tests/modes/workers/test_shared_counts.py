@@ -15,7 +15,7 @@ from pathlib import Path
 import attrs
 import pytest
 
-from tests.programs import PATIENCE, Program, answering, finished, running
+from tests.programs import PATIENCE, Program, Waiting, answering, finished, running
 
 pytestmark = [
     pytest.mark.slow,
@@ -131,10 +131,10 @@ def test_they_keep_one_limit_and_nothing_is_lost(tmp_path: Path, control: Progra
         control.wait()
     with running(tmp_path, *command(tmp_path)) as again:
         again.wait_for("INFO serving")
-        deadline = time.monotonic() + PATIENCE
+        waiting = Waiting()
         # The control plane serves before it has read its store.
         while (asked := finished(tmp_path, "quota", "istio-system/plans", "--consumer", "alice", "-o", "json"))[0]:
-            assert time.monotonic() < deadline, asked
+            waiting.pause(asked)
         text = asked[1]
         (row,) = json.loads(text)
         assert row["used"] == [

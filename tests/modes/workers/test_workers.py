@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import http.client
+import itertools
 import os
 import re
 import select
@@ -12,7 +13,7 @@ import sys
 import threading
 import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Self
@@ -20,7 +21,7 @@ from typing import Self
 import pytest
 
 from meshd.modes.available_memory_and_cpus import processors
-from tests.programs import PATIENCE, Program, answering, finished_forked, running_forked
+from tests.programs import PATIENCE, Program, answering, finished_forked, running_forked, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux shares connections out among processes")
 
@@ -58,13 +59,6 @@ def workers_of(program: Program) -> list[int]:
     lists = Path(f"/proc/{program.process.pid}/task").glob("*/children")
     children = sorted(int(pid) for each in lists for pid in each.read_text().split())
     return [pid for pid in children if b"workers.worker" in Path(f"/proc/{pid}/cmdline").read_bytes()]
-
-
-def eventually(true: Callable[[], object], *, what: str) -> None:
-    deadline = time.monotonic() + PATIENCE
-    while not true():
-        assert time.monotonic() < deadline, what
-        time.sleep(0.02)
 
 
 def alive(pid: int) -> bool:
@@ -167,16 +161,16 @@ def test_a_killed_worker_takes_only_its_own_connections_along(tmp_path: Path) ->
     with gateway(tmp_path, "--access-log", "off") as (program, address, admin):
         first, second = workers_of(program)
         with Load(address) as load:
-            eventually(lambda: load.good > 100, what="traffic")
+            until(lambda: load.good > 100, what="traffic")
             counted = metric(admin, "istio_requests_total")
             os.kill(first, signal.SIGKILL)
             program.wait_for(r"a worker has ended; a new process replaces it worker=\d reason=SIGKILL")
-            eventually(lambda: len(workers_of(program)) == 2, what="a successor")
+            until(lambda: len(workers_of(program)) == 2, what="a successor")
             assert get(f"http://{admin}/ready") == "LIVE\n", "the other one serves meanwhile"
             assert metric(admin, "istio_requests_total") >= counted, "counters never go back"
-            eventually(lambda: metric(admin, "meshd_workers") == 2, what="a successor that serves")
+            until(lambda: metric(admin, "meshd_workers") == 2, what="a successor that serves")
             good = load.good
-            eventually(lambda: load.good > good + 100, what="traffic again")
+            until(lambda: load.good > good + 100, what="traffic again")
         # Each of four clients has one connection at a time; those that waited in the queue were served.
         assert len(load.failed) <= 4, load.failed
         assert second in workers_of(program)
@@ -193,7 +187,7 @@ def test_reloads_fail_no_request(tmp_path: Path) -> None:
             for number in range(10):
                 config.write_text(text.replace("hello", f"hello {number}"))
                 program.signal(signal.SIGHUP)
-                eventually(lambda: get(f"http://{address}/") == f"hello {number}", what="the new answer")  # noqa: B023
+                until(lambda: get(f"http://{address}/") == f"hello {number}", what="the new answer")  # noqa: B023
         assert load.failed == []
         assert load.good > 10
         config.write_text(text.replace("directResponse", "directRespons"))
@@ -218,7 +212,7 @@ def test_workers_end_when_their_supervisor_is_killed(tmp_path: Path) -> None:
         pids = workers_of(program)
         program.signal(signal.SIGKILL)
         program.wait()
-        eventually(lambda: not any(map(alive, pids)), what="no orphans")
+        until(lambda: not any(map(alive, pids)), what="no orphans")
         assert program.text.count("WARNING the supervisor has ended: draining") == 2
 
 
@@ -230,7 +224,7 @@ def test_a_second_signal_ends_all_at_once(tmp_path: Path) -> None:
         program.wait_for("INFO stopping")
         program.signal(signal.SIGTERM)
         assert program.wait() == 128 + signal.SIGTERM
-        eventually(lambda: not any(map(alive, pids)), what="no orphans")
+        until(lambda: not any(map(alive, pids)), what="no orphans")
 
 
 @pytest.mark.slow
@@ -272,7 +266,7 @@ def test_connections_are_limited_together(tmp_path: Path) -> None:
 
         for number in range(1, 9):
             connect()
-            eventually(lambda: metric(admin, "meshd_downstream_connections") == number, what="it is open")  # noqa: B023
+            until(lambda: metric(admin, "meshd_downstream_connections") == number, what="it is open")  # noqa: B023
         for client in (connect(), connect()):
             with suppress(ConnectionError):
                 assert client.recv(1) == b""
@@ -326,24 +320,25 @@ def test_a_limit_holds_within_two_percent_at_ten_times_the_load(tmp_path: Path) 
         host, _, port = address.rpartition(":")
         clients = [stack.enter_context(socket.create_connection((host, int(port)), PATIENCE)) for _ in range(12)]
         statuses: list[bytes] = []
-        spilled = 0.0
-        began = asked = time.monotonic()
+        rounds: list[tuple[float, float]] = []
         # A busy machine needs more time for these requests.
         while len(statuses) <= 10 * 60 * seconds:
-            # A full bucket gains nothing: what a busy machine kept this test from asking for in time is lost.
-            spilled += max(0.0, 60 * (time.monotonic() - asked) - 30)
-            asked = time.monotonic()
+            sent = time.monotonic()
             for client in clients:
                 client.sendall(question)
             for client in clients:
                 answer = client.recv(65536)
                 assert b"\r\n\r\n" in answer
                 statuses.append(answer[9:12])
+            rounds.append((sent, time.monotonic()))
             # Ten times the limit is enough; the machine has other things to do.
-            time.sleep(max(0.0, began + len(statuses) / 620 - time.monotonic()))
-        took = asked - began
+            time.sleep(max(0.0, rounds[0][0] + len(statuses) / 620 - time.monotonic()))
+        # The gateway counts each request at an unknown moment of its round. A full bucket gains no tokens in a long pause.
+        lost = sum(max(0.0, 60 * (ended - sent) - 15) for (sent, _), (_, ended) in itertools.pairwise(rounds))
+        least = 30 + 60 * (rounds[-1][0] - rounds[0][1]) - lost
+        most = 30 + 60 * (rounds[-1][1] - rounds[0][0])
         assert set(statuses) == {b"200", b"429"}
-        assert statuses.count(b"200") == pytest.approx(60 * took + 30 - spilled, rel=0.02)
+        assert 0.98 * least <= statuses.count(b"200") <= 1.02 * most
         program.stop()
 
 
@@ -398,7 +393,7 @@ def test_circuit_breakers_are_common(tmp_path: Path) -> None:
                 client.sendall(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
                 waiting.append(client)
                 # Answered, or on its way to the silent server: that is settled before the next one asks.
-                eventually(
+                until(
                     lambda: len(select.select(waiting, [], [], 0)[0]) + active(admin) == len(waiting),
                     what="a request to be somewhere",
                 )
