@@ -266,8 +266,8 @@ spec:
   template:
     metadata:
       labels:
+        istio: "ingressgateway"
         app: meshd-gateway
-        istio: ingressgateway
         sidecar.istio.io/inject: "true"
       annotations:
         inject.istio.io/templates: gateway

@@ -67,6 +67,19 @@ def test_the_gateway_can_see_the_addresses_of_clients() -> None:
     assert found["type"] == "LoadBalancer"
 
 
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        ({}, {"istio": "ingressgateway"}),
+        ({"istio": "ingress"}, {"istio": "ingress"}),
+        ({"tier": 1}, {"istio": "ingressgateway", "tier": "1"}),
+    ],
+)
+def test_the_gateway_gets_the_labels_that_gateways_select(given: dict[str, Any], expected: dict[str, str]) -> None:
+    pod = rendered(gateway={"podLabels": given})["Deployment", "meshd-gateway"]["spec"]["template"]
+    assert pod["metadata"]["labels"] == {"app": "meshd-gateway", "sidecar.istio.io/inject": "true", **expected}
+
+
 def test_a_gateway_can_be_left_out() -> None:
     assert ("Deployment", "meshd-gateway") not in rendered(gateway={"enabled": False})
 

@@ -1,7 +1,7 @@
 """Renders ``deploy/chart`` as ``helm template`` does: ``python -m tools.chart > deploy/meshd.yaml``.
 
 Helm uses Go's text/template. The chart only uses the supported part: values, ``default``, ``quote`` and ``toJson``,
-and ``if`` with ``not`` and ``else``. Anything else is an error, so the result is never wrong.
+``if`` with ``not`` and ``else``, and ``range`` over a map. Anything else is an error, so the result is never wrong.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import yaml
 CHART = Path(__file__).parents[1] / "deploy" / "chart"
 NAMESPACE = "meshd-system"
 ACTION = re.compile(r"(\n?[ \t]*)\{\{(-?)\s*(.*?)\s*(-?)\}\}", re.DOTALL)
+RANGE = re.compile(r"\s*\{\{- range \$name, \$value := (\S+) \}\}(.*?)\s*\{\{- end \}\}", re.DOTALL)
 HEAD = f"""# Generated from deploy/chart with `python -m tools.chart`. Edit the chart, not this file.
 apiVersion: v1
 kind: Namespace
@@ -32,7 +33,7 @@ def value_of(words: str, context: Mapping[str, Any]) -> Any:
     function, _, argument = first.rpartition(" ")
     if function not in {"", "not", "toJson"}:
         raise ValueError(f"{function!r} is not supported")
-    if argument.startswith("."):
+    if argument.startswith((".", "$")):
         found: Any = context
         for step in argument.strip(".").split("."):
             found = found[step]
@@ -50,8 +51,15 @@ def value_of(words: str, context: Mapping[str, Any]) -> Any:
     return found
 
 
+def _repeated(loop: re.Match[str], context: Mapping[str, Any]) -> str:
+    """The body of a ``range`` for each entry of a map, sorted by name as in Helm. The body must have no ``if``."""
+    entries = sorted(value_of(loop[1], context).items())
+    return "".join(render(loop[2], {**context, "$name": name, "$value": value}) for name, value in entries)
+
+
 def render(text: str, context: Mapping[str, Any]) -> str:
     """A template with its values."""
+    text = RANGE.sub(lambda loop: _repeated(loop, context), text)
     made: list[str] = []
     shown: list[bool] = []
     at = 0

@@ -43,6 +43,10 @@ validation:
 gateway:
   enabled: true
   replicas: 1
+  # The labels by which Gateways and policies select the gateway. Yours are added to this one, or replace its value.
+  # Do not set the label app: the Service needs app: meshd-gateway.
+  podLabels:
+    istio: ingressgateway
   # LoadBalancer, NodePort or ClusterIP.
   serviceType: LoadBalancer
   # What a cloud is told about its load balancer.

@@ -49,6 +49,7 @@ def installable(home: Path, cluster: Cluster) -> Path:
         "",
         "image=example.com/meshd:1,revision=next",
         "control.caSecret=cacerts,control.exposed=true,cluster=west,network=west-net",
+        "gateway.podLabels.istio=ingress,gateway.podLabels.tier=1",
         "gateway.enabled=false,control.trustDomain=example.com",
         "cluster=west,network=west-net,remote=192.0.2.1",
     ],

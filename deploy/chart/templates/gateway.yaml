@@ -39,8 +39,10 @@ spec:
   template:
     metadata:
       labels:
+        {{- range $name, $value := .Values.gateway.podLabels }}
+        {{ $name }}: {{ $value | quote }}
+        {{- end }}
         app: meshd-gateway
-        istio: ingressgateway
         sidecar.istio.io/inject: "true"
         {{- if .Values.revision }}
         istio.io/rev: {{ .Values.revision }}
