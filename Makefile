@@ -45,7 +45,7 @@ test-compiled: $(VENV)/.dev ## the fast tests with the modules of `make wheel-co
 	@rm -rf build/compiled
 	$(BIN)/python -m zipfile -e $(WHEEL) build/compiled
 	@cp -r $(filter-out meshd build dist,$(wildcard *)) .ci build/compiled
-	cd build/compiled && export PYTHONPATH=$$PWD && $(abspath $(BIN))/python -m meshd version | grep "compiled to C" && \
+	cd build/compiled && export PYTHONPATH=$$PWD MESHD_CORPUS=$${MESHD_CORPUS:-$(abspath ../shared/corpus)} && $(abspath $(BIN))/python -m meshd version | grep "compiled to C" && \
 		$(abspath $(BIN))/python -m pytest -q -n $(JOBS) --dist worksteal -m "not slow" $(ARGS)
 
 lint: $(VENV)/.dev ## ruff, and flake8-async's rules

@@ -50,18 +50,15 @@ class Load:
     sent: int = 0
     passed: list[float] = attrs.field(factory=list, repr=len)
     """When."""
-    slowest: float = 0.0
 
     def send(self, address: str) -> None:
         began = time.monotonic()
         with closing(http.client.HTTPConnection(address, timeout=PATIENCE)) as connection:
             for number in range(int(PACE * self.seconds)):
                 time.sleep(max(0.0, began + number / PACE - time.monotonic()))
-                asked = time.monotonic()
                 connection.request("GET", "/", headers={"x-api-key": "alice"})
                 answer = connection.getresponse()
                 answer.read()
-                self.slowest = max(self.slowest, time.monotonic() - asked)
                 self.sent += 1
                 if answer.status == 200:
                     self.passed.append(asked - began)
