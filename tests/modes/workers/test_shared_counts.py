@@ -56,6 +56,7 @@ class Load:
         with closing(http.client.HTTPConnection(address, timeout=PATIENCE)) as connection:
             for number in range(int(PACE * self.seconds)):
                 time.sleep(max(0.0, began + number / PACE - time.monotonic()))
+                asked = time.monotonic()
                 connection.request("GET", "/", headers={"x-api-key": "alice"})
                 answer = connection.getresponse()
                 answer.read()
