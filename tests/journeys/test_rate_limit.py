@@ -129,8 +129,8 @@ async def test_the_how_to(mesh: Mesh) -> None:
     mesh.service("ratelimit", counter(3), port=8081, protocol="grpc", namespace="infra")
     mesh.gateway()
     page = "rate-limits.md"
-    text = example(page, "app: reviews", "burst: 20", "by: [source.principal]")
-    shared = example(page, "app: reviews", "shared: true")
+    shared = example(page, "app: reviews", "shared: true", "requests: 100\n")
+    text = shared.replace("  shared: true\n", "") + example(page, "burst: 20", "by: [source.principal]")
     redis = example(page, "redis: redis.example:6379")
     service = example(page, "host: ratelimit.infra.svc.cluster.local")
     assert mesh.put(example(page, "name: clients", "paths: [/login]")) == ()

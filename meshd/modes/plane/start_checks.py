@@ -77,7 +77,11 @@ def check_state_directory(state: Path) -> None:
     private_files.ensure_directory(state)
     for path in _files_below(state):
         if not os.access(path, os.R_OK):
-            owner = private_files.user_name(path.stat().st_uid)
+            try:
+                owner = private_files.user_name(path.stat().st_uid)
+            except FileNotFoundError:
+                # Another control plane with this directory has renamed its temporary file.
+                continue
             user = private_files.user_name(os.geteuid())
             raise StartError(
                 f"{path}: the user {user} cannot read this file of the state directory, because it belongs to {owner}; "
@@ -94,7 +98,9 @@ def check_state_directory(state: Path) -> None:
 
 def _files_below(directory: Path) -> Iterator[Path]:
     def refuse(error: OSError) -> None:
-        raise StartError(f"{error.filename}: {private_files.permission_problem(Path(error.filename))}") from error
+        # A directory that is gone was a temporary one of another control plane.
+        if not isinstance(error, FileNotFoundError):
+            raise StartError(f"{error.filename}: {private_files.permission_problem(Path(error.filename))}") from error
 
     for folder, _, names in os.walk(directory, onerror=refuse):
         yield from (Path(folder, name) for name in names)

@@ -90,3 +90,23 @@ def test_a_disk_that_accepts_no_data(number: int, mend: str, tmp_path: Path, mon
     monkeypatch.setattr(start_checks.tempfile, "TemporaryFile", refuse)
     with pytest.raises(StartError, match=f"{os.strerror(number).lower()}; .*{mend}"):
         check_state_directory(tmp_path)
+
+
+def test_files_of_another_control_plane_can_disappear_during_the_check(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    state = tmp_path / "state"
+    (state / ".ca.new").mkdir(parents=True)
+    state.chmod(0o700)
+    (state / ".tokens.new").write_text("")
+    access = os.access
+
+    def renamed_meanwhile(path, mode, **options):
+        if Path(path).name == ".tokens.new":
+            Path(path).unlink()
+            (state / ".ca.new").rmdir()
+        return access(path, mode, **options)
+
+    monkeypatch.setattr(os, "access", renamed_meanwhile)
+    check_state_directory(state)
+    assert list(state.iterdir()) == []
