@@ -54,6 +54,13 @@ class Written:
     leaves: dict[str, Leaf] = attrs.field(factory=dict, repr=False)
 
 
+_CURRENT_CODECS: Final = Codecs(FORMAT)
+"""All caches share them, because to create codecs takes longer than to write a small snapshot.
+
+They leave nothing out, so they have no state that belongs to one snapshot.
+"""
+
+
 class EncodeMemo:
     """Caches the bytes of values, so that unchanged values are not encoded again.
 
@@ -66,7 +73,7 @@ class EncodeMemo:
     # turn and one for those before it; and in the same way the last written halves of shared configuration.
     def __init__(self, features: tuple[Feature, ...] = FEATURES) -> None:
         self._features = features
-        self._codecs: dict[int, Codecs] = {}
+        self._codecs: dict[int, Codecs] = {FORMAT: _CURRENT_CODECS} if features is FEATURES else {}
         self._now: dict[tuple[int, str, str, int], Leaf] = {}
         self._before: dict[tuple[int, str, str, int], Leaf] = {}
         self._last_now: dict[Hashable, Any] = {}
