@@ -177,7 +177,7 @@ def pytest_collection_finish() -> None:
 
 def pytest_runtest_logfinish() -> None:
     """So do the reports, and all that caches keep. One collection of them would take seconds."""
-    if next(_finished) % 50 == 0:
+    if next(_finished) % 100 == 0:
         gc.collect()
         gc.freeze()
 

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+import meshd
 
 CODE = """
 import sys
@@ -76,8 +79,12 @@ def test_what_cannot_be_read_is_made_anew(tmp_path: Path, damage) -> None:
 
 @pytest.mark.slow
 def test_it_can_be_made_before_the_first_start(tmp_path: Path) -> None:
-    environment = {**os.environ, "PYTHONPYCACHEPREFIX": str(tmp_path), "PYTHONDONTWRITEBYTECODE": "1"}
+    shutil.copytree(
+        Path(meshd.__file__).parent, tmp_path / "meshd", ignore=shutil.ignore_patterns("*.classes*", "*.so")
+    )
+    environment = {**os.environ, "PYTHONPATH": str(tmp_path), "PYTHONSAFEPATH": "1", "PYTHONDONTWRITEBYTECODE": "1"}
     subprocess.run([sys.executable, "-m", "meshd.attrs_bytecode_cache"], env=environment, check=True, timeout=120)
+    assert kept(tmp_path).is_file()
     code = (
         "from meshd.attrs_bytecode_cache import BYTECODE; BYTECODE.recall()\n"
         "import meshd.modes.proxies.sidecar, meshd.modes.proxies.control_plane_snapshots, meshd.modes.plane.control\n"

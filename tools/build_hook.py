@@ -36,6 +36,8 @@ def compile_modules(modules: list[str], made: Path) -> None:
     same_paths = f"-ffile-prefix-map={made}=."
     # Only Python's loader needs symbols of the extensions. Without the others, a process starts faster.
     no_symbols = "-fvisibility=hidden"
+    # Nobody can act on warnings about generated code, and the search for them takes a quarter of the time.
+    no_warnings = "-w"
 
     class ParallelCompiler(build_ext):
         """Compiles the files of an extension at the same time. The command of setuptools compiles one after the other."""
@@ -48,7 +50,7 @@ def compile_modules(modules: list[str], made: Path) -> None:
                     [source],
                     output_dir=self.build_temp,
                     include_dirs=ext.include_dirs,
-                    extra_postargs=[*ext.extra_compile_args, same_paths, no_symbols],
+                    extra_postargs=[*ext.extra_compile_args, same_paths, no_symbols, no_warnings],
                 )
 
             # The largest files first, so that no long one remains at the end.

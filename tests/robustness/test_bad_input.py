@@ -40,6 +40,8 @@ spec:
 LAUGHS = "a: &a [x, x]\n" + "".join(
     f"{chr(98 + n)}: &{chr(98 + n)} [*{chr(97 + n)}, *{chr(97 + n)}]\n" for n in range(20)
 )
+TOO_LARGE = "apiVersion: v1 # "
+"""The test adds 64 MiB."""
 
 BAD: dict[str, tuple[str | bytes, str]] = {
     "malformed": ("a: [1, 2\nb: }", r"bad\.yaml:\d+:\d+: error MD0001"),
@@ -51,7 +53,7 @@ BAD: dict[str, tuple[str | bytes, str]] = {
     "dashes": ("- " * 100_000, r"bad\.yaml:\d+:\d+: error MD0001"),
     "laughs": (LAUGHS, r"bad\.yaml:\d+:\d+: error MD0001"),
     "tag": ("a: !!python/object/apply:os.system [id]\n", r"bad\.yaml:\d+:\d+: error MD0001"),
-    "above the limit": ("apiVersion: v1 # " + "x" * 64 * 1024 * 1024, r"bad\.yaml:1:1: error MD0001"),
+    "above the limit": (TOO_LARGE, r"bad\.yaml:1:1: error MD0001"),
     "no kind": ("a: b\n", r"1 document configures no proxy, in \S*bad\.yaml"),
     "a list": ("- a\n- b\n", r"1 document configures no proxy, in \S*bad\.yaml"),
     "a number": ("5\n", r"bad\.yaml:\d+:\d+: error "),
@@ -144,6 +146,8 @@ def told(control: Program, before: int, pattern: str) -> list[str]:
 @pytest.mark.parametrize("name", BAD)
 def test_documents(home: Path, control: Program, url: str, name: str) -> None:
     content, pattern = BAD[name]
+    if content is TOO_LARGE:
+        content += "x" * 64 * 1024 * 1024
     bad = home / "store" / "bad.yaml"
     before = len(control.text)
     bad.write_bytes(content if isinstance(content, bytes) else content.encode())
