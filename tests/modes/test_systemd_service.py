@@ -27,9 +27,14 @@ from tests.programs import PATIENCE, answering, environment
 QUIET = ("--admin", "off", "--stats", "off", "--health", "off")
 
 
+def unused_descriptor() -> int:
+    """A number above all open descriptors of this process."""
+    return max(map(int, os.listdir("/dev/fd"))) + 1  # noqa: PTH208 - the names are numbers
+
+
 def given(*sockets: socket.socket, names: str = "", pid: int | None = None) -> tuple[dict[str, str], int]:
     """Sockets as systemd passes them: in a row, and told of in the environment."""
-    first = 200
+    first = unused_descriptor()
     for at, sock in enumerate(sockets):
         os.dup2(sock.fileno(), first + at)
     return {
@@ -75,10 +80,10 @@ def test_what_cannot_be_listened_at_is_told() -> None:
             environ, first = given(sock)
             with pytest.raises(StartError, match=message):
                 activated(environ, first=first)
-        os.dup2(file.fileno(), 200)
-        with pytest.raises(StartError, match="descriptor 200 is not a socket"):
-            activated({"LISTEN_PID": str(os.getpid()), "LISTEN_FDS": "1"}, first=200)
-        os.close(200)
+        first = os.dup2(file.fileno(), unused_descriptor())
+        with pytest.raises(StartError, match=f"descriptor {first} is not a socket"):
+            activated({"LISTEN_PID": str(os.getpid()), "LISTEN_FDS": "1"}, first=first)
+        os.close(first)
 
 
 @pytest.fixture
