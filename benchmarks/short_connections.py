@@ -1,4 +1,4 @@
-"""Clients that open a connection, send one request and disconnect, again and again: 200, or 20 with TLS."""
+"""200 clients that open a connection, send one request and disconnect, again and again."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ from benchmarks.lab import Lab
 from benchmarks.load import Door, wrk
 from benchmarks.targets import gateways
 
-CLIENTS = {"HTTP": 200, "HTTPS": 20}
-"""Fewer with TLS, because the load generator needs more time for a handshake than the proxies."""
+CLIENTS = 200
 STRETCH = 4
 """Runs are longer than elsewhere, because no connection is open at their beginning."""
 OVER_ENVOY = Goal(0.5, 0.8)
@@ -21,15 +20,15 @@ def cost(lab: Lab) -> list[Figure]:
     running = gateways(lab, "https", "meshd", "envoy")
     del running["direct"]
     figures = []
-    for scheme, clients in CLIENTS.items():
+    for scheme in ("HTTP", "HTTPS"):
         name = scheme.lower()
         # wrk verifies no certificates, but it needs a name for TLS.
         doors = {
             peer: Door(f"{name}://localhost:{each.ports[name]}/", each.pids, headers=("Connection: close",))
             for peer, each in running.items()
         }
-        samples = lab.interleaved(doors, partial(wrk, connections=clients, seconds=STRETCH * lab.terms.seconds))
-        what = f"{clients} clients that connect for each request, {scheme}"
+        samples = lab.interleaved(doors, partial(wrk, connections=CLIENTS, seconds=STRETCH * lab.terms.seconds))
+        what = f"{CLIENTS} clients that connect for each request, {scheme}"
         lab.say(table(what, samples))
         share = ratio(samples, "meshd", "envoy")
         if share is not None:
