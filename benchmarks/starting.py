@@ -46,6 +46,8 @@ def first_answer(application: int, environment: dict[str, str]) -> tuple[float, 
     sidecar = subprocess.Popen([*MESHD, "sidecar", "--service", "app", *addresses], env=environment, **QUIET)
     try:
         while not answers(port):
+            if sidecar.poll() is not None:
+                sys.exit(f"the sidecar ended with exit code {sidecar.returncode}: {' '.join(sidecar.args)}")
             time.sleep(0.002)
         taken = time.perf_counter() - began
         used = cpu_seconds(sidecar.pid)
