@@ -94,10 +94,10 @@ def test_renewed_under_requests_and_an_outage_longer_than_a_life(tmp_path: Path,
             assert tally.failures == []
             assert tally.statuses == {200}
             office.process.kill()
-            reason = wait_status(port, 503)
-            assert "certificate" in reason
+            # While only the server's certificate has expired, the client sees a reset and cannot know the reason.
             for each in there, here:
                 each.wait_for("ERROR the certificate has expired and cannot be renewed")
+            assert "this proxy's certificate expired" in wait_status(port, 503)
             with running(tmp_path, *control(api)) as again:
                 wait_status(port, 200)
                 for each in there, here:
