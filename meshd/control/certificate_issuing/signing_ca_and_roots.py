@@ -385,16 +385,19 @@ def open_authority(
     roots = Roots(state, wall_clock)
     own = OwnCa(state, trust_domain, wall_clock)
     source: Source = Given(plugin) if isinstance(plugin, CaMaterial) else plugin or own
+    created: CaMaterial | None = None
 
     def make(material: CaMaterial) -> CertificateAuthority:
         earlier = "".join(roots.remembered().values())
         ca = CertificateAuthority(material, trust_domain, wall_clock, lifetimes, earlier)
-        _try_out(ca, wall_clock)
+        # Only a CA from files or from elsewhere can have properties that TLS rejects.
+        if material != created:
+            _try_out(ca, wall_clock)
         return ca
 
     try:
         if source is own:
-            own.ensure()
+            created = own.ensure()
         _note_the_past(roots, state)
         authority = Authority(source, make, roots, wall_clock, extra_roots=extra_roots, lists=lists)
         if source is not own:

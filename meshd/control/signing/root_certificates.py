@@ -268,14 +268,17 @@ class OwnCa:
             found.append(0)
         return tuple(found)
 
-    def ensure(self) -> None:
-        """Create a root if there is none.
+    def ensure(self) -> CaMaterial | None:
+        """Create a root if there is none, and return it. None if there is one already.
 
         Raises:
             OSError: it cannot be written.
         """
-        if not self.directory.exists():
-            _make(self.directory, make_root(self.trust_domain, self.wall_clock()))
+        if self.directory.exists():
+            return None
+        material = make_root(self.trust_domain, self.wall_clock())
+        _make(self.directory, material)
+        return material
 
     def read(self) -> CaMaterial:
         """See ``Source``."""
