@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import atexit
 import contextlib
-import json
+import marshal
 import os
 import select
 import shutil
@@ -22,27 +22,12 @@ from functools import cache
 from pathlib import Path
 from typing import IO, NoReturn
 
+from tests import forked_command_client
+from tests.forked_command_client import LONGEST, ask, connect
+
 REAL = frozenset({"sidecar", "gateway", "agent", "demo", "run"})
 """These start as users start them: tests look at their memory, their start and their own processes."""
 PROXIES = frozenset({"sidecar", "gateway"})
-LONGEST = 1 << 18
-
-
-def connect(path: str) -> socket.socket:
-    channel = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    channel.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * LONGEST)
-    channel.connect(path)
-    return channel
-
-
-def ask(
-    channel: socket.socket, arguments: list[str], environment: dict[str, str], place: str, streams: list[int]
-) -> int:
-    """Start a command with these three streams. Returns its process ID."""
-    asked = json.dumps({"arguments": arguments, "environment": environment, "place": place}).encode()
-    assert len(asked) < LONGEST
-    socket.send_fds(channel, [asked], streams)
-    return int(channel.recv(16))
 
 
 class Forked:
@@ -123,18 +108,8 @@ def template() -> str:
 def script() -> str:
     """The text of an executable ``meshd`` for shells. Proxies are forks, too: no page measures their memory."""
     real = "|".join(sorted(REAL - PROXIES))
-    client = f"{sys.executable} -S -E {Path(__file__)} {template()}"
+    client = f"{sys.executable} -S -I {forked_command_client.__file__} {template()}"
     return f'#!/bin/sh\ncase "$1" in {real}) exec {sys.executable} -m meshd "$@";; *) exec {client} "$@";; esac\n'
-
-
-def follow(path: str, arguments: list[str]) -> NoReturn:
-    """Be the command for a shell: pass signals on, and end with its exit code."""
-    channel = connect(path)
-    pid = ask(channel, arguments, dict(os.environ), str(Path.cwd()), [0, 1, 2])
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, lambda received, _frame: os.kill(pid, received))
-    code = int(channel.recv(16))
-    sys.exit(code if code >= 0 else 128 - code)
 
 
 # The template process.
@@ -191,7 +166,7 @@ def serve(listener: socket.socket) -> None:
                 signal.signal(signal.SIGCHLD, signal.SIG_DFL)
                 for end in (listener, woken, wake, channel, *running.values()):
                     end.close()
-                become(json.loads(data), streams)
+                become(marshal.loads(data), streams)
             for stream in streams:
                 os.close(stream)
             running[pid] = channel
@@ -248,7 +223,4 @@ def become(asked: dict[str, object], streams: list[int]) -> NoReturn:
 
 
 if __name__ == "__main__":
-    if sys.argv[1].isdigit():
-        serve(socket.socket(fileno=int(sys.argv[1])))
-    else:
-        follow(sys.argv[1], sys.argv[2:])
+    serve(socket.socket(fileno=int(sys.argv[1])))
