@@ -13,7 +13,8 @@ import random
 import socket
 from collections.abc import Iterator
 
-NUMBERS = (*range(10_100, 15_000), *range(16_000, 20_000))
+NUMBERS = (*range(10_100, 15_000), *range(16_000, 17_000), *range(17_200, 20_000))
+"""Tests of ``--port-offset`` use the ports from 17000 to 17199."""
 WORKERS = 8
 
 

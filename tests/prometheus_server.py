@@ -20,6 +20,7 @@ import attrs
 import pytest
 
 from tests.ports import free_port
+from tests.programs import PATIENCE
 
 PROGRAM = shutil.which("prometheus")
 needs_prometheus = pytest.mark.skipif(PROGRAM is None, reason="there is no prometheus on PATH")
@@ -57,7 +58,7 @@ class Prometheus:
 
     def scraped(self, targets: int) -> None:
         """Wait until every target has been scraped, from its beginning to its end, after this call."""
-        since, deadline = time.time(), time.monotonic() + 20
+        since, deadline = time.time(), time.monotonic() + PATIENCE
         while True:
             active = self._get("targets", {"state": "active"})["activeTargets"]
             begun = [each for each in active if each["health"] == "up" and _seconds(each["lastScrape"]) > since]
@@ -68,7 +69,7 @@ class Prometheus:
 
     def _get(self, what: str, asked: Mapping[str, str]) -> dict[str, Any]:
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with opener.open(f"{self.url}/api/v1/{what}?{urllib.parse.urlencode(asked)}", timeout=60) as answer:
+        with opener.open(f"{self.url}/api/v1/{what}?{urllib.parse.urlencode(asked)}", timeout=PATIENCE) as answer:
             found: dict[str, Any] = json.load(answer)["data"]
             return found
 
@@ -99,7 +100,7 @@ def real_prometheus(folder: Path, files: Sequence[Path]) -> Iterator[Prometheus]
             stderr=log,
         )
     try:
-        until = time.monotonic() + 20
+        until = time.monotonic() + PATIENCE
         while b"Server is ready" not in (folder / "log").read_bytes():
             assert process.poll() is None, (folder / "log").read_text()
             assert time.monotonic() < until, "it does not start"
@@ -107,4 +108,4 @@ def real_prometheus(folder: Path, files: Sequence[Path]) -> Iterator[Prometheus]
         yield Prometheus(f"http://{address}")
     finally:
         process.terminate()
-        process.wait(20)
+        process.wait(PATIENCE)

@@ -13,6 +13,7 @@ import attrs
 import pytest
 
 from tests.ports import free_port
+from tests.programs import PATIENCE
 
 PROGRAM = shutil.which("redis-server")
 needs_redis = pytest.mark.skipif(PROGRAM is None, reason="there is no redis-server on PATH")
@@ -35,7 +36,7 @@ class RealRedis:
         port = () if "--port" in self.options else ("--port", str(self.port))
         log = self.folder / "log"
         self.process = subprocess.Popen([str(PROGRAM), *common, *port, "--logfile", str(log), *self.options])
-        until = time.monotonic() + 10
+        until = time.monotonic() + PATIENCE
         while not (log.exists() and "Ready to accept connections" in log.read_text()):
             assert self.process.poll() is None, log.read_text() if log.exists() else "it does not start"
             assert time.monotonic() < until, "it does not start"
@@ -46,7 +47,7 @@ class RealRedis:
         """End it."""
         if self.process is not None:
             self.process.terminate()
-            self.process.wait(10)
+            self.process.wait(PATIENCE)
             self.process = None
 
 

@@ -12,6 +12,7 @@ import pytest
 
 from benchmarks.figures import HEADING, Figure, Goal, Sample, medians, ratio, spreads, table, with_figures
 from benchmarks.load import _milliseconds
+from tests.programs import PATIENCE
 
 ROOT = Path(__file__).parents[1]
 
@@ -68,7 +69,7 @@ def test_times_of_the_load_generators() -> None:
 @pytest.mark.slow
 def test_what_a_change_costs_runs() -> None:
     command = [sys.executable, "-m", "benchmarks.changing", "20"]
-    done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True, timeout=60)
+    done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True, timeout=PATIENCE)
     assert done.returncode == 0, done.stderr
     steps = {line[:46].strip(): [cell != "-" for cell in line[46:].split()] for line in done.stdout.splitlines()[1:]}
     assert steps == {
@@ -83,7 +84,7 @@ def test_what_a_change_costs_runs() -> None:
 @pytest.mark.slow
 def test_what_hosts_that_change_cost_runs() -> None:
     command = [sys.executable, "-m", "benchmarks.hosts", "20"]
-    done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True, timeout=60)
+    done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True, timeout=PATIENCE)
     assert done.returncode == 0, done.stderr
     assert [float(cell) >= 0 for line in done.stdout.splitlines()[1:] for cell in line.split()[-2:]] == [True] * 10
 
@@ -95,7 +96,7 @@ def test_what_hosts_that_change_cost_runs() -> None:
 )
 def test_a_measurement_runs() -> None:
     command = [sys.executable, "-m", "benchmarks", "--only", "http1-16", "--rounds", "1", "--peers", "meshd", "--json"]
-    done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True, timeout=60)
+    done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True, timeout=PATIENCE)
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout) == {"http1-16": []}, "no Envoy, no ratio"
     assert "meshd" in done.stderr
@@ -104,7 +105,7 @@ def test_a_measurement_runs() -> None:
 @pytest.mark.slow
 def test_what_policies_cost_is_measured() -> None:
     command = [sys.executable, "-m", "benchmarks", "--only", "policies", "--rounds", "1", "--json"]
-    done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True, timeout=60)
+    done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True, timeout=PATIENCE)
     rules, checked = json.loads(done.stdout)["policies"]
     assert "verdict" in rules
     assert checked["value"] > 0
@@ -113,5 +114,5 @@ def test_what_policies_cost_is_measured() -> None:
 @pytest.mark.slow
 def test_a_start_is_measured() -> None:
     command = [sys.executable, "-m", "benchmarks.starting", "--starts", "1"]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True, timeout=50)
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True, timeout=PATIENCE)
     assert done.stdout.startswith("first answer after ")

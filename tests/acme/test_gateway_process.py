@@ -20,7 +20,7 @@ from cryptography import x509
 
 from tests.acme.fake_authority import FakeAuthority, Wanted
 from tests.certs.pki import make_ca
-from tests.programs import Program, running_forked
+from tests.programs import PATIENCE, Program, running_forked
 
 HOST = "shop.example.com"
 SITE = f"""
@@ -58,7 +58,7 @@ class Site:
         assert self.known.wait(60)
         if wanted.kind == "http-01":
             path = f"/.well-known/acme-challenge/{wanted.token}"
-            with closing(http.client.HTTPConnection("127.0.0.1", self.plain, timeout=30)) as connection:
+            with closing(http.client.HTTPConnection("127.0.0.1", self.plain, timeout=PATIENCE)) as connection:
                 connection.request("GET", path, headers={"host": wanted.host, "connection": "close"})
                 found = connection.getresponse().read().decode()
             return "" if found == wanted.key_authorization else "unauthorized"

@@ -21,7 +21,7 @@ import pytest
 
 from tests.demo.conftest import left_of
 from tests.demo.test_launcher import Browser
-from tests.programs import running
+from tests.programs import PATIENCE, running
 from tests.prometheus_server import Prometheus, needs_prometheus, real_prometheus
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_prometheus]
@@ -77,7 +77,7 @@ def echo(home: Path) -> Iterator[int]:
 
 def first_answer(port: int) -> None:
     """Wait until the service is called: its sidecar is ready before everybody has heard of it."""
-    deadline = time.monotonic() + 60
+    deadline = time.monotonic() + PATIENCE
     while True:
         try:
             assert call(port) == b"hello" * 3
@@ -89,7 +89,7 @@ def first_answer(port: int) -> None:
 
 
 def call(port: int) -> bytes:
-    with socket.create_connection(("127.0.0.1", port), timeout=60) as connection:
+    with socket.create_connection(("127.0.0.1", port), timeout=PATIENCE) as connection:
         connection.sendall(b"hello")
         return connection.makefile("rb").read()
 

@@ -17,7 +17,7 @@ import pytest
 
 from tests.corpus import corpus_path
 from tests.demo.conftest import Demo, left_of
-from tests.programs import Waiting, running, until
+from tests.programs import PATIENCE, Waiting, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -61,12 +61,12 @@ class Browser:
         )
         if user:
             self.opener.open(
-                url.replace("/productpage", "/login"), data=f"username={user}".encode(), timeout=15
+                url.replace("/productpage", "/login"), data=f"username={user}".encode(), timeout=PATIENCE
             ).close()
 
     def look(self) -> Seen:
         began = time.monotonic()
-        with self.opener.open(self.url, timeout=60) as answer:
+        with self.opener.open(self.url, timeout=PATIENCE) as answer:
             return Seen(str(answer.read(), "utf-8"), time.monotonic() - began)
 
     def until(self, good: Callable[[Seen], bool], row: int = 6) -> None:
@@ -196,7 +196,7 @@ def test_whoever_is_killed_comes_back(url: str, demo: Demo, store: Path, words: 
     browser.until(three)
     deaths = demo.program.text.count(f"{name} ended (SIGKILL)")
     os.kill(process_of(demo.directory, *words), signal.SIGKILL)
-    deadline = time.monotonic() + 30
+    deadline = time.monotonic() + PATIENCE
     while demo.program.text.count(f"{name} ended (SIGKILL)") == deaths:
         assert time.monotonic() < deadline
         time.sleep(0.05)
@@ -258,7 +258,7 @@ def test_two_tours_at_once_see_everything_and_leave_nothing(tmp_path: Path) -> N
 
 def test_the_console_is_there(demo: Demo) -> None:
     console = demo.program.wait_for(r"map +(http://127\.0\.0\.1:\d+/)\n")[1]
-    assert b"<title>meshd</title>" in urllib.request.urlopen(console, timeout=60).read()
+    assert b"<title>meshd</title>" in urllib.request.urlopen(console, timeout=PATIENCE).read()
 
 
 def test_killing_the_demo_kills_its_processes(tmp_path: Path) -> None:
@@ -266,7 +266,7 @@ def test_killing_the_demo_kills_its_processes(tmp_path: Path) -> None:
         program.wait_for("Ctrl-C ends the demo")
         program.signal(signal.SIGKILL)
         program.wait()
-        deadline = time.monotonic() + 60
+        deadline = time.monotonic() + PATIENCE
         while left_of(tmp_path / "d"):
             assert time.monotonic() < deadline, left_of(tmp_path / "d")
             time.sleep(0.1)

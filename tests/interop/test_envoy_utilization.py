@@ -14,6 +14,7 @@ import pytest
 from meshd.snapshot.cluster import BackendUtilization, Cluster, Endpoint, EndpointGroup
 from meshd.snapshot.snapshot import Snapshot
 from tests.interop.translated import calling
+from tests.programs import PATIENCE
 
 pytestmark = pytest.mark.slow
 
@@ -47,8 +48,8 @@ def test_a_busy_endpoint_gets_fewer_requests(tmp_path: Path) -> None:
     group = EndpointGroup("web", tuple(Endpoint("127.0.0.1", each.server_port) for each in servers))
     try:
         with calling(tmp_path, Snapshot(clusters=(Cluster("web", utilization=settings),), endpoints=(group,))) as ports:
-            client = http.client.HTTPConnection("127.0.0.1", ports["web"], timeout=60)
-            deadline = time.monotonic() + 60
+            client = http.client.HTTPConnection("127.0.0.1", ports["web"], timeout=PATIENCE)
+            deadline = time.monotonic() + PATIENCE
             found: Counter[bytes] = Counter()
             while time.monotonic() < deadline and not 80 <= found[b"0.1"] <= 95:
                 found.clear()

@@ -20,9 +20,7 @@ def test_the_slow_workload_is_found(place: dict[str, str], tmp_path: Path) -> No
     assert text.count(TOP) == 1
     # The first row below the head of the table.
     text = text.replace(TOP, "meshd top --sort time | sed -n 2p | grep ratings-v1\n")
-    # The demo ends when it is not ready after 30 seconds, which a busy machine may need.
-    demo = "meshd demo --dir bookinfo --visits 1h"
-    text = text.replace(demo, f"sh -c 'until {demo} --port 127.0.0.1:8080; do rm -rf bookinfo; done'")
-    # A new start of the demo would lose a file that was copied before.
+    text = text.replace("--visits 1h", "--visits 1h --port 127.0.0.1:8080")
+    # The demo runs in the background, and creates the directory.
     text = text.replace("cp bookinfo/", "curl --silent --fail http://127.0.0.1:8080/productpage && cp bookinfo/")
     play(steps(text, ("8080",)), place, tmp_path)

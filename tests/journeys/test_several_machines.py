@@ -18,7 +18,7 @@ import pytest
 
 from tests.journeys.pages import HOW_TO, run, start
 from tests.namespaces import PATH, Namespace, connect, make, reason_against, unmake
-from tests.programs import environment, until
+from tests.programs import PATIENCE, environment, until
 
 BLOCK = re.compile(
     r"^(?:Save this as \*\*(?P<file>[^*]+)\*\* on the (?P<place>first|second) machine[^\n]*\n\n)?"
@@ -65,7 +65,7 @@ class Machine:
         for process in self._running:
             os.killpg(process.pid, signal.SIGINT)
         for process in self._running:
-            process.wait(timeout=60)
+            process.wait(timeout=PATIENCE)
         for log in sorted(self.home.glob("log-*")):
             print(f"{log}:\n{log.read_text(errors='replace')}")  # noqa: T201 - pytest shows it when the test fails
 
@@ -165,7 +165,7 @@ def test_the_mesh_survives_its_network(machines: tuple[Machine, Machine]) -> Non
 
     # The cable is out: the second machine leaves by its lease, and is back as soon as it is heard.
     second.namespace.run("iptables", "-I", "INPUT", "-i", "mesh0", "-j", "DROP")
-    deadline = time.monotonic() + 60
+    deadline = time.monotonic() + PATIENCE
     while registered(first) != {"client"}:
         assert time.monotonic() < deadline
         time.sleep(0.5)

@@ -105,7 +105,7 @@ async def test_without_a_control_plane_it_speaks_mutual_tls(machine: Machine, tm
         with running(tmp_path, "sidecar", *flags, *OWN_PORTS) as it:
             it.wait_for("mutual TLS is available")
             port = int(it.wait_for(r"virtualInbound=127\.0\.0\.1:(\d+)")[1])
-            client = http.client.HTTPSConnection("127.0.0.1", port, context=context, timeout=20)
+            client = http.client.HTTPSConnection("127.0.0.1", port, context=context, timeout=PATIENCE)
             client.request("GET", "/", headers={"host": "reviews"})
             answer = client.getresponse()
             answer.read()

@@ -14,6 +14,7 @@ import pytest
 
 from meshd.demo.launcher import stops_demo
 from meshd.modes.process_signals import Effect, RedirectedStreams, effect_of, handled_signals, name_of
+from tests.programs import PATIENCE
 
 PROGRAM = """
 import trio
@@ -123,7 +124,7 @@ def process(tmp_path: Path) -> Iterator[subprocess.Popen[bytes]]:
 
 
 def wait_for(log: Path, text: str) -> None:
-    deadline = time.monotonic() + 30
+    deadline = time.monotonic() + PATIENCE
     while text not in (log.read_text() if log.exists() else ""):
         assert time.monotonic() < deadline, f"no {text!r} in {log.read_text() if log.exists() else log}"
         time.sleep(0.01)
@@ -170,7 +171,7 @@ def test_a_signal_that_ends_a_process_is_logged(
     process: subprocess.Popen[bytes], tmp_path: Path, name: str, line: str
 ) -> None:
     process.send_signal(signal.Signals[name])
-    process.wait(10)
+    process.wait(PATIENCE)
     assert line in (tmp_path / "log").read_text()
 
 

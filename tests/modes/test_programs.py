@@ -110,15 +110,15 @@ def test_default_ports_give_way(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_sidecar_keeps_the_ports_of_its_offset(tmp_path: Path) -> None:
-    sidecar = ("sidecar", "--port-offset", "12300", "--upstream")
+    sidecar = ("sidecar", "--port-offset", "2000", "--upstream")
     with running_forked(tmp_path, *sidecar, ":1") as first:
         ready = first.wait_for("INFO ready.*")[0]
-        assert all(f":{port}" in ready for port in (27300, 27301, 27306, 27321, 27390)), ready
+        assert all(f":{port}" in ready for port in (17000, 17001, 17006, 17021, 17090)), ready
         code, text = finished_forked(tmp_path, *sidecar, ":2")
         assert code == 78
         assert "needs its own --port-offset" in one_line(text)
         with running_forked(tmp_path, *sidecar, ":1", "--takeover") as second:
-            assert ":27306" in second.wait_for("INFO ready.*")[0]
+            assert ":17006" in second.wait_for("INFO ready.*")[0]
             assert first.wait() == 0
             assert second.stop() == 0
 

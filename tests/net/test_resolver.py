@@ -9,6 +9,7 @@ import trio
 from meshd.errors import ConnectionLost
 from meshd.net.address import is_ip_literal
 from meshd.net.resolver import SystemResolver, has_route, system_lifetime, system_look_up
+from tests.programs import PATIENCE
 
 
 class Names:
@@ -103,7 +104,7 @@ async def test_one_look_up_for_many_askers_and_a_cancelled_one_harms_no_other():
     release = threading.Event()
 
     def look_up(name: str) -> tuple[str, ...]:
-        release.wait(10)
+        release.wait(PATIENCE)
         return ("10.0.0.1",)
 
     resolver = SystemResolver(look_up=look_up)
@@ -139,7 +140,7 @@ async def test_look_ups_are_bounded_in_number_and_time(clock):
         nonlocal running, most
         running += 1
         most = max(most, running)
-        release.wait(10)
+        release.wait(PATIENCE)
         running -= 1
         return ("10.0.0.1",)
 

@@ -20,6 +20,7 @@ from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.net.tcp_network import open_socket_network
 from tests.fakes import FakeClient
+from tests.programs import PATIENCE
 
 REQUEST = b"GET / HTTP/1.1\r\nhost: %b\r\n\r\n"
 PAUSE = 0.05
@@ -77,7 +78,7 @@ def under_load(
         yield tally
     finally:
         stop.set()
-        thread.join(30)
+        thread.join(PATIENCE)
         assert not thread.is_alive()
 
 

@@ -27,6 +27,7 @@ from meshd.modes.process_runtime import ProcessDependencies, listen, open_depend
 from meshd.modes.proxy_and_node_agent_settings import Listening
 from meshd.net.address import Address
 from meshd.net.socket_handover import Channel
+from tests.programs import PATIENCE
 
 WHO = ProcessIdentity("gateway", "default", "door")
 
@@ -146,7 +147,7 @@ async def test_systemd_hears_who_the_service_is_now(start: Start, environ: dict[
     await start("old")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(str(tmp_path / "notify"))
-        systemd.settimeout(30)
+        systemd.settimeout(PATIENCE)
         environ["NOTIFY_SOCKET"] = str(tmp_path / "notify")
         await start("new", takeover=True)
         said = [await trio.to_thread.run_sync(systemd.recv, 100) for _ in range(2)]

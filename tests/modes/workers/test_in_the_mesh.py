@@ -94,11 +94,11 @@ def test_workers_accept_on_loopback_after_the_sidecar_has_joined(tmp_path: Path,
     """Without --inbound, the port is reserved on loopback first. The kernel prefers this socket while it is open."""
     (tmp_path / "store").mkdir()
     where = ("--listen", "127.0.0.1:0", "--console", "off")
-    hello = ("sidecar", "--upstream", f":{app}", "--service", "hello", "--port-offset", "12400", *QUIET)
+    hello = ("sidecar", "--upstream", f":{app}", "--service", "hello", "--port-offset", "2100", *QUIET)
     with running(tmp_path, "control", "--store", str(tmp_path / "store"), *where) as control:
         control.wait_for("INFO serving")
         with running(tmp_path, *hello) as server:
             server.wait_for("INFO ready")
-            until(lambda: call("127.0.0.1:27406")[0] == 200)
-            assert {call("127.0.0.1:27406")[0] for _ in range(20)} == {200}
+            until(lambda: call("127.0.0.1:17106")[0] == 200)
+            assert {call("127.0.0.1:17106")[0] for _ in range(20)} == {200}
             assert server.stop() == 0
