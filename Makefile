@@ -40,11 +40,11 @@ test-slow: $(VENV)/.dev ## the tests that take longer or need other programs
 test-long: $(VENV)/.dev ## many more random cases, for minutes: before a release
 	$(BIN)/pytest -n $(JOBS) --dist worksteal -m "long or hypothesis" --hypothesis-profile=thorough $(ARGS)
 
-# Python finds the modules of the wheel only outside of the checkout.
+# Python finds the modules of the wheel only outside of the checkout. `*.pyc.*` are temporary files of other test runs.
 test-compiled: $(VENV)/.dev ## the fast tests with the modules of `make wheel-compiled`
 	@rm -rf build/compiled
 	$(BIN)/python -m zipfile -e $(WHEEL) build/compiled
-	@cp -r $(filter-out meshd build dist,$(wildcard *)) .ci build/compiled
+	@tar --create --exclude='*.pyc.*' $(filter-out meshd build dist,$(wildcard *)) .ci | tar --extract --directory build/compiled
 	cd build/compiled && export PYTHONPATH=$$PWD MESHD_CORPUS=$${MESHD_CORPUS:-$(abspath ../shared/corpus)} && $(abspath $(BIN))/python -m meshd version | grep "compiled to C" && \
 		$(abspath $(BIN))/python -m pytest -q -n $(JOBS) --dist worksteal -m "not slow" $(ARGS)
 
