@@ -72,7 +72,7 @@ def why_unknown(world: MeshConfiguration, view: DecidingProxy, call: Call, decis
             return (
                 f"in the namespace {view.scope.namespace}, the name of the service {call.host} is {' or '.join(called)}"
             )
-        more = "" if world.complete else ": if another file defines it, pass that file with --config"
+        more = "" if world.complete else ": if another file defines it, pass that file with --file"
         return f"no Service or ServiceEntry has the host {call.host}{_like(world, call.host)}{more}"
     ports = sorted({port.number for service in known for port in service.ports})
     if call.port not in ports:

@@ -198,9 +198,28 @@ def trace_hops(world: MeshConfiguration, view: DecidingProxy, call: Call, *, fur
     while further and len(hops) < MOST_HOPS and hops[-1].view.mode is not Direction.INBOUND:
         found = _next(world, hops[-1])
         if found is None:
+            hops[-1] = _with_unchecked_policies(world, hops[-1])
             break
         hops.append(found)
     return tuple(hops)
+
+
+def _with_unchecked_policies(world: MeshConfiguration, last: Hop) -> Hop:
+    """Add a note if the call goes to a service without a known workload, so that access policies may still deny it."""
+    cluster = _cluster(world, last)
+    if last.decision.verdict is not Verdict.ALLOW or cluster is None or cluster.external:
+        return last
+    service = world.service(cluster, last.view.scope)
+    if service is None or service.source is not Source.WORKLOADS or _servers(world, last, cluster, service):
+        return last
+    namespaces = (service.namespace, world.mesh.root_namespace)
+    if not any(each.namespace in namespaces for each in world.mesh.authorization_policies):
+        return last
+    note = (
+        f"no workload of {service.host} is known, so its access policies are not checked; "
+        "add a file with its Deployment or WorkloadEntry"
+    )
+    return attrs.evolve(last, notes=(*last.notes, note))
 
 
 def _next(world: MeshConfiguration, last: Hop) -> Hop | None:

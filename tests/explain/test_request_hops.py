@@ -79,7 +79,7 @@ def test_one_of_several_workloads_that_refuses_is_told() -> None:
             "http://revews/",
             (
                 "no Service or ServiceEntry has the host revews, but there is reviews: if another file defines it, pass "
-                "that file with --config"
+                "that file with --file"
             ),
         ),
         ("http://reviews:81/", "reviews.default.svc.cluster.local has no port 81, only 80"),
@@ -92,6 +92,26 @@ def test_what_the_mesh_does_not_know_is_said(url: str, note: str) -> None:
     hop = told(from_="default/web", url=url).hops[0]
     assert hop.note.startswith(note)
     assert bool(hop.note) == bool(note)
+
+
+WITHOUT_WORKLOADS = """
+apiVersion: v1
+kind: Service
+metadata: {name: ratings}
+spec: {selector: {app: ratings}, ports: [{name: http, port: 80}]}
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: {name: nobody, namespace: %s}
+"""
+
+
+@pytest.mark.parametrize(("namespace", "noted"), [("default", True), ("istio-system", True), ("other", False)])
+def test_policies_that_are_not_checked_are_noted(namespace: str, noted: bool) -> None:
+    found = told(WITHOUT_WORKLOADS % namespace, "http://ratings/", from_="default/web")
+    assert found.verdict is Verdict.ALLOW
+    assert ("its access policies are not checked" in explanation_text(found)) is noted
+    assert "not checked" not in explanation_text(told(WITHOUT_WORKLOADS % namespace, from_="default/web"))
 
 
 HIDDEN = """

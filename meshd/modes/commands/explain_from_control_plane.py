@@ -52,7 +52,7 @@ def ask(control: str, questions: Sequence[ExplainRequest], texts: dict[str, bool
         StartError: the control plane does not respond (exit code 69).
         InvalidRequestSpec: it rejects the calls as not valid.
     """
-    service = control_plane_client.resolve_control_plane(control, otherwise="explain files with --config PATH")
+    service = control_plane_client.resolve_control_plane(control, otherwise="explain files with --file PATH")
     calls = batches([question.to_data() for question in questions])
     bodies = [json.dumps({"calls": batch, "text": texts}).encode() for batch in calls]
     try:
