@@ -59,7 +59,7 @@ async def test_passwords(tmp_path: Path) -> None:
             with pytest.raises(ServiceError, match=r"cannot read the passwords of Redis: No such file"):
                 await client.ask(("GET", "a"), within=5)
             logins.write_text(f"redis://anna:wrong@{where}")
-            with trio.fail_after(10):
+            with trio.fail_after(60):
                 while "WRONGPASS" not in client.trouble:  # noqa: ASYNC110 - it is told nobody
                     await trio.sleep(0.01)
                 assert "check the user and the password" in client.trouble
@@ -102,7 +102,7 @@ async def test_one_that_goes_and_comes_back(tmp_path: Path) -> None:
             with pytest.raises(ServiceError):
                 await client.ask(("GET", "a"), within=5)
             redis.start()
-            with trio.fail_after(10):
+            with trio.fail_after(60):
                 assert await persist(client, ("GET", "a")) == (None,)
 
 

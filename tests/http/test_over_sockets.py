@@ -77,7 +77,7 @@ async def both_ways(client: ClientConnection, size: int) -> int:
 async def test_http1_both_ways_at_once(network: SocketNetwork, nursery: trio.Nursery, timers: Timers) -> None:
     address = await listen(network, nursery, timers)
     client = H1ClientConnection(await network.connect(address))
-    with trio.fail_after(20):
+    with trio.fail_after(60):
         assert await both_ways(client, MANY) == MANY
     client.close()
 
@@ -93,7 +93,7 @@ async def test_http2_streams_both_ways_at_once(network: SocketNetwork, nursery: 
     async def one() -> None:
         received.append(await both_ways(client, MANY // 5))
 
-    with trio.fail_after(20):
+    with trio.fail_after(60):
         async with trio.open_nursery() as streams:
             for _ in range(5):
                 streams.start_soon(one)

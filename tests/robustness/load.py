@@ -89,7 +89,7 @@ async def _ask_http2(client: FakeClient, where: Address, tally: Tally) -> None:
 async def _repeat(ask: Callable[[], Awaitable[None]], tally: Tally, stop: threading.Event) -> None:
     while not stop.is_set():
         try:
-            with trio.fail_after(10):
+            with trio.fail_after(PATIENCE):
                 await ask()
         except (MeshdError, OSError, trio.BrokenResourceError, trio.TooSlowError) as error:
             tally.failures.append(f"{time.monotonic():.3f} {type(error).__name__}: {error}")

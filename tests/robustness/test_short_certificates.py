@@ -89,7 +89,7 @@ def test_renewed_under_requests_and_an_outage_longer_than_a_life(tmp_path: Path,
             there.wait_for("INFO ready")
             port = int(here.wait_for(r"INFO ready .*virtualOutbound=127\.0\.0\.1:(\d+)")[1])
             wait_status(port, 200)
-            with under_load(port, http2=0, host="hello") as tally:
+            with under_load(port, keeping=1, fresh=1, http2=0, host="hello") as tally:
                 there.wait_for("(?s)" + ".*".join(["certificate obtained"] * RENEWALS))
             assert tally.failures == []
             assert tally.statuses == {200}

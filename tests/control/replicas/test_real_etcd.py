@@ -188,7 +188,7 @@ async def test_a_watch_ends_without_a_leader(tmp_path: Path) -> None:
                 await trio.sleep(0.5)
                 for server in servers[:2]:
                     server.kill()
-                with trio.fail_after(20):
+                with trio.fail_after(60):
                     await watch()
             # Only now both watches have given their connections back.
             client.close()

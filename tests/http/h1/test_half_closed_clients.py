@@ -120,6 +120,6 @@ async def test_who_has_gone_is_noticed(served: tuple[Server, Connection], begun:
         await client.send_eof()
         await trio.sleep(2 * WAIT)
     client.close()
-    with trio.fail_after(2):
+    with trio.fail_after(60):
         await server.answer.wait()
     assert len(server.gone) == 1

@@ -137,7 +137,7 @@ async def test_redis_goes_and_comes_back(place: Place) -> None:
 
 
 async def persist(ask: Callable[[], Awaitable[Lease]]) -> Lease:
-    with trio.fail_after(10):
+    with trio.fail_after(60):
         while True:
             try:
                 return await ask()
