@@ -154,7 +154,8 @@ class Plan:
 
 
 def _app(workload: Workload) -> Member:
-    command = ("meshd.demo.bookinfo_process", workload.service, "--version", workload.version)
+    modules = ("meshd.modes.child_process_start", "meshd.demo.bookinfo_process")
+    command = (*modules, workload.service, "--version", workload.version)
     where = ("--listen", f"{HOST}:{workload.app}", "--mesh", f"{HOST}:{workload.outbound}")
     return Member(workload.name, command + where)
 

@@ -29,7 +29,7 @@ SECONDS = 1.0
 KIB = 1024
 MIB = 1024 * KIB
 
-COMMAND = (sys.executable, "-m", "meshd.modes.workers.worker")
+COMMAND = (sys.executable, "-m", "meshd.modes.child_process_start", "meshd.modes.workers.worker")
 SILENCE = 60 * SECONDS
 """Seconds.
 
