@@ -141,7 +141,11 @@ def test_files_of_the_sample_are_live(
 
 @pytest.mark.parametrize(
     ("name", "version", "percent"),
-    [("reviews-90-10", "reviews-v2", 10), ("reviews-80-20", "reviews-v2", 20), ("reviews-50-v3", "reviews-v3", 50)],
+    [
+        ("reviews-50-v3", "reviews-v3", 50),
+        pytest.param("reviews-90-10", "reviews-v2", 10, marks=pytest.mark.long),
+        pytest.param("reviews-80-20", "reviews-v2", 20, marks=pytest.mark.long),
+    ],
 )
 def test_weights(url: str, store: Path, name: str, version: str, percent: int) -> None:
     apply(store, f"virtual-service-{name}")
@@ -181,12 +185,13 @@ def test_a_broken_file_changes_nothing(url: str, store: Path) -> None:
 @pytest.mark.parametrize(
     ("words", "name"),
     [
-        (("meshd", "control"), "control"),
         (("meshd", "gateway"), "gateway"),
         (("sidecar", "productpage"), "productpage-v1.sidecar"),
-        (("sidecar", "ratings"), "ratings-v1.sidecar"),
         (("meshd.demo.bookinfo_process", "productpage"), "productpage-v1"),
-        (("meshd.demo.bookinfo_process", "details", "v1"), "details-v1"),
+        pytest.param(("meshd.demo.bookinfo_process", "details", "v1"), "details-v1", marks=pytest.mark.long),
+        # Each tour kills the control plane and the sidecar of a backend, too.
+        pytest.param(("meshd", "control"), "control", marks=pytest.mark.long),
+        pytest.param(("sidecar", "ratings"), "ratings-v1.sidecar", marks=pytest.mark.long),
     ],
     ids=lambda value: value if isinstance(value, str) else None,
 )
