@@ -53,7 +53,9 @@ install() {
     # Dependency groups came with pip 25.1.
     "$venv/bin/python" -m pip install --quiet --upgrade "pip>=25.1"
     # shellcheck disable=SC2086
-    "$venv/bin/python" -m pip install --quiet -c constraints.txt $arguments -e .
+    "$venv/bin/python" -m pip install --quiet --no-compile -c constraints.txt $arguments -e .
+    # pip would compile with one processor. Some packages contain files for other versions of Python, which do not compile.
+    "$venv/bin/python" -m compileall -qq -j 0 "$venv/lib" >/dev/null 2>&1 || true
 }
 
 groups="$*"
@@ -62,6 +64,6 @@ echo "meshd: preparing $venv; this takes a while, but only once" >&2
 [ -x "$venv/bin/python" ] || make_venv
 install
 # An editable install leaves our own modules uncompiled; a sidecar that compiles first starts twice as slowly.
-"$venv/bin/python" -m compileall -q meshd
+"$venv/bin/python" -m compileall -q -j 0 meshd
 # What attrs writes for them is kept as well.
 "$venv/bin/python" -m meshd.attrs_bytecode_cache
