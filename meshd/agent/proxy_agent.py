@@ -236,7 +236,10 @@ class Agent:
             each.soon()
 
     async def leave(self) -> None:
-        """Unregister the proxy at each control plane. Takes at most ``leave_timeout``, and never fails."""
+        """Unregister the proxy at each control plane. Takes at most ``leave_timeout``, and never fails.
+
+        Cancel ``run`` first, because its next poll would register the proxy again.
+        """
         async with trio.open_nursery() as nursery:
             for address, registering in self._registering.items():
                 nursery.start_soon(registering.leave, self._channel(at=ControlPlaneFailover((address,))))

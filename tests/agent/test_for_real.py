@@ -18,6 +18,7 @@ from meshd.net.resolver import SystemResolver
 from meshd.net.tcp_network import open_socket_network
 from meshd.snapshot.snapshot import Snapshot
 from tests.agent.rig import ControlRig, mark_of, snapshot
+from tests.programs import PATIENCE
 
 
 @pytest.mark.slow
@@ -32,7 +33,7 @@ async def test_join_poll_and_leave(tmp_path: Path) -> None:
         applied = trio.Event()
 
     loopback = Address("127.0.0.1", 0)
-    with trio.fail_after(30):
+    with trio.fail_after(PATIENCE):
         async with open_socket_network() as network, trio.open_nursery() as nursery:
             control = ControlRig(network, tmp_path / "control", time.time, listen=loopback, operators=loopback)
             await control.start(nursery)
@@ -50,13 +51,16 @@ async def test_join_poll_and_leave(tmp_path: Path) -> None:
                 config, AgentDependencies(network, SystemResolver(), Random(3), ChildKeyMaker(), time.time), apply
             )
             first = applied
-            nursery.start_soon(agent.run)
-            await first.wait()
-            assert agent.status.spiffe_id == "spiffe://cluster.local/ns/default/sa/reviews"
-            second = applied
-            control.publish(reviews=snapshot("two"))
-            await second.wait()
-            assert [mark_of(each) for each in seen] == ["one", "two"]
+            async with trio.open_nursery() as running:
+                running.start_soon(agent.run)
+                await first.wait()
+                assert agent.status.spiffe_id == "spiffe://cluster.local/ns/default/sa/reviews"
+                second = applied
+                control.publish(reviews=snapshot("two"))
+                await second.wait()
+                assert [mark_of(each) for each in seen] == ["one", "two"]
+                # A proxy does the same before it leaves, because the next poll would register it again.
+                running.cancel_scope.cancel()
             await agent.leave()
             assert len(control.nodes) == 0
             nursery.cancel_scope.cancel()
