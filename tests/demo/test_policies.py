@@ -54,8 +54,13 @@ def test_rate_limits(url: str, store: Path) -> None:
     enforce(store, "mixer-rule-productpage-ratelimit")
     until(lambda: ask(url)[0] == 429)
     assert ask(url)[1] == "RESOURCE_EXHAUSTED:Quota is exhausted for: requestcountquota"
-    time.sleep(5.2)
-    assert [ask(url)[0] for _ in range(3)] == [200, 200, 429]
+
+    def two_in_a_new_window() -> bool:
+        time.sleep(5.2)
+        return [ask(url)[0] for _ in range(3)] == [200, 200, 429]
+
+    # On a busy machine, the three requests can fall into two windows.
+    until(two_in_a_new_window, "the limit is not two requests")
 
 
 CONTROL_HEADERS = """

@@ -19,6 +19,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 PAGES = 12
 """Of three versions of the reviews two ask for ratings."""
+PROXIES = 7
+"""The gateway, and the sidecars of productpage, details, ratings and three versions of reviews."""
 
 TRACES = """
 apiVersion: v1
@@ -78,12 +80,11 @@ def test_a_page_is_one_trace(url: str, store: Path, collector: tuple[int, list[T
     (store / "traces.yaml").write_text(TRACES % port)
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     waiting = Waiting()
-    while not told:
+    # Each proxy gets the configuration at its own time.
+    while len({span.tags["node_id"] for span in list(told) if "node_id" in span.tags}) < PROXIES:
         opener.open(url, timeout=60).close()
-        waiting.pause("no span has come")
-    # The first ones may be of a moment when not every proxy had heard of it.
-    time.sleep(3)
-    early = {span.trace for span in told}
+        waiting.pause("not all proxies send spans")
+    opener.addheaders = [("user-agent", "counted")]
     waiting = Waiting()
     for _ in range(PAGES):
         opener.open(url, timeout=60).close()
@@ -93,8 +94,10 @@ def test_a_page_is_one_trace(url: str, store: Path, collector: tuple[int, list[T
         waiting.pause(traces)
         time.sleep(0.2)
         traces = defaultdict(list)
-        for span in list(told):
-            if span.trace not in early:
+        spans = list(told)
+        counted = {span.trace for span in spans if span.tags.get("user_agent") == "counted"}
+        for span in spans:
+            if span.trace in counted:
                 traces[span.trace].append(span)
     assert len(traces) == PAGES
     assert seen(traces) == {*EVERYWHERE, "ratings.default"}

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import os
-import time
 from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
 
 from tests.ports import free_port
-from tests.programs import answering, running_forked
+from tests.programs import answering, running_forked, until
 
 pytestmark = pytest.mark.slow
 
@@ -48,6 +47,5 @@ def test_a_rule_of_this_machine(tmp_path: Path, workers: str) -> None:
         assert fetched(port, {"x-no": "1"}) == (418, b"no")
         rule.write_text(RULE % "while True: pass")
         os.utime(rule, (1, 1))
-        time.sleep(1.2)
-        assert fetched(port, {})[0] == 500
+        until(lambda: fetched(port, {})[0] == 500, "the changed file is not loaded")
         gateway.wait_for("did not return within 0.05 s")
