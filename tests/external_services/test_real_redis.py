@@ -136,7 +136,7 @@ async def test_a_failover(tmp_path: Path) -> None:
             await client.ask(("REPLICAOF", "127.0.0.1", 1), within=5)
             with pytest.raises(ServiceError, match=r"READONLY|MASTERDOWN"):
                 await client.evaluate(write, ("a",), within=5)
-            await trio.sleep(0.5)
+            with trio.fail_after(60):
+                await persist(client, ("REPLICAOF", "NO", "ONE"))
             assert not client.trouble, "it has connected again"
-            await client.ask(("REPLICAOF", "NO", "ONE"), within=5)
             assert await client.evaluate(write, ("a",), within=5) == 2
