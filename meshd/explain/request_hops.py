@@ -204,14 +204,21 @@ def trace_hops(world: MeshConfiguration, view: DecidingProxy, call: Call, *, fur
     return tuple(hops)
 
 
-def _with_unchecked_policies(world: MeshConfiguration, last: Hop) -> Hop:
-    """Add a note if the call goes to a service without a known workload, so that access policies may still deny it."""
+def _destination(world: MeshConfiguration, last: Hop) -> tuple[Cluster, Service] | None:
+    """The cluster and the service of a call that is forwarded to workloads of the mesh."""
     cluster = _cluster(world, last)
     if last.decision.verdict is not Verdict.ALLOW or cluster is None or cluster.external:
-        return last
+        return None
     service = world.service(cluster, last.view.scope)
-    if service is None or service.source is not Source.WORKLOADS or _servers(world, last, cluster, service):
+    return (cluster, service) if service is not None and service.source is Source.WORKLOADS else None
+
+
+def _with_unchecked_policies(world: MeshConfiguration, last: Hop) -> Hop:
+    """Add a note if the called service has no known workload. Its access policies may still deny the call."""
+    destination = _destination(world, last)
+    if destination is None or _servers(world, last, *destination):
         return last
+    _, service = destination
     namespaces = (service.namespace, world.mesh.root_namespace)
     if not any(each.namespace in namespaces for each in world.mesh.authorization_policies):
         return last
@@ -224,12 +231,10 @@ def _with_unchecked_policies(world: MeshConfiguration, last: Hop) -> Hop:
 
 def _next(world: MeshConfiguration, last: Hop) -> Hop | None:
     """The next hop after a forwarded call: the worst result of the workloads there, with a note if they differ."""
-    cluster = _cluster(world, last)
-    if last.decision.verdict is not Verdict.ALLOW or cluster is None or cluster.external:
+    destination = _destination(world, last)
+    if destination is None:
         return None
-    service = world.service(cluster, last.view.scope)
-    if service is None or service.source is not Source.WORKLOADS:
-        return None
+    cluster, service = destination
     found: dict[tuple[object, ...], Hop] = {}
     servers = [each for each in _servers(world, last, cluster, service) if each.sidecar][:MOST_SERVERS]
     for server in servers:
