@@ -149,8 +149,8 @@ def test_one_is_killed_and_nobody_notices(sites: tuple[Site, Site, Etcd], tmp_pa
         # It comes back with what it had, and with what has happened meanwhile.
         one.start(stack)
         assert "late" in finished(one.home, "token", "list")[1]
-        load.stop()
         until(lambda: len(load.answers) > 100)
+        load.stop()
         assert set(load.answers) == {"ok"}
 
 
