@@ -60,6 +60,13 @@ def test_registries_and_clouds_are_told_what_they_want() -> None:
     assert (gateway["resources"], gateway["env"]) == (limits, settings)
 
 
+def test_the_control_plane_gets_its_environment_variables() -> None:
+    secret = {"secretKeyRef": {"name": "consul", "key": "token"}}
+    settings = [{"name": "MESHD_CONTROL_CERTIFICATE_TTL", "value": "14d"}, {"name": "TOKEN", "valueFrom": secret}]
+    found = rendered(control={"env": settings})["Deployment", "meshd-control"]["spec"]["template"]["spec"]
+    assert found["containers"][0]["env"] == [{"name": "HOME", "value": "/var/lib/meshd"}, *settings]
+
+
 def test_the_gateway_can_see_the_addresses_of_clients() -> None:
     assert "externalTrafficPolicy" not in rendered()["Service", "meshd-gateway"]["spec"]
     found = rendered(gateway={"externalTrafficPolicy": "Local"})["Service", "meshd-gateway"]["spec"]

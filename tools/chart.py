@@ -1,7 +1,8 @@
 """Renders ``deploy/chart`` as ``helm template`` does: ``python -m tools.chart > deploy/meshd.yaml``.
 
 Helm uses Go's text/template. The chart only uses the supported part: values, ``default``, ``quote`` and ``toJson``,
-``if`` with ``not`` and ``else``, and ``range`` over a map. Anything else is an error, so the result is never wrong.
+``if`` with ``not`` and ``else``, and ``range`` over a map or a list. Anything else is an error, so the result is never
+wrong.
 """
 
 from __future__ import annotations
@@ -52,8 +53,9 @@ def value_of(words: str, context: Mapping[str, Any]) -> Any:
 
 
 def _repeated(loop: re.Match[str], context: Mapping[str, Any]) -> str:
-    """The body of a ``range`` for each entry of a map, sorted by name as in Helm. The body must have no ``if``."""
-    entries = sorted(value_of(loop[1], context).items())
+    """The body of a ``range`` for each entry. A map is sorted by name, as in Helm. The body must have no ``if``."""
+    found = value_of(loop[1], context)
+    entries = enumerate(found) if isinstance(found, list) else sorted(found.items())
     return "".join(render(loop[2], {**context, "$name": name, "$value": value}) for name, value in entries)
 
 

@@ -35,6 +35,8 @@ control:
   exposed: false
   resources:
     requests: {cpu: 100m, memory: 256Mi}
+  # Environment variables with the settings of the control plane, as in [{name: MESHD_CONTROL_CERTIFICATE_TTL, value: 14d}].
+  env: []
 
 # What becomes of an object of the mesh while no control plane can be asked: Ignore lets it in, and it is judged later.
 validation:

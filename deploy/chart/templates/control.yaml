@@ -93,6 +93,9 @@ spec:
         env:
         - name: HOME
           value: /var/lib/meshd
+        {{- range $name, $value := .Values.control.env }}
+        - {{ toJson $value }}
+        {{- end }}
         ports:
         - containerPort: 15012
         - containerPort: 15014
