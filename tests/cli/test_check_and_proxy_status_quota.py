@@ -1,11 +1,25 @@
-"""``meshd quota``: what it needs to be told. What it shows is in ``tests/modes/workers/test_shared_counts.py``."""
+"""``meshd quota``: its arguments and messages. ``tests/modes/workers/test_shared_counts.py`` tests its figures."""
 
 from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from typer.testing import CliRunner
 
 from meshd.cli.commands import application
+from meshd.control_plane_protocol.proxy_agent_messages import read, write
+from meshd.control_plane_protocol.quota_periods_and_lease_messages import (
+    Consumption,
+    QuotaRequest,
+    QuotaRow,
+    QuotasResponse,
+)
+from meshd.errors import ConfigError, StartError
+from tests.consoles import Console
+from tests.programs import environment
 
 
 @pytest.mark.parametrize(
@@ -21,3 +35,39 @@ def test_what_is_missing_is_said(arguments: tuple[str, ...], needs: str) -> None
     result = CliRunner().invoke(application(["quota", "version"]), ["quota", *arguments])
     assert result.exit_code == 2
     assert needs in " ".join(result.output.split())
+
+
+@pytest.fixture
+def console(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Console]:
+    monkeypatch.setenv("MESHD_RUNTIME_DIR", environment(tmp_path)["MESHD_RUNTIME_DIR"])
+    with Console.running() as server:
+        yield server
+
+
+def quota(console: Console, *arguments: str):
+    return CliRunner().invoke(application(["quota"]), ["quota", "default/plans", "--control", console.url, *arguments])
+
+
+@pytest.mark.parametrize(("consumers", "hint"), [(1, False), (250, True)])
+def test_omitted_consumers_are_reported(console: Console, consumers: int, hint: bool) -> None:
+    row = QuotaRow("default/plans", 10, "day", 0, 86400, consumers, (Consumption("a", 3),))
+    console.answers["/debug/quotas"] = (200, write(QuotasResponse((row,))))
+    result = quota(console)
+    assert result.exit_code == 0
+    assert (f"these are 1 of {consumers} consumers; --all shows all" in result.stderr) is hint
+
+
+def test_an_unknown_field_of_the_request_means_an_older_control_plane(console: Console) -> None:
+    with pytest.raises(ConfigError) as rejected:
+        read(QuotaRequest, b'{"later": true}')
+    console.answers["/debug/quotas"] = (400, json.dumps({"code": "bad", "message": str(rejected.value)}).encode())
+    error = quota(console, "--all").exception
+    assert isinstance(error, StartError)
+    assert error.exit_code == 69
+    assert "is older than this command and does not support the option 'later': update it" in str(error)
+
+
+def test_other_rejections_keep_their_message(console: Console) -> None:
+    message = "spec.amont: unknown field, did you mean amount?"
+    console.answers["/debug/quotas"] = (400, json.dumps({"code": "bad", "message": message}).encode())
+    assert str(quota(console).exception) == message

@@ -34,6 +34,7 @@ from meshd.snapshot.route_selection_and_matchers import describe_route_match
 SIDECARS = "sidecars"
 MOST_RULES = 50
 """The most rules of one resource."""
+DEFAULT_RETRIES = retries_text(OUTBOUND_DEFAULT)
 
 
 @attrs.frozen
@@ -166,8 +167,7 @@ def _rule(world: MeshConfiguration, route: Route, host: str) -> RuleLine:
     if not isinstance(route.action, Forward):
         return found
     retries = retries_text(route.action.retry)
-    is_default = retries == retries_text(OUTBOUND_DEFAULT)
-    return attrs.evolve(found, timeout=route.action.timeout, retries="" if is_default else retries)
+    return attrs.evolve(found, timeout=route.action.timeout, retries="" if retries == DEFAULT_RETRIES else retries)
 
 
 def _target(route: Route, host: str) -> str:

@@ -10,6 +10,7 @@ import functools
 import json
 import logging
 import os
+import re
 import socket
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -26,6 +27,7 @@ from meshd.control_plane_protocol.proxy_agent_messages import CONTROL_PATH
 from meshd.errors import ConfigError, MeshdError, StartError
 from meshd.external_services import ClientContext as OutsideWorld
 from meshd.external_services import Limits, Service, ServiceClient, ServiceError, Trust
+from meshd.external_services.http_service_settings_and_errors import response_error_message
 from meshd.modes.hot_restart.handover_protocol import MEETING, connect_running_processes
 from meshd.modes.process_runtime import expected_error, open_dependencies
 from meshd.modes.proxy_state_directory import state_home
@@ -44,6 +46,8 @@ NO_SERVICE: Final = (
     "systemd runs no control plane on this machine: run this command on the machine of the control plane. If this is its"
     " machine, start it with `sudo systemctl start meshd-control`"
 )
+UNKNOWN_FIELD: Final = re.compile(r"unknown field ('\w+') in \w+Request\b")
+"""How a control plane rejects a request with a field of a later release (``snapshot/json_codec.py``)."""
 log = logging.getLogger(__name__)
 
 
@@ -294,10 +298,12 @@ def request_error(service: Service, otherwise: str, error: MeshdError) -> MeshdE
     """The error when a control plane does not answer a request. Parameters as for ``ask``."""
     text = str(error)
     if isinstance(error, ServiceError):
-        if error.status == 400:
+        field = UNKNOWN_FIELD.match(response_error_message(error.body)) if error.status == 400 else None
+        if error.status == 400 and field is None:
             return error
-        if error.status == 404 and _of_control_plane(error.body):
-            text = f"{service.name} is older than this command and does not support the request: update it"
+        if field or (error.status == 404 and _of_control_plane(error.body)):
+            missing = f"the option {field[1]}" if field else "the request"
+            text = f"{service.name} is older than this command and does not support {missing}: update it"
             text = f"{text}, or {otherwise}" if otherwise else text
         elif error.status == 404:
             text = f"{service.name} is not a control plane: another server responds there"

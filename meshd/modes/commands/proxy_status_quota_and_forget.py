@@ -181,10 +181,7 @@ def quota_rows(asked: QuotaRequest, *, reset: bool, control: str) -> list[dict[s
     try:
         (answer,) = control_plane_client.ask(service, QuotasResponse, question, [body])
     except ServiceError as error:
-        message = response_error_message(error.body)
-        if asked.all and "unknown field" in message:
-            message = f"{service.name} is older than this command and does not support --all: update it"
-        raise MeshdError(message) from error
+        raise MeshdError(response_error_message(error.body)) from error
     return [_quota_row(each, with_consumers=bool(asked.name)) for each in answer.quotas]
 
 
