@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import statistics
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import takewhile
 
 import attrs
 
@@ -106,10 +107,11 @@ HEADING = f"""
 
 
 def with_figures(page: str, figures: Iterable[Figure]) -> str:
-    """A page whose table has these figures: instead of older ones of the same name, else at its end."""
+    """The page with these figures in the table below ``HEADING``. A figure replaces an older one of the same name."""
     lines = page.splitlines()
     for figure in figures:
-        rows = [index for index, line in enumerate(lines) if line.startswith("|")]
+        first = lines.index(HEADING.strip().splitlines()[0])
+        rows = list(takewhile(lambda index: lines[index].startswith("|"), range(first, len(lines))))
         same = [index for index in rows if lines[index].split("|")[1].strip() == figure.what]
         if same:
             lines[same[0]] = figure.line()

@@ -1,8 +1,7 @@
 """HTTP/1.1 through a gateway: 1 KiB GETs, plaintext and by TLS.
 
-Each is taken twice: with equal heads, and with every head different (path,
-request id and a response header). meshd recognises a head that repeats, so the
-second is what to expect in front of browsers.
+Each figure is measured twice: with the same headers in all requests, and with changing headers (path, request ID and
+a response header). meshd is faster if headers repeat, so the second figure applies to browsers and services.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ def tls(lab: Lab) -> list[Figure]:
 
 def _both(lab: Lab, doors: dict[str, Door], what: str, connections: int, goal: Goal) -> list[Figure]:
     figures = []
-    for heads, script in (("equal heads", ""), ("different heads", "varied.lua")):
+    for heads, script in (("same headers", ""), ("changing headers", "varied.lua")):
         load = partial(wrk, connections=connections, seconds=lab.terms.seconds, script=script)
         samples = lab.interleaved(doors, load)
         lab.say(table(f"{what}, {heads}", samples))

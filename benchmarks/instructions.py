@@ -245,7 +245,7 @@ def main() -> None:
     running = gateway(connections, arguments.settings, profiled=not arguments.time, kind=arguments.kind)
     with running as (pair, process, folder):
         for varied in (False, True):
-            name = "every head different" if varied else "equal heads"
+            name = "changing headers" if varied else "same headers"
             pair.run(20, varied=varied)
             if arguments.time:
                 best = min(_timed(pair, process, arguments.rounds, varied=varied) for _ in range(15))

@@ -150,7 +150,7 @@ def _in_gateways(lab: Lab) -> list[Figure]:
             doors[name] = variant(lab, name, name, port).door
             doors[f"{name} limited"] = variant(lab, name, f"{name} limited", port, change=limited).door
     samples = lab.interleaved(doors, partial(wrk, connections=16, seconds=lab.terms.seconds, script="varied.lua"))
-    lab.say(table("HTTP/1.1, 16 connections, different heads, with a limit and without", samples))
+    lab.say(table("HTTP/1.1, 16 connections, changing headers, with a limit and without", samples))
     found = ((name, ratio(samples, f"{name} limited", name)) for name in ("meshd", "envoy"))
     return [
         Figure(f"{name} with a limit, HTTP/1.1, 16 connections", share, "of it without", Goal(0.9, 0.97))

@@ -30,7 +30,7 @@ def http1(lab: Lab) -> list[Figure]:
     """HTTP/1.1 all the way, 16 connections, against Envoy's pair that speaks HTTP/1.1 too."""
     doors = pairs(lab, backend(lab), grpc=False)
     figures = []
-    for heads, script in (("equal heads", ""), ("different heads", "varied.lua")):
+    for heads, script in (("same headers", ""), ("changing headers", "varied.lua")):
         samples = lab.interleaved(doors, partial(wrk, connections=16, seconds=lab.terms.seconds, script=script))
         lab.say(table(f"sidecar pair over mTLS, HTTP/1.1, 16 connections, {heads}", samples))
         share = ratio(samples, "meshd", "envoy")

@@ -99,7 +99,7 @@ def _beside_envoy(lab: Lab, collector: str) -> list[Figure]:
             doors[label] = variant(lab, name, label, port, change=change).door
     load = partial(wrk, connections=16, seconds=lab.terms.seconds, script="varied.lua")
     samples = lab.interleaved(doors, load)
-    lab.say(table("HTTP/1.1, 16 connections, different heads, by what is seen", samples))
+    lab.say(table("HTTP/1.1, 16 connections, changing headers, by what is seen", samples))
     compared: Mapping[str, tuple[str, str, Goal]] = {
         "envoy with access log and traces": ("envoy", "envoy bare", Goal()),
         "everything on, HTTP/1.1, 16 connections": ("meshd", "envoy", Goal(0.9, 1.1)),

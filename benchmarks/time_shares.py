@@ -71,7 +71,7 @@ def loads(lab: Lab, row: str) -> Iterator[tuple[str, tuple[int, ...], Load]]:
         gateway = gateways(lab, listener, "meshd")["meshd"]
         door = Door(f"{listener}://{host}:{gateway.ports[listener]}/", gateway.pids)
         name = "HTTP/1.1" if row == "http1" else "HTTP/1.1 with TLS"
-    for heads, script in (("equal heads", ""), ("different heads", "varied.lua")):
+    for heads, script in (("same headers", ""), ("changing headers", "varied.lua")):
         yield f"{name}, {heads}", door.pids, partial(wrk, door, connections=16, seconds=seconds, script=script)
 
 

@@ -40,7 +40,7 @@ def cost(lab: Lab) -> list[Figure]:
     samples = lab.interleaved(
         doors, partial(wrk, connections=CONNECTIONS, seconds=lab.terms.seconds, script="varied.lua")
     )
-    lab.say(table(f"one worker and two, {CONNECTIONS} connections each, different heads", samples))
+    lab.say(table(f"one worker and two, {CONNECTIONS} connections each, changing headers", samples))
     share = ratio(samples, "one", "two")
     assert share is not None
     return [Figure("CPU per request, two workers", share, "x one worker's", COST)]

@@ -56,8 +56,9 @@ def test_of_several_starts_medians_are_shown() -> None:
 
 def test_figures_take_the_place_of_older_ones() -> None:
     first, second = Figure("a", 1, "KiB"), Figure("b", 2, "KiB")
-    page = with_figures(f"Before.\n{HEADING}\n\nAfter.\n", [first, second])
-    assert page == f"Before.\n{HEADING}\n{first.line()}\n{second.line()}\n\nAfter.\n"
+    other = "| a | a row of another table |\n"
+    page = with_figures(f"{other}{HEADING}\n\n{other}", [first, second])
+    assert page == f"{other}{HEADING}\n{first.line()}\n{second.line()}\n\n{other}"
     newer = Figure("a", 3, "KiB")
     assert with_figures(page, [newer]) == page.replace(first.line(), newer.line())
 
