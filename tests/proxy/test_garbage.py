@@ -1,4 +1,4 @@
-"""An exchange that ends badly leaves nothing that only the collector can free.
+"""A connection, or an exchange that ends badly, leaves nothing that only the collector can free.
 
 Whatever is kept by a circle waits for a collection of the oldest generation,
 which may come after hundreds of thousands of exchanges, and a stranger can
@@ -17,6 +17,7 @@ import trio.testing
 
 from meshd.http.h1.client import H1ClientConnection
 from meshd.http.h2.server import H2ServerStream
+from meshd.proxy.downstream.http import HttpConnection
 from meshd.proxy.request_context import ProxyExchange
 from meshd.proxy.retries_and_timeouts import UpstreamAttempts
 from meshd.proxy.upstream.endpoint import Pooled, Waiter
@@ -30,7 +31,7 @@ Clients = Callable[[Rig], Awaitable[None]]
 
 A = "10.0.0.1:9080"
 EXCHANGES = 50
-OF_A_PROXY = (ProxyExchange, UpstreamAttempts, Waiter, Pooled, H1ClientConnection, H2ServerStream)
+OF_A_PROXY = (ProxyExchange, UpstreamAttempts, Waiter, Pooled, H1ClientConnection, H2ServerStream, HttpConnection)
 ZERO_WINDOW = PREFACE + frame(SETTINGS, 0, 0, b"\0\4" + number(0))
 IDS = range(1, 2 * EXCHANGES, 2)
 GET = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
@@ -70,6 +71,8 @@ def served(
 
 
 CASES = {
+    "short HTTP/1.1 connections": served(answer(200, b"x"), clients=h1_connections),
+    "short HTTP/2 connection": served(answer(200, b""), clients=h2_connection),
     "large answers, connection cut": served(answer(200, b"x" * 1_000_000), clients=h2_connection),
     "large answers, streams reset": served(answer(200, b"x" * 1_000_000), clients=h2_resets),
     "large answers, HTTP/1.1 cut": served(answer(200, b"x" * 1_000_000), clients=h1_connections),

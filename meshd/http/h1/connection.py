@@ -52,13 +52,14 @@ class ConnectionDeadlines:
         self.writing = math.inf
         self._timers = timers
         self._shortest = shortest
-        self._expired = expired
+        self._expired: Callable[[], None] | None = expired
         self._timer: Timer | None = timers.after(shortest, self._look)
 
     def _look(self) -> None:
         now = self.now()
         due = min(self.reading, self.writing)
         if due <= now:
+            assert self._expired is not None
             self._timer = None
             self._expired()
             return
@@ -70,6 +71,8 @@ class ConnectionDeadlines:
 
     def end(self) -> None:
         """Stop the timer. Idempotent."""
+        # Without this reference, the connection needs no garbage collection.
+        self._expired = None
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
