@@ -15,6 +15,7 @@ required.
 from __future__ import annotations
 
 import re
+import struct
 
 import attrs
 
@@ -40,6 +41,8 @@ PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _HANDSHAKE = 22
 _CLIENT_HELLO = 1
 _SERVER_NAME, _SUPPORTED_GROUPS, _ALPN, _SUPPORTED_VERSIONS = 0, 10, 16, 43
+_EXTENSION = struct.Struct(">HH")
+"""The type and the length of an extension."""
 _HOST_NAME = re.compile(rb"[A-Za-z0-9._*-]{1,255}")
 _TOKEN = rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+"
 _REQUEST_LINE = re.compile(
@@ -179,29 +182,32 @@ def _read_hello(reader: _Reader) -> ClientHello:
     reader.vector(1)  # session id
     reader.vector(2)  # cipher suites
     reader.vector(1)  # compression methods
-    name = ""
-    alpn: tuple[str, ...] = ()
-    versions: tuple[int, ...] = (legacy_version,)
-    curves = b""
-    seen: set[int] = set()
-    extensions = _Reader(reader.vector(2) if reader.left else b"")
-    while extensions.left:
-        kind = extensions.number(2)
-        body = _Reader(extensions.vector(2))
-        if kind in seen:
-            raise _Malformed
-        seen.add(kind)
-        if kind == _SERVER_NAME:
-            name = _read_server_name(_Reader(body.vector(2)))
-        elif kind == _SUPPORTED_GROUPS:
-            curves = body.take(body.left)[2:]
-        elif kind == _ALPN:
-            alpn = _read_alpn(_Reader(body.vector(2)))
-        elif kind == _SUPPORTED_VERSIONS:
-            versions = _read_versions(_Reader(body.vector(1)))
+    extensions = _read_extensions(reader.vector(2) if reader.left else b"")
     if reader.left:
         raise _Malformed
-    return ClientHello(name, alpn, versions, curves)
+    name, alpn, versions = extensions.get(_SERVER_NAME), extensions.get(_ALPN), extensions.get(_SUPPORTED_VERSIONS)
+    return ClientHello(
+        "" if name is None else _read_server_name(_Reader(_Reader(name).vector(2))),
+        () if alpn is None else _read_alpn(_Reader(_Reader(alpn).vector(2))),
+        (legacy_version,) if versions is None else _read_versions(_Reader(_Reader(versions).vector(1))),
+        extensions.get(_SUPPORTED_GROUPS, b"")[2:],
+    )
+
+
+def _read_extensions(data: bytes) -> dict[int, bytes]:
+    """The body of each extension, by its type. RFC 8446, section 4.2, allows each type only once."""
+    found: dict[int, bytes] = {}
+    end, size = 0, len(data)
+    while end + _EXTENSION.size <= size:
+        kind, length = _EXTENSION.unpack_from(data, end)
+        if kind in found:
+            raise _Malformed
+        start = end + _EXTENSION.size
+        end = start + length
+        found[kind] = data[start:end]
+    if end != size:
+        raise _Malformed
+    return found
 
 
 def _read_server_name(names: _Reader) -> str:
@@ -258,10 +264,11 @@ class _Reader:
 
     def take(self, count: int) -> bytes:
         """The next ``count`` bytes."""
-        if count > self.left:
+        taken = self._data[self._at : self._at + count]
+        if len(taken) < count:
             raise _Malformed
         self._at += count
-        return self._data[self._at - count : self._at]
+        return taken
 
     def number(self, size: int) -> int:
         """An unsigned integer of ``size`` bytes."""
@@ -344,6 +351,16 @@ async def inspect(connection: Connection, *, tls: bool, http: bool, max_bytes: i
         if data:
             connection.unread(data)
     return _sniffed(verdict, ended=ended)
+
+
+def inspect_nowait(connection: Connection, *, tls: bool, http: bool) -> Sniffed | None:
+    """The same as ``inspect``, for the data that has already arrived. None if more data is needed."""
+    data = connection.receive_nowait()
+    if not data:
+        return None
+    connection.unread(data)
+    verdict = classify(data, tls=tls, http=http)
+    return None if isinstance(verdict, NeedMore) else _sniffed(verdict, ended=False)
 
 
 def _sniffed(verdict: Verdict, *, ended: bool) -> Sniffed:

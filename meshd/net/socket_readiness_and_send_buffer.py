@@ -47,6 +47,8 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 import trio
 from trio.lowlevel import Abort, Task, current_task, reschedule, wait_task_rescheduled
 
+from meshd.net.timers import Timers
+
 if TYPE_CHECKING:
     import outcome
 
@@ -159,6 +161,8 @@ class Poller(Protocol):
 
     edge_triggered: bool
     """When False, call ``rearm`` after a read that found no more data, and before waiting to write."""
+    timers: Timers
+    """Ends connections that wait too long while they close. ``run`` also runs these timers."""
 
     @property
     def outbox(self) -> DelayedSends | None:
@@ -200,6 +204,7 @@ class EdgePoller:
 
     def __init__(self) -> None:
         self.outbox: DelayedSends | None = DelayedSends()
+        self.timers = Timers()
         # The whole mutable state: the epoll, the functions by file descriptor, and whether events were reported since
         # ``run`` began to wait.
         self._told = False
@@ -231,17 +236,22 @@ class EdgePoller:
         instrument = _AfterLooking(self._tell)
         trio.lowlevel.add_instrument(instrument)
         try:
-            while True:
-                await trio.lowlevel.wait_readable(self._epoll.fileno())
-                if not self._told:
-                    # Trio has removed the instrument after an error.
-                    self._tell()
-                self._told = False
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self.timers.run)
+                await self._watch()
         finally:
             with contextlib.suppress(KeyError):
                 trio.lowlevel.remove_instrument(instrument)
             self.outbox.stop()
             self._epoll.close()
+
+    async def _watch(self) -> None:
+        while True:
+            await trio.lowlevel.wait_readable(self._epoll.fileno())
+            if not self._told:
+                # Trio has removed the instrument after an error.
+                self._tell()
+            self._told = False
 
     def _tell(self) -> None:
         """Wake all connections with events."""
@@ -266,6 +276,7 @@ class LevelPoller:
     separately."""
 
     def __init__(self) -> None:
+        self.timers = Timers()
         # The whole mutable state: the functions by socket, the running waits (at most one of each kind for a socket),
         # and those to start when ``run`` begins.
         self._wakes: dict[socket.socket, Wake] = {}
@@ -300,7 +311,7 @@ class LevelPoller:
             self._pending.clear()
             task_status.started()
             try:
-                await trio.sleep_forever()
+                await self.timers.run()
             finally:
                 self._nursery = None
 

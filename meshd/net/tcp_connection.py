@@ -287,19 +287,21 @@ class SocketConnection:
 
         Cancellation: closed immediately.
         """
+        # A cancel scope would need a tenth of the processor time of a short connection.
+        limit = self._poller.timers.after(DRAIN_TIME, self.close)
         try:
             if self._error is None and self._reader is None and not self._outgoing.busy:
-                with trio.move_on_after(DRAIN_TIME):
-                    await self.send_eof()
-                    await self._drain()
+                await self.send_eof()
+                await self._drain()
         except ConnectionLost:
             # The peer has disconnected and cannot read the last data.
             pass
         except Exception as error:
-            # Another task has closed the connection in the meantime.
+            # The timer or another task has closed the connection in the meantime.
             if error is not self._error:
                 raise
         finally:
+            limit.cancel()
             self.close()
         await trio.lowlevel.checkpoint()
 
@@ -314,7 +316,7 @@ class SocketConnection:
         self._sock.close()
         self._pushed = b""
         # No task waits any more. Without these references, the connection needs no garbage collection.
-        self._parking = None
+        self._parking = self._lost = None
         self._readable = True
         self._wake_reader()
         self._outgoing.end(error)

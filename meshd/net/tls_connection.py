@@ -305,8 +305,7 @@ class TlsConnection:
         """
         try:
             if not self._closed:
-                with trio.move_on_after(LAST_WORDS_TIME):
-                    await self._say_last_words()
+                await self._say_last_words()
         finally:
             if not self._closed:
                 self._end(trio.ClosedResourceError("this connection was closed"))
@@ -315,9 +314,13 @@ class TlsConnection:
     async def _say_last_words(self) -> None:
         if not self._eof_sent and self._error is None:
             self._close_notify()
+        words = self._outgoing.read()
         try:
-            if self._outgoing.pending:
-                await self._transport.send(self._outgoing.read())
+            if self._transport.holds(len(words)):
+                self._transport.send_nowait(words)
+            elif words:
+                with trio.move_on_after(LAST_WORDS_TIME):
+                    await self._transport.send(words)
         except ConnectionLost:
             # The peer has disconnected and cannot receive it.
             pass

@@ -5,7 +5,7 @@ import trio
 
 from meshd.errors import ConnectionLost
 from meshd.net.memory_network import memory_pair
-from meshd.net.protocol_detection import Sniffed, inspect
+from meshd.net.protocol_detection import Sniffed, inspect, inspect_nowait
 from tests.net.test_protocol_detection import openssl_hello
 
 
@@ -73,3 +73,22 @@ async def test_a_reset_is_a_loss():
     client.wire.cut()
     with pytest.raises(ConnectionLost):
         await inspect(server, tls=True, http=True)
+
+
+async def test_data_that_has_arrived_needs_no_wait():
+    client, server = memory_pair()
+    data = openssl_hello("reviews", ("h2",))
+    assert inspect_nowait(server, tls=True, http=True) is None
+    await client.send(data[:20])
+    assert inspect_nowait(server, tls=True, http=True) is None
+    await client.send(data[20:])
+    assert (await inspect(server, tls=True, http=True)).server_name == "reviews"
+    assert inspect_nowait(server, tls=True, http=True).application_protocols == ("h2",)
+    assert await server.receive() == data
+
+
+async def test_the_end_of_the_stream_is_left_to_inspect():
+    client, server = memory_pair()
+    await client.send_eof()
+    assert inspect_nowait(server, tls=True, http=True) is None
+    assert (await inspect(server, tls=True, http=True)).ended

@@ -6,6 +6,7 @@ Every proxy loads this module, so it does not import the mesh model.
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -52,13 +53,14 @@ class WithFiles(Mapping[str, Secret]):
     def __getitem__(self, name: str) -> Secret:
         if not name.startswith((FILE_CERTIFICATE, FILE_ROOT, FILE_LISTS)):
             return self.others[name]
-        paths = [Path(part) for part in name.partition(":")[2].split("~")]
+        # Each handshake calls this, and ``Path`` would need more time than the system calls.
+        paths = name.partition(":")[2].split("~")
         known = self._read.get(name)
         try:
-            stamp = tuple(_stamp(path) for path in paths)
+            stamp = tuple(map(_stamp, paths))
             if known is not None and known.stamp == stamp:
                 return known.material
-            material = _material(name, [read_pem(path) for path in paths])
+            material = _material(name, [read_pem(Path(path)) for path in paths])
         except OSError as error:
             if known is None:
                 raise KeyError(name) from error
@@ -74,7 +76,7 @@ class WithFiles(Mapping[str, Secret]):
         self._read[name] = _ReadFiles(stamp, material)
         return material
 
-    def _keep(self, name: str, paths: list[Path], problem: str) -> None:
+    def _keep(self, name: str, paths: list[str], problem: str) -> None:
         """Log once that the last valid files continue."""
         if name not in self._waiting:
             self._waiting.add(name)
@@ -91,13 +93,13 @@ class WithFiles(Mapping[str, Secret]):
         return len(self.others) + len(self._read)
 
 
-def _stamp(path: Path) -> tuple[int, int, int]:
-    found = path.stat()
+def _stamp(path: str) -> tuple[int, int, int]:
+    found = os.stat(path)  # noqa: PTH116 - see ``__getitem__``
     return found.st_mtime_ns, found.st_size, found.st_ino
 
 
-def _listed(paths: list[Path]) -> str:
-    return ",".join(map(str, paths))
+def _listed(paths: list[str]) -> str:
+    return ",".join(paths)
 
 
 def problem_of(contexts: TlsContexts, material: SecretMaterial) -> str:

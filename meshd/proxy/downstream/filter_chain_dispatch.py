@@ -21,8 +21,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from functools import partial
 from typing import Final, cast
 
@@ -46,7 +45,7 @@ from meshd.http.server_connection import serve_connection
 from meshd.http.server_handler_and_drain import Drain
 from meshd.net.address import Address
 from meshd.net.connection_and_resolver_interfaces import Connection, Redirected
-from meshd.net.protocol_detection import Sniffed, inspect
+from meshd.net.protocol_detection import Sniffed, inspect, inspect_nowait
 from meshd.net.timers import Timers
 from meshd.net.tls_connection import refuse_protocols
 from meshd.proxy.compiled_snapshot import CompiledFilterChain, CompiledListener, CompiledSnapshot
@@ -121,6 +120,7 @@ def _destination(connection: Connection) -> Address:
 # Selects the filter chain for a new connection.
 
 LOOP: Final = "the proxy captures its own connections: run it as the user in `meshd capture install --proxy-uid`"
+_UNKNOWN_PROTOCOL: Final = Sniffed()
 
 
 @attrs.frozen(eq=False)
@@ -256,13 +256,17 @@ def _for_old_http(listener: Listener, facts: ConnectionFacts, found: FilterChain
 
 async def _sniff(context: DownstreamContext, connection: Connection, taken: ListenerConnection) -> Sniffed:
     if not taken.inspects:
-        return Sniffed()
+        return _UNKNOWN_PROTOCOL
     listener = taken.listener
+    # Usually the first message has already arrived, and needs no cancel scope.
+    sniffed = inspect_nowait(connection, tls=True, http=listener.inspects_http)
+    if sniffed is not None:
+        return sniffed
     timeout = listener.listener.detection_timeout or context.world.limits.sniff_timeout
     with trio.move_on_after(timeout):
         return await inspect(connection, tls=True, http=listener.inspects_http)
     # The client sent nothing: this is a TCP connection, perhaps of a protocol in which the server sends first.
-    return Sniffed()
+    return _UNKNOWN_PROTOCOL
 
 
 async def _secure(
@@ -442,7 +446,8 @@ async def serve_http(
         note_request(info, context.in_force.current, error, reply, head)
         return head, body
 
-    with _ageing(context, listener, entered.drain) as ending, _introduced(context, info):
+    ageing = _MaximumAge(context, listener, entered.drain) if world.limits.connection_age else None
+    try:
         await serve_connection(
             http.connection,
             http.handle,
@@ -450,48 +455,44 @@ async def serve_http(
             limits=entered.limits(settings, world.http_limits),
             accept_http_10=settings.accept_http_10,
             upgrades=bool(settings.upgrades),
-            drain=ending,
+            drain=entered.drain if ageing is None else ageing.drain,
             on_protocol_error=protocol_error,
             on_bug=partial(context.bug, listener=info.listener),
         )
+    finally:
+        if ageing is not None:
+            ageing.cancel()
+        _close_proxy_protocol_connections(context.in_force.current, info)
 
 
-@contextmanager
-def _ageing(context: DownstreamContext, listener: str, drain: Drain) -> Iterator[Drain]:
+class _MaximumAge:
     """The drain of one connection: it begins with the drain of its chain, or at the maximum age."""
-    world = context.world
-    age = world.limits.connection_age
-    if not age:
-        yield drain
-        return
-    own = Drain()
-    counter = context.counters.aged.labels(listener)
 
-    def end() -> None:
-        counter.inc()
-        own.begin()
+    def __init__(self, context: DownstreamContext, listener: str, chain: Drain) -> None:
+        world = context.world
+        self.drain = Drain()
+        self.drain.follow(chain)
+        self._chain = chain
+        self._counter = context.counters.aged.labels(listener)
+        # A random part spreads the reconnects of connections that were opened at the same time.
+        self._timer = world.timers.after(world.limits.connection_age * (0.9 + 0.2 * world.rng.random()), self._reached)
 
-    own.follow(drain)
-    # A random part spreads the reconnects of connections that were opened at the same time.
-    timer = world.timers.after(age * (0.9 + 0.2 * world.rng.random()), end)
-    try:
-        yield own
-    finally:
-        timer.cancel()
-        drain.forget(own)
+    def _reached(self) -> None:
+        self._counter.inc()
+        self.drain.begin()
+
+    def cancel(self) -> None:
+        """The connection has ended."""
+        self._timer.cancel()
+        self._chain.forget(self.drain)
 
 
-@contextmanager
-def _introduced(context: DownstreamContext, info: ConnectionInfo) -> Iterator[None]:
-    """When the client disconnects, close the upstream connections that were opened in its name (PROXY protocol)."""
-    try:
-        yield
-    finally:
-        live = context.in_force.current
-        if live.introduces:
-            for upstream in live.upstreams.values():
-                if upstream.cluster.proxy_protocol:
-                    forget(upstream, info)
+def _close_proxy_protocol_connections(live: CompiledSnapshot, info: ConnectionInfo) -> None:
+    """The client has disconnected: close the upstream connections that were opened in its name."""
+    if live.introduces:
+        for upstream in live.upstreams.values():
+            if upstream.cluster.proxy_protocol:
+                forget(upstream, info)
 
 
 def _combine_limits(http: HttpManager, limits: HttpLimits) -> HttpLimits:
