@@ -61,9 +61,11 @@ class Lab:
         """
         log = self.folder / f"{name}.log"
         home = {"HOME": str(self.folder), "MESHD_RUNTIME_DIR": str(self.folder / "run")}
+        # The programs run in another directory. They must use the meshd beside this package, which may be compiled.
+        environment = {"PYTHONPATH": str(Path(__file__).parents[1]), **os.environ, **home}
         with log.open("ab") as output:
             process = subprocess.Popen(
-                ["taskset", "-c", cpu, *command], stdout=output, stderr=output, cwd=self.folder, env=os.environ | home
+                ["taskset", "-c", cpu, *command], stdout=output, stderr=output, cwd=self.folder, env=environment
             )
         self._started.append(process)
         deadline = time.monotonic() + PATIENCE
