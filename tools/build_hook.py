@@ -23,6 +23,19 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 IS_COMPILED = os.environ.get("MESHD_WHEEL_COMPILED", "") not in {"", "0"}
+ERROR_FUNCTIONS = ("CPy_AddTraceback", "CPy_AttributeError", "CPy_TypeError", "CPy_TypeErrorTraceback")
+"""The functions of mypyc that its generated code calls after an error."""
+
+
+def cold_error_paths(made: Path) -> tuple[str, ...]:
+    """The compiler flags that move the code for errors out of each function.
+
+    This code is a quarter of all code. Without it, a request needs fewer lines of the processor's cache.
+    """
+    header = made / "cold.h"
+    declarations = (f"__typeof__({name}) {name} __attribute__((cold));" for name in ERROR_FUNCTIONS)
+    header.write_text("\n".join(["#include <Python.h>", "#include <CPy.h>", *declarations, ""]), encoding="ascii")
+    return "-include", str(header)
 
 
 def compile_modules(modules: list[str], made: Path) -> None:
@@ -40,6 +53,8 @@ def compile_modules(modules: list[str], made: Path) -> None:
     no_warnings = "-w"
     # The result is the same. gcc needs less time if it writes no temporary files and collects its garbage less often.
     faster = ("-pipe", "--param=ggc-min-heapsize=262144")
+    flags = (same_paths, no_symbols, no_warnings, *faster)
+    cold = cold_error_paths(made)
 
     class ParallelCompiler(build_ext):
         """Compiles the files of an extension at the same time. The command of setuptools compiles one after the other."""
@@ -52,7 +67,7 @@ def compile_modules(modules: list[str], made: Path) -> None:
                     [source],
                     output_dir=self.build_temp,
                     include_dirs=ext.include_dirs,
-                    extra_postargs=[*ext.extra_compile_args, same_paths, no_symbols, no_warnings, *faster],
+                    extra_postargs=[*ext.extra_compile_args, *flags, *(cold if ext.include_dirs else ())],
                 )
 
             # The largest files first, so that no long one remains at the end.
