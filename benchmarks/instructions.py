@@ -33,10 +33,6 @@ from benchmarks.seeing import BARE, TRACED, UNRECORDED
 from benchmarks.targets import LISTENERS, TARGETS
 
 _PROFILER = ("valgrind", "--tool=callgrind", "--instr-atstart=no")
-# valgrind keeps the last signal for itself, and a program that handles every signal does not start.
-_SPARING_A_SIGNAL = (
-    "import signal; found = signal.valid_signals() - {signal.SIGRTMAX}; signal.valid_signals = lambda: found; "
-)
 # A gateway without a control plane records no kinds of calls.
 _COUNTING_KINDS = (
     "from meshd.control_plane_protocol.recorded_calls import ComparedNames; "
@@ -178,7 +174,7 @@ def gateway(
         command += UNRECORDED if "bare" in settings else ()
         start = command.index("meshd")
         counting = _COUNTING_KINDS if "kinds" in settings else ""
-        command[start - 1 : start + 1] = ["-c", (_SPARING_A_SIGNAL if profiled else "") + counting + _MESHD]
+        command[start - 1 : start + 1] = ["-c", counting + _MESHD]
         if profiled:
             command = [*_PROFILER, f"--callgrind-out-file={folder}/counts", *command]
         else:

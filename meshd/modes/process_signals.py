@@ -92,7 +92,9 @@ def handled_signals() -> tuple[int, ...]:
 def _can_handle(number: int) -> bool:
     """Whether the system lets this process handle a signal. Valgrind keeps the last one for itself."""
     try:
-        signal.signal(number, signal.getsignal(number) or signal.SIG_DFL)
+        # Valgrind accepts the default action, and refuses only a handler.
+        before = signal.signal(number, lambda _number, _frame: None)
+        signal.signal(number, before or signal.SIG_DFL)
     except OSError:
         return False
     except ValueError:

@@ -190,8 +190,10 @@ for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM, signal.SIGTERM):
 def test_a_signal_that_the_system_keeps_is_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     assert signal.SIGRTMAX in handled_signals()
 
-    def refuse(number: int, _: object) -> None:
-        raise OSError(22, "Invalid argument")
+    def refuse(number: int, action: object) -> None:
+        # As Valgrind does.
+        if action != signal.SIG_DFL:
+            raise OSError(22, "Invalid argument")
 
     monkeypatch.setattr(signal, "signal", refuse)
     found = handled_signals()
