@@ -61,13 +61,15 @@ def compile_modules(modules: list[str], made: Path) -> None:
 
         def build_extension(self, ext: Extension) -> None:
             """Compile and link one extension."""
+            # The small extension for each module only loads the shared one, and does not have the headers of mypyc.
+            arguments = [*ext.extra_compile_args, *flags, *(cold if ext.include_dirs else ())]
 
             def compile_file(source: str) -> list[str]:
                 return self.compiler.compile(
                     [source],
                     output_dir=self.build_temp,
                     include_dirs=ext.include_dirs,
-                    extra_postargs=[*ext.extra_compile_args, *flags, *(cold if ext.include_dirs else ())],
+                    extra_postargs=arguments,
                 )
 
             # The largest files first, so that no long one remains at the end.
