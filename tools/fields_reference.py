@@ -34,7 +34,8 @@ meshd does not support these fields, or supports only a part of them:
 """
 
 EXPLANATION = """
-All other fields have their full effect, or only concern Istio's own programs or Kubernetes.
+Fields that are not in this table work as in Istio. The exception is settings for Istio's own programs or for Kubernetes: meshd ignores them.
+[Support](#support) explains the words in the last column.
 [Kinds](#kinds) also lists the kinds of resources that meshd does not support.
 
 ## Support
