@@ -120,15 +120,15 @@ class TaskPool(Generic[Work]):
         do: Executes one piece of work. Its exceptions go to the nursery.
     """
 
-    __slots__ = ("_do", "_nursery", "_open", "_parking", "_resting")
+    __slots__ = ("_do", "_nursery", "_parking", "_resting")
 
     def __init__(self, nursery: trio.Nursery, do: Callable[[Work], Awaitable[None]]) -> None:
         self._nursery = nursery
         self._do = do
-        self._parking = Parking(self._give_up)
-        # The whole mutable state: the waiting tasks, and whether tasks may still wait.
+        # The whole mutable state: the waiting tasks, and the way to wait. That is None when no task may wait any longer,
+        # so that the pool needs no garbage collection.
         self._resting: list[_Member[Work]] = []
-        self._open = True
+        self._parking: Parking | None = Parking(self._give_up)
 
     def begin(self, work: Work) -> None:
         """Execute a piece of work soon."""
@@ -146,14 +146,14 @@ class TaskPool(Generic[Work]):
             await self._do(work)
             # A waiting task must not keep references to old work.
             work = None
-            if self._open and len(self._resting) < MOST_RESTING:
+            if self._parking is not None and len(self._resting) < MOST_RESTING:
                 self._resting.append(member)
                 await self._parking
                 work = member.take_work()
 
     def _give_up(self, _: object) -> Abort:
         """The nursery was cancelled: no task may wait any longer."""
-        self._open = False
+        self._parking = None
         self._resting.clear()
         return Abort.SUCCEEDED
 
@@ -165,7 +165,7 @@ class TaskPool(Generic[Work]):
 
     def dismiss(self) -> None:
         """There will be no more work. Running work is finished."""
-        self._open = False
+        self._parking = None
         self.rest()
 
 
@@ -193,6 +193,19 @@ class Side(Protocol):
     def failed(self, error: Exception) -> None:
         """The connection has ended. Called once."""
         ...
+
+
+class _EndedSide:
+    """The side of an engine that has ended. It ignores all calls."""
+
+    def handle(self, event: Event) -> None:
+        """See ``Side``."""
+
+    def rest(self) -> None:
+        """See ``Side``."""
+
+    def failed(self, error: Exception) -> None:
+        """See ``Side``."""
 
 
 class Stream(Protocol):
@@ -294,6 +307,9 @@ class H2Engine:
         finally:
             self.closed = True
             self._stop_timer()
+            # Without these references, the side needs no garbage collection.
+            self._side = _EndedSide()
+            self.on_deadline = self._side.rest
 
     def _stop_timer(self) -> None:
         if self._timer is not None:
@@ -334,7 +350,9 @@ class H2Engine:
                     await self._drained.wait()
                 data = await self.connection.receive()
                 if not data:
-                    raise ConnectionLost("the peer closed the connection")
+                    # The connection keeps this error. If it were raised, its traceback would keep the connection.
+                    self.fail(ConnectionLost("the peer closed the connection"))
+                    return
                 for event in codec.receive(data):
                     self._side.handle(event)
                 if codec.unfinished_head != self._head:

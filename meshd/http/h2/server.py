@@ -311,8 +311,11 @@ class H2ServerConnection:
                 self._crew = TaskPool(handler_nursery, self._serve)
                 if service.drain.ending:
                     self.go_away()
-                await engine.run()
-                self._crew.dismiss()
+                try:
+                    await engine.run()
+                finally:
+                    self._crew.dismiss()
+                    self._crew = None
         finally:
             service.drain.forget(self)
 
