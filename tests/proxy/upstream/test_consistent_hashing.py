@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 import trio.testing
 
 from meshd.net.memory_network import StaticResolver
+from meshd.proxy.upstream import consistent_hashing
 from meshd.proxy.upstream.affinity_key import cookie_value, key_of, xxhash64
 from meshd.proxy.upstream.consistent_hashing import Consistent
 from meshd.proxy.upstream.endpoint import Host
@@ -178,23 +177,22 @@ def test_cookies(line: str, value: bytes) -> None:
     assert cookie_value(request(cookie=line).headers, b"c") == value
 
 
-class Held(trio.abc.Instrument):
-    """Counts the steps of the loop, and how long the longest holds it."""
+class HashCounter(trio.abc.Instrument):
+    """Counts the hashes for tables in each step of a task."""
 
-    longest = 0.0
-    steps = 0
-    _began = 0.0
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.steps = [0]
+        monkeypatch.setattr(consistent_hashing, "xxhash64", self._hash)
+
+    def _hash(self, *arguments) -> int:
+        self.steps[-1] += 1
+        return xxhash64(*arguments)
 
     def before_task_step(self, _task: trio.lowlevel.Task) -> None:
-        self._began = time.thread_time()
-
-    def after_task_step(self, _task: trio.lowlevel.Task) -> None:
-        if self._began:
-            self.steps += 1
-            self.longest = max(self.longest, time.thread_time() - self._began)
+        self.steps.append(0)
 
 
-async def test_tables_are_made_beside_the_traffic(nursery, autojump_clock) -> None:
+async def test_tables_are_made_beside_the_traffic(nursery, autojump_clock, monkeypatch) -> None:
     """Until the new one is there the old one serves, without the hosts that have gone."""
     rig = await started(nursery, hashed(Hashing(header="x-user"), version="1"))
     upstream = rig.engine.upstreams["c"]
@@ -209,26 +207,27 @@ async def test_tables_are_made_beside_the_traffic(nursery, autojump_clock) -> No
         asker = RequestSource(exchange(request(x_user=str(at))), ())
         found = upstream.pick(asker).name
         assert found == host if host != HOSTS[0] else found in HOSTS[1:]
-    held = Held()
-    trio.lowlevel.add_instrument(held)
+    hashes = HashCounter(monkeypatch)
+    trio.lowlevel.add_instrument(hashes)
     await trio.testing.wait_all_tasks_blocked()
-    trio.lowlevel.remove_instrument(held)
+    trio.lowlevel.remove_instrument(hashes)
     assert upstream.coming is None
-    assert held.steps > 20
-    assert held.longest < 0.02
+    assert sum(hashes.steps) >= 1024
+    assert max(hashes.steps) <= 100
 
 
-async def test_the_first_request_to_a_name_waits_for_its_table(nursery, autojump_clock) -> None:
+async def test_the_first_request_to_a_name_waits_for_its_table(nursery, autojump_clock, monkeypatch) -> None:
     clusters = [cluster("c", discovery=Discovery.DNS, hashing=Hashing(header="x-user", size=4096))]
     rig = await Rig.start(nursery, resolver=StaticResolver({"web": ("10.0.0.1", "10.0.0.2")}))
     for host in HOSTS[:2]:
         await rig.upstream(host)
     rig.apply(gateway(route(forward("c")), clusters=clusters, endpoints={"c": ["web:9080"]}))
-    held = Held()
-    trio.lowlevel.add_instrument(held)
+    hashes = HashCounter(monkeypatch)
+    trio.lowlevel.add_instrument(hashes)
     assert (await rig.get()).status == 200
-    trio.lowlevel.remove_instrument(held)
-    assert held.longest < 0.02
+    trio.lowlevel.remove_instrument(hashes)
+    assert sum(hashes.steps) >= 4096
+    assert max(hashes.steps) <= 100
 
 
 async def test_whoever_is_called_need_not_wait_for_the_tables_of_others(nursery, autojump_clock) -> None:
