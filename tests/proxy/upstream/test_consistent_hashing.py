@@ -212,6 +212,7 @@ async def test_tables_are_made_beside_the_traffic(nursery, autojump_clock, monke
     await trio.testing.wait_all_tasks_blocked()
     trio.lowlevel.remove_instrument(hashes)
     assert upstream.coming is None
+    assert len(hashes.steps[1:]) > 20
     assert sum(hashes.steps) >= 1024
     assert max(hashes.steps) <= 100
 
