@@ -5,6 +5,7 @@ Each command of a shell starts this script, so it imports few modules.
 
 from __future__ import annotations
 
+import contextlib
 import marshal
 import os
 import signal
@@ -31,12 +32,18 @@ def ask(
     return int(channel.recv(16))
 
 
+def send_signal(pid: int, number: int) -> None:
+    """Send a signal to a command. The command may have ended, because its exit code arrives later than its end."""
+    with contextlib.suppress(ProcessLookupError):
+        os.kill(pid, number)
+
+
 def follow(path: str, arguments: list[str]) -> int:
     """Run a command, pass signals on to it, and return its exit code."""
     channel = connect(path)
     pid = ask(channel, arguments, dict(os.environ), os.getcwd(), [0, 1, 2])  # noqa: PTH109  pathlib loads slowly
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, lambda received, _frame: os.kill(pid, received))
+        signal.signal(number, lambda received, _frame: send_signal(pid, received))
     code = int(channel.recv(16))
     return code if code >= 0 else 128 - code
 

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import IO, NoReturn
 
 from tests import forked_command_client
-from tests.forked_command_client import LONGEST, ask, connect
+from tests.forked_command_client import LONGEST, ask, connect, send_signal
 
 REAL = frozenset({"sidecar", "gateway", "agent", "demo", "run"})
 """These start as users start them: tests look at their memory, their start and their own processes."""
@@ -63,7 +63,7 @@ class Forked:
 
     def send_signal(self, number: int) -> None:
         if self.poll() is None:
-            os.kill(self.pid, number)
+            send_signal(self.pid, number)
 
     def kill(self) -> None:
         self.send_signal(signal.SIGKILL)
