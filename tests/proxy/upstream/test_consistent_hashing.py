@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from array import array
+from collections import Counter
+
 import pytest
 import trio.testing
 
@@ -190,6 +193,23 @@ class HashCounter(trio.abc.Instrument):
 
     def before_task_step(self, _task: trio.lowlevel.Task) -> None:
         self.steps.append(0)
+
+
+def test_a_large_ring_is_sorted_in_small_steps(monkeypatch) -> None:
+    sorted_in_step: Counter[int] = Counter()
+    step = 0
+
+    class CountingArray(array):
+        def extend(self, sorted_part) -> None:
+            if self.typecode == "Q":
+                sorted_in_step[step] += len(sorted_part)
+            super().extend(sorted_part)
+
+    monkeypatch.setattr(consistent_hashing, "array", CountingArray)
+    for _ in consistent_hashing.make_ring(HOSTS[:2], [0.5, 0.5], 16384):
+        step += 1
+    assert sorted_in_step.total() == 16384
+    assert max(sorted_in_step.values()) <= 1000
 
 
 async def test_tables_are_made_beside_the_traffic(nursery, autojump_clock, monkeypatch) -> None:
