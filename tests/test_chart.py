@@ -67,6 +67,19 @@ def test_the_control_plane_gets_its_environment_variables() -> None:
     assert found["containers"][0]["env"] == [{"name": "HOME", "value": "/var/lib/meshd"}, *settings]
 
 
+@pytest.mark.parametrize("ca_secret", ["", "cacerts"])
+def test_the_control_plane_gets_more_volumes(ca_secret: str) -> None:
+    def pod(**control: Any) -> Any:
+        found = rendered(control={"caSecret": ca_secret, **control})
+        return found["Deployment", "meshd-control"]["spec"]["template"]["spec"]
+
+    volume = {"name": "vault-ca", "configMap": {"name": "vault-ca"}}
+    mount = {"name": "vault-ca", "mountPath": "/etc/vault-ca"}
+    default, found = pod(), pod(volumes=[volume], volumeMounts=[mount])
+    assert found["volumes"] == [*default["volumes"], volume]
+    assert found["containers"][0]["volumeMounts"] == [*default["containers"][0]["volumeMounts"], mount]
+
+
 def test_the_gateway_can_see_the_addresses_of_clients() -> None:
     assert "externalTrafficPolicy" not in rendered()["Service", "meshd-gateway"]["spec"]
     found = rendered(gateway={"externalTrafficPolicy": "Local"})["Service", "meshd-gateway"]["spec"]

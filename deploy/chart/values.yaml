@@ -37,6 +37,11 @@ control:
     requests: {cpu: 100m, memory: 256Mi}
   # Environment variables with the settings of the control plane, as in [{name: MESHD_CONTROL_CERTIFICATE_TTL, value: 14d}].
   env: []
+  # More volumes, for files that a setting names, as in [{name: vault-ca, configMap: {name: vault-ca}}]. The chart's own
+  # volumes have the names state, tmp and cacerts.
+  volumes: []
+  # The directories of these volumes in the container, as in [{name: vault-ca, mountPath: /etc/vault-ca}].
+  volumeMounts: []
 
 # What becomes of an object of the mesh while no control plane can be asked: Ignore lets it in, and it is judged later.
 validation:

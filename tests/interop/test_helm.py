@@ -67,9 +67,10 @@ def test_helm_and_the_plain_manifests_are_made_alike(tmp_path: Path, values: str
     )
 
 
-def test_helm_renders_environment_variables_in_the_same_way(tmp_path: Path) -> None:
+def test_helm_renders_environment_variables_and_volumes_in_the_same_way(tmp_path: Path) -> None:
     settings = [{"name": "B", "value": "a: 'b' # c"}, {"name": "A", "valueFrom": {"secretKeyRef": {"key": "k"}}}]
-    given = {"control": {"env": settings}, "gateway": {"env": settings}}
+    files = {"volumes": [{"name": "a", "configMap": {"name": "a"}}], "volumeMounts": [{"name": "a", "mountPath": "/a"}]}
+    given = {"control": {"env": settings, **files}, "gateway": {"env": settings}}
     (tmp_path / "values.yaml").write_text(yaml.safe_dump(given))
     rendered = helm(tmp_path, "template", *RELEASE, "--values", str(tmp_path / "values.yaml"))
     assert objects(rendered) == objects("---\n".join(chart.manifests(given)))

@@ -130,6 +130,9 @@ spec:
           mountPath: /etc/cacerts
           readOnly: true
         {{- end }}
+        {{- range $name, $value := .Values.control.volumeMounts }}
+        - {{ toJson $value }}
+        {{- end }}
       volumes:
       - name: tmp
         emptyDir: {}
@@ -143,6 +146,9 @@ spec:
       - name: state
         persistentVolumeClaim:
           claimName: meshd-control
+      {{- end }}
+      {{- range $name, $value := .Values.control.volumes }}
+      - {{ toJson $value }}
       {{- end }}
 {{- if .Values.control.exposed }}
 ---
