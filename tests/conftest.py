@@ -14,6 +14,7 @@ import re
 import signal
 import sys
 import threading
+from collections.abc import Iterator
 from io import BytesIO
 from pathlib import Path
 from typing import Any
@@ -26,6 +27,8 @@ from _pytest.assertion import rewrite
 from hypothesis import settings
 from hypothesis.internal import charmap
 from hypothesis.internal.intervalsets import IntervalSet
+
+from tests.consoles import Console
 
 THOROUGH = "thorough"
 PART = 8
@@ -180,6 +183,13 @@ def pytest_runtest_logfinish() -> None:
     if next(_finished) % 100 == 0:
         gc.collect()
         gc.freeze()
+
+
+@pytest.fixture
+def console() -> Iterator[Console]:
+    """A fake console of a control plane, on loopback."""
+    with Console.running() as server:
+        yield server
 
 
 @pytest.fixture

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -22,12 +21,6 @@ runner = CliRunner()
 def nobody_here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """No control plane of whoever runs the tests."""
     monkeypatch.setenv("MESHD_RUNTIME_DIR", environment(tmp_path)["MESHD_RUNTIME_DIR"])
-
-
-@pytest.fixture
-def console() -> Iterator[Console]:
-    with Console.running() as server:
-        yield server
 
 
 def run(*arguments: object) -> tuple[int, str]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -38,10 +37,9 @@ def test_what_is_missing_is_said(arguments: tuple[str, ...], needs: str) -> None
 
 
 @pytest.fixture
-def console(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Console]:
+def console(console: Console, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Console:
     monkeypatch.setenv("MESHD_RUNTIME_DIR", environment(tmp_path)["MESHD_RUNTIME_DIR"])
-    with Console.running() as server:
-        yield server
+    return console
 
 
 def quota(console: Console, *arguments: str):

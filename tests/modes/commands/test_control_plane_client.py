@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import socket
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,12 +15,6 @@ from meshd.modes.commands import control_plane_client, local_proxy_admin_client
 from meshd.modes.commands.join_and_join_tokens import control_state
 from tests.consoles import Console
 from tests.programs import finished, running
-
-
-@pytest.fixture
-def console() -> Iterator[Console]:
-    with Console.running() as server:
-        yield server
 
 
 @pytest.mark.parametrize(

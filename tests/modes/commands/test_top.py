@@ -9,7 +9,6 @@ import signal
 import sys
 import termios
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -21,10 +20,9 @@ from tests.programs import PATIENCE, environment, running
 
 
 @pytest.fixture
-def console() -> Iterator[Console]:
-    with Console.running() as server:
-        server.answers["/debug/graph?seconds=60"] = (200, write(SLOW))
-        yield server
+def console(console: Console) -> Console:
+    console.answers["/debug/graph?seconds=60"] = (200, write(SLOW))
+    return console
 
 
 class Terminal:
