@@ -6,7 +6,7 @@ WORKDIR /source
 COPY . .
 RUN python3 -m venv /venv \
  && /venv/bin/pip install --constraint constraints.txt attrs \
- && /venv/bin/python -m tools.container_image /image
+ && /venv/bin/python -m tools.artefacts.image /image
 
 FROM scratch
 COPY --from=build /image /

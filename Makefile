@@ -80,7 +80,7 @@ $(VENV)/.binary: pyproject.toml constraints.txt tools/venv.sh
 
 binary: $(VENV)/.binary ## dist/meshd, one file that needs only Python
 	@mkdir -p dist
-	$(BIN)/python -m tools.single_file --quiet --compile-pyc --compressed --reproducible --extend-pythonpath -c meshd -p '/usr/bin/env python3' -o dist/meshd .
+	$(BIN)/python -m tools.artefacts.single_file --quiet --compile-pyc --compressed --reproducible --extend-pythonpath -c meshd -p '/usr/bin/env python3' -o dist/meshd .
 	@ls -lh dist/meshd
 
 $(VENV)/.wheel: pyproject.toml constraints.txt tools/venv.sh
@@ -97,20 +97,20 @@ release: $(VENV)/.wheel ## all files of a release, from the current commit: see 
 	@$(BIN)/python -m tools.release $(ARGS)
 
 version: $(VENV)/.run ## copy the version of meshd/__init__.py to the chart and the manifests
-	$(BIN)/python -m tools.version_copies
+	$(BIN)/python -m tools.versions
 
 docs-reference: $(VENV)/.dev ## write the generated pages of docs/reference, and the chart's resource definitions
 	$(BIN)/python -m tools.crds
-	$(BIN)/python -m tools.cli_reference docs/reference/cli.md
-	$(BIN)/python -m tools.fields_reference docs/reference/fields.md
-	$(BIN)/python -m tools.analysis_reference docs/reference/analysis.md
-	$(BIN)/python -m tools.limits_reference docs/reference/limits.md
+	$(BIN)/python -m tools.reference.cli docs/reference/cli.md
+	$(BIN)/python -m tools.reference.fields docs/reference/fields.md
+	$(BIN)/python -m tools.reference.analysis docs/reference/analysis.md
+	$(BIN)/python -m tools.reference.limits docs/reference/limits.md
 
 docs-check: $(VENV)/.dev ## are the generated pages current?
-	$(BIN)/python -m tools.cli_reference --check docs/reference/cli.md
-	$(BIN)/python -m tools.fields_reference --check docs/reference/fields.md
-	$(BIN)/python -m tools.analysis_reference --check docs/reference/analysis.md
-	$(BIN)/python -m tools.limits_reference --check docs/reference/limits.md
+	$(BIN)/python -m tools.reference.cli --check docs/reference/cli.md
+	$(BIN)/python -m tools.reference.fields --check docs/reference/fields.md
+	$(BIN)/python -m tools.reference.analysis --check docs/reference/analysis.md
+	$(BIN)/python -m tools.reference.limits --check docs/reference/limits.md
 
 lock: ## bring uv.lock and constraints.txt up to date (needs uv)
 	uv lock

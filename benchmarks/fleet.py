@@ -21,7 +21,7 @@ from pathlib import Path
 from benchmarks.lab import LOAD_CPU, PROXY_CPU, cpu_seconds, resident_kib
 from benchmarks.pki import Pki
 from benchmarks.sidecars import Fleet
-from meshd.control import local_control_plane_file
+from meshd.control import discovery
 
 SERVICE = """
 apiVersion: v1
@@ -78,7 +78,7 @@ class Office:
         self.process = subprocess.Popen(command, cwd=self.home, env=environment)
         while not self.port:
             time.sleep(0.05)
-            if (found := local_control_plane_file.find(self.home / "run")) is not None:
+            if (found := discovery.find(self.home / "run")) is not None:
                 self.port = int(found.url.rpartition(":")[2])
 
     def worked(self) -> float:

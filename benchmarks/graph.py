@@ -15,17 +15,17 @@ from typing import Any
 
 import trio
 
-from meshd.certs.spiffe_id import SpiffeId
-from meshd.control.certificate_issuing.issuer import Caller
-from meshd.control.node_registry.registered_proxies import Nodes
-from meshd.control.proxy_api.registration_and_polling import Polling, PollLimits, Request
-from meshd.control.service_graph.graph_api import ServiceGraphApi
-from meshd.control.service_graph.graph_from_call_reports import SLOT, SLOTS, CallReports, interval
-from meshd.control.snapshot_publisher import Publisher
-from meshd.control_plane_protocol.proxy_agent_messages import Registration, write
-from meshd.control_plane_protocol.service_graph_reports import CLIENT, SERVER, Seen, Signals
-from meshd.http.headers import Headers
+from meshd.certs.spiffe.id import SpiffeId
+from meshd.control.api.proxy.handlers import Polling, PollLimits, Request
+from meshd.control.ca.issuer import Caller
+from meshd.control.graph.api import ServiceGraphApi
+from meshd.control.graph.builder import SLOT, SLOTS, CallReports, interval
+from meshd.control.publisher import Publisher
+from meshd.control.registry.proxies import Nodes
 from meshd.net.address import Address
+from meshd.net.http.headers import Headers
+from meshd.protocol.messages.graph import CLIENT, SERVER, Seen, Signals
+from meshd.protocol.messages.proxy import Registration, write
 
 CALLS = 3
 MINUTE = 60

@@ -11,7 +11,7 @@ import socket
 import struct
 
 from benchmarks.pair import MESSAGE
-from meshd.http.h2.frames import (
+from meshd.net.http.h2.frames import (
     ACK,
     DATA,
     END_HEADERS,

@@ -15,17 +15,26 @@ from typing import Any
 
 import trio
 
-from meshd.certs.tls_contexts import TlsContexts
-from meshd.net.memory_network import MemoryNetwork, StaticResolver
+from meshd.certs.tls.contexts import TlsContexts
+from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
+from meshd.protocol.snapshot import decoder, encoder
+from meshd.protocol.snapshot.cluster import (
+    Cluster,
+    Endpoint,
+    EndpointGroup,
+    Hashing,
+    HashTable,
+    OutlierDetection,
+    Peer,
+    Warmup,
+)
+from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.dependencies import ProxyDependencies
-from meshd.proxy.downstream_and_upstream_tls import TlsKeys
 from meshd.proxy.engine import Engine
-from meshd.proxy.tls_interface import MeshTls
-from meshd.snapshot import decoder, encoder
-from meshd.snapshot.cluster import Cluster, Endpoint, EndpointGroup, Hashing, HashTable, OutlierDetection, Peer, Warmup
-from meshd.snapshot.snapshot import Snapshot
-from meshd.telemetry.prometheus_metrics import Registry
+from meshd.proxy.tls.abc import MeshTls
+from meshd.proxy.tls.handshakes import TlsKeys
+from meshd.telemetry.metrics.prometheus import Registry
 
 ROUNDS = 10
 PLACES = 3

@@ -29,14 +29,14 @@ from benchmarks.grpc_calls import GrpcPair
 from benchmarks.lab import cpu_seconds, free_port
 from benchmarks.load import TYPICAL_HEADERS
 from benchmarks.pki import Pki
-from benchmarks.seeing import BARE, TRACED, UNRECORDED
 from benchmarks.targets import LISTENERS, TARGETS
+from benchmarks.telemetry import BARE, TRACED, UNRECORDED
 
 _PROFILER = ("valgrind", "--tool=callgrind", "--instr-atstart=no")
 # A gateway without a control plane records no kinds of calls.
 _COUNTING_KINDS = (
-    "from meshd.control_plane_protocol.recorded_calls import ComparedNames; "
-    "from meshd.modes.proxies.base_proxy import Proxy; apply = Proxy.apply; "
+    "from meshd.protocol.messages.calls import ComparedNames; "
+    "from meshd.app.proxy.program import Proxy; apply = Proxy.apply; "
     "Proxy.apply = lambda self, snapshot: (self.count_calls(ComparedNames()), apply(self, snapshot))[1]; "
 )
 _MESHD = "import runpy; runpy.run_module('meshd', run_name='__main__', alter_sys=True)"

@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
-from meshd.certs.certificate_authority import CertificateAuthority, Subject, make_root
-from meshd.certs.x509_with_cryptography import make_key_and_request
+from meshd.certs.authority import CertificateAuthority, Subject, make_root
+from meshd.certs.x509.crypto import make_key_and_request
 
 TRUST_DOMAIN = "cluster.local"
 

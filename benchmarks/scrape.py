@@ -17,11 +17,11 @@ import trio
 
 from benchmarks.figures import Figure, Goal
 from benchmarks.lab import LOAD_CPU, PROXY_CPU, Lab, resident_kib
-from meshd.modes.process_runtime import GC_THRESHOLD, open_dependencies
+from meshd.app.process.runtime import GC_THRESHOLD, open_dependencies
 from meshd.net.address import Address
-from meshd.proxy.admin_server import metrics_server
-from meshd.telemetry.istio_metrics import REQUEST_LABELS
-from meshd.telemetry.prometheus_metrics import Registry
+from meshd.proxy.admin.server import metrics_server
+from meshd.telemetry.metrics.istio import REQUEST_LABELS
+from meshd.telemetry.metrics.prometheus import Registry
 
 SERIES = 10_000
 SETTLING = 0.3

@@ -24,8 +24,8 @@ from pathlib import Path
 
 import attrs
 
-from meshd.control_plane_protocol.proxy_agent_messages import MAX_BATCH, Registration, write
-from meshd.snapshot.format_versions import FORMAT
+from meshd.protocol.messages.proxy import MAX_BATCH, Registration, write
+from meshd.protocol.snapshot.formats import FORMAT
 
 LENGTH = re.compile(rb"\r\ncontent-length: (\d+)")
 ETAG = re.compile(rb'\r\netag: "([0-9a-f]+)"')

@@ -18,11 +18,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.request import Request, urlopen
 
-from benchmarks.analyzing import documents, write
+from benchmarks.analysis import documents, write
 from benchmarks.lab import cpu_seconds, free_port
-from meshd.control_plane_protocol.proxy_agent_messages import write as encode
-from meshd.control_plane_protocol.recorded_calls import CallKind
-from meshd.traffic.call_history import HOUR, SavedCalls
+from meshd.protocol.messages.calls import CallKind
+from meshd.protocol.messages.proxy import write as encode
+from meshd.telemetry.calls.history import HOUR, SavedCalls
 
 KINDS = 20
 """Of calls to one service."""

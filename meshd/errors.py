@@ -4,7 +4,7 @@ There are five types, by the cause of the error: ``ConfigError`` (the configurat
 violates a protocol), ``UpstreamError`` (an upstream that does not respond), ``Denied`` (a policy that denies a
 request) and ``IdentityError`` (a certificate or token that is not valid). ``StartError`` ends a command with an exit
 code. The code that calls a library converts its errors to these types with ``raise ... from``. Only
-``proxy/local_reply.py`` converts them to responses. Every other exception is a bug of meshd.
+``proxy/http/replies.py`` converts them to responses. Every other exception is a bug of meshd.
 """
 
 from __future__ import annotations

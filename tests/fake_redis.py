@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
-from meshd.net.connection_and_resolver_interfaces import Connection
+from meshd.net.abc import Connection
 from tests.fakes import RawUpstream
 
 

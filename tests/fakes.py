@@ -21,15 +21,15 @@ import attrs
 import trio
 
 from meshd.errors import ConnectionLost, MeshdError
-from meshd.http.codec_interface import ClientConnection, ClientStream, ServerStream
-from meshd.http.h1.client import H1ClientConnection
-from meshd.http.h2.client import connect_h2
-from meshd.http.headers import Headers, RequestHead, ResponseHead
-from meshd.http.server_connection import Drain, serve_connection
+from meshd.net.abc import Connection, Network
 from meshd.net.address import Address
-from meshd.net.connection_and_resolver_interfaces import Connection, Network
+from meshd.net.http.abc import ClientConnection, ClientStream, ServerStream
+from meshd.net.http.h1.client import H1ClientConnection
+from meshd.net.http.h2.client import connect_h2
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.http.server import Drain, serve_connection
 from meshd.net.timers import Timers
-from meshd.net.tls_connection import Verify, wrap_client, wrap_server
+from meshd.net.tls.connection import Verify, wrap_client, wrap_server
 
 Items = Iterable[tuple[bytes, bytes]]
 

@@ -120,14 +120,13 @@ def load() -> None:
     import importlib
     import pkgutil
 
+    import meshd.app.control.program
+    import meshd.app.proxy.gateway
+    import meshd.app.proxy.sidecar
     import meshd.cli.main
-    import meshd.modes.plane.control
-    import meshd.modes.proxies.gateway
-    import meshd.modes.proxies.sidecar  # noqa: F401
 
-    for package in ("meshd.cli", "meshd.modes.commands"):
-        for module in pkgutil.iter_modules(importlib.import_module(package).__path__, f"{package}."):
-            importlib.import_module(module.name)
+    for module in pkgutil.walk_packages(meshd.cli.__path__, "meshd.cli."):
+        importlib.import_module(module.name)
 
 
 def serve(listener: socket.socket) -> None:

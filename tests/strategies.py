@@ -9,8 +9,8 @@ import typing
 import attrs
 from hypothesis import strategies as st
 
-from meshd.snapshot.json_codec import hints_of
-from meshd.snapshot.snapshot import Snapshot
+from meshd.protocol.snapshot.codec import hints_of
+from meshd.protocol.snapshot.root import Snapshot
 
 TEXT = st.text(st.characters(codec="utf-8", categories=("L", "N", "P", "S", "Zs")), max_size=12)
 NAMES = st.text("abcz019.|-_ é*", min_size=1, max_size=16)

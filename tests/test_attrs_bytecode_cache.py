@@ -87,7 +87,7 @@ def test_it_can_be_made_before_the_first_start(tmp_path: Path) -> None:
     assert kept(tmp_path).is_file()
     code = (
         "from meshd.attrs_bytecode_cache import BYTECODE; BYTECODE.recall()\n"
-        "import meshd.modes.proxies.sidecar, meshd.modes.proxies.control_plane_snapshots, meshd.modes.plane.control\n"
+        "import meshd.app.proxy.sidecar, meshd.app.proxy.sources.control, meshd.app.control.program\n"
         "print(len(BYTECODE._used) > 300, len(BYTECODE._missed))"
     )
     done = subprocess.run([sys.executable, "-c", code], env=environment, capture_output=True, text=True, check=True)

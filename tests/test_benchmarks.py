@@ -69,7 +69,7 @@ def test_times_of_the_load_generators() -> None:
 
 @pytest.mark.slow
 def test_what_a_change_costs_runs() -> None:
-    command = [sys.executable, "-m", "benchmarks.changing", "20"]
+    command = [sys.executable, "-m", "benchmarks.changes", "20"]
     done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True, timeout=PATIENCE)
     assert done.returncode == 0, done.stderr
     steps = {line[:46].strip(): [cell != "-" for cell in line[46:].split()] for line in done.stdout.splitlines()[1:]}
@@ -114,6 +114,6 @@ def test_what_policies_cost_is_measured() -> None:
 
 @pytest.mark.slow
 def test_a_start_is_measured() -> None:
-    command = [sys.executable, "-m", "benchmarks.starting", "--starts", "1"]
+    command = [sys.executable, "-m", "benchmarks.startup", "--starts", "1"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True, timeout=PATIENCE)
     assert done.stdout.startswith("first answer after ")

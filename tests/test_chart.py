@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from meshd import __version__
-from meshd.injection.resources import DEFAULT, parse_resources
+from meshd.control.kubernetes.injection.resources import DEFAULT, parse_resources
 from tools import chart
 
 PLAIN = Path(__file__).parents[1] / "deploy" / "meshd.yaml"

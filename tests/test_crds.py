@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import yaml
 
-from meshd.api.kinds import GATEWAY_API, MESHD, MIXER, Kind
+from meshd.config.kinds.registry import GATEWAY_API, MESHD, MIXER, Kind
 from tests.clusters import Cluster, kubernetes, needs_kubernetes
 from tests.corpus import corpus_path
 from tools.crds import DEFINED, DIRECTORY, definition, files

@@ -74,6 +74,6 @@ def sections(page: Path) -> set[str]:
 @pytest.mark.slow
 def test_generated_references_are_current(name: str) -> None:
     target = ROOT / "docs" / "reference" / f"{name}.md"
-    command = [sys.executable, "-m", f"tools.{name}_reference", "--check", str(target)]
+    command = [sys.executable, "-m", f"tools.reference.{name}", "--check", str(target)]
     result = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
     assert result.returncode == 0, result.stderr

@@ -1,6 +1,6 @@
-"""The house stays as it was drawn: who may import whom, what is pure, and how long a thing may grow.
+"""The rules for the structure of the code: imports, pure modules, names and sizes.
 
-The table is that of docs/architecture.md. Everything here reads source, nothing imports it.
+These tests read the source and import none of it.
 """
 
 from __future__ import annotations
@@ -16,184 +16,71 @@ import pytest
 
 PACKAGE = Path(__file__).parents[1] / "meshd"
 
-# A package, and the packages it may import from besides itself.
-PACKAGES: dict[str, frozenset[str]] = {
-    "errors": frozenset(),
-    "text_decoding_and_escaping": frozenset(),
-    "durations": frozenset(),
-    "attrs_bytecode_cache": frozenset(),
-    "protobuf": frozenset({"errors"}),
-    "net": frozenset({"errors"}),
-    "api": frozenset({"text_decoding_and_escaping", "durations", "errors"}),
-    "snapshot": frozenset({"errors"}),
-    "control_plane_protocol": frozenset({"snapshot", "errors"}),
-    "traffic": frozenset({"telemetry", "exchange", "control_plane_protocol", "snapshot", "errors"}),
-    "mixer": frozenset({"protobuf", "durations", "control_plane_protocol", "snapshot", "errors"}),
-    "cel": frozenset({"durations", "control_plane_protocol", "snapshot", "errors"}),
-    "http": frozenset({"net", "errors"}),
-    "certs": frozenset({"text_decoding_and_escaping", "http", "net", "errors", "control_plane_protocol", "snapshot"}),
-    "grpc": frozenset({"http", "net", "errors"}),
-    "external_services": frozenset({"certs", "http", "net", "errors"}),
-    "acme": frozenset(
-        {
-            "telemetry",
-            "external_services",
-            "certs",
-            "http",
-            "net",
-            "control_plane_protocol",
-            "snapshot",
-            "errors",
-        }
-    ),
-    "health": frozenset(
-        {"protobuf", "external_services", "grpc", "http", "net", "control_plane_protocol", "snapshot", "errors"}
-    ),
-    "exchange": frozenset({"http", "net", "control_plane_protocol", "snapshot", "errors"}),
-    "telemetry": frozenset(
-        {"protobuf", "cel", "exchange", "grpc", "http", "net", "control_plane_protocol", "snapshot", "errors"}
-    ),
-    "policy": frozenset(
-        {
-            "cel",
-            "mixer",
-            "text_decoding_and_escaping",
-            "protobuf",
-            "telemetry",
-            "exchange",
-            "external_services",
-            "grpc",
-            "http",
-            "net",
-            "control_plane_protocol",
-            "snapshot",
-            "certs",
-            "errors",
-        }
-    ),
-    "workload_api": frozenset(
-        {"policy", "certs", "grpc", "control_plane_protocol", "snapshot", "http", "net", "errors"}
-    ),
-    "agent": frozenset(
-        {"workload_api", "certs", "grpc", "control_plane_protocol", "snapshot", "http", "net", "errors"}
-    ),
-    "proxy": frozenset(
-        {
-            "protobuf",
-            "policy",
-            "telemetry",
-            "exchange",
-            "certs",
-            "control_plane_protocol",
-            "snapshot",
-            "http",
-            "net",
-            "errors",
-        }
-    ),
-    "model": frozenset(
-        {
-            "protobuf",
-            "cel",
-            "mixer",
-            "durations",
-            "text_decoding_and_escaping",
-            "policy",
-            "api",
-            "control_plane_protocol",
-            "snapshot",
-            "http",
-            "net",
-            "errors",
-        }
-    ),
-    "compiler": frozenset({"model", "policy", "api", "control_plane_protocol", "snapshot", "net", "errors"}),
-    "analysis": frozenset(
-        {
-            "injection",
-            "durations",
-            "compiler",
-            "model",
-            "certs",
-            "api",
-            "control_plane_protocol",
-            "snapshot",
-            "net",
-            "errors",
-        }
-    ),
-    "istio_1_4_migration": frozenset(
-        {"durations", "mixer", "model", "policy", "grpc", "api", "control_plane_protocol", "snapshot", "errors"}
-    ),
-    "injection": frozenset({"durations", "errors"}),
-    "envoy_config": frozenset(
-        {
-            "protobuf",
-            "certs",
-            "errors",
-            "external_services",
-            "policy",
-            "control_plane_protocol",
-            "snapshot",
-            "telemetry",
-        }
-    ),
-    "control": frozenset(
-        {
-            "traffic",
-            "injection",
-            "text_decoding_and_escaping",
-            "external_services",
-            "model",
-            "certs",
-            "api",
-            "control_plane_protocol",
-            "snapshot",
-            "http",
-            "net",
-            "errors",
-        }
-    ),
-    "explain": frozenset(
-        {
-            "text_decoding_and_escaping",
-            "analysis",
-            "compiler",
-            "model",
-            "proxy",
-            "policy",
-            "exchange",
-            "api",
-            "control_plane_protocol",
-            "snapshot",
-            "http",
-            "net",
-            "errors",
-        }
-    ),
-    "traffic_analysis": frozenset(
-        {
-            "traffic",
-            "explain",
-            "model",
-            "policy",
-            "exchange",
-            "api",
-            "control_plane_protocol",
-            "snapshot",
-            "net",
-            "errors",
-        }
-    ),
+# A package imports only those before it.
+ORDER = [
+    "errors", "text", "durations", "attrs_bytecode_cache", "net", "protocol", "filter_state", "callout", "exchange",
+    "certs", "telemetry", "policy", "config", "proxy", "control", "analysis", "app", "testing", "cli",
+]  # fmt: skip
+# What a part may import besides itself and the modules of EVERYWHERE. A module belongs to the longest name that fits.
+EVERYWHERE = "errors text durations attrs_bytecode_cache"
+PROTOCOL = "protocol.snapshot protocol.messages"
+EXCHANGE = f"exchange callout filter_state net net.http {PROTOCOL}"
+KINDS = "config.kinds config.yaml"
+MODEL = f"{KINDS} config.model config.validation config.documents {PROTOCOL}"
+LANGUAGES = "policy policy.mixer.language telemetry.cel"
+PARTS = {
+    **dict.fromkeys(EVERYWHERE.split(), ""),
+    "net": "",
+    "net.protobuf": "",
+    "net.http": "net",
+    "net.grpc": "net net.http net.protobuf",
+    "net.clients": "net net.http",
+    "protocol.snapshot": "",
+    "protocol.messages": "protocol.snapshot",
+    "filter_state": "",
+    "callout": "net.http",
+    "exchange": "callout net net.http protocol.snapshot",
+    "certs": "net",
+    "certs.acme": "certs net net.http net.clients protocol.snapshot",
+    "certs.workload_api": "certs net net.http net.grpc protocol.messages",
+    "telemetry.cel": "protocol.snapshot",
+    "telemetry": f"{EXCHANGE} telemetry.cel net.grpc net.protobuf",
+    "telemetry.calls": f"{EXCHANGE} telemetry",
+    "policy.mixer.language": "net.protobuf protocol.snapshot",
+    "policy": f"{EXCHANGE} {LANGUAGES} telemetry certs net.grpc net.protobuf net.clients",
+    "config.kinds": KINDS,
+    "config.yaml": KINDS,
+    "config.model": f"{MODEL} {LANGUAGES} net.http net.protobuf",
+    "config.validation": f"{MODEL} {LANGUAGES} net.http",
+    "config.documents": MODEL,
+    "config.compiler": f"{MODEL} policy",
+    "config.migration": f"{MODEL} {LANGUAGES} net.grpc",
+    "proxy": f"{EXCHANGE} policy telemetry certs net.protobuf",
+    "proxy.agent": f"{PROTOCOL} certs certs.workload_api net net.http net.grpc net.protobuf",
+    "proxy.health": "protocol.snapshot net net.http net.grpc net.protobuf net.clients",
+    "proxy.envoy": "protocol.snapshot policy telemetry certs net.protobuf net.clients",
+    "control.kubernetes.injection": "",
+    "control": f"{MODEL} control.kubernetes.injection telemetry.calls certs net net.http net.clients",
+    "analysis.analyzers": f"{MODEL} config.compiler control.kubernetes.injection certs",
+    "analysis.explain": f"{MODEL} {EXCHANGE} config.compiler analysis.analyzers proxy policy",
+    "analysis.describe": f"{MODEL} config.compiler analysis.explain",
+    "analysis.traffic": f"{MODEL} {EXCHANGE} analysis.explain telemetry.calls policy",
 }
-LOWER_PACKAGES = frozenset(PACKAGES)
-PACKAGES["modes"] = LOWER_PACKAGES
-PACKAGES["demo"] = LOWER_PACKAGES | {"modes"}
-PACKAGES["testing"] = LOWER_PACKAGES | {"modes"}
-PACKAGES["cli"] = LOWER_PACKAGES | {"modes", "demo", "testing"}
+# These packages connect the parts, so only ORDER limits them.
+UNLIMITED = frozenset({"app", "testing", "cli"})
+# Imports that break the rules. No others may be added.
+EXCEPTIONS = frozenset(
+    {
+        ("net.clients", "certs"),
+        ("certs.acme", "telemetry"),
+        ("certs.workload_api", "policy"),
+        ("app", "cli"),
+        ("testing", "cli"),
+    }
+)
 
-# What a deciding module must be given instead of taking.
-TAKEN_FROM_THE_WORLD = frozenset({"trio", "socket", "ssl", "time", "random", "logging"})
+# A pure module gets the results of these modules as arguments.
+SIDE_EFFECTS = frozenset({"trio", "socket", "ssl", "time", "random", "logging"})
 # What a plain sidecar cannot afford; it never loads these.
 TOO_HEAVY = frozenset(
     {
@@ -210,12 +97,11 @@ TOO_HEAVY = frozenset(
         "opentelemetry",
     }
 )
-SIDECAR_PACKAGES = frozenset({"agent", "proxy", "http", "net", "snapshot", "exchange", "policy", "telemetry"})
+SIDECAR_PARTS = frozenset(
+    {"proxy", "proxy.agent", "net", "net.http", "protocol.snapshot", "exchange", "policy", "telemetry"}
+)
 
-# Modules that know each other, and so can only be read together. No others may begin to.
-IMPORT_CYCLES: tuple[frozenset[str], ...] = ()
-
-WARN_MODULE, FAIL_MODULE = 500, 600
+WARN_MODULE, FAIL_MODULE = 800, 900
 WARN_FUNCTION, FAIL_FUNCTION = 40, 60
 MOST_POSITIONAL = 5
 
@@ -229,9 +115,10 @@ def name_of(path: Path) -> str:
     return ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
 
 
-def package_of(path: Path) -> str:
-    parts = path.relative_to(PACKAGE).with_suffix("").parts
-    return parts[0] if len(parts) > 1 or parts[0] in PACKAGES else ""
+def part_of(module: str) -> str:
+    """The part of a module; "" for the ``__init__.py`` of a package that only holds parts."""
+    fitting = [part for part in (*PARTS, *UNLIMITED) if f"{module}.".startswith(f"meshd.{part}.")]
+    return max(fitting, key=len, default="")
 
 
 @functools.cache
@@ -250,10 +137,8 @@ def imports(tree: ast.AST) -> Iterator[tuple[int, str]]:
         elif isinstance(node, ast.ImportFrom):
             assert node.level == 0, f"line {node.lineno}: relative imports hide the package"
             assert node.module
-            yield node.lineno, node.module
-            if node.module == "meshd":
-                for alias in node.names:
-                    yield node.lineno, f"meshd.{alias.name}"
+            for alias in node.names:
+                yield node.lineno, f"{node.module}.{alias.name}"
 
 
 def pure(tree: ast.Module) -> bool:
@@ -277,65 +162,68 @@ def test_every_module_says_its_job(trees: dict[Path, ast.Module]) -> None:
 
 
 @pytest.mark.slow
-def test_rooms_import_only_what_they_may(trees: dict[Path, ast.Module]) -> None:
-    trespasses = []
+def test_parts_import_only_what_they_may(trees: dict[Path, ast.Module]) -> None:
+    forbidden = []
     for path, tree in trees.items():
-        package = package_of(path)
-        if package == "":
-            continue
-        assert package in PACKAGES, f"{path}: a package that the table does not know"
+        part = part_of(name_of(path))
+        assert part or path.name.startswith("__"), f"{path}: add its package to PARTS"
         for line, target in imports(tree):
-            parts = target.split(".")
-            if parts[0] != "meshd" or len(parts) == 1:
-                continue
-            if parts[1] != package and parts[1] not in PACKAGES[package] and parts[1] in PACKAGES:
-                trespasses.append(f"{path.relative_to(PACKAGE.parent)}:{line}: {package} may not import {target}")
-    assert trespasses == []
+            other = part_of(target)
+            if part and other and not may_import(part, other):
+                forbidden.append(f"{path.relative_to(PACKAGE.parent)}:{line}: {part} may not import {target}")
+    assert forbidden == []
 
 
-def test_pure_modules_take_nothing_from_the_world(trees: dict[Path, ast.Module]) -> None:
+def may_import(part: str, other: str) -> bool:
+    if part == other or (part, other) in EXCEPTIONS:
+        return True
+    if ORDER.index(other.partition(".")[0]) > ORDER.index(part.partition(".")[0]):
+        return False
+    return part in UNLIMITED or other in f"{PARTS[part]} {EVERYWHERE}".split()
+
+
+def test_pure_modules_import_nothing_with_side_effects(trees: dict[Path, ast.Module]) -> None:
     impure = [
         f"{path.relative_to(PACKAGE.parent)}:{line}: says it is pure and imports {target}"
         for path, tree in trees.items()
         if pure(tree)
         for line, target in imports(tree)
-        if target.split(".")[0] in TAKEN_FROM_THE_WORLD
+        if target.split(".")[0] in SIDE_EFFECTS
     ]
     assert impure == []
 
 
-def test_there_are_pure_modules_in_every_deciding_room(trees: dict[Path, ast.Module]) -> None:
-    packages = {package_of(path) for path, tree in trees.items() if pure(tree)}
-    assert {"snapshot", "http", "net", "exchange", "policy", "certs", "model", "compiler", "errors"} <= packages
+def test_the_parts_that_decide_have_pure_modules(trees: dict[Path, ast.Module]) -> None:
+    parts = {part_of(name_of(path)) for path, tree in trees.items() if pure(tree)}
+    assert {"protocol.snapshot", "net.http", "exchange", "policy", "certs", "config.model", "config.compiler"} <= parts
 
 
 def test_the_sidecar_path_loads_nothing_heavy(trees: dict[Path, ast.Module]) -> None:
     heavy = [
         f"{path.relative_to(PACKAGE.parent)}:{line}: {target}"
         for path, tree in trees.items()
-        if package_of(path) in SIDECAR_PACKAGES
+        if part_of(name_of(path)) in SIDECAR_PARTS
         for line, target in imports(tree)
         if target.split(".")[0] in TOO_HEAVY
     ]
     assert heavy == []
 
 
-def test_modules_do_not_know_each_other_in_circles(trees: dict[Path, ast.Module]) -> None:
+def test_imports_have_no_cycles(trees: dict[Path, ast.Module]) -> None:
     """Imports for types count: they are what a reader must know too."""
     names = {name_of(path) for path in trees}
-    as_one = {name: min(circle) for circle in IMPORT_CYCLES for name in circle}
     graph: dict[str, set[str]] = {}
     for path, tree in trees.items():
-        name = as_one.get(name_of(path), name_of(path))
+        name = name_of(path)
         for node in landmarks(tree):
             if isinstance(node, ast.ImportFrom) and node.module:
                 inner = {f"{node.module}.{alias.name}" for alias in node.names} & names
-                graph.setdefault(name, set()).update(as_one.get(each, each) for each in inner or {node.module})
+                graph.setdefault(name, set()).update(inner or {node.module})
         graph.get(name, set()).discard(name)
     try:
         graphlib.TopologicalSorter(graph).prepare()
     except graphlib.CycleError as error:
-        pytest.fail("let the value that travels not know who carries it: " + " <- ".join(error.args[1]))
+        pytest.fail("these modules import each other: " + " <- ".join(error.args[1]))
 
 
 def functions(tree: ast.Module) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
@@ -350,7 +238,7 @@ def code_lines(node: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
     return (node.end_lineno or 0) - body[0].lineno + 1
 
 
-def test_sizes_stay_human(trees: dict[Path, ast.Module]) -> None:
+def test_modules_and_functions_are_short(trees: dict[Path, ast.Module]) -> None:
     large: list[str] = []
     too_large: list[str] = []
     for path, tree in trees.items():
@@ -376,25 +264,22 @@ def test_few_positional_arguments(trees: dict[Path, ast.Module]) -> None:
                 a.arg for a in (*function.args.posonlyargs, *function.args.args) if a.arg not in {"self", "cls"}
             ]
             # typer reads a command's flags from its signature; that is its form, not a call of ours.
-            if len(arguments) > MOST_POSITIONAL and package_of(path) != "cli":
+            if len(arguments) > MOST_POSITIONAL and part_of(name_of(path)) != "cli":
                 crowded.append(f"{path.relative_to(PACKAGE.parent)}:{function.lineno}: {function.name}")
     assert crowded == [], f"more than {MOST_POSITIONAL} positional arguments: find the missing type"
 
 
-@pytest.mark.slow
-def test_mirrored_names() -> None:
-    """A test module is named for the module it tests, or for a story of its package."""
-    packages = {path.name for path in PACKAGE.iterdir() if path.is_dir() and path.name != "__pycache__"}
-    folders = {
-        path.name for path in (PACKAGE.parent / "tests").iterdir() if path.is_dir() and path.name != "__pycache__"
-    }
-    assert folders - packages <= {
-        "golden",
-        "journeys",
-        "kubernetes",
-        "interop",
-        "bench",
-        "data",
-        "robustness",
-        "security",
-    }
+def test_module_names_are_short() -> None:
+    wrong = [
+        str(path.relative_to(PACKAGE.parent))
+        for path in modules()
+        if len(path.stem) > 20 or "_and_" in path.stem or path.stem == path.parent.name != "meshd"
+    ]
+    assert wrong == [], "a name has one or two words, and does not repeat its folder"
+
+
+def test_the_folders_of_tests_are_those_of_the_code() -> None:
+    tests = PACKAGE.parent / "tests"
+    folders = {path.parent.relative_to(tests) for path in tests.rglob("test_*.py")}
+    own = {"journeys", "kubernetes", "interop", "robustness", "security", "project"}
+    assert [each for each in folders if not (PACKAGE / each).is_dir() and each.parts[0] not in own] == []

@@ -18,9 +18,10 @@ import yaml
 from packaging.version import Version
 
 from meshd import __version__
-from tools import bill_of_materials, chart, container_image, debian_package, release, version_copies
-from tools.archives import Member, directory, files_below, tar
-from tools.release_source import Release
+from tools import chart, release, versions
+from tools.artefacts import deb, image, sbom
+from tools.artefacts.archives import Member, directory, files_below, tar
+from tools.artefacts.source import Release
 
 ROOT = Path(__file__).parents[1]
 RELEASE = Release(ROOT, "0.2.0rc1", "0123456789abcdef" * 2 + "01234567", 1_700_000_000)
@@ -76,18 +77,18 @@ VERSIONS = (
 @pytest.mark.skipif(shutil.which("dpkg") is None, reason="needs dpkg (Debian)")
 def test_debian_sorts_versions_as_python_does() -> None:
     assert sorted(VERSIONS, key=Version) == list(VERSIONS)
-    for older, newer in pairwise(map(debian_package.debian_version, VERSIONS)):
+    for older, newer in pairwise(map(deb.debian_version, VERSIONS)):
         command = ["dpkg", "--compare-versions", older, "lt", newer]
         assert subprocess.run(command, check=False).returncode == 0, (older, newer)
 
 
 def test_helm_reads_the_version_of_the_chart() -> None:
-    assert [version_copies.chart_version(each) for each in ("0.2.0", "0.2.0rc10")] == ["0.2.0", "0.2.0-rc.10"]
+    assert [versions.chart_version(each) for each in ("0.2.0", "0.2.0rc10")] == ["0.2.0", "0.2.0-rc.10"]
 
 
 def test_the_package_has_its_own_directories_and_replaces_sidecars() -> None:
     for path in (ROOT / "examples/systemd").glob("meshd-*"):
-        text = debian_package.unit(path.read_text("utf-8"))
+        text = deb.unit(path.read_text("utf-8"))
         assert "/usr/local" not in text
         assert "SHIV_ROOT" not in text
         if path.name == "meshd-sidecar@.service":
@@ -99,10 +100,10 @@ def test_the_package_has_its_own_directories_and_replaces_sidecars() -> None:
 
 @pytest.mark.skipif(shutil.which("dpkg-deb") is None, reason="needs dpkg-deb (Debian)")
 def test_dpkg_reads_the_package(packages: Path, tmp_path: Path) -> None:
-    first = debian_package.build(RELEASE, packages, tmp_path)
+    first = deb.build(RELEASE, packages, tmp_path)
     assert first.name.startswith("meshd_0.2.0rc1_")
     data = first.read_bytes()
-    assert debian_package.build(RELEASE, packages, tmp_path).read_bytes() == data
+    assert deb.build(RELEASE, packages, tmp_path).read_bytes() == data
 
     def output(*arguments: str) -> str:
         return subprocess.run(["dpkg-deb", *arguments], capture_output=True, text=True, check=True).stdout
@@ -115,7 +116,7 @@ def test_dpkg_reads_the_package(packages: Path, tmp_path: Path) -> None:
 
 def test_container_engines_find_each_part_of_the_image(tmp_path: Path) -> None:
     layers = [tar([Member("a", b"1")], 0), tar([Member("b", b"2")], 0)]
-    archive = tar(container_image._layout(RELEASE, layers), 0)
+    archive = tar(image._layout(RELEASE, layers), 0)
     files = {}
     with tarfile.open(fileobj=io.BytesIO(archive)) as opened:
         for info in opened:
@@ -142,7 +143,7 @@ def test_container_engines_find_each_part_of_the_image(tmp_path: Path) -> None:
 
 def test_the_dockerfile_gives_the_settings_of_the_released_image() -> None:
     final_stage = (release.ROOT / "Dockerfile").read_text(encoding="utf-8").partition("FROM scratch\n")[2]
-    settings = container_image.configuration(RELEASE, [])["config"]
+    settings = image.configuration(RELEASE, [])["config"]
     check = settings["Healthcheck"]
     interval, timeout, start = (check[name] // 10**9 for name in ("Interval", "Timeout", "StartPeriod"))
     assert final_stage.splitlines() == [
@@ -158,10 +159,10 @@ def test_the_dockerfile_gives_the_settings_of_the_released_image() -> None:
 
 def test_the_bill_of_materials_has_versions_licences_and_dependencies(packages: Path) -> None:
     status = b"Package: libstdc++6\nStatus: install ok installed\nVersion: 1:5+b1\n"
-    layers = [tar([Member(container_image.STATUS, status)], 0), tar([], 0)]
-    (packages / "image.tar").write_bytes(tar(container_image._layout(RELEASE, layers), 0))
-    system = container_image.debian_packages(packages / "image.tar")
-    value = json.loads(bill_of_materials.document(RELEASE, packages, system))
+    layers = [tar([Member(image.STATUS, status)], 0), tar([], 0)]
+    (packages / "image.tar").write_bytes(tar(image._layout(RELEASE, layers), 0))
+    system = image.debian_packages(packages / "image.tar")
+    value = json.loads(sbom.document(RELEASE, packages, system))
     assert value["metadata"]["component"]["licenses"] == [{"expression": "Apache-2.0"}]
     assert [(each["name"], each["version"]) for each in value["components"]] == [
         ("shop", "1.0"),
@@ -231,5 +232,5 @@ def test_all_copies_have_the_version_of_the_program() -> None:
     version = __version__.partition(".dev")[0]
     about = yaml.safe_load((chart.CHART / "Chart.yaml").read_text("utf-8"))
     assert about["appVersion"] == version, "run make version"
-    assert about["version"] == version_copies.chart_version(version), "run make version"
-    assert chart.CHART / "values.yaml" in version_copies.files_with_image(version), "run make version"
+    assert about["version"] == versions.chart_version(version), "run make version"
+    assert chart.CHART / "values.yaml" in versions.files_with_image(version), "run make version"

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tools import single_file, single_file_start
+from tools.artefacts import bootstrap, single_file
 
 BOOTSTRAP = """
 import os, time
@@ -27,7 +27,7 @@ def program(tmp_path: Path) -> Path:
     """A file with our start program, and a replacement for shiv's part."""
     path = tmp_path / "meshd"
     with zipfile.ZipFile(path, "w") as archive:
-        archive.writestr("__main__.py", Path(single_file_start.__file__).read_text())
+        archive.writestr("__main__.py", Path(bootstrap.__file__).read_text())
         archive.writestr("environment.json", json.dumps({"build_id": "abc"}))
         archive.writestr("_bootstrap.py", BOOTSTRAP)
     return path
@@ -63,17 +63,17 @@ def test_directories_that_others_can_change_are_not_used(tmp_path: Path, monkeyp
     shared = tmp_path / "shared"
     shared.mkdir()
     shared.chmod(0o777)
-    assert not single_file_start.is_usable(shared)
-    assert single_file_start.is_usable(tmp_path / "own")
+    assert not bootstrap.is_usable(shared)
+    assert bootstrap.is_usable(tmp_path / "own")
     monkeypatch.setattr(os, "geteuid", lambda: 12345)
-    assert not single_file_start.is_usable(tmp_path / "own")
+    assert not bootstrap.is_usable(tmp_path / "own")
 
 
 def test_files_in_a_temporary_directory_stay_new(tmp_path: Path) -> None:
     (tmp_path / "module.py").touch()
     for path in (tmp_path / "module.py", tmp_path):
         os.utime(path, (1, 1))
-    single_file_start.keep(tmp_path)
+    bootstrap.keep(tmp_path)
     assert (tmp_path / "module.py").stat().st_mtime > 1
 
 

@@ -129,7 +129,7 @@ class BuildHook(BuildHookInterface):
         root = Path(self.root)
         if (root / "meshd" / "commit.txt").exists():
             return  # A source archive has it already.
-        commit = runpy.run_path(str(root / "meshd" / "cli" / "source_commit.py"))["find_commit"](root)
+        commit = runpy.run_path(str(root / "meshd" / "cli" / "commit.py"))["find_commit"](root)
         if commit:
             file.write_text(f"{commit}\n", encoding="ascii")
             build_data["force_include"][str(file)] = "meshd/commit.txt"

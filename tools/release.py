@@ -22,9 +22,12 @@ from tempfile import TemporaryDirectory
 import attrs
 from packaging.version import Version
 
-from tools import bill_of_materials, container_image, debian_package, program_tree
-from tools.archives import files_below, gzipped, tar
-from tools.release_source import Release, commit_time, export, git
+from tools.artefacts import deb as artefacts_deb
+from tools.artefacts import image as artefacts_image
+from tools.artefacts import sbom as artefacts_sbom
+from tools.artefacts import tree
+from tools.artefacts.archives import files_below, gzipped, tar
+from tools.artefacts.source import Release, commit_time, export, git
 
 ROOT = Path(__file__).parents[1]
 SUMS = "SHA256SUMS"
@@ -60,15 +63,23 @@ class Build:
         """The single file."""
         path = self.target / f"meshd-{self.release.version}-linux-{self.release.architecture}"
         options = ["--compile-pyc", "--compressed", "--reproducible", "--extend-pythonpath", "-c", "meshd", "-p"]
-        self._run("tools.single_file", *options, "/usr/bin/env python3", "--site-packages", self.packages, "-o", path)
+        self._run(
+            "tools.artefacts.single_file",
+            *options,
+            "/usr/bin/env python3",
+            "--site-packages",
+            self.packages,
+            "-o",
+            path,
+        )
 
     def deb(self) -> None:
         """The Debian package."""
-        debian_package.build(self.release, self.packages, self.target)
+        artefacts_deb.build(self.release, self.packages, self.target)
 
     def image(self) -> None:
         """The container image."""
-        container_image.build(self.release, self.packages, self.target)
+        artefacts_image.build(self.release, self.packages, self.target)
 
     def chart(self) -> None:
         """The Helm chart, and an example for it."""
@@ -78,9 +89,9 @@ class Build:
 
     def sbom(self) -> None:
         """The software bill of materials."""
-        image = container_image.file(self.release, self.target)
-        system = container_image.debian_packages(image) if image.exists() else ()
-        text = bill_of_materials.document(self.release, self.packages, system)
+        image = artefacts_image.file(self.release, self.target)
+        system = artefacts_image.debian_packages(image) if image.exists() else ()
+        text = artefacts_sbom.document(self.release, self.packages, system)
         (self.target / f"meshd-{self.release.version}.cdx.json").write_text(text, encoding="utf-8")
 
     def install_packages(self) -> None:
@@ -88,7 +99,7 @@ class Build:
         with TemporaryDirectory() as folder:
             self._hatchling("wheel", target=Path(folder))
             (wheel,) = Path(folder).glob("*.whl")
-            program_tree.install(wheel, self.release.source / "constraints.txt", self.packages)
+            tree.install(wheel, self.release.source / "constraints.txt", self.packages)
 
     def _hatchling(self, kind: str, target: Path | None = None, **environment: str) -> None:
         self._run("hatchling", "build", "-t", kind, "-d", target or self.target, **environment)

@@ -1,1 +1,1 @@
-"""The analyzers of `meshd analyze`: they find mistakes in a configuration that is valid resource by resource."""
+"""Answers about a configuration without traffic: findings, explanations, descriptions and the effect on recorded calls."""

@@ -1,1 +1,1 @@
-"""The command line: it parses flags and calls a mode. It imports large modules only when a command needs them."""
+"""The command line: one module or folder for each command. A command imports large modules only when it runs."""

@@ -12,8 +12,8 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from meshd.cli import option_parsers
-from meshd.cli.command_classes import first_sentence
+from meshd.cli.classes import first_sentence
+from meshd.cli.options import parsers
 from meshd.errors import MeshdError
 
 BASH: Final = """\
@@ -59,7 +59,7 @@ _CHOICE: Final = re.compile(r"[a-z0-9_-]+(\|[a-z0-9_-]+)+")
 
 def shell(text: str) -> str:
     """A shell for which a script exists."""
-    return option_parsers.chosen(text, tuple(SCRIPTS))
+    return parsers.chosen(text, tuple(SCRIPTS))
 
 
 def completion(
@@ -167,20 +167,20 @@ def _values(metavar: str) -> Iterator[Offer]:
 
 
 def _kinds() -> Iterable[str]:
-    from meshd.cli.mesh_status_commands import WORDS
+    from meshd.cli.status.command import WORDS
 
     return WORDS
 
 
 def _proxies() -> Iterator[str]:
     """The names of proxies, as ``proxy-status`` prints them."""
-    from meshd.modes.commands.proxy_status_quota_and_forget import proxy_rows
+    from meshd.cli.status.tables import proxy_rows
 
     yield from (row["name"] for row in proxy_rows(None)[0])
 
 
 def _services() -> Iterator[str]:
-    from meshd.modes.commands.proxy_status_quota_and_forget import proxy_rows
+    from meshd.cli.status.tables import proxy_rows
 
     rows, gone = proxy_rows(None)
     yield from (row["service"] for row in rows if row["service"])
@@ -193,8 +193,8 @@ def _own_proxies() -> Iterable[str]:
 
     import trio
 
-    from meshd.modes.commands.control_plane_client import hot_restart_directory
-    from meshd.modes.commands.local_proxy_admin_client import find
+    from meshd.cli.clients.control import hot_restart_directory
+    from meshd.cli.clients.proxy import find
 
     return [proxy.name for proxy in trio.run(find, (), hot_restart_directory(os.environ))]
 

@@ -10,17 +10,17 @@ from urllib.parse import urlsplit
 import attrs
 import typer
 
-from meshd.certs.spiffe_id import SpiffeId
-from meshd.cli import option_parsers, options
-from meshd.cli.acme_options import AcmeOptions
-from meshd.cli.options import grouped
-from meshd.control.admission.control_plane_service_name import ServiceAddress
-from meshd.control.signing.vault_settings import FORMS, Login, VaultAt
-from meshd.control_plane_protocol.proxy_agent_messages import is_name
+from meshd.app.control import registries
+from meshd.app.control.settings import CaFiles, ControlSettings, RegistryAt
+from meshd.app.settings import Listening, MeshFiles
+from meshd.certs.spiffe.id import SpiffeId
+from meshd.cli.options import parsers, shared
+from meshd.cli.options.acme import AcmeOptions
+from meshd.cli.options.shared import grouped
+from meshd.control.ca.signing.vault import FORMS, Login, VaultAt
+from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.errors import ConfigError, IdentityError
-from meshd.modes.plane import service_registries
-from meshd.modes.plane.control_settings import CaFiles, ControlSettings, RegistryAt
-from meshd.modes.proxy_and_node_agent_settings import Listening, MeshFiles
+from meshd.protocol.messages.proxy import is_name
 
 # Flags of ``meshd control`` that select the certificate authority (CA).
 
@@ -139,7 +139,7 @@ class Vault(NamedTuple):
         float,
         typer.Option(
             "--vault-ttl",
-            parser=option_parsers.seconds,
+            parser=parsers.seconds,
             metavar="DURATION",
             help="Lifetime of the CA that Vault signs. meshd renews it after half of this time.",
             show_default="7d",
@@ -181,7 +181,7 @@ def endpoint_id(text: str) -> EndpointId:
     """Parse ``DOMAIN=SPIFFE-ID``."""
     domain, _, identity = text.partition("=")
     try:
-        return EndpointId(option_parsers.trust_domain(domain), str(SpiffeId.parse(identity)))
+        return EndpointId(parsers.trust_domain(domain), str(SpiffeId.parse(identity)))
     except IdentityError as error:
         raise typer.BadParameter(f"{error}; expected DOMAIN=spiffe://...") from error
 
@@ -199,7 +199,7 @@ def reached(text: str | ServiceAddress) -> ServiceAddress:
 def registry_at(text: str) -> RegistryAt:
     """Parse ``SCHEME://PLACE``."""
     try:
-        return service_registries.parse(text)
+        return registries.parse(text)
     except ConfigError as error:
         raise typer.BadParameter(error.message) from error
 
@@ -235,7 +235,7 @@ class Doors(NamedTuple):
         Listening | None,
         typer.Option(
             "--listen",
-            parser=option_parsers.listening,
+            parser=parsers.listening,
             metavar="ADDR",
             help="The HTTPS address for proxies. They get configuration and certificates there, and register their services.",
             show_default=":15012, or the next free port",
@@ -245,7 +245,7 @@ class Doors(NamedTuple):
         Listening | None,
         typer.Option(
             "--console",
-            parser=option_parsers.listening_or_off,
+            parser=parsers.listening_or_off,
             metavar="ADDR",
             help="The address of the web console, /ready and /metrics; `off` for none.",
             show_default="127.0.0.1:15014, or the next free port",
@@ -262,7 +262,7 @@ class Doors(NamedTuple):
 
 def resources(text: str) -> str:
     """Check the resources of a container."""
-    from meshd.injection.resources import parse_resources
+    from meshd.control.kubernetes.injection.resources import parse_resources
 
     try:
         parse_resources(text or "{}")
@@ -273,7 +273,7 @@ def resources(text: str) -> str:
 
 def capture_way(text: str) -> str:
     """Parse ``init`` or ``node``."""
-    return option_parsers.chosen(text, ("init", "node"))
+    return parsers.chosen(text, ("init", "node"))
 
 
 class Admission(NamedTuple):
@@ -283,7 +283,7 @@ class Admission(NamedTuple):
         Listening | None,
         typer.Option(
             "--webhooks",
-            parser=option_parsers.listening,
+            parser=parsers.listening,
             metavar="ADDR",
             help="The HTTPS address for Kubernetes admission webhooks: /validate checks resources, /inject adds a sidecar to pods.",
             show_default="off",
@@ -360,8 +360,8 @@ class Place(NamedTuple):
             show_default="Kubernetes",
         ),
     ] = ""
-    mesh_config: options.MeshConfigOption = None
-    mesh_networks: options.MeshNetworksOption = None
+    mesh_config: shared.MeshConfigOption = None
+    mesh_networks: shared.MeshNetworksOption = None
     state: Annotated[
         Path | None,
         typer.Option(
@@ -390,7 +390,7 @@ class Identities(NamedTuple):
         str,
         typer.Option(
             "--trust-domain",
-            parser=option_parsers.trust_domain,
+            parser=parsers.trust_domain,
             metavar="DOMAIN",
             help="The trust domain of all identities.",
         ),
@@ -399,7 +399,7 @@ class Identities(NamedTuple):
         float,
         typer.Option(
             "--certificate-ttl",
-            parser=option_parsers.seconds,
+            parser=parsers.seconds,
             metavar="DURATION",
             help="Lifetime of a workload's certificate. Proxies renew it after half of this time.",
             show_default="24h",
@@ -460,8 +460,8 @@ def control(
     vault: Vault,
     bundle_endpoint_id: EndpointIdsOption = None,
     automatic: AcmeOptions,
-    log_format: options.LogFormatOption = "text",
-    log_level: options.LogLevelOption = "info",
+    log_format: shared.LogFormatOption = "text",
+    log_level: shared.LogLevelOption = "info",
 ) -> None:
     """Run the control plane. It reads the configuration, issues certificates and configures all proxies.
 
@@ -479,12 +479,12 @@ def control(
         vault=vault.signing(),
         endpoint_ids=tuple(bundle_endpoint_id or ()),
         acme=automatic.settings(),
-        logging=options.logging_of(log_format, log_level),
+        logging=shared.logging_of(log_format, log_level),
     )
     if settings.acme is not None and str(settings.store).startswith("kubernetes:"):
         message = "a Kubernetes cluster has cert-manager for this: use its certificates with credentialName"
         raise typer.BadParameter(message, param_hint="--acme")
-    from meshd.modes.plane.control import run
+    from meshd.app.control.program import run
 
     run(settings)
 
@@ -502,7 +502,7 @@ def check(identities: Identities, machines: Machines, own: OwnCa, vault: Vault) 
 def settings_of(documents: Documents, doors: Doors, admission: Admission, place: Place) -> ControlSettings:
     """The settings for sources, state and addresses."""
     if place.state_key is not None:
-        from meshd.modes.plane.configuration_stores import is_etcd
+        from meshd.app.control.stores import is_etcd
 
         if not is_etcd(documents.store):
             raise typer.BadParameter("this needs --store etcd://HOST:PORT", param_hint="--state-key")

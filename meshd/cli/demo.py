@@ -8,9 +8,9 @@ from typing import Annotated
 
 import typer
 
-from meshd.cli import option_parsers
-from meshd.demo.process_plan import DemoSettings
-from meshd.modes.proxy_and_node_agent_settings import Listening
+from meshd.app.demo.plan import DemoSettings
+from meshd.app.settings import Listening
+from meshd.cli.options import parsers
 
 
 def demo(
@@ -29,7 +29,7 @@ def demo(
         Listening | None,
         typer.Option(
             "--port",
-            parser=option_parsers.listening,
+            parser=parsers.listening,
             metavar="[HOST]:PORT",
             help="The address of the gateway.",
             show_default="127.0.0.1:8080, or the next free port",
@@ -39,7 +39,7 @@ def demo(
         float,
         typer.Option(
             "--visits",
-            parser=option_parsers.seconds,
+            parser=parsers.seconds,
             metavar="DURATION",
             help="How long the demo requests the page once a second, so that there is traffic to see; 0 for no requests.",
             show_default="3m",
@@ -51,6 +51,6 @@ def demo(
     Each of them is a separate process on 127.0.0.1. Ctrl-C stops all of them.
     """
     settings = DemoSettings(directory=dir, port=port or DemoSettings().port, keep=keep, check=check, visits=visits)
-    from meshd.demo.launcher import run
+    from meshd.app.demo.launcher import run
 
     sys.exit(run(settings))

@@ -6,12 +6,12 @@ from typing import Annotated
 
 import typer
 
-from meshd.cli import option_parsers, options
-from meshd.cli.acme_options import AcmeOptions
-from meshd.cli.options import grouped
-from meshd.modes.proxy_and_node_agent_settings import GatewaySettings, MeshFiles, PortMap, Workload, is_empty_directory
+from meshd.app.settings import GatewaySettings, MeshFiles, PortMap, Workload, is_empty_directory
+from meshd.cli.options import parsers, shared
+from meshd.cli.options.acme import AcmeOptions
+from meshd.cli.options.shared import grouped
 
-INGRESS = option_parsers.Label("istio", "ingressgateway")
+INGRESS = parsers.Label("istio", "ingressgateway")
 
 
 PortsOption = Annotated[
@@ -19,7 +19,7 @@ PortsOption = Annotated[
     typer.Option(
         "--port",
         "-p",
-        parser=option_parsers.port_map,
+        parser=parsers.port_map,
         metavar="N=ADDR",
         help="The address to listen at for a port of a Gateway, as in 80=:8080 (repeatable).",
     ),
@@ -31,16 +31,16 @@ NameOption = Annotated[str, typer.Option("--name", metavar="NAME", help="The nam
 def gateway(
     *,
     port: PortsOption = None,
-    config: options.ConfigOption = None,
-    mesh_config: options.MeshConfigOption = None,
-    mesh_networks: options.MeshNetworksOption = None,
-    reaching: options.Reaching,
+    config: shared.ConfigOption = None,
+    mesh_config: shared.MeshConfigOption = None,
+    mesh_networks: shared.MeshNetworksOption = None,
+    reaching: shared.Reaching,
     name: NameOption = "istio-ingressgateway",
-    namespace: options.NamespaceOption = "istio-system",
-    service_account: options.ServiceAccountOption = "",
-    label: options.LabelsOption = None,
+    namespace: shared.NamespaceOption = "istio-system",
+    service_account: shared.ServiceAccountOption = "",
+    label: shared.LabelsOption = None,
     automatic: AcmeOptions,
-    running: options.Running,
+    running: shared.Running,
 ) -> None:
     """Run a gateway at the edge of the mesh.
 
@@ -59,7 +59,7 @@ def gateway(
     acme = automatic.settings()
     if acme is not None and not config:
         raise typer.BadParameter("this needs --config", param_hint="--acme")
-    from meshd.model.discovery.localities import merge_locality_labels
+    from meshd.config.model.discovery.localities import merge_locality_labels
 
     labels = merge_locality_labels(dict(label or ()), dict([INGRESS]))
     settings = GatewaySettings(
@@ -70,6 +70,6 @@ def gateway(
         mesh=MeshFiles(mesh_config, mesh_networks),
         acme=acme,
     )
-    from meshd.modes.proxies.gateway import run
+    from meshd.app.proxy.gateway import run
 
     run(running.told(settings))

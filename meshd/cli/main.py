@@ -7,13 +7,13 @@ start as configured. Every error that a user can cause is one clear line on stde
 from __future__ import annotations
 
 # The objects that a start creates stay in use, so garbage collection during the start only costs time. A long-running
-# process (modes/process_runtime.py) freezes these objects and turns the collector on again.
+# process (app/process/runtime.py) freezes these objects and turns the collector on again.
 import gc
 
 gc.disable()
 
 # Recipes for logrotate send SIGUSR1, which would end a process that does not handle it yet. Long-running processes
-# handle all signals later (modes/process_signals.py).
+# handle all signals later (app/process/signals.py).
 import signal
 
 signal.signal(signal.SIGUSR1, lambda _number, _frame: None)
@@ -78,8 +78,8 @@ def forget_service_links() -> None:
 
 
 def use_mesh_of_services() -> None:
-    """See ``cli/service_user.py``."""
-    from meshd.cli.service_user import become, find_service_user
+    """See ``cli/sudo.py``."""
+    from meshd.cli.sudo import become, find_service_user
 
     if (user := find_service_user(sys.argv[1:], os.environ)) is not None:
         become(user)
@@ -127,7 +127,7 @@ def end(error: BaseException) -> NoReturn:
 def file_problem(path: str, error: OSError) -> str:
     """What is wrong with a file, and how to correct it."""
     if isinstance(error, PermissionError):
-        from meshd.certs.private_files import permission_problem
+        from meshd.certs.files import permission_problem
 
         return f"{path}: {permission_problem(Path(path))}"
     space = "; free some space" if error.errno in {errno.ENOSPC, errno.EDQUOT} else ""

@@ -9,18 +9,18 @@ from typing import Annotated, NamedTuple
 
 import typer
 
-from meshd.cli import option_parsers, options
-from meshd.cli.options import grouped
+from meshd.app.proxy.probes import AppProbes
+from meshd.app.proxy.probes import parse as parse_probes
+from meshd.app.settings import Listening, ServiceBind, SidecarSettings, Workload
+from meshd.cli.options import parsers, shared
+from meshd.cli.options.shared import grouped
 from meshd.errors import ConfigError
-from meshd.modes.proxies.app_probes_parser import AppProbes
-from meshd.modes.proxies.app_probes_parser import parse as parse_probes
-from meshd.modes.proxy_and_node_agent_settings import Listening, ServiceBind, SidecarSettings, Workload
 from meshd.net.address import Address, is_ip_literal
-from meshd.snapshot.snapshot import Probe
+from meshd.protocol.snapshot.root import Probe
 
 
 def probes(text: str) -> AppProbes:
-    """Parse the probes. See ``modes/proxies/app_probes_parser.py``."""
+    """Parse the probes. See ``app/proxy/probes.py``."""
     try:
         return parse_probes(text)
     except ConfigError as error:
@@ -28,8 +28,8 @@ def probes(text: str) -> AppProbes:
 
 
 def metrics(text: str) -> Probe:
-    """Parse the port and path. See ``modes/proxies/application_health_checker.py``."""
-    from meshd.modes.proxies.application_health_checker import parse
+    """Parse the port and path. See ``app/proxy/health.py``."""
+    from meshd.app.proxy.health import parse
 
     try:
         return parse(text)
@@ -52,7 +52,7 @@ class Application(NamedTuple):
         Address | None,
         typer.Option(
             "--upstream",
-            parser=option_parsers.address,
+            parser=parsers.address,
             metavar="[HOST]:PORT",
             help="The address of the application. Without a host it is 127.0.0.1.",
         ),
@@ -75,8 +75,8 @@ class Application(NamedTuple):
         str,
         typer.Option(
             "--protocol",
-            parser=option_parsers.protocol,
-            metavar="|".join(option_parsers.PROTOCOLS),
+            parser=parsers.protocol,
+            metavar="|".join(parsers.PROTOCOLS),
             help="The protocol of the application. Set it for gRPC behind a gateway.",
             show_default="detected: HTTP or TCP",
         ),
@@ -93,7 +93,7 @@ class Places(NamedTuple):
         Listening | None,
         typer.Option(
             "--inbound",
-            parser=option_parsers.listening,
+            parser=parsers.listening,
             metavar="ADDR",
             help="The address where other proxies send requests for this service. Without a mesh, the default address "
             "accepts requests only from this machine.",
@@ -111,7 +111,7 @@ class Places(NamedTuple):
         Listening | None,
         typer.Option(
             "--outbound",
-            parser=option_parsers.listening,
+            parser=parsers.listening,
             metavar="ADDR",
             help="The address where the application sends its own requests: with the name of a service as the Host header, or with this address as HTTP_PROXY.",
             show_default="127.0.0.1:15001, or the next free port",
@@ -121,8 +121,8 @@ class Places(NamedTuple):
         list[ServiceBind] | None,
         typer.Option(
             "--bind",
-            parser=option_parsers.service_bind,
-            callback=option_parsers.binds_with_named_variables,
+            parser=parsers.service_bind,
+            callback=parsers.binds_with_named_variables,
             metavar="SERVICE:PORT=ADDR",
             help="An additional local port for one service of the mesh (repeatable). Each port can have its own "
             "variable: add a name to the variable of this flag, for example _DB.",
@@ -132,7 +132,7 @@ class Places(NamedTuple):
         Address | None,
         typer.Option(
             "--advertise",
-            parser=option_parsers.reachable,
+            parser=parsers.reachable,
             metavar="HOST[:PORT]",
             help="The address that other proxies use for this sidecar. Default: the address from which it connects to "
             "the control plane, with the port of --inbound.",
@@ -142,7 +142,7 @@ class Places(NamedTuple):
         Listening | None,
         typer.Option(
             "--dns",
-            parser=option_parsers.listening,
+            parser=parsers.listening,
             metavar="ADDR",
             help="Answer DNS queries at this address. Names outside the mesh are forwarded to the name servers of "
             "/etc/resolv.conf. `meshd capture install --dns` redirects queries to port 15053.",
@@ -190,7 +190,7 @@ class Beyond(NamedTuple):
         Listening | None,
         typer.Option(
             "--istio-agent",
-            parser=option_parsers.listening,
+            parser=parsers.listening,
             metavar="ADDR",
             help="Serve /healthz/ready and /quitquitquit at this address too, for scripts that expect Istio's agent. "
             "Injection sets 127.0.0.1:15020.",
@@ -224,12 +224,12 @@ def sidecar(
     application: Application,
     places: Places,
     beyond: Beyond,
-    reaching: options.Reaching,
-    namespace: options.NamespaceOption = "default",
-    service_account: options.ServiceAccountOption = "",
-    label: options.LabelsOption = None,
-    config: options.ConfigOption = None,
-    running: options.Running,
+    reaching: shared.Reaching,
+    namespace: shared.NamespaceOption = "default",
+    service_account: shared.ServiceAccountOption = "",
+    label: shared.LabelsOption = None,
+    config: shared.ConfigOption = None,
+    running: shared.Running,
 ) -> None:
     """Run the proxy beside one service (the sidecar).
 
@@ -241,7 +241,7 @@ def sidecar(
     """
     workload = workload_of(application, beyond, namespace, service_account, label)
     settings = settings_of(application, places, beyond, reaching, workload=workload, config=config)
-    from meshd.modes.proxies.sidecar import run
+    from meshd.app.proxy.sidecar import run
 
     run(running.told(settings))
 
@@ -251,7 +251,7 @@ def workload_of(
     beyond: Beyond,
     namespace: str,
     service_account: str,
-    label: list[option_parsers.Label] | None,
+    label: list[parsers.Label] | None,
 ) -> Workload:
     """The identity of the workload in the mesh."""
     labels = dict(label or [])
@@ -264,7 +264,7 @@ def settings_of(
     application: Application,
     places: Places,
     beyond: Beyond,
-    reaching: options.Reaching,
+    reaching: shared.Reaching,
     *,
     workload: Workload,
     config: list[Path] | None,
@@ -282,7 +282,7 @@ def settings_of(
             param_hint="--bind",
         )
     if beyond.node_capture:
-        from meshd.modes.commands.capture_status import wait_captured
+        from meshd.cli.capture.status import wait_captured
 
         wait_captured()
     plain = SidecarSettings()
@@ -308,7 +308,7 @@ def settings_of(
     )
 
 
-def _check(application: Application, beyond: Beyond, reaching: options.Reaching, config: list[Path] | None) -> None:
+def _check(application: Application, beyond: Beyond, reaching: shared.Reaching, config: list[Path] | None) -> None:
     """Reject combinations of flags that are not valid."""
     upstream = application.upstream
     if upstream is not None and beyond.captured:

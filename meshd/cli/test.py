@@ -10,16 +10,16 @@ from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 import typer
 
-from meshd.cli import options
-from meshd.cli.options import grouped
-from meshd.cli.output_formats import OutputOption, emit_data
+from meshd.cli.options import shared as options
+from meshd.cli.options.shared import grouped
+from meshd.cli.output import OutputOption, emit_data
 from meshd.errors import UNUSABLE
 
 if TYPE_CHECKING:
-    from meshd.testing.yaml_tests.file_reader import Suite
-    from meshd.testing.yaml_tests.results import SuiteResult
-    from meshd.testing.yaml_tests.runner import Options
-    from meshd.testing.yaml_tests.schema import Case
+    from meshd.testing.cases.reader import Suite
+    from meshd.testing.cases.results import SuiteResult
+    from meshd.testing.cases.runner import Options
+    from meshd.testing.cases.schema import Case
 
 FAILED = 1
 HIGHEST_SEED = 2**31 - 1
@@ -90,8 +90,8 @@ def play(
 
     Example: meshd test mesh/ --junit results.xml
     """
-    from meshd.testing.yaml_tests.file_reader import read
-    from meshd.testing.yaml_tests.runner import Options
+    from meshd.testing.cases.reader import read
+    from meshd.testing.cases.runner import Options
 
     paths = [*(file or ()), *(paths or ())]
     if not paths:
@@ -138,7 +138,7 @@ def _list(selected: Sequence[tuple[Suite, Sequence[Case]]], output: str) -> None
 def _run(selected: Sequence[tuple[Suite, Sequence[Case]]], options: Options, output: str, junit: Path | None) -> int:
     import time
 
-    from meshd.testing.yaml_tests import results, runner
+    from meshd.testing.cases import results, runner
 
     began = time.perf_counter()
     played: list[SuiteResult] = []

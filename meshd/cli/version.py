@@ -11,10 +11,10 @@ from typing import Annotated, Final
 import typer
 
 from meshd import __version__
-from meshd.cli.output_formats import OutputOption, emit_data
-from meshd.cli.source_commit import find_commit
+from meshd.cli.commit import find_commit
+from meshd.cli.output import OutputOption, emit_data
 
-COMPILED_MODULE: Final = "meshd.http.headers"
+COMPILED_MODULE: Final = "meshd.net.http.headers"
 """A module that every compiled wheel contains as a C extension."""
 
 
@@ -32,7 +32,7 @@ def version(
 
     The configuration format shows which settings a proxy supports.
     """
-    from meshd.snapshot.format_versions import FORMAT
+    from meshd.protocol.snapshot.formats import FORMAT
 
     if short:
         print(__version__)

@@ -1,1 +1,1 @@
-"""Connections and addresses: sockets, connections in memory for tests, TLS, name resolution and timers."""
+"""Connections and protocols: sockets, TLS, DNS, HTTP, gRPC and the clients of external services."""

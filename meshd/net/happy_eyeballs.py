@@ -14,8 +14,8 @@ from collections.abc import Sequence
 import trio
 
 from meshd.errors import ConnectionLost
+from meshd.net.abc import Connection, Network
 from meshd.net.address import Address
-from meshd.net.connection_and_resolver_interfaces import Connection, Network
 
 DELAY = 0.3
 """Seconds until the next address is tried in parallel. After a failure, it is tried immediately."""

@@ -14,8 +14,8 @@ import re
 import attrs
 
 from meshd.errors import ConnectionLost, ProtocolError
+from meshd.net.abc import Connection
 from meshd.net.address import Address
-from meshd.net.connection_and_resolver_interfaces import Connection
 
 SIGNATURE = b"\r\n\r\n\x00\r\nQUIT\n"
 """The first bytes of version 2."""

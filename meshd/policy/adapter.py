@@ -19,8 +19,8 @@ from urllib.parse import parse_qsl
 
 import attrs
 
-from meshd.exchange.request_and_response import Exchange
-from meshd.http.headers import Headers
+from meshd.exchange import Exchange
+from meshd.net.http.headers import Headers
 
 HELD = 64 * 1024
 """The default maximum size in bytes of a body that an adapter reads."""

@@ -19,11 +19,11 @@ configured.
 
 from __future__ import annotations
 
-from meshd.exchange.request_and_response import Exchange, Reply
-from meshd.http.headers import Headers, ResponseHead
-from meshd.snapshot.filter_config import Cors
-from meshd.snapshot.match_and_header_types import MatchKind, StringMatch
-from meshd.snapshot.route_selection_and_matchers import Predicate, compile_any
+from meshd.exchange import Exchange, Reply
+from meshd.net.http.headers import Headers, ResponseHead
+from meshd.protocol.snapshot.filters import Cors
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.protocol.snapshot.matching import Predicate, compile_any
 
 ORIGIN = b"origin"
 VARY = b"vary"

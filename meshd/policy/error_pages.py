@@ -10,13 +10,13 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-from meshd.exchange.request_and_response import REASON_HEADER, Exchange, Next, Response
-from meshd.http.body_encoders_and_decoders import whole_body
-from meshd.http.headers import Headers, RequestHead, ResponseHead
-from meshd.policy.header_query_and_claim_matchers import compile_rest
-from meshd.snapshot.filter_config import HeaderRule
-from meshd.snapshot.route import RouteMatch
-from meshd.snapshot.route_selection_and_matchers import compile_string
+from meshd.exchange import REASON_HEADER, Exchange, Next, Response
+from meshd.net.http.body import whole_body
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.policy.matchers import compile_rest
+from meshd.protocol.snapshot.filters import HeaderRule
+from meshd.protocol.snapshot.matching import compile_string
+from meshd.protocol.snapshot.route import RouteMatch
 
 _TEXT = b"text/plain"
 _HTML = b"text/html"

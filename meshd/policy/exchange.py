@@ -1,7 +1,7 @@
 """The names for writing a filter. Public; ``meshd/exchange`` defines most of them."""
 
-from meshd.exchange.callout_request_and_response import Answer, Question
-from meshd.exchange.request_and_response import (
+from meshd.callout import Answer, Question
+from meshd.exchange import (
     TOO_LARGE,
     ConnectionFilter,
     ConnectionInfo,
@@ -13,7 +13,7 @@ from meshd.exchange.request_and_response import (
     Reply,
     Response,
 )
-from meshd.policy.filter_factory_context import FilterContext
+from meshd.policy.context import FilterContext
 
 __all__ = [
     "TOO_LARGE",

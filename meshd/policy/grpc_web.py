@@ -14,10 +14,10 @@ import re
 import attrs
 
 from meshd.errors import ProtocolError
-from meshd.exchange.request_and_response import TOO_LARGE, Exchange, Next, Reply, Response
-from meshd.http.codec_interface import Body
-from meshd.http.headers import Headers
-from meshd.snapshot.filter_config import GrpcWeb
+from meshd.exchange import TOO_LARGE, Exchange, Next, Reply, Response
+from meshd.net.http.abc import Body
+from meshd.net.http.headers import Headers
+from meshd.protocol.snapshot.filters import GrpcWeb
 
 _KIND = b"content-type"
 _WEB = re.compile(rb"application/grpc-web(-text)?(\+[-!#$&^_.+0-9A-Za-z]+)?[ \t]*(?:;.*)?", re.IGNORECASE)

@@ -8,22 +8,22 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from meshd.http.limits_and_timeouts import HOURS, HttpLimits
-from meshd.net.connection_and_resolver_interfaces import Network, Resolver
-from meshd.net.log_rate_limit import LogLimit
-from meshd.net.tcp_connection import Pipes
+from meshd.net.abc import Network, Resolver
+from meshd.net.http.limits import HOURS, HttpLimits
+from meshd.net.log_limit import LogLimit
+from meshd.net.tcp import Pipes
 from meshd.net.timers import Timers
-from meshd.proxy.background_tasks import BackgroundTasks
-from meshd.proxy.connection_and_memory_limits import Memory, NoOtherWorkers, OtherWorkers, ProxyLimits
-from meshd.proxy.own_addresses import Bindings, OwnConnections
-from meshd.proxy.tls_interface import TlsSide
-from meshd.telemetry.access_log_writer import LogWriter
-from meshd.telemetry.prometheus_metrics import Registry
-from meshd.telemetry.recent_request_recorder import Recorder
-from meshd.telemetry.request_observers import Backlog, Observer
+from meshd.proxy.addresses import Bindings, OwnConnections
+from meshd.proxy.limits import Memory, NoOtherWorkers, OtherWorkers, ProxyLimits
+from meshd.proxy.tasks import BackgroundTasks
+from meshd.proxy.tls.abc import TlsSide
+from meshd.telemetry.logs.writer import LogWriter
+from meshd.telemetry.metrics.prometheus import Registry
+from meshd.telemetry.observers import Backlog, Observer
+from meshd.telemetry.recorder.observer import Recorder
 
 if TYPE_CHECKING:
-    from meshd.policy.shared_limits.held_leases import LeaseStore
+    from meshd.policy.limits.leases.ledger import LeaseStore
     from meshd.proxy.upstream.endpoint import Ejection
 
 
@@ -79,7 +79,7 @@ class ProxyDependencies:
     pool: LeaseStore | None = None
     """Counts requests for all proxies together; None: no shared limits."""
     observers: tuple[Observer, ...] = ()
-    """Additional observers of finished exchanges, besides ``telemetry/request_observer_registry.py``."""
+    """Additional observers of finished exchanges, besides ``telemetry/registry.py``."""
     recorder: Recorder = attrs.field(
         default=attrs.Factory(lambda self: Recorder(self.limits.recorded, self.wall_clock), takes_self=True)
     )

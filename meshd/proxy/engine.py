@@ -1,14 +1,14 @@
 """The data plane of one process: runs a snapshot, replaces it without interrupting requests, and refuses requests when memory is short.
 
 A timer reads the memory use, more often when it is high; requests have no additional cost.
-``proxy/downstream/downstream_connection_context.py`` describes how requests are refused. The proxy accepts
+``proxy/downstream/context.py`` describes how requests are refused. The proxy accepts
 requests again when the memory is 10 % below the limit, or when no connection is open, because then no connection can
 be the cause.
 
 ``prepare`` compiles the snapshot and binds addresses. It may fail, and then nothing that runs has changed. ``commit``
 switches in one function that does not wait. Equal parts of both snapshots are kept: a listener with the same address
 keeps its socket (``proxy/downstream/listeners.py``), a cluster keeps its connections, and a host keeps its state
-(``proxy/upstream/cluster_manager.py``). Parts that the new snapshot does not have drain.
+(``proxy/upstream/clusters.py``). Parts that the new snapshot does not have drain.
 
 A request takes the current configuration once, when it begins. Connections stay open; their next request uses the new
 configuration.
@@ -24,22 +24,22 @@ import attrs
 import trio
 
 from meshd.errors import ConfigError
-from meshd.exchange.shared_filter_state import FilterStateClaim, FilterStateStore
+from meshd.filter_state import FilterStateClaim, FilterStateStore
 from meshd.net.address import Address
 from meshd.net.timers import Timer, Timers
-from meshd.proxy.compiled_snapshot import CompiledSnapshot, with_shared_tcp_ports
-from meshd.proxy.connection_and_memory_limits import ConnectionLimits, EngineStatistics, Memory, Readiness
-from meshd.proxy.data_plane_and_circuit_breaker_metrics import ProxyCounters
+from meshd.protocol.snapshot.cluster import Endpoint
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.compiler import compile_live
+from meshd.proxy.config import CompiledSnapshot, with_shared_tcp_ports
 from meshd.proxy.dependencies import ProxyDependencies
-from meshd.proxy.downstream.downstream_connection_context import ActiveConfiguration, DownstreamContext
+from meshd.proxy.downstream.context import ActiveConfiguration, DownstreamContext
 from meshd.proxy.downstream.listeners import Acceptor, Acceptors, Sockets
-from meshd.proxy.forwarding_headers import RequestIds
-from meshd.proxy.snapshot_compiler import compile_live
-from meshd.proxy.tls_interface import CertificateCheck
+from meshd.proxy.http.headers import RequestIds
+from meshd.proxy.limits import ConnectionLimits, EngineStatistics, Memory, Readiness
+from meshd.proxy.metrics import ProxyCounters
+from meshd.proxy.tls.abc import CertificateCheck
 from meshd.proxy.upstream.cluster import Upstream
-from meshd.proxy.upstream.cluster_manager import Upstreams, endpoints_of
-from meshd.snapshot.cluster import Endpoint
-from meshd.snapshot.snapshot import Snapshot
+from meshd.proxy.upstream.clusters import Upstreams, endpoints_of
 
 # Decides when the proxy has not enough memory and refuses requests, and when it accepts them again.
 
@@ -126,7 +126,7 @@ class Overload:
 
 LAST_WORDS = 1.0
 """Seconds for sending the data of the last exchanges to collectors. The access log has the same time
-(``modes/proxies/base_proxy.py``)."""
+(``app/proxy/program.py``)."""
 
 
 @attrs.frozen(eq=False)

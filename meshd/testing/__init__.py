@@ -12,24 +12,13 @@ import importlib
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from meshd.testing.access_log_entries import AccessRecord
-    from meshd.testing.fake_apps import (
-        Action,
-        Behaviour,
-        FakeApp,
-        Received,
-        Script,
-        authorizer,
-        echo,
-        hang,
-        reset,
-        respond,
-    )
-    from meshd.testing.in_memory_configuration import Settling
+    from meshd.testing.apps import Action, Behaviour, FakeApp, Received, Script, authorizer, echo, hang, reset, respond
+    from meshd.testing.config import Settling
+    from meshd.testing.logs import AccessRecord
     from meshd.testing.mesh import Mesh
-    from meshd.testing.mesh_context_manager import open_mesh, run_mesh
-    from meshd.testing.received_response_checks import Answer
-    from meshd.testing.simulated_mesh_processes import ControlProcess, ProxyProcess
+    from meshd.testing.processes import ControlProcess, ProxyProcess
+    from meshd.testing.responses import Answer
+    from meshd.testing.runner import open_mesh, run_mesh
     from meshd.testing.workloads import Gateway, Outsider, Service, Workload
 
 __all__ = [
@@ -58,26 +47,26 @@ __all__ = [
 ]
 
 _HOMES = {
-    "AccessRecord": "access_log_entries",
-    "Answer": "received_response_checks",
-    "ControlProcess": "simulated_mesh_processes",
+    "AccessRecord": "logs",
+    "Answer": "responses",
+    "ControlProcess": "processes",
     "Gateway": "workloads",
     "Mesh": "mesh",
     "Outsider": "workloads",
-    "ProxyProcess": "simulated_mesh_processes",
+    "ProxyProcess": "processes",
     "Service": "workloads",
-    "Settling": "in_memory_configuration",
+    "Settling": "config",
     "Workload": "workloads",
-    "open_mesh": "mesh_context_manager",
-    "run_mesh": "mesh_context_manager",
+    "open_mesh": "runner",
+    "run_mesh": "runner",
 }
-"""The module of each name. All other names are in ``fake_apps``."""
+"""The module of each name. All other names are in ``apps.py``."""
 
 
 def __getattr__(name: str) -> Any:
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = getattr(importlib.import_module(f"{__name__}.{_HOMES.get(name, 'fake_apps')}"), name)
+    value = getattr(importlib.import_module(f"{__name__}.{_HOMES.get(name, 'apps')}"), name)
     globals()[name] = value
     return value
 

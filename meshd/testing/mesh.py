@@ -26,17 +26,17 @@ from typing import Any
 import attrs
 import trio
 
-from meshd.model.findings import Finding
-from meshd.modes.proxy_and_node_agent_settings import Workload as Account
-from meshd.net.memory_network import Wire
-from meshd.testing import workload_topology
-from meshd.testing.app_request_client import TIMEOUT, Call, UnknownWorkload
-from meshd.testing.fake_apps import OWN_NAME, Script
-from meshd.testing.in_memory_configuration import MemoryStore, Settling, read_all, refuse, yaml_files
-from meshd.testing.received_response_checks import Answer, Fields
-from meshd.testing.simulated_machines import Clocks, unplugged, wires_of
-from meshd.testing.simulated_mesh_processes import HOST as CONTROL_HOST
-from meshd.testing.simulated_mesh_processes import ControlProcess, ProxyProcess
+from meshd.app.settings import Workload as Account
+from meshd.config.model.findings import Finding
+from meshd.net.memory import Wire
+from meshd.testing import topology
+from meshd.testing.apps import OWN_NAME, Script
+from meshd.testing.client import TIMEOUT, Call, UnknownWorkload
+from meshd.testing.config import MemoryStore, Settling, read_all, refuse, yaml_files
+from meshd.testing.machines import Clocks, unplugged, wires_of
+from meshd.testing.processes import HOST as CONTROL_HOST
+from meshd.testing.processes import ControlProcess, ProxyProcess
+from meshd.testing.responses import Answer, Fields
 from meshd.testing.workloads import Gateway, Machines, Outsider, Part, Service, Workload
 
 # Finds calls without ``await`` in a test. Such calls are never sent.
@@ -67,7 +67,7 @@ class Calls:
 # A complete mesh in one process, with simulated time.
 
 SETTLE = 0.03
-"""Seconds until a registration is part of the configuration (``control/node_registry/registered_proxies.py`` waits 0.02)."""
+"""Seconds until a registration is part of the configuration (``control/registry/proxies.py`` waits 0.02)."""
 LOOK = 0.01
 """Seconds between two checks."""
 
@@ -231,9 +231,9 @@ class Mesh:
         Raises:
             KeyError: there is no such workload.
         """
-        found = workload_topology.find(name, self.services)
+        found = topology.find(name, self.services)
         if found is None:
-            raise UnknownWorkload(workload_topology.unknown_workload_error(name, self.services, self.gateways))
+            raise UnknownWorkload(topology.unknown_workload_error(name, self.services, self.gateways))
         return found
 
     def service(
@@ -254,7 +254,7 @@ class Mesh:
     ) -> Service:
         """Add a service. Each version gets a machine with an application, and a sidecar that joins the mesh.
 
-        Example: ``mesh.service("reviews", v1=200, v2=[503, 200])``. ``testing/fake_apps.py`` describes the
+        Example: ``mesh.service("reviews", v1=200, v2=[503, 200])``. ``testing/apps.py`` describes the
         behaviours. It joins in the background. Each call waits for this, and so does ``await mesh.service(...)``.
 
         Args:
@@ -273,27 +273,27 @@ class Mesh:
             group: Its WorkloadGroup, as in ``meshd sidecar --group``.
             by_version: The behaviour of each workload, by its label ``version``.
         """
-        scripts = workload_topology.scripts(name, behaviour, versions, by_version, self.service)
-        declared = workload_topology.declared(name, namespace, self.store.documents)
+        scripts = topology.scripts(name, behaviour, versions, by_version, self.service)
+        declared = topology.declared(name, namespace, self.store.documents)
         part = Part(
             name,
             namespace,
             account or declared.account or name,
             tuple(sorted({**declared.labels, **(labels or {})}.items())),
-            port or declared.port or workload_topology.PORT,
+            port or declared.port or topology.PORT,
             protocol != "tcp",
             tuple(binds),
             sidecar,
             group,
         )
-        workload_topology.check(part, scripts, protocol, self.services)
+        topology.check(part, scripts, protocol, self.services)
         if protocol != "http" and not declared.known:
-            self.store.put(f"service/{namespace}/{name}", workload_topology.service_document(part, protocol))
+            self.store.put(f"service/{namespace}/{name}", topology.service_document(part, protocol))
         added = tuple(
             self._machines.workload(
-                workload_topology.workload_name(name, version),
+                topology.workload_name(name, version),
                 script,
-                workload_topology.as_version(part, version),
+                topology.as_version(part, version),
                 self.control,
             )
             for version, script in scripts.items()
@@ -310,7 +310,7 @@ class Mesh:
         The versions come from the Deployments that the Service selects, or else from the subsets of its
         DestinationRule. Without both, there is one workload without a version. Responses have its name.
         """
-        roles = workload_topology.roles(self.store.documents, self.services)
+        roles = topology.roles(self.store.documents, self.services)
         return [
             self.service(role.name, versions=dict.fromkeys(role.versions, OWN_NAME), namespace=role.namespace)
             for role in roles
@@ -385,20 +385,20 @@ class Mesh:
 
     async def _call(self, caller: Workload | Gateway, line: str, more: Mapping[str, Any]) -> Answer:
         answer = await caller.call(line, **more)
-        hint = workload_topology.hint(line, answer, self.services, self.store.documents)
+        hint = topology.hint(line, answer, self.services, self.store.documents)
         return attrs.evolve(answer, hint=hint) if hint else answer
 
     def _caller(self, caller: str | Workload | Gateway) -> Workload | Gateway:
         if not isinstance(caller, str):
             return caller
-        found = workload_topology.find(caller, self.services) or next(
+        found = topology.find(caller, self.services) or next(
             (each for each in self.gateways if each.name == caller), None
         )
-        if found is None and (role := workload_topology.role(caller, self.store.documents, self.services)) is not None:
+        if found is None and (role := topology.role(caller, self.store.documents, self.services)) is not None:
             # The configuration declares this service. A caller needs no behaviour, so it is added automatically.
             found = self.service(role.name, namespace=role.namespace).workload
         if found is None:
-            raise UnknownWorkload(workload_topology.unknown_workload_error(caller, self.services, self.gateways))
+            raise UnknownWorkload(topology.unknown_workload_error(caller, self.services, self.gateways))
         return found
 
     def forgotten(self) -> tuple[str, ...]:

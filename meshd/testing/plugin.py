@@ -52,7 +52,7 @@ class MeshToOpen:
     def run(self, test: Callable[[Mesh], Awaitable[Any]]) -> Any:
         """Open the mesh, and call an async function with it. Returns the function's result."""
         __tracebackhide__ = True
-        from meshd.testing.mesh_context_manager import run_mesh
+        from meshd.testing.runner import run_mesh
 
         return run_mesh(test, self._seed, **self._options)
 

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from meshd.errors import ConnectionLost
-from meshd.net.connection_and_resolver_interfaces import Connection
+from meshd.net.abc import Connection
 
 Talk = Callable[[Connection], Awaitable[None]]
 

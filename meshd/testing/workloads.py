@@ -12,21 +12,20 @@ from urllib.parse import urlsplit
 import attrs
 import trio
 
-from meshd.api.typed_conversion import suggestion
-from meshd.certs.tls_contexts import TlsContexts
-from meshd.modes.proxies.snapshot_source_interface import NoIdentity
-from meshd.modes.proxy_and_node_agent_settings import ServiceBind
-from meshd.modes.proxy_and_node_agent_settings import Workload as Account
+from meshd.app.proxy.sources.abc import NoIdentity
+from meshd.app.settings import ServiceBind
+from meshd.app.settings import Workload as Account
+from meshd.certs.tls.contexts import TlsContexts
+from meshd.config.kinds.conversion import suggestion
+from meshd.net.abc import Connection
 from meshd.net.address import Address
-from meshd.net.connection_and_resolver_interfaces import Connection
-from meshd.net.memory_network import MemoryMachine, MemoryNetwork, StaticResolver
+from meshd.net.memory import MemoryMachine, MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
-from meshd.testing.access_log_entries import OF_A_COPY, AccessRecord, Journal
-from meshd.testing.app_request_client import TIMEOUT, Call, Client, Neighbours, UnknownWorkload
-from meshd.testing.fake_apps import FakeApp, Received, Script, Site
-from meshd.testing.received_response_checks import Answer, Fields
-from meshd.testing.simulated_machines import Clocks, SimulatedMachine, make_seeded_random
-from meshd.testing.simulated_mesh_processes import (
+from meshd.testing.apps import FakeApp, Received, Script, Site
+from meshd.testing.client import TIMEOUT, Call, Client, Neighbours, UnknownWorkload
+from meshd.testing.logs import OF_A_COPY, AccessRecord, Journal
+from meshd.testing.machines import Clocks, SimulatedMachine, make_seeded_random
+from meshd.testing.processes import (
     INBOUND_PORT,
     LOOPBACK,
     OUTBOUND,
@@ -37,6 +36,7 @@ from meshd.testing.simulated_mesh_processes import (
     gateway_program,
     sidecar_program,
 )
+from meshd.testing.responses import Answer, Fields
 
 # The parts of a test mesh: services with their workloads, gateways, and external clients.
 

@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from meshd.certs.x509_svid_and_bundle import Identity
+from meshd.certs.spiffe.svid import Identity
 
 Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 

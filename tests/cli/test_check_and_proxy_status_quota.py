@@ -1,4 +1,4 @@
-"""``meshd quota``: its arguments and messages. ``tests/modes/workers/test_shared_counts.py`` tests its figures."""
+"""``meshd quota``: its arguments and messages. ``tests/app/workers/test_shared_counts.py`` tests its figures."""
 
 from __future__ import annotations
 
@@ -9,14 +9,9 @@ import pytest
 from typer.testing import CliRunner
 
 from meshd.cli.commands import application
-from meshd.control_plane_protocol.proxy_agent_messages import read, write
-from meshd.control_plane_protocol.quota_periods_and_lease_messages import (
-    Consumption,
-    QuotaRequest,
-    QuotaRow,
-    QuotasResponse,
-)
 from meshd.errors import ConfigError, StartError
+from meshd.protocol.messages.proxy import read, write
+from meshd.protocol.messages.quota import Consumption, QuotaRequest, QuotaRow, QuotasResponse
 from tests.consoles import Console
 from tests.programs import environment
 

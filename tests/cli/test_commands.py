@@ -11,9 +11,9 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
-from meshd.cli.command_classes import first_sentence
+from meshd.cli.classes import first_sentence
 from meshd.cli.commands import ALIASES, COMMANDS, GROUPS, application
-from tools.cli_reference import overview
+from tools.reference.cli import overview
 
 runner = CliRunner(env={"COLUMNS": "80", "TERMINAL_WIDTH": "80"})
 

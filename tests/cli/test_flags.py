@@ -13,14 +13,14 @@ import typer
 from typer.testing import CliRunner
 
 from meshd import __version__
-from meshd.cli import option_parsers
 from meshd.cli.commands import ALIASES, COMMANDS, application
+from meshd.cli.options import parsers
 from meshd.net.address import Address
 
 app = application()
 
 runner = CliRunner()
-HEAVY = ["meshd.api.kinds", "meshd.compiler", "meshd.analysis"]
+HEAVY = ["meshd.config.kinds.registry", "meshd.config.compiler", "meshd.analysis.analyzers"]
 
 
 def commands(command: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
@@ -139,7 +139,7 @@ def test_mistakes_are_explained(arguments: list[str], message: str) -> None:
     ],
 )
 def test_where_others_reach_a_sidecar_needs_no_port(text: str, found: Address) -> None:
-    assert option_parsers.reachable(text) == found
+    assert parsers.reachable(text) == found
 
 
 def test_version() -> None:
@@ -163,13 +163,13 @@ def test_help_is_quick_and_plain() -> None:
     [("5", 5.0), ("0.5s", 0.5), ("250ms", 0.25), ("10m", 600.0), ("24h", 86400.0), ("1d", 86400.0), ("2w", 1209600.0)],
 )
 def test_durations(text: str, expected: float) -> None:
-    assert option_parsers.seconds(text) == pytest.approx(expected)
+    assert parsers.seconds(text) == pytest.approx(expected)
 
 
 @pytest.mark.parametrize("text", ["", "s", "-1", "nan", "1e9d", "5 s m", "1y", "inf"])
 def test_what_is_no_duration(text: str) -> None:
     with pytest.raises(typer.BadParameter):
-        option_parsers.seconds(text)
+        parsers.seconds(text)
 
 
 @pytest.mark.parametrize(
@@ -182,15 +182,15 @@ def test_what_is_no_duration(text: str) -> None:
     ],
 )
 def test_control_urls(text: str, url: str) -> None:
-    assert option_parsers.control_url(text) == url
+    assert parsers.control_url(text) == url
 
 
 def test_a_secret_from_a_file(tmp_path: Path) -> None:
     file = tmp_path / "token"
     file.write_text("secret\n")
-    assert option_parsers.secret("", file, "token") == "secret"
+    assert parsers.secret("", file, "token") == "secret"
     with pytest.raises(typer.BadParameter, match="not both"):
-        option_parsers.secret("x", file, "token")
+        parsers.secret("x", file, "token")
 
 
 @pytest.mark.parametrize("command", ["apply", "diff"])
@@ -232,6 +232,6 @@ def test_errors_are_one_line_and_have_their_code(tmp_path: Path) -> None:
 @pytest.mark.parametrize("module", ["requests_to_explain", "explain_from_control_plane", "mesh_health_check"])
 def test_who_asks_a_control_plane_loads_no_compiler(module: str) -> None:
     """It takes a second that nobody has who wants to know what is wrong."""
-    code = f"import sys, meshd.modes.commands.{module}; print([each for each in {HEAVY} if each in sys.modules])"
+    code = f"import sys, meshd.cli.{module}; print([each for each in {HEAVY} if each in sys.modules])"
     found = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert found.stdout == "[]\n"

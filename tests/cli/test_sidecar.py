@@ -8,9 +8,9 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
+from meshd.app.settings import GatewaySettings, Listening, SidecarSettings
 from meshd.cli.commands import application
-from meshd.cli.options import Running
-from meshd.modes.proxy_and_node_agent_settings import GatewaySettings, Listening, SidecarSettings
+from meshd.cli.options.shared import Running
 from meshd.net.address import Address
 
 app = application()

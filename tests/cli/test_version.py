@@ -9,11 +9,11 @@ from pathlib import Path
 import yaml
 from typer.testing import CliRunner
 
-import meshd.http.headers
+import meshd.net.http.headers
 from meshd import __version__
 from meshd.cli.commands import application
 from meshd.cli.version import COMPILED_MODULE
-from meshd.snapshot.format_versions import FORMAT
+from meshd.protocol.snapshot.formats import FORMAT
 
 app = application()
 
@@ -32,7 +32,7 @@ def test_people_get_a_line() -> None:
 
 
 def test_it_says_which_form_runs() -> None:
-    compiled = not meshd.http.headers.__file__.endswith(".py")
+    compiled = not meshd.net.http.headers.__file__.endswith(".py")
     result = CliRunner().invoke(app, ["version", "-o", "json"])
     assert json.loads(result.stdout)["compiled"] is compiled
     assert json.loads(result.stdout)["format"] == FORMAT

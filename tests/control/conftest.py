@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from meshd.net.memory_network import MemoryNetwork
-from tests.agent.rig import Clock, ControlRig, snapshot
+from meshd.net.memory import MemoryNetwork
+from tests.proxy.agent.rig import Clock, ControlRig, snapshot
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.x509.oid import NameOID
 
-from meshd.certs.certificate_authority import CaMaterial
-from meshd.control.certificate_issuing.signing_ca_and_roots import open_authority
+from meshd.certs.authority import CaMaterial
+from meshd.control.ca.authority import open_authority
 from meshd.errors import ConfigError
 from tests.certs.pki import key_to_pem, make_ca, to_pem
 

@@ -8,11 +8,11 @@ from pathlib import Path
 import trio
 from trio.testing import MockClock
 
-from meshd.control.certificate_issuing.issuer import Refusal, ServiceAccount
+from meshd.control.ca.issuer import Refusal, ServiceAccount
 from meshd.errors import IdentityError
-from meshd.net.memory_network import MemoryNetwork
-from tests.agent.rig import Clock, ControlRig
-from tests.control.api import Client, request
+from meshd.net.memory import MemoryNetwork
+from tests.control.rig import Client, request
+from tests.proxy.agent.rig import Clock, ControlRig
 
 TOKEN = "eyJhbGciOi.eyJpc3MiOi.c2lnbmF0dXJl"
 

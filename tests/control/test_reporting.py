@@ -12,15 +12,15 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.control.gateway_api_status import StatusWriter
-from meshd.control.kubernetes_leader_election import LASTS, Election
-from meshd.control.sources.kubernetes.api_client import ApiServer
+from meshd.config.model.gateway_api.status.conditions import Condition, ResourceStatus
+from meshd.control.kubernetes.election import LASTS, Election
+from meshd.control.kubernetes.status import StatusWriter
+from meshd.control.sources.kubernetes.client import ApiServer
 from meshd.errors import ConfigError
-from meshd.external_services import ClientContext, Service, ServiceError
-from meshd.model.gateway_api.resource_status import Condition, ResourceStatus
-from meshd.net.memory_network import MemoryNetwork, StaticResolver
+from meshd.net.clients import ClientContext, Service, ServiceError
+from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
-from tests.model.documents import documents
+from tests.config.model.documents import documents
 
 CLASS = """
 apiVersion: gateway.networking.k8s.io/v1

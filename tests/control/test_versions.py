@@ -10,14 +10,14 @@ import pytest
 import trio
 import trio.testing
 
-from meshd.net.memory_network import MemoryNetwork
-from meshd.snapshot.decoder import decode
-from meshd.snapshot.format_versions import FORMAT, Feature
-from meshd.snapshot.merkle_tree import canonical
-from meshd.snapshot.snapshot import Snapshot
-from tests.agent.rig import LOCAL_SECRET, Clock, ControlRig, snapshot
+from meshd.net.memory import MemoryNetwork
+from meshd.protocol.snapshot.decoder import decode
+from meshd.protocol.snapshot.formats import FORMAT, Feature
+from meshd.protocol.snapshot.merkle import canonical
+from meshd.protocol.snapshot.root import Snapshot
 from tests.certs.pki import load_ca, make_crl
-from tests.control.api import REGISTRATION, Answer, Client, identity_of
+from tests.control.rig import REGISTRATION, Answer, Client, identity_of
+from tests.proxy.agent.rig import LOCAL_SECRET, Clock, ControlRig, snapshot
 
 NEW = (
     Feature("subsets", FORMAT, "Cluster.subset", protects=False),

@@ -12,19 +12,19 @@ from pathlib import Path
 import attrs
 import trio
 
-from meshd.certs.tls_contexts import TlsContexts
-from meshd.certs.x509_svid_and_bundle import Identity
+from meshd.certs.spiffe.svid import Identity
+from meshd.certs.tls.contexts import TlsContexts
 from meshd.net.address import Address
-from meshd.net.memory_network import StaticResolver
-from meshd.net.socket_readiness_and_send_buffer import EdgePoller
-from meshd.net.tcp_network import SocketNetwork
-from meshd.proxy.downstream_and_upstream_tls import TlsKeys
-from meshd.proxy.own_addresses import Binding, Bindings
-from meshd.proxy.tls_interface import MeshTls
-from meshd.snapshot.cluster import Endpoint, Peer, TlsMode, UpstreamTls
-from meshd.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener, TcpProxy
-from meshd.snapshot.match_and_header_types import Direction
-from meshd.snapshot.snapshot import Snapshot
+from meshd.net.memory import StaticResolver
+from meshd.net.network import SocketNetwork
+from meshd.net.poller import EdgePoller
+from meshd.protocol.snapshot.cluster import Endpoint, Peer, TlsMode, UpstreamTls
+from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener, TcpProxy
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.addresses import Binding, Bindings
+from meshd.proxy.tls.abc import MeshTls
+from meshd.proxy.tls.handshakes import TlsKeys
 from tests.certs.pki import RATINGS, REVIEWS, TestCa, make_ca
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import MUTUAL, assemble, cluster, endpoint, forward, inbound, outbound, route

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.compiler.test_closures import ACCEPTED, RBAC, envoy_filter, login, patch
+from tests.app.envoy.found import envoy
+from tests.app.envoy.test_in_the_mesh import QUIET, WHERE, app, call, outbound, put  # noqa: F401 - a fixture
+from tests.config.compiler.test_closures import ACCEPTED, RBAC, envoy_filter, login, patch
 from tests.interop.releases import released
-from tests.modes.envoy.found import envoy
-from tests.modes.envoy.test_in_the_mesh import QUIET, WHERE, app, call, outbound, put  # noqa: F401 - a fixture
 from tests.programs import PATIENCE, finished, running, until
 
 pytestmark = [

@@ -1,4 +1,4 @@
-"""A real Envoy that asks an authorizer, as ``envoy_config/ext_authz.py`` says."""
+"""A real Envoy that asks an authorizer, as ``proxy/envoy/filters/ext_authz.py`` says."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from meshd.envoy_config.grpc_services import END
-from meshd.envoy_config.http_and_network_filters import http_filters, network_filters
-from meshd.envoy_config.protobuf_json_values import Json
-from meshd.snapshot.filter_config import AuthorizationPolicy, AuthorizationRule, ExternalAuthorization, Operation
-from meshd.snapshot.match_and_header_types import MatchKind, StringMatch
+from meshd.protocol.snapshot.filters import AuthorizationPolicy, AuthorizationRule, ExternalAuthorization, Operation
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.proxy.envoy.filters.chain import http_filters, network_filters
+from meshd.proxy.envoy.grpc import END
+from meshd.proxy.envoy.values import Json
 from tests.interop.envoy import FILTERS, http_listener, listener, running
 
 pytestmark = pytest.mark.slow

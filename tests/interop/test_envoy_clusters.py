@@ -11,17 +11,24 @@ from pathlib import Path
 import attrs
 import pytest
 
-from meshd.certs.tls_contexts import Credential, TlsContexts
+from meshd.certs.tls.contexts import Credential, TlsContexts
 from meshd.errors import MeshdError
 from meshd.net.address import Address
-from meshd.snapshot.cluster import Endpoint, TlsMode, UpstreamTls
-from meshd.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, HttpManager, Listener, TcpProxy
-from meshd.snapshot.match_and_header_types import Direction
-from meshd.snapshot.route import DirectResponse
-from meshd.snapshot.snapshot import Snapshot
+from meshd.protocol.snapshot.cluster import Endpoint, TlsMode, UpstreamTls
+from meshd.protocol.snapshot.listener import (
+    DownstreamTls,
+    FilterChain,
+    FilterChainMatch,
+    HttpManager,
+    Listener,
+    TcpProxy,
+)
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.route import DirectResponse
 from tests.certs.pki import RATINGS, REVIEWS, make_ca, make_crl
-from tests.compiler.rendering import compiled
-from tests.compiler.test_golden import FOLDER, RULE, scope_of
+from tests.config.compiler.rendering import compiled
+from tests.config.compiler.test_golden import FOLDER, RULE, scope_of
 from tests.fakes import FakeClient, FakeUpstream
 from tests.interop.agreement.playing import Calling
 from tests.interop.envoy import running

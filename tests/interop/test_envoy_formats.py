@@ -11,18 +11,18 @@ from typing import Any
 import attrs
 import pytest
 
-from meshd.envoy_config.access_logs import LogPlace, access_loggers
-from meshd.envoy_config.error_pages import local_reply_config
-from meshd.envoy_config.http_and_network_filters import http_filters
-from meshd.envoy_config.protobuf_json_values import Json
-from meshd.envoy_config.route_configurations import route_configuration
-from meshd.envoy_config.tracing import tracing
-from meshd.snapshot.filter_config import Compression, ErrorPage, HeaderPolicies, HeaderRule
-from meshd.snapshot.match_and_header_types import Direction, HeaderOperations
-from meshd.snapshot.route import DirectResponse, Route, RouteMatch, RouteTable, VirtualHost
-from meshd.snapshot.snapshot import BothAccessLogs, LogCollector, LogForm, LogTarget, Telemetry
-from meshd.snapshot.tracing_config import Collector, Form, Tag, TagKind, Tracing
-from meshd.telemetry.log_format_operators import HEADER_OPERATORS, LOG_OPERATORS
+from meshd.protocol.snapshot.filters import Compression, ErrorPage, HeaderPolicies, HeaderRule
+from meshd.protocol.snapshot.matches import Direction, HeaderOperations
+from meshd.protocol.snapshot.root import BothAccessLogs, LogCollector, LogForm, LogTarget, Telemetry
+from meshd.protocol.snapshot.route import DirectResponse, Route, RouteMatch, RouteTable, VirtualHost
+from meshd.protocol.snapshot.tracing import Collector, Form, Tag, TagKind, Tracing
+from meshd.proxy.envoy.filters.chain import http_filters
+from meshd.proxy.envoy.filters.error_pages import local_reply_config
+from meshd.proxy.envoy.logs import LogPlace, access_loggers
+from meshd.proxy.envoy.routes.tables import route_configuration
+from meshd.proxy.envoy.tracing import tracing
+from meshd.proxy.envoy.values import Json
+from meshd.telemetry.logs.operators import HEADER_OPERATORS, LOG_OPERATORS
 from tests.interop.envoy import FILTERS, binary, http_listener
 
 pytestmark = pytest.mark.slow

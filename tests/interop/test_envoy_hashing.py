@@ -11,15 +11,15 @@ from contextlib import ExitStack
 import attrs
 import pytest
 
-from meshd.exchange.request_and_response import ConnectionInfo, Exchange
-from meshd.http.headers import Headers, RequestHead
+from meshd.exchange import ConnectionInfo, Exchange
 from meshd.net.address import Address
-from meshd.proxy.upstream.affinity_key import new_cookies
-from meshd.proxy.upstream.cluster_endpoints import Members
-from meshd.proxy.upstream.consistent_hashing import Consistent
-from meshd.proxy.upstream.load_balancer import RequestSource
-from meshd.snapshot.cluster import Cluster, Endpoint, HashCookie, Hashing, HashTable
-from meshd.snapshot.match_and_header_types import Direction
+from meshd.net.http.headers import Headers, RequestHead
+from meshd.protocol.snapshot.cluster import Cluster, Endpoint, HashCookie, Hashing, HashTable
+from meshd.protocol.snapshot.matches import Direction
+from meshd.proxy.upstream.affinity import new_cookies
+from meshd.proxy.upstream.balancer import RequestSource
+from meshd.proxy.upstream.hashing import Consistent
+from meshd.proxy.upstream.hosts import Members
 from tests.interop.envoy import FILTERS, http_listener, listener, running
 
 pytestmark = pytest.mark.slow

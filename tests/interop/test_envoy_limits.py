@@ -1,4 +1,4 @@
-"""A real Envoy that counts requests, or asks a service that does, as ``envoy_config/rate_limits.py`` says."""
+"""A real Envoy that counts requests, or asks a service that does, as ``proxy/envoy/filters/rate_limits.py`` says."""
 
 from __future__ import annotations
 
@@ -15,16 +15,13 @@ from pathlib import Path
 import grpc
 import pytest
 
-from meshd.envoy_config.grpc_services import END
-from meshd.envoy_config.http_and_network_filters import http_filters, table_filters
-from meshd.envoy_config.protobuf_json_values import Json, typed
-from meshd.exchange.request_and_response import Exchange
-from meshd.http.headers import Headers, RequestHead
-from meshd.policy.filter_factory_context import FilterContext
-from meshd.policy.rate_limit.external_service import MESSAGES as M
-from meshd.policy.rate_limit.external_service import METHOD
-from meshd.policy.rate_limit.filter import RateLimiter
-from meshd.snapshot.filter_config import (
+from meshd.exchange import Exchange
+from meshd.net.http.headers import Headers, RequestHead
+from meshd.policy.context import FilterContext
+from meshd.policy.limits.filter import RateLimiter
+from meshd.policy.limits.service import MESSAGES as M
+from meshd.policy.limits.service import METHOD
+from meshd.protocol.snapshot.filters import (
     AuthorizationRule,
     Condition,
     DescriptorEntry,
@@ -35,7 +32,10 @@ from meshd.snapshot.filter_config import (
     RateLimits,
     RateLimitService,
 )
-from meshd.snapshot.match_and_header_types import MatchKind, StringMatch
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.proxy.envoy.filters.chain import http_filters, table_filters
+from meshd.proxy.envoy.grpc import END
+from meshd.proxy.envoy.values import Json, typed
 from tests.interop.envoy import FILTERS, http_listener, running
 from tests.interop.test_envoy_rate_limits import cluster
 from tests.policy.subjects import connection

@@ -12,19 +12,19 @@ from pathlib import Path
 import attrs
 import pytest
 
-from meshd.compiler.policies.authorization import compile_authorization, concerning
-from meshd.envoy_config.http_and_network_filters import http_filters, network_filters, upstream_connect_options
-from meshd.envoy_config.protobuf_json_values import Json
-from meshd.envoy_config.rbac_filters import ConnectionOrigin
-from meshd.exchange.request_and_response import ConnectionInfo, Exchange, namespace_of
-from meshd.http.headers import Headers, RequestHead
-from meshd.model.mesh import Mesh
+from meshd.config.compiler.policies.authz import compile_authorization, concerning
+from meshd.config.model.mesh import Mesh
+from meshd.exchange import ConnectionInfo, Exchange, namespace_of
 from meshd.net.address import Address
-from meshd.policy.authorization.filter import ConnectionAuthorization, RequestAuthorization
-from meshd.snapshot.filter_config import Authorization
+from meshd.net.http.headers import Headers, RequestHead
+from meshd.policy.authz.filter import ConnectionAuthorization, RequestAuthorization
+from meshd.protocol.snapshot.filters import Authorization
+from meshd.proxy.envoy.filters.chain import http_filters, network_filters, upstream_connect_options
+from meshd.proxy.envoy.filters.rbac import ConnectionOrigin
+from meshd.proxy.envoy.values import Json
 from tests.certs.pki import TestCa, make_ca
+from tests.config.model.documents import documents
 from tests.interop.envoy import FILTERS, http_listener, listener, running
-from tests.model.documents import documents
 from tests.policy.subjects import connection
 
 pytestmark = pytest.mark.slow

@@ -16,8 +16,8 @@ import attrs
 import grpc
 import pytest
 
-from meshd.policy.rate_limit.external_service import MESSAGES as M
-from meshd.policy.rate_limit.external_service import METHOD
+from meshd.policy.limits.service import MESSAGES as M
+from meshd.policy.limits.service import METHOD
 from tests import programs
 from tests.interop.envoy import FILTERS, http_listener
 from tests.interop.envoy import running as envoy

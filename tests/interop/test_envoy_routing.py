@@ -9,13 +9,13 @@ from collections.abc import Iterator
 import pytest
 
 from meshd.errors import ProtocolError
-from meshd.exchange.request_and_response import Reply
-from meshd.http.head_validation_and_path_normalization import normalizer
-from meshd.http.headers import Headers, RequestHead
-from meshd.proxy.route_table import RouteEntry, Router
-from meshd.snapshot.listener import HttpManager
-from meshd.snapshot.match_and_header_types import HeaderMatch, MatchKind, StringMatch
-from meshd.snapshot.route import DirectResponse, Redirect, RouteMatch
+from meshd.exchange import Reply
+from meshd.net.http.headers import Headers, RequestHead
+from meshd.net.http.validation import normalizer
+from meshd.protocol.snapshot.listener import HttpManager
+from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, StringMatch
+from meshd.protocol.snapshot.route import DirectResponse, Redirect, RouteMatch
+from meshd.proxy.http.router import RouteEntry, Router
 from tests.interop.envoy import http_listener, running
 from tests.proxy.routing import exact, exchange, route, table
 
@@ -140,7 +140,7 @@ def paths() -> list[bytes]:
 
 
 def intended(path: bytes, merges: bool) -> bool:
-    """Differences that ``http/head_validation_and_path_normalization.py`` lists: dot segments with parameters, and nothing but slashes."""
+    """Differences that ``net/http/validation.py`` lists: dot segments with parameters, and nothing but slashes."""
     bare = path.partition(b"?")[0]
     return b";" in bare or (merges and not normalizer("DECODE_AND_MERGE_SLASHES")(bare).strip(b"/"))
 

@@ -1,4 +1,4 @@
-"""A real Envoy that verifies tokens as ``envoy_config/jwt_authn.py`` says, held against our own filter."""
+"""A real Envoy that verifies tokens as ``proxy/envoy/filters/jwt.py`` says, held against our own filter."""
 
 from __future__ import annotations
 
@@ -10,14 +10,13 @@ from pathlib import Path
 import attrs
 import pytest
 
-from meshd.compiler.policies.authentication import principal_match
-from meshd.envoy_config.http_and_network_filters import http_filters
-from meshd.exchange.request_and_response import Exchange, HeadFilter
-from meshd.http.headers import Headers, RequestHead
-from meshd.policy.authorization.filter import RequestAuthorization
-from meshd.policy.filter_factory_context import FilterContext
+from meshd.config.compiler.policies.authn import principal_match
+from meshd.exchange import Exchange, HeadFilter
+from meshd.net.http.headers import Headers, RequestHead
+from meshd.policy.authz.filter import RequestAuthorization
+from meshd.policy.context import FilterContext
 from meshd.policy.jwt.filter import make_tokens
-from meshd.snapshot.filter_config import (
+from meshd.protocol.snapshot.filters import (
     Authorization,
     AuthorizationPolicy,
     AuthorizationRule,
@@ -27,7 +26,8 @@ from meshd.snapshot.filter_config import (
     TokenRule,
     TokenRules,
 )
-from meshd.snapshot.match_and_header_types import MatchKind, StringMatch
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.proxy.envoy.filters.chain import http_filters
 from tests.interop.envoy import FILTERS, http_listener, running
 from tests.policy.signing import Signer
 from tests.policy.subjects import connection

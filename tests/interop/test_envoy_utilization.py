@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from meshd.snapshot.cluster import BackendUtilization, Cluster, Endpoint, EndpointGroup
-from meshd.snapshot.snapshot import Snapshot
+from meshd.protocol.snapshot.cluster import BackendUtilization, Cluster, Endpoint, EndpointGroup
+from meshd.protocol.snapshot.root import Snapshot
 from tests.interop.translated import calling
 from tests.programs import PATIENCE
 

@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 import trio
 
+from meshd.app.proxy.sources.plain import plain_snapshot
 from meshd.errors import ConnectionLost
-from meshd.modes.proxies.pass_through_snapshot import plain_snapshot
-from meshd.snapshot.cluster import Tunnel
+from meshd.protocol.snapshot.cluster import Tunnel
 from tests.interop.servers import find, listening
 from tests.interop.street import LOOPBACK, Street
 from tests.ports import free_port

@@ -13,9 +13,9 @@ import grpc
 import pytest
 import trio
 
-from meshd.snapshot.filter_config import Authorization
-from meshd.snapshot.listener import DownstreamTls
-from meshd.snapshot.route import DirectResponse, RetryPolicy
+from meshd.protocol.snapshot.filters import Authorization
+from meshd.protocol.snapshot.listener import DownstreamTls
+from meshd.protocol.snapshot.route import DirectResponse, RetryPolicy
 from tests.interop.street import LOOPBACK, WEB_TLS, Street
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import cluster, forward, gateway, route

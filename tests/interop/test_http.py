@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from meshd.snapshot.listener import DownstreamTls
+from meshd.protocol.snapshot.listener import DownstreamTls
 from tests.interop.servers import find, listening, nginx
 from tests.interop.street import LOOPBACK, WEB_TLS, Street
 from tests.ports import free_port

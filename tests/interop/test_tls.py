@@ -13,10 +13,10 @@ import pytest
 import trio
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from meshd.snapshot.cluster import TlsMode, UpstreamTls
-from meshd.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener, TcpProxy
-from meshd.snapshot.match_and_header_types import Direction
-from meshd.snapshot.route import DirectResponse
+from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
+from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener, TcpProxy
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.route import DirectResponse
 from tests.certs.pki import make_ca, make_crl
 from tests.interop.servers import find, nginx
 from tests.interop.street import LOOPBACK, WEB, WEB_TLS, Secret, Street

@@ -29,9 +29,9 @@ from websockets.sync.server import ServerConnection, serve
 from websockets.typing import Subprotocol
 
 from meshd.net.address import Address
-from meshd.snapshot.listener import DownstreamTls
-from tests.http.h2.peers import Peer
+from meshd.protocol.snapshot.listener import DownstreamTls
 from tests.interop.street import LOOPBACK, WEB_TLS, Street
+from tests.net.http.h2.peers import Peer
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import cluster, forward, gateway, route
 

@@ -21,16 +21,16 @@ import pytest
 import trio
 import yaml
 
-from meshd.certs.trust_bundle import der
-from meshd.certs.x509_svid_and_bundle import Identity
-from meshd.control_plane_protocol.node_agent_messages import Selectors
+from meshd.certs.spiffe.svid import Identity
+from meshd.certs.workload_api.messages import WORKLOAD
+from meshd.certs.workload_api.server import WorkloadApiServer, open_socket
+from meshd.certs.x509.roots import der
 from meshd.net.timers import Timers
-from meshd.workload_api.protobuf_messages import WORKLOAD
-from meshd.workload_api.unix_socket_server import WorkloadApiServer, open_socket
+from meshd.protocol.messages.node import Selectors
 from tests import programs
+from tests.certs.workload_api.rig import BATCH, OURS, PARTNER, WEB, Ring
 from tests.interop.envoy import running
 from tests.interop.street import Street
-from tests.workload_api.rig import BATCH, OURS, PARTNER, WEB, Ring
 
 pytestmark = pytest.mark.slow
 

@@ -1,4 +1,4 @@
-"""A real Envoy that has a snapshot's clusters and secrets, as ``meshd.envoy_config`` says them."""
+"""A real Envoy that has a snapshot's clusters and secrets, as ``meshd.proxy.envoy`` says them."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from urllib.parse import quote
 import attrs
 import pytest
 
-from meshd.certs.x509_svid_and_bundle import Identity, Secret
-from meshd.envoy_config.certificate_name_matchers import revoked_certificate_filters
-from meshd.envoy_config.clusters import cluster, uses_eds
-from meshd.envoy_config.endpoints import load_assignment, request_filters, workload_metadata_match
-from meshd.envoy_config.protobuf_json_values import Json, extension, typed
-from meshd.envoy_config.tls_contexts_and_secrets import accepted_identities, downstream, opaque_alpn, secret, secrets_of
-from meshd.envoy_config.translation_context import EnvoySockets
-from meshd.snapshot.cluster import Cluster
-from meshd.snapshot.listener import DownstreamTls, FilterChain, Listener
-from meshd.snapshot.match_and_header_types import Direction
-from meshd.snapshot.snapshot import Snapshot
+from meshd.certs.spiffe.svid import Identity, Secret
+from meshd.protocol.snapshot.cluster import Cluster
+from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.envoy.clusters import cluster, uses_eds
+from meshd.proxy.envoy.context import EnvoySockets
+from meshd.proxy.envoy.endpoints import load_assignment, request_filters, workload_metadata_match
+from meshd.proxy.envoy.sans import revoked_certificate_filters
+from meshd.proxy.envoy.tls import accepted_identities, downstream, opaque_alpn, secret, secrets_of
+from meshd.proxy.envoy.values import Json, extension, typed
 from tests.interop.envoy import FILTERS, http_listener, listener, running
 
 

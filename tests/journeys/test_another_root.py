@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 import trio.testing
 
-from meshd.control.certificate_issuing.audit_log import NotWritten
-from meshd.control.signing.root_certificates import id_of
-from meshd.control.signing.root_rotation import Refused, Steps
-from meshd.modes.plane.certificate_authority import steps_of
+from meshd.app.control.ca import steps_of
+from meshd.control.audit import NotWritten
+from meshd.control.ca.signing.roots import id_of
+from meshd.control.ca.signing.rotation import Refused, Steps
 from meshd.testing import Mesh, open_mesh
 from tests.journeys.test_certificate import TEN_MINUTES, call, cut_between_sidecars, seen_certificate, shop
 

@@ -12,12 +12,12 @@ import trio
 import trio.testing
 from attrs import evolve as attrs_evolve
 
-from meshd.certs.certificate_authority import make_root
-from meshd.certs.tls_contexts import TlsSettings, mesh_context
-from meshd.certs.x509_svid_and_bundle import Identity
-from meshd.control.certificate_issuing.bans import IDENTITY, Ban, Bans
+from meshd.certs.authority import make_root
+from meshd.certs.spiffe.svid import Identity
+from meshd.certs.tls.contexts import TlsSettings, mesh_context
+from meshd.control.ca.bans import IDENTITY, Ban, Bans
 from meshd.errors import MeshdError, StartError
-from meshd.net.tls_connection import wrap_client
+from meshd.net.tls.connection import wrap_client
 from meshd.testing import Mesh, Workload, open_mesh, respond
 from tests.certs.pki import load_ca, make_ca, make_crl
 

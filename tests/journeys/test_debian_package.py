@@ -15,7 +15,7 @@ import attrs
 import pytest
 
 from tests.test_release import RELEASE, packages  # noqa: F401 - a fixture
-from tools import debian_package
+from tools.artefacts import deb
 
 COPY = """
 mount -t tmpfs tmpfs "$0"
@@ -98,7 +98,7 @@ def test_the_life_of_an_installation(packages: Path, tmp_path: Path) -> None:  #
     debs.mkdir()
     copy.mkdir()
     for name, version in (("first", "0.2.0rc1"), ("second", "0.2.0")):
-        built = debian_package.build(attrs.evolve(RELEASE, version=version), packages, tmp_path)
+        built = deb.build(attrs.evolve(RELEASE, version=version), packages, tmp_path)
         built.rename(debs / f"{name}.deb")
     (debs / "systemctl").write_text(SYSTEMCTL)
     (debs / "steps").write_text(STEPS)

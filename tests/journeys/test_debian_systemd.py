@@ -19,7 +19,7 @@ from packaging.requirements import Requirement
 from tests.containers import container
 from tests.journeys.test_debian_package import reason_against
 from tests.test_release import RELEASE, ROOT
-from tools import debian_package
+from tools.artefacts import deb
 
 SYSTEMD = Path("/lib/systemd/systemd")
 REASON = reason_against() or (
@@ -151,7 +151,7 @@ def test_the_life_of_an_installation(tmp_path: Path) -> None:
     copy.mkdir()
     copy_program(tmp_path / "packages")
     for name, version in (("first", "0.2.0rc1"), ("second", "0.2.0")):
-        built = debian_package.build(attrs.evolve(RELEASE, version=version), tmp_path / "packages", tmp_path)
+        built = deb.build(attrs.evolve(RELEASE, version=version), tmp_path / "packages", tmp_path)
         built.rename(files / f"{name}.deb")
     for name, text in (("steps", STEPS), ("steps.service", UNIT), ("gateway.yaml", GATEWAY)):
         (files / name).write_text(text)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from meshd.control.sources.source_merger import LONGEST, QUIET, SOON
+from meshd.control.sources.merger import LONGEST, QUIET, SOON
 from meshd.errors import ConfigError
 from meshd.testing import Mesh, Service, open_mesh, respond
 from tests.journeys.documents import subsets, virtual_service

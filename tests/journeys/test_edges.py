@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.testing import Mesh
-from meshd.testing.simulated_mesh_processes import OUTBOUND
+from meshd.testing.processes import OUTBOUND
 from tests.policy.signing import Signer
 
 pytestmark = pytest.mark.slow

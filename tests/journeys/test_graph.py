@@ -7,10 +7,10 @@ from itertools import pairwise
 import pytest
 import trio
 
-from meshd.control_plane_protocol.operator_messages import GraphEdge, GraphResponse
-from meshd.control_plane_protocol.proxy_agent_messages import read
-from meshd.control_plane_protocol.service_graph_reports import CLIENT, SERVER
-from meshd.modes.commands.graph import loads
+from meshd.cli.observe.graph import loads
+from meshd.protocol.messages.graph import CLIENT, SERVER
+from meshd.protocol.messages.operator import GraphEdge, GraphResponse
+from meshd.protocol.messages.proxy import read
 from meshd.testing import Mesh, respond
 from tests.journeys.bookinfo import open_bookinfo
 

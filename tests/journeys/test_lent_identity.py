@@ -9,20 +9,20 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.agent import AgentConfig, AgentDependencies
-from meshd.agent.node_agent import NodeAgent
-from meshd.api.meshd_kinds import ProcessSelectors, WorkloadIdentity
-from meshd.certs.certificate_authority import Lifetimes
-from meshd.certs.x509_with_cryptography import LocalKeyMaker
-from meshd.grpc.client_and_server import ask
-from meshd.model.named_resource import NamedResource
-from meshd.net.memory_network import MemoryNetwork, StaticResolver
+from meshd.certs.authority import Lifetimes
+from meshd.certs.workload_api.messages import WORKLOAD
+from meshd.certs.workload_api.server import WorkloadApiServer
+from meshd.certs.x509.crypto import LocalKeyMaker
+from meshd.config.kinds.meshd import ProcessSelectors, WorkloadIdentity
+from meshd.config.model.resource import NamedResource
+from meshd.net.grpc.calls import ask
+from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
-from meshd.workload_api.protobuf_messages import WORKLOAD
-from meshd.workload_api.unix_socket_server import WorkloadApiServer
-from tests.agent.machine import REVIEWS, Machine
-from tests.agent.rig import CONTROL, Clock, ControlRig, make_agent, snapshot
-from tests.workload_api.rig import Visitor, call, visit
+from meshd.proxy.agent import AgentConfig, AgentDependencies
+from meshd.proxy.agent.node import NodeAgent
+from tests.certs.workload_api.rig import Visitor, call, visit
+from tests.proxy.agent.machine import REVIEWS, Machine
+from tests.proxy.agent.rig import CONTROL, Clock, ControlRig, make_agent, snapshot
 
 pytestmark = pytest.mark.slow
 

@@ -9,9 +9,9 @@ from typing import Any
 import attrs
 import pytest
 
-from meshd.policy import filter_chain_builder
+from meshd.policy import chain
 from meshd.policy.exchange import TOO_LARGE, Exchange, FilterContext, Next, Reply, Response
-from meshd.snapshot.filter_config import RateLimits
+from meshd.protocol.snapshot.filters import RateLimits
 from meshd.testing import Gateway, Mesh, echo
 from tests.journeys.documents import GATEWAY
 
@@ -87,11 +87,11 @@ async def open_stage(mesh: Mesh, monkeypatch: pytest.MonkeyPatch, *, refuse: boo
     def make(_specification: RateLimits, context: FilterContext) -> Digest:
         return Digest(refuse=refuse, seen=context.kept.find("digest", list[str], let_go.append))
 
-    lines = [each for each in filter_chain_builder.FILTERS if each.specification is not RateLimits]
+    lines = [each for each in chain.FILTERS if each.specification is not RateLimits]
     monkeypatch.setattr(
-        filter_chain_builder,
+        chain,
         "FILTERS",
-        (filter_chain_builder.FilterRegistration("digest", RateLimits, (make,)), *lines),
+        (chain.FilterRegistration("digest", RateLimits, (make,)), *lines),
     )
     mesh.service("reviews", echo())
     mesh.service("ratings")

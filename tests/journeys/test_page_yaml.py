@@ -20,8 +20,8 @@ import attrs
 import pytest
 import yaml
 
-from meshd.api.field_problems import Level
-from meshd.modes.commands.analyze import Request, analyse
+from meshd.cli.analyze.runner import Request, analyse
+from meshd.config.kinds.problems import Level
 
 ROOT = Path(__file__).parents[2]
 PAGES = (ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md")))

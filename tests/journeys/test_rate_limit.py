@@ -6,11 +6,11 @@ from collections import Counter
 
 import pytest
 
-from meshd.grpc.wire_format import frame
-from meshd.http.codec_interface import ServerStream
-from meshd.policy.rate_limit.external_service import MESSAGES
+from meshd.net.grpc.wire import frame
+from meshd.net.http.abc import ServerStream
+from meshd.policy.limits.service import MESSAGES
 from meshd.testing import Mesh, Received, respond
-from meshd.testing.fake_apps import Action
+from meshd.testing.apps import Action
 from tests.journeys.documents import GATEWAY
 from tests.journeys.pages import example
 

@@ -18,7 +18,7 @@ from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
 import pytest
 
-from meshd.certs.x509_with_cryptography import make_key_and_request
+from meshd.certs.x509.crypto import make_key_and_request
 from tests.etcd_server import Etcd, etcd, needs_etcd
 from tests.journeys.test_kubernetes_store import until
 from tests.ports import free_port

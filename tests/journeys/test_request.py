@@ -7,10 +7,10 @@ from collections import Counter
 import pytest
 import trio
 
+from meshd.app.settings import DRAIN_TIMEOUT
 from meshd.errors import DeadlineExceeded, MeshdError
-from meshd.modes.proxy_and_node_agent_settings import DRAIN_TIMEOUT
 from meshd.testing import Mesh, Service, echo, hang, reset, respond
-from meshd.testing.fake_apps import Received
+from meshd.testing.apps import Received
 from tests.journeys.documents import subsets, virtual_service
 
 REVIEWS = "http://reviews:9080/reviews/1"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.control.certificate_issuing.bans import NODE, Ban
-from meshd.control.node_registry.silent_nodes import KEPT
-from meshd.net.memory_network import Wire
+from meshd.control.ca.bans import NODE, Ban
+from meshd.control.registry.silent import KEPT
+from meshd.net.memory import Wire
 from meshd.testing import Mesh
 
 pytestmark = pytest.mark.slow

@@ -13,16 +13,16 @@ import pytest
 import trio
 from prometheus_client.parser import text_string_to_metric_families
 
-from meshd.compiler import compile_snapshot
-from meshd.model.mesh import Mesh as Documents
-from meshd.model.proxy_attributes import ProxyAttributes
-from meshd.snapshot.match_and_header_types import Direction
-from meshd.snapshot.route import DirectResponse
-from meshd.snapshot.snapshot import AccessLog, Telemetry
+from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.model.mesh import Mesh as Documents
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import AccessLog, Telemetry
+from meshd.protocol.snapshot.route import DirectResponse
 from meshd.testing import Mesh
+from tests.config.model.documents import documents
+from tests.config.validation.cases import said
 from tests.journeys.pages import example
-from tests.model.documents import documents
-from tests.model.validation.cases import said
 from tests.programs import answering, running
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import gateway, route

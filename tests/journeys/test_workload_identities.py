@@ -19,7 +19,7 @@ pytestmark = pytest.mark.slow
 RUNUSER = f"""#!{sys.executable}
 # As runuser(1), for a Python that only its owner may run: everything is loaded before we become another.
 import os, pwd, sys
-import meshd.cli.cert, meshd.cli.main, meshd.modes.commands.cert_fetch_from_node_agent, meshd.certs.revocation_lists, meshd.certs.federated_and_banned_peers
+import meshd.cli.cert.command, meshd.cli.main, meshd.cli.cert.fetch, meshd.certs.x509.crl, meshd.certs.spiffe.federation
 _, _, user, _, *sys.argv = sys.argv
 who = pwd.getpwnam(user)
 os.setgroups([])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.control.certificate_issuing import jwt_issuer
+from meshd.control.ca import jwt
 from meshd.testing import Mesh
 
 pytestmark = pytest.mark.slow
@@ -29,7 +29,7 @@ spec:
 @pytest.fixture
 def short_days(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each has a key of its own."""
-    monkeypatch.setattr(jwt_issuer, "DAY", 60.0)
+    monkeypatch.setattr(jwt, "DAY", 60.0)
 
 
 @pytest.mark.usefixtures("short_days")

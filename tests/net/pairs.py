@@ -8,14 +8,14 @@ from contextlib import contextmanager
 
 import trio
 
-from meshd.certs.tls_contexts import mesh_context
+from meshd.certs.tls.contexts import mesh_context
 from meshd.errors import ConnectionLost
+from meshd.net.abc import Connection, Network
 from meshd.net.address import Address
-from meshd.net.connection_and_resolver_interfaces import Connection, Network
-from meshd.net.memory_network import MemoryNetwork
-from meshd.net.socket_readiness_and_send_buffer import EdgePoller, LevelPoller
-from meshd.net.tcp_network import SocketNetwork
-from meshd.net.tls_connection import wrap_client, wrap_server
+from meshd.net.memory import MemoryNetwork
+from meshd.net.network import SocketNetwork
+from meshd.net.poller import EdgePoller, LevelPoller
+from meshd.net.tls.connection import wrap_client, wrap_server
 from tests.certs.pki import RATINGS, REVIEWS, make_ca
 
 NETWORKS = ("memory", "sockets-epoll", "sockets-fallback")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import trio
 from trio.lowlevel import Abort, current_task, reschedule
 
-from meshd.net.socket_readiness_and_send_buffer import GO_ON, Parking
+from meshd.net.poller import GO_ON, Parking
 
 
 async def test_parked_task_goes_on_when_it_is_woken_as_often_as_it_parks():

@@ -8,7 +8,7 @@ import trio
 from meshd.errors import ConnectionLost
 from meshd.net.address import Address
 from meshd.net.happy_eyeballs import DELAY, connect_first, interleaved
-from meshd.net.memory_network import MemoryNetwork
+from meshd.net.memory import MemoryNetwork
 
 SILENT, REFUSED, GOOD, ALSO = (Address(host, 80) for host in ("2001:db8::1", "10.0.0.1", "10.0.0.2", "10.0.0.3"))
 

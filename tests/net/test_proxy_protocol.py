@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from meshd.errors import ConnectionLost, ProtocolError
 from meshd.net.address import Address
-from meshd.net.memory_network import memory_pair
+from meshd.net.memory import memory_pair
 from meshd.net.proxy_protocol import MAX_HEADER, SIGNATURE, ProxyProtocolHeader, parse, read_header, render
 
 V4 = (Address("192.0.2.7", 56324), Address("198.51.100.1", 443))

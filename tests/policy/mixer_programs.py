@@ -11,14 +11,14 @@ from google.protobuf import any_pb2, descriptor_pb2, duration_pb2, timestamp_pb2
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message_factory import GetMessageClass
 
-from meshd.grpc.protobuf_message_factory import _add
-from meshd.grpc.wire_format import Unframer, frame
-from meshd.http.codec_interface import ServerStream
-from meshd.mixer.adapter_protobuf_codec import write
-from meshd.model.mixer.out_of_process_adapters import NAME
-from meshd.model.mixer.protobuf_descriptors import TEMPLATE_NAME, VARIETY, Variety
+from meshd.config.model.mixer.adapters import NAME
+from meshd.config.model.mixer.descriptors import TEMPLATE_NAME, VARIETY, Variety
+from meshd.net.grpc.messages import _add
+from meshd.net.grpc.wire import Unframer, frame
+from meshd.net.http.abc import ServerStream
+from meshd.policy.mixer.language.protobuf import write
 from meshd.testing import respond
-from meshd.testing.fake_apps import Action, Received
+from meshd.testing.apps import Action, Received
 
 Fields = Mapping[str, tuple[int, str]]
 POLICY, MODEL = "istio.policy.v1beta1", "istio.mixer.adapter.model.v1beta1"

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from meshd.exchange.request_and_response import ConnectionInfo, Exchange
-from meshd.http.headers import Headers, RequestHead
+from meshd.exchange import ConnectionInfo, Exchange
 from meshd.net.address import Address
-from meshd.snapshot.match_and_header_types import Direction
+from meshd.net.http.headers import Headers, RequestHead
+from meshd.protocol.snapshot.matches import Direction
 
 
 def connection(**changes: object) -> ConnectionInfo:

@@ -13,7 +13,7 @@ import pytest
 import trio
 import trio.lowlevel
 
-from meshd.policy.adapters.python_code_loader import Source
+from meshd.policy.adapters.loader import Source
 from meshd.policy.adapters.watchdog import AdapterTimeout, Watchdog, WatchedCoroutine
 from meshd.testing import Mesh, Service, echo, respond
 from tests.policy import plans

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from meshd.policy.adapters.adapter_memory_sampling import EVERY, MIB, MOST, MemoryUsage
-from meshd.policy.adapters.python_code_loader import LOOK_EVERY, Source
+from meshd.policy.adapters.loader import LOOK_EVERY, Source
+from meshd.policy.adapters.memory import EVERY, MIB, MOST, MemoryUsage
 from meshd.policy.adapters.watchdog import Watchdog
 
 SIMPLE = "def adapter(request):\n    return None\n"

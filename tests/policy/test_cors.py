@@ -6,12 +6,12 @@ import attrs
 import pytest
 
 from meshd.errors import ConfigError
-from meshd.exchange.request_and_response import Exchange
-from meshd.http.headers import Headers, ResponseHead
+from meshd.exchange import Exchange
+from meshd.net.http.headers import Headers, ResponseHead
+from meshd.policy.chain import FilterContext, build_filters
 from meshd.policy.cors import CrossOrigin
-from meshd.policy.filter_chain_builder import FilterContext, build_filters
-from meshd.snapshot.filter_config import Cors
-from meshd.snapshot.match_and_header_types import MatchKind, StringMatch
+from meshd.protocol.snapshot.filters import Cors
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from tests.policy.subjects import exchange
 
 FRIEND = "https://friend.example.com"

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 import trio
 
-from meshd.snapshot.filter_config import Compression, ErrorPage, HeaderPolicies, HeaderRule
-from meshd.snapshot.match_and_header_types import HeaderOperations, MatchKind, StringMatch
-from meshd.snapshot.route import DirectResponse, RouteMatch
+from meshd.protocol.snapshot.filters import Compression, ErrorPage, HeaderPolicies, HeaderRule
+from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, StringMatch
+from meshd.protocol.snapshot.route import DirectResponse, RouteMatch
 from tests.fakes import answer
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import cluster, forward, gateway, route

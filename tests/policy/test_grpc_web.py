@@ -8,7 +8,7 @@ import pytest
 
 from meshd.errors import ProtocolError
 from meshd.policy.grpc_web import from_text
-from meshd.snapshot.filter_config import GrpcWeb
+from meshd.protocol.snapshot.filters import GrpcWeb
 from tests.fakes import answer
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import cluster, forward, gateway, route

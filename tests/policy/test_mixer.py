@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from meshd.testing import Mesh
+from tests.config.validation.cases import said
 from tests.corpus import corpus_path
 from tests.journeys.documents import GATEWAY
-from tests.model.validation.cases import said
 
 pytestmark = pytest.mark.slow
 

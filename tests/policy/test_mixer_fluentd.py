@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 import trio
 
-from meshd.mixer.fluentd_messagepack import pack
+from meshd.net.abc import Connection
 from meshd.net.address import Address
-from meshd.net.connection_and_resolver_interfaces import Connection
-from meshd.net.memory_network import StaticResolver
-from tests.compiler.rendering import GATEWAY, compiled
+from meshd.net.memory import StaticResolver
+from meshd.policy.mixer.language.msgpack import pack
+from tests.config.compiler.rendering import GATEWAY, compiled
 from tests.corpus import corpus_path
 from tests.fakes import RawUpstream
 from tests.policy.test_mixer_remote import DOOR, OUTSIDE

@@ -9,17 +9,17 @@ from typing import Any
 import pytest
 import trio
 
-from meshd.grpc.wire_format import Code, frame
-from meshd.model.mixer.protobuf_descriptors import Variety
-from meshd.net.memory_network import StaticResolver
-from meshd.policy.filter_factory_context import FilterContext
-from meshd.policy.mixer.rule_filter import make_mixer_filter
-from meshd.snapshot.cluster import TlsMode, UpstreamTls
-from meshd.snapshot.match_and_header_types import Step
-from meshd.snapshot.mixer_rules import MixerRules
+from meshd.config.model.mixer.descriptors import Variety
+from meshd.net.grpc.wire import Code, frame
+from meshd.net.memory import StaticResolver
+from meshd.policy.context import FilterContext
+from meshd.policy.mixer.filter import make_mixer_filter
+from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
+from meshd.protocol.snapshot.matches import Step
+from meshd.protocol.snapshot.mixer_rules import MixerRules
 from meshd.testing import Mesh
 from tests import fakes
-from tests.compiler.rendering import GATEWAY, compiled
+from tests.config.compiler.rendering import GATEWAY, compiled
 from tests.corpus import corpus_path
 from tests.policy.mixer_programs import MODEL, POLICY, program, settings, template
 from tests.policy.subjects import exchange
@@ -164,7 +164,7 @@ async def test_without_an_answer_nobody_passes(mesh: Mesh, caplog: pytest.LogCap
     answer = await get(mesh, "jason")
     assert (answer.status, answer.body) == (503, b"UNAVAILABLE")
     assert "keyval.handler.istio-system of rule istio-system/keyval at keyval:9070 did not respond" in answer.reason
-    (line,) = [each for each in caplog.records if each.name == "meshd.policy.mixer.grpc_adapters"]
+    (line,) = [each for each in caplog.records if each.name == "meshd.policy.mixer.grpc"]
     assert (line.rule, line.handler) == ("istio-system/keyval", "keyval.handler.istio-system")
     _, page = await mesh.services["httpbin"].sidecar.admin("/stats/prometheus")
     counted = b'{rule="istio-system/keyval",handler="keyval.handler.istio-system",outcome="failed"} 1'

@@ -8,10 +8,10 @@ import attrs
 import pytest
 import trio
 
-from meshd.snapshot.cluster import Peer
-from meshd.snapshot.snapshot import AccessLog, Snapshot, Telemetry
+from meshd.protocol.snapshot.cluster import Peer
+from meshd.protocol.snapshot.root import AccessLog, Snapshot, Telemetry
 from meshd.testing import Mesh
-from tests.compiler.rendering import compiled
+from tests.config.compiler.rendering import compiled
 from tests.corpus import corpus_path
 from tests.fakes import answer
 from tests.proxy.rig import Rig

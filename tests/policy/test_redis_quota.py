@@ -13,24 +13,24 @@ from pathlib import Path
 import pytest
 import trio
 
-from meshd.external_services import ClientContext
-from meshd.external_services.redis_client import RedisClient
-from meshd.external_services.redis_protocol import read_server
+from meshd.net.abc import Connection
 from meshd.net.address import Address
-from meshd.net.connection_and_resolver_interfaces import Connection
-from meshd.net.memory_network import StaticResolver
-from meshd.net.tcp_network import open_socket_network
+from meshd.net.clients import ClientContext
+from meshd.net.clients.redis import RedisClient
+from meshd.net.clients.resp import read_server
+from meshd.net.memory import StaticResolver
+from meshd.net.network import open_socket_network
 from meshd.net.timers import Timers
-from meshd.policy.filter_factory_context import FilterContext
-from meshd.policy.mixer import redis_quota
-from meshd.policy.mixer.rule_filter import make_mixer_filter
-from meshd.snapshot.match_and_header_types import Step
-from meshd.snapshot.mixer_rules import MixerAction, MixerCharge, MixerLimit, MixerRule, MixerRules
+from meshd.policy.context import FilterContext
+from meshd.policy.mixer import redisquota
+from meshd.policy.mixer.filter import make_mixer_filter
+from meshd.protocol.snapshot.matches import Step
+from meshd.protocol.snapshot.mixer_rules import MixerAction, MixerCharge, MixerLimit, MixerRule, MixerRules
 from meshd.testing import Mesh
+from tests.config.validation.cases import said
 from tests.corpus import corpus_path
 from tests.fake_redis import fake_redis
 from tests.fakes import RawUpstream
-from tests.model.validation.cases import said
 from tests.policy.subjects import exchange
 from tests.redis_server import needs_redis, real_redis
 
@@ -195,7 +195,7 @@ async def test_windows(tmp_path: Path) -> None:
         async with real_client(redis.port) as client:
 
             async def take(limit: MixerLimit, amount: int = 1) -> bool:
-                return await redis_quota.consume_quota(client, b"key", limit, amount)
+                return await redisquota.consume_quota(client, b"key", limit, amount)
 
             async def let_pass(seconds: int) -> None:
                 """What was counted was counted earlier."""

@@ -9,15 +9,15 @@ from collections.abc import Mapping
 import trio
 
 from meshd.net.address import Address
-from meshd.net.memory_network import MemoryNetwork, StaticResolver
+from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
-from meshd.proxy.connection_and_memory_limits import ProxyLimits
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.addresses import Bindings
 from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.engine import Engine
-from meshd.proxy.own_addresses import Bindings
-from meshd.snapshot.snapshot import Snapshot
-from meshd.telemetry.access_log_writer import LogWriter
-from meshd.telemetry.prometheus_metrics import Registry
+from meshd.proxy.limits import ProxyLimits
+from meshd.telemetry.logs.writer import LogWriter
+from meshd.telemetry.metrics.prometheus import Registry
 from tests.fakes import Behaviour, FakeClient, FakeUpstream
 
 EPOCH = 1_800_000_000.0

@@ -4,11 +4,19 @@ from __future__ import annotations
 
 from hypothesis import strategies as st
 
-from meshd.exchange.request_and_response import ConnectionInfo, Exchange
-from meshd.http.headers import Headers, RequestHead
+from meshd.exchange import ConnectionInfo, Exchange
 from meshd.net.address import Address
-from meshd.snapshot.match_and_header_types import Direction, HeaderMatch, MatchKind, StringMatch
-from meshd.snapshot.route import Forward, QueryMatch, Route, RouteMatch, RouteTable, VirtualHost, WeightedCluster
+from meshd.net.http.headers import Headers, RequestHead
+from meshd.protocol.snapshot.matches import Direction, HeaderMatch, MatchKind, StringMatch
+from meshd.protocol.snapshot.route import (
+    Forward,
+    QueryMatch,
+    Route,
+    RouteMatch,
+    RouteTable,
+    VirtualHost,
+    WeightedCluster,
+)
 
 
 def exact(value: str) -> StringMatch:

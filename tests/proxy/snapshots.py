@@ -6,11 +6,27 @@ from collections.abc import Mapping, Sequence
 
 import attrs
 
-from meshd.snapshot.cluster import Cluster, ConnectionLimits, Discovery, Endpoint, EndpointGroup, Peer, UpstreamTls
-from meshd.snapshot.filter_config import FilterSpec
-from meshd.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, HttpManager, Listener, TcpProxy
-from meshd.snapshot.match_and_header_types import Direction, MatchKind, StringMatch
-from meshd.snapshot.route import (
+from meshd.protocol.snapshot.cluster import (
+    Cluster,
+    ConnectionLimits,
+    Discovery,
+    Endpoint,
+    EndpointGroup,
+    Peer,
+    UpstreamTls,
+)
+from meshd.protocol.snapshot.filters import FilterSpec
+from meshd.protocol.snapshot.listener import (
+    DownstreamTls,
+    FilterChain,
+    FilterChainMatch,
+    HttpManager,
+    Listener,
+    TcpProxy,
+)
+from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
+from meshd.protocol.snapshot.root import AccessLog, Snapshot, Telemetry
+from meshd.protocol.snapshot.route import (
     DirectResponse,
     Forward,
     Redirect,
@@ -20,7 +36,6 @@ from meshd.snapshot.route import (
     VirtualHost,
     WeightedCluster,
 )
-from meshd.snapshot.snapshot import AccessLog, Snapshot, Telemetry
 
 ISTIO_ALPN = ("istio", "istio-peer-exchange", "istio-http/1.0", "istio-http/1.1", "istio-h2")
 NODE = Peer("gw", "istio-system", "gw", "1", "gw", "1", "Kubernetes")

@@ -7,16 +7,16 @@ import textwrap
 import pytest
 import trio
 
-from meshd.certs.server_tls_contexts import gateway_server
-from meshd.certs.tls_contexts import Credential, TlsContexts
-from meshd.compiler import compile_snapshot
-from meshd.model.mesh import Mesh
-from meshd.model.proxy_attributes import ProxyAttributes
-from meshd.modes.proxies.gateway_secret_lookup import MeshSecrets
-from meshd.proxy.downstream_and_upstream_tls import TlsKeys
-from meshd.proxy.tls_interface import MeshTls
+from meshd.app.proxy.certs.secrets import MeshSecrets
+from meshd.certs.tls.contexts import Credential, TlsContexts
+from meshd.certs.tls.servers import gateway_server
+from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.proxy.tls.abc import MeshTls
+from meshd.proxy.tls.handshakes import TlsKeys
 from tests.certs.pki import make_crl
-from tests.model.documents import documents
+from tests.config.model.documents import documents
 from tests.proxy.rig import EPOCH, Rig
 from tests.proxy.test_mtls import CA, OTHER_CA, Holder, issue
 

@@ -6,14 +6,14 @@ import pytest
 import trio
 import trio.testing
 
-from meshd.grpc.wire_format import frame
-from meshd.http.headers import Headers, RequestHead
-from meshd.snapshot.match_and_header_types import Percent
-from meshd.snapshot.route import Mirror, RetryPolicy, Session
+from meshd.net.grpc.wire import frame
+from meshd.net.http.headers import Headers, RequestHead
+from meshd.protocol.snapshot.matches import Percent
+from meshd.protocol.snapshot.route import Mirror, RetryPolicy, Session
 from tests.fakes import answer, echo
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import forward, gateway, route
-from tests.telemetry.test_istio_metrics import read
+from tests.telemetry.metrics.test_istio import read
 
 A = "10.0.0.1:9080"
 GRPC = [(b"content-type", b"application/grpc")]

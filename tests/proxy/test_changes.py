@@ -7,8 +7,8 @@ import random
 import pytest
 import trio.testing
 
-from meshd.snapshot.cluster import Balancing, Hashing, HashTable, OutlierDetection, Warmup, Zones
-from meshd.snapshot.snapshot import Snapshot
+from meshd.protocol.snapshot.cluster import Balancing, Hashing, HashTable, OutlierDetection, Warmup, Zones
+from meshd.protocol.snapshot.root import Snapshot
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import cluster, endpoint, forward, gateway, route
 

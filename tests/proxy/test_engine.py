@@ -10,14 +10,14 @@ import trio
 import trio.testing
 
 from meshd.errors import ConfigError, ConnectionLost, MeshdError
-from meshd.http.headers import RequestHead
 from meshd.net.address import Address
-from meshd.net.memory_network import MemoryNetwork
-from meshd.proxy.connection_and_memory_limits import ProxyLimits
-from meshd.proxy.own_addresses import Binding, Bindings
-from meshd.snapshot.listener import FilterChain, HttpManager, Listener
-from meshd.snapshot.match_and_header_types import Direction, MatchKind, StringMatch
-from meshd.snapshot.route import DirectResponse, RouteMatch, RouteTable, VirtualHost
+from meshd.net.http.headers import RequestHead
+from meshd.net.memory import MemoryNetwork
+from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener
+from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
+from meshd.protocol.snapshot.route import DirectResponse, RouteMatch, RouteTable, VirtualHost
+from meshd.proxy.addresses import Binding, Bindings
+from meshd.proxy.limits import ProxyLimits
 from tests.fakes import FakeClient, answer, hang, pieces, read_answer
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import MUTUAL, assemble, cluster, endpoint, forward, gateway, route, table

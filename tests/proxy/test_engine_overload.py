@@ -8,8 +8,8 @@ import trio
 import trio.testing
 
 from meshd.errors import MeshdError
-from meshd.proxy.connection_and_memory_limits import Memory, ProxyLimits
-from meshd.snapshot.route import DirectResponse
+from meshd.protocol.snapshot.route import DirectResponse
+from meshd.proxy.limits import Memory, ProxyLimits
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import forward, gateway, route, tcp
 

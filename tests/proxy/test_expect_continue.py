@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
-from meshd.http.headers import Headers, RequestHead
-from meshd.snapshot.route import RetryPolicy
+from meshd.net.http.headers import Headers, RequestHead
+from meshd.protocol.snapshot.route import RetryPolicy
 from tests.fakes import answer, early
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import cluster, forward, gateway, route

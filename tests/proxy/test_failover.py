@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from meshd.snapshot.cluster import OutlierDetection
-from meshd.snapshot.route import RetryPolicy
+from meshd.protocol.snapshot.cluster import OutlierDetection
+from meshd.protocol.snapshot.route import RetryPolicy
 from tests.fakes import answer
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import cluster, endpoint, forward, gateway, route

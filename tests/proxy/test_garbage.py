@@ -15,13 +15,13 @@ import pytest
 import trio
 import trio.testing
 
-from meshd.http.h1.client import H1ClientConnection
-from meshd.http.h2.server import H2ServerStream
+from meshd.net.http.h1.client import H1ClientConnection
+from meshd.net.http.h2.server import H2ServerStream
+from meshd.protocol.snapshot.cluster import Cluster
 from meshd.proxy.downstream.http import HttpConnection
-from meshd.proxy.request_context import ProxyExchange
-from meshd.proxy.retries_and_timeouts import UpstreamAttempts
+from meshd.proxy.http.attempts import UpstreamAttempts
+from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.upstream.endpoint import Pooled, Waiter
-from meshd.snapshot.cluster import Cluster
 from tests.fakes import Behaviour, answer, hang, reset
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import cluster, forward, gateway, route

@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from meshd.errors import ConnectionLost
-from meshd.http.headers import GRPC_TIMEOUT, Headers, read_grpc_timeout, write_grpc_timeout
-from meshd.snapshot.route import RetryPolicy
+from meshd.net.http.headers import GRPC_TIMEOUT, Headers, read_grpc_timeout, write_grpc_timeout
+from meshd.protocol.snapshot.route import RetryPolicy
 from tests.fakes import answer, hang, pieces
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import forward, gateway, route

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from meshd.errors import MeshdError, ResponseFlag, UpstreamError
-from meshd.snapshot.filter_config import Fault, FaultAbort
-from meshd.snapshot.match_and_header_types import Percent
+from meshd.protocol.snapshot.filters import Fault, FaultAbort
+from meshd.protocol.snapshot.matches import Percent
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import forward, gateway, route
 

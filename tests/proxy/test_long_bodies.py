@@ -11,11 +11,11 @@ import pytest
 import trio
 
 from meshd.errors import ConnectionLost, MeshdError
-from meshd.http.h1 import server
+from meshd.net.abc import Connection
 from meshd.net.address import Address
-from meshd.net.connection_and_resolver_interfaces import Connection
-from meshd.net.tcp_connection import CHUNK
-from meshd.proxy.own_addresses import Binding, Bindings
+from meshd.net.http.h1 import server
+from meshd.net.tcp import CHUNK
+from meshd.proxy.addresses import Binding, Bindings
 from tests.fakes import RawUpstream
 from tests.net.pairs import open_network, until
 from tests.proxy.rig import Rig

@@ -12,22 +12,22 @@ import pytest
 import trio
 import trio.testing
 
-from meshd.certs.federated_and_banned_peers import write_federated_roots
-from meshd.certs.server_tls_contexts import gateway_server
-from meshd.certs.tls_contexts import Credential, TlsContexts
-from meshd.certs.x509_svid_and_bundle import Identity
+from meshd.certs.spiffe.federation import write_federated_roots
+from meshd.certs.spiffe.svid import Identity
+from meshd.certs.tls.contexts import Credential, TlsContexts
+from meshd.certs.tls.servers import gateway_server
 from meshd.errors import MeshdError
 from meshd.net.address import Address
-from meshd.net.memory_network import MemoryNetwork, StaticResolver
-from meshd.proxy.admin_server import Admin
-from meshd.proxy.downstream_and_upstream_tls import TlsKeys
-from meshd.proxy.own_addresses import Binding, Bindings
-from meshd.proxy.tls_interface import MeshTls
-from meshd.snapshot.cluster import Discovery, Peer, TlsMode, UpstreamTls
-from meshd.snapshot.filter_config import Authorization, AuthorizationPolicy, AuthorizationRule, Source
-from meshd.snapshot.listener import DownstreamTls
-from meshd.snapshot.match_and_header_types import MatchKind, StringMatch
-from meshd.snapshot.route import DirectResponse
+from meshd.net.memory import MemoryNetwork, StaticResolver
+from meshd.protocol.snapshot.cluster import Discovery, Peer, TlsMode, UpstreamTls
+from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, Source
+from meshd.protocol.snapshot.listener import DownstreamTls
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.protocol.snapshot.route import DirectResponse
+from meshd.proxy.addresses import Binding, Bindings
+from meshd.proxy.admin.server import Admin
+from meshd.proxy.tls.abc import MeshTls
+from meshd.proxy.tls.handshakes import TlsKeys
 from tests.certs.pki import RATINGS, REVIEWS, make_ca
 from tests.fakes import answer
 from tests.proxy.rig import EPOCH, Rig

@@ -9,18 +9,18 @@ import attrs
 import pytest
 import trio
 
-from meshd.certs.server_tls_contexts import gateway_server
-from meshd.certs.tls_contexts import Credential, TlsContexts
-from meshd.certs.x509_svid_and_bundle import Identity
-from meshd.http.headers import RequestHead
-from meshd.modes.proxies.gateway_certificate_files import WithFiles, problem_of
+from meshd.app.proxy.certs.files import WithFiles, problem_of
+from meshd.certs.spiffe.svid import Identity
+from meshd.certs.tls.contexts import Credential, TlsContexts
+from meshd.certs.tls.servers import gateway_server
+from meshd.net.abc import Network
 from meshd.net.address import Address
-from meshd.net.connection_and_resolver_interfaces import Network
-from meshd.net.memory_network import MemoryNetwork
-from meshd.net.tcp_network import open_socket_network
-from meshd.proxy.downstream_and_upstream_tls import TlsKeys
-from meshd.proxy.tls_interface import MeshTls
-from meshd.snapshot.cluster import TlsMode, UpstreamTls
+from meshd.net.http.headers import RequestHead
+from meshd.net.memory import MemoryNetwork
+from meshd.net.network import open_socket_network
+from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
+from meshd.proxy.tls.abc import MeshTls
+from meshd.proxy.tls.handshakes import TlsKeys
 from tests.certs.pki import DAY, HOUR, make_ca, make_crl
 from tests.fakes import FakeUpstream, read_answer
 from tests.proxy.rig import EPOCH, Rig

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 import trio
 
-from meshd.snapshot.filter_config import TokenRule, TokenRules
-from meshd.snapshot.match_and_header_types import HeaderMatch, MatchKind, StringMatch
-from meshd.snapshot.route import RouteMatch
+from meshd.protocol.snapshot.filters import TokenRule, TokenRules
+from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, StringMatch
+from meshd.protocol.snapshot.route import RouteMatch
 from tests.fakes import Behaviour, FakeUpstream, answer, hang
 from tests.policy.signing import Signer
 from tests.proxy.rig import Rig

@@ -7,10 +7,10 @@ import trio
 import trio.testing
 
 from meshd.errors import ConnectionLost
-from meshd.http import headers
-from meshd.http.h2.client import connect_h2
-from meshd.http.headers import Headers, RequestHead
 from meshd.net.address import Address
+from meshd.net.http import headers
+from meshd.net.http.h2.client import connect_h2
+from meshd.net.http.headers import Headers, RequestHead
 from tests.fakes import RawUpstream
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import cluster, forward, gateway, route

@@ -18,7 +18,7 @@ import trio
 
 from meshd.errors import MeshdError
 from meshd.net.address import Address
-from meshd.net.tcp_network import open_socket_network
+from meshd.net.network import open_socket_network
 from tests.fakes import FakeClient
 from tests.programs import PATIENCE
 

@@ -11,7 +11,7 @@ import re
 
 import attrs
 
-from meshd.net.connection_and_resolver_interfaces import Connection
+from meshd.net.abc import Connection
 from tests.fakes import RawUpstream
 
 REQUEST_LINE = re.compile(rb"([A-Z-]+) ((?:/|\*)[!-\"$-~]*) HTTP/1\.1")

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.net.log_rate_limit import FIRST
+from meshd.net.log_limit import FIRST
 from tests.programs import PATIENCE, Program, answering, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]

@@ -12,12 +12,12 @@ import pytest
 import trio
 
 from meshd.errors import ConnectionLost
+from meshd.net.abc import Connection
 from meshd.net.address import Address
-from meshd.net.connection_and_resolver_interfaces import Connection
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import forward, gateway, route
 from tests.robustness.recorder import Recorder
-from tests.robustness.test_h2_floods import (
+from tests.robustness.test_h2_floods import (  # fmt: skip
     DATA,
     END_HEADERS,
     END_STREAM,
@@ -26,7 +26,7 @@ from tests.robustness.test_h2_floods import (
     RST_STREAM,
     SETTINGS,
     frame,
-)  # fmt: skip
+)
 from tests.robustness.test_http1_attacks import BACKEND, SMUGGLED, bugs
 
 pytestmark = pytest.mark.slow

@@ -16,7 +16,7 @@ import trio
 import trio.testing
 
 from meshd.errors import ConnectionLost
-from meshd.http.limits_and_timeouts import HttpLimits
+from meshd.net.http.limits import HttpLimits
 from tests.fakes import answer
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import forward, gateway, route

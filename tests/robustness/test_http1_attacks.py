@@ -14,8 +14,8 @@ import pytest
 import trio
 
 from meshd.errors import ConnectionLost
+from meshd.net.abc import Connection
 from meshd.net.address import Address
-from meshd.net.connection_and_resolver_interfaces import Connection
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import forward, gateway, route
 from tests.robustness.recorder import Recorder

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.control.certificate_issuing.join_tokens import TokenStore
+from meshd.control.ca.tokens import TokenStore
 from tests.programs import PATIENCE, Program, answering, running_forked
 from tests.robustness.load import under_load
 

@@ -6,7 +6,7 @@ import attrs
 import pytest
 import trio
 
-from meshd.certs.x509_svid_and_bundle import Identity
+from meshd.certs.spiffe.svid import Identity
 from meshd.errors import MeshdError
 from meshd.net.address import Address
 from tests.certs.pki import RATINGS, REVIEWS, make_ca

@@ -8,8 +8,8 @@ import attrs
 import trio
 
 from meshd.net.address import Address
-from meshd.net.memory_network import MemoryNetwork
-from meshd.snapshot.filter_config import FilterSpec
+from meshd.net.memory import MemoryNetwork
+from meshd.protocol.snapshot.filters import FilterSpec
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import forward, gateway, inbound, route
 from tests.robustness.recorder import Recorder

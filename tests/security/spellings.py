@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from meshd.compiler.policies.authorization import compile_authorization, concerning
-from meshd.model.mesh import Mesh
-from meshd.snapshot.filter_config import Authorization
-from tests.model.documents import documents
+from meshd.config.compiler.policies.authz import compile_authorization, concerning
+from meshd.config.model.mesh import Mesh
+from meshd.protocol.snapshot.filters import Authorization
+from tests.config.model.documents import documents
 
 HEAD: Final = """
 ---

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.policy.authorization.filter import RequestAuthorization
+from meshd.policy.authz.filter import RequestAuthorization
 from tests.policy.subjects import exchange
 from tests.security.doors import open_door
 from tests.security.spellings import ENVOYS, FORBIDDEN, MODES, STRICTER, authorization

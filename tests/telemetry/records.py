@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from meshd.errors import ResponseFlag
-from meshd.exchange.request_and_response import ConnectionInfo, Exchange
-from meshd.http.headers import Headers, RequestHead
+from meshd.exchange import ConnectionInfo, Exchange
 from meshd.net.address import Address
-from meshd.snapshot.match_and_header_types import Direction
-from meshd.snapshot.route import Forward, Route, RouteMatch, WeightedCluster
-from meshd.telemetry.request_observers import Observe, Reader
+from meshd.net.http.headers import Headers, RequestHead
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.route import Forward, Route, RouteMatch, WeightedCluster
+from meshd.telemetry.observers import Observe, Reader
 
 
 def finished() -> Exchange:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.telemetry.multiprocess_metrics import Totals, WorkerMetrics
-from meshd.telemetry.prometheus_metrics import Registry
+from meshd.telemetry.metrics.merge import Totals, WorkerMetrics
+from meshd.telemetry.metrics.prometheus import Registry
 
 
 def page(registry: Registry) -> list[str]:

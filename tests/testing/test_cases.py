@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from meshd.testing.yaml_tests.file_reader import Read, read
-from meshd.testing.yaml_tests.results import Outcome
-from meshd.testing.yaml_tests.runner import Options, play
+from meshd.testing.cases.reader import Read, read
+from meshd.testing.cases.results import Outcome
+from meshd.testing.cases.runner import Options, play
 
 pytestmark = pytest.mark.slow
 

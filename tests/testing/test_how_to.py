@@ -12,9 +12,9 @@ import pytest
 
 from meshd import testing
 from meshd.testing import Mesh, run_mesh
-from meshd.testing.yaml_tests import schema
-from meshd.testing.yaml_tests.file_reader import VERDICTS, read
-from meshd.testing.yaml_tests.runner import Options, play
+from meshd.testing.cases import schema
+from meshd.testing.cases.reader import VERDICTS, read
+from meshd.testing.cases.runner import Options, play
 
 PAGE = Path(__file__).parents[2] / "docs" / "how-to" / "test-configuration.md"
 REFERENCE = Path(__file__).parents[2] / "docs" / "reference" / "testing.md"

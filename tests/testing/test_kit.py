@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from meshd.errors import ConfigError, DeadlineExceeded, MeshdError
-from meshd.net.connection_and_resolver_interfaces import Connection
+from meshd.net.abc import Connection
 from meshd.testing import Mesh, Received, echo, hang, open_mesh, reset, respond, run_mesh
 from tests.journeys.documents import virtual_service
 

@@ -11,7 +11,7 @@ import trio.testing
 
 from meshd.errors import ConfigError, MeshdError
 from meshd.testing import Mesh, hang, open_mesh, respond, run_mesh
-from meshd.testing.simulated_machines import ProcessNetwork
+from meshd.testing.machines import ProcessNetwork
 from tests.certs.pki import make_ca
 from tests.journeys.documents import virtual_service
 
@@ -57,7 +57,7 @@ def test_what_a_test_raises_leaves_as_it_is() -> None:
 
 
 def test_a_bug_in_a_process_fails_the_test(monkeypatch: pytest.MonkeyPatch) -> None:
-    from meshd.agent.proxy_agent import Agent
+    from meshd.proxy.agent.runner import Agent
 
     async def broken(self: Agent) -> None:
         raise ZeroDivisionError
@@ -267,7 +267,7 @@ async def test_two_meshes_at_once(autojump_clock: trio.testing.MockClock) -> Non
 
 async def test_a_process_that_has_died_has_no_sockets(autojump_clock: trio.testing.MockClock) -> None:
     from meshd.net.address import Address
-    from meshd.net.memory_network import MemoryNetwork
+    from meshd.net.memory import MemoryNetwork
 
     network = MemoryNetwork()
     process = ProcessNetwork(network.machine("10.0.0.2"))

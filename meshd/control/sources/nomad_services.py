@@ -14,8 +14,9 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.api.document import Document
-from meshd.control.sources.registry_instances import (
+from meshd.config.validation import fields
+from meshd.config.yaml.document import Document
+from meshd.control.sources.instances import (
     MOST_INSTANCES,
     MOST_SERVICES,
     NOMAD,
@@ -26,7 +27,6 @@ from meshd.control.sources.registry_instances import (
     service_documents,
 )
 from meshd.errors import ConfigError
-from meshd.model.validation import field_checks
 
 DEFAULT_NAMESPACE: Final = "default"
 UNCHECKED: Final = "Nomad's checks have not been read yet"
@@ -143,5 +143,5 @@ def _labels(tags: Iterable[Any]) -> Iterator[tuple[str, str]]:
     """Yield the tags that are valid labels. Other programs, such as Traefik, keep their settings in tags, too."""
     for tag in tags:
         found = _TAG.fullmatch(expect(str, tag, "a tag"))
-        if found and not any(field_checks.labels({found[1]: found[2]}, ())):
+        if found and not any(fields.labels({found[1]: found[2]}, ())):
             yield found[1], found[2]

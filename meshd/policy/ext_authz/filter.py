@@ -14,19 +14,19 @@ from typing import Final, Protocol
 
 import attrs
 
+from meshd.callout import Answer, Question
 from meshd.errors import ResponseFlag
-from meshd.exchange.callout_request_and_response import Answer, Question
-from meshd.exchange.request_and_response import TOO_LARGE, Ask, ConnectionInfo, Denial, Exchange, Next, Reply, Response
-from meshd.policy.authorization.filter import DENIED_BODY, ConnectionSubject
-from meshd.policy.authorization.request_attributes import Subject
-from meshd.policy.authorization.rule_index import find_first
-from meshd.policy.authorization.rules import Rule, compile_rules
-from meshd.policy.ext_authz.check_result import Verdict, edit_headers, edit_request
-from meshd.policy.filter_factory_context import FilterContext
-from meshd.snapshot.filter_config import ExternalAuthorization
-from meshd.snapshot.match_and_header_types import Recorder, Step
-from meshd.snapshot.route import Forward
-from meshd.telemetry.prometheus_metrics import Registry
+from meshd.exchange import TOO_LARGE, Ask, ConnectionInfo, Denial, Exchange, Next, Reply, Response
+from meshd.policy.authz.attributes import Subject
+from meshd.policy.authz.filter import DENIED_BODY, ConnectionSubject
+from meshd.policy.authz.index import find_first
+from meshd.policy.authz.rules import Rule, compile_rules
+from meshd.policy.context import FilterContext
+from meshd.policy.ext_authz.result import Verdict, edit_headers, edit_request
+from meshd.protocol.snapshot.filters import ExternalAuthorization
+from meshd.protocol.snapshot.matches import Recorder, Step
+from meshd.protocol.snapshot.route import Forward
+from meshd.telemetry.metrics.prometheus import Registry
 
 # External authorization (Istio's action CUSTOM): a filter that waits for the decision of an external authorizer.
 
@@ -58,10 +58,10 @@ class AuthorizerProtocol(Protocol):
 def authorizer_protocol_for(specification: ExternalAuthorization, context: FilterContext) -> AuthorizerProtocol:
     """The protocol of a provider. Each protocol is loaded only if it is used."""
     if specification.grpc:
-        from meshd.policy.ext_authz.grpc_check_messages import GrpcAuthorizer
+        from meshd.policy.ext_authz.grpc import GrpcAuthorizer
 
         return GrpcAuthorizer(specification, context.wall_clock)
-    from meshd.policy.ext_authz.http_check_messages import HttpAuthorizer
+    from meshd.policy.ext_authz.http import HttpAuthorizer
 
     return HttpAuthorizer(specification)
 
@@ -255,7 +255,7 @@ class ConnectionAuthorizer:
             reply = deny_without_provider(specification, rule)
             return Denial(reply.detail, reply.reason)
         # Most proxies with such rules have no connection that matches them.
-        from meshd.policy.ext_authz.grpc_check_messages import GrpcAuthorizer
+        from meshd.policy.ext_authz.grpc import GrpcAuthorizer
 
         form = GrpcAuthorizer(specification, self._clock)
         asked = self._asking.because(rule)

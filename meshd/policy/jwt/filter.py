@@ -20,13 +20,13 @@ from typing import Any, Final
 import attrs
 import trio
 
-from meshd.certs.json_web_key_signatures import Key, read_keys
-from meshd.exchange.request_and_response import Exchange, HeadFilter, Next, Reply, Response
-from meshd.http.headers import RequestHead, ResponseHead
+from meshd.certs.jwt.keys import Key, read_keys
+from meshd.exchange import Exchange, HeadFilter, Next, Reply, Response
+from meshd.net.http.headers import RequestHead, ResponseHead
+from meshd.policy.context import FilterContext
 from meshd.policy.cors import ORIGIN, REQUESTED_METHOD
-from meshd.policy.filter_factory_context import FilterContext
 from meshd.policy.jwt.jwks import KeySource, has_matching_key
-from meshd.policy.jwt.token_extraction_and_claims import (
+from meshd.policy.jwt.tokens import (
     BadToken,
     Token,
     TokenLocation,
@@ -37,9 +37,9 @@ from meshd.policy.jwt.token_extraction_and_claims import (
     read_token,
     token_locations,
 )
-from meshd.snapshot.filter_config import TokenRule, TokenRules
-from meshd.snapshot.match_and_header_types import Recorder, Step
-from meshd.snapshot.route_selection_and_matchers import text
+from meshd.protocol.snapshot.filters import TokenRule, TokenRules
+from meshd.protocol.snapshot.matches import Recorder, Step
+from meshd.protocol.snapshot.matching import text
 
 REMEMBERED: Final = 512
 """The maximum number of cached tokens for one place, about 4 KiB each. Beyond it, the oldest one is removed."""

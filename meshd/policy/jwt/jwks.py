@@ -15,16 +15,16 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import trio
 
-from meshd.certs.json_web_key_signatures import Key, read_keys
+from meshd.certs.jwt.keys import Key, read_keys
 from meshd.errors import ConfigError, MeshdError
-from meshd.external_services import ClientContext, Limits, Service, ServiceClient
+from meshd.net.clients import ClientContext, Limits, Service, ServiceClient
 
 if TYPE_CHECKING:
     from random import Random
 
-    from meshd.exchange.request_and_response import Exchange
-    from meshd.policy.filter_factory_context import ServiceClientContext
-    from meshd.telemetry.prometheus_metrics import Registry
+    from meshd.exchange import Exchange
+    from meshd.policy.context import ServiceClientContext
+    from meshd.telemetry.metrics.prometheus import Registry
 
 MINUTES: Final = 60.0
 REFRESH: Final = 20 * MINUTES

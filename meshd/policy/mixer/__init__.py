@@ -1,5 +1,5 @@
 """The rules of Istio 1.4's Mixer as filters and observers, with their adapters.
 
-``request_attributes.py`` has the attributes of requests, ``builtin_adapters.py`` the adapters, and ``rule_filter.py``
+``attributes.py`` has the attributes of requests, ``adapters.py`` the adapters, and ``filter.py``
 the filter.
 """

@@ -2,7 +2,7 @@
 
 This module also opens CONNECT tunnels.
 
-``http/server_connection.py`` calls ``HttpConnection.handle`` for each request of any HTTP version. ``handle`` takes
+``net/http/server.py`` calls ``HttpConnection.handle`` for each request of any HTTP version. ``handle`` takes
 the current configuration once, runs the filter chain, and sends the response with back-pressure. In every case it
 releases the resources of the exchange and reports the result exactly once. ``enter_route`` runs after the filters of
 the chain, and continues with those of the route.
@@ -33,18 +33,21 @@ from meshd.errors import (
     strip_traceback,
     upstream_protocol_error,
 )
-from meshd.exchange.request_and_response import ConnectionInfo, Exchange, Reply, Response
-from meshd.http import headers as websocket
-from meshd.http.body_encoders_and_decoders import NO_BODY_HERE
-from meshd.http.codec_interface import Body, ServerStream
-from meshd.http.headers import Headers, RequestHead, ResponseHead
-from meshd.http.tunnel_and_body_relay import LONG, relay, splice_body
+from meshd.exchange import ConnectionInfo, Exchange, Reply, Response
+from meshd.net.abc import Connection
 from meshd.net.address import Address, is_ip_literal
-from meshd.net.connection_and_resolver_interfaces import Connection
-from meshd.proxy.compiled_snapshot import CompiledConnectionManager, CompiledSnapshot
-from meshd.proxy.downstream.downstream_connection_context import ActiveConfiguration
-from meshd.proxy.forwarding_headers import ForwardingHeaders
-from meshd.proxy.local_reply import (
+from meshd.net.http import headers as websocket
+from meshd.net.http.abc import Body, ServerStream
+from meshd.net.http.body import NO_BODY_HERE
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.http.relay import LONG, relay, splice_body
+from meshd.protocol.snapshot.cluster import Peer
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.matching import without_root
+from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
+from meshd.proxy.downstream.context import ActiveConfiguration
+from meshd.proxy.http.headers import ForwardingHeaders
+from meshd.proxy.http.replies import (
     NO_ROUTE,
     ClientGone,
     StreamIdle,
@@ -53,11 +56,8 @@ from meshd.proxy.local_reply import (
     grpc_status_of,
     local_response,
 )
-from meshd.proxy.request_context import ProxyExchange
-from meshd.snapshot.cluster import Peer
-from meshd.snapshot.match_and_header_types import Direction
-from meshd.snapshot.route_selection_and_matchers import without_root
-from meshd.telemetry import peer_metadata
+from meshd.proxy.http.request import ProxyExchange
+from meshd.telemetry import peers
 
 if TYPE_CHECKING:
     from meshd.policy.error_pages import EarlyErrorPages
@@ -262,7 +262,7 @@ class HttpConnection:
         # The peer sends more metadata when a policy needs its labels. The connection may be older than that policy.
         if self._peer_believed and value != self._peer_told:
             self._peer_told = value
-            self._peer = peer_metadata.decode(value, self.info.principal)
+            self._peer = peers.decode(value, self.info.principal)
 
 
 def _apply_header_policies(exchange: ProxyExchange, response: Response) -> None:
@@ -461,7 +461,7 @@ LOOK_UP: Final = 10.0
 
 
 class ProxyTunnelEnd:
-    """The proxy's end of the connection inside the tunnel (``TunnelEndpoint`` of ``http/tunnel_and_body_relay.py``)."""
+    """The proxy's end of the connection inside the tunnel (``TunnelEndpoint`` of ``net/http/relay.py``)."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection

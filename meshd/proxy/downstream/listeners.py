@@ -1,6 +1,6 @@
 """Binds the listeners of a configuration, accepts their connections, and drains listeners that were removed.
 
-Steps: accept (limited, ``downstream_connection_context.py``) -> filter chain (``filter_chain_dispatch.py``) ->
+Steps: accept (limited, ``context.py``) -> filter chain (``dispatch.py``) ->
 HTTP (``http.py``) or TCP (``tcp.py``).
 
 A failure in the task of a connection ends only this connection. If the failure is a bug, it is logged. The acceptor
@@ -21,11 +21,13 @@ import attrs
 import trio
 
 from meshd.errors import ConfigError, ConnectionLost, MeshdError, with_cause
-from meshd.http.server_handler_and_drain import Drain
-from meshd.net import connection_and_resolver_interfaces as net
+from meshd.net import abc as net
 from meshd.net.address import Address
-from meshd.proxy.downstream.downstream_connection_context import DownstreamContext
-from meshd.proxy.downstream.filter_chain_dispatch import (
+from meshd.net.http.handler import Drain
+from meshd.protocol.snapshot.listener import Listener
+from meshd.proxy.addresses import Binding
+from meshd.proxy.downstream.context import DownstreamContext
+from meshd.proxy.downstream.dispatch import (
     ActiveFilterChains,
     NewConnection,
     choose_chain,
@@ -35,8 +37,6 @@ from meshd.proxy.downstream.filter_chain_dispatch import (
 )
 from meshd.proxy.downstream.http import HttpConnection
 from meshd.proxy.downstream.tcp import TcpConnection
-from meshd.proxy.own_addresses import Binding
-from meshd.snapshot.listener import Listener
 
 # Accepts the connections to one address. Each connection has its own task.
 
@@ -126,7 +126,7 @@ class Acceptor:
         if self.connections is None or admission.full(self):
             return None
         # Loaded here because only explicit proxies need it.
-        from meshd.net.memory_network import Wire
+        from meshd.net.memory import Wire
 
         wire = Wire((client, self.address))
         wire.captured_from = there

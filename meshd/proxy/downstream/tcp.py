@@ -9,21 +9,21 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from meshd.errors import ConnectionLost, DeadlineExceeded, MeshdError, ResponseFlag, UpstreamError
-from meshd.exchange.request_and_response import ConnectionInfo, Exchange
-from meshd.http.headers import RequestHead
-from meshd.net.connection_and_resolver_interfaces import Connection
-from meshd.net.tcp_connection import relay_until_end
+from meshd.exchange import ConnectionInfo, Exchange
+from meshd.net.abc import Connection
+from meshd.net.http.headers import RequestHead
+from meshd.net.tcp import relay_until_end
 from meshd.net.timers import Timer
-from meshd.proxy.compiled_snapshot import CompiledFilterChain, CompiledSnapshot
-from meshd.proxy.passthrough_destination import application_host, connection_destination, host_at, host_for_server_name
+from meshd.protocol.snapshot.listener import TcpProxy
+from meshd.proxy.config import CompiledFilterChain, CompiledSnapshot
+from meshd.proxy.passthrough import application_host, connection_destination, host_at, host_for_server_name
+from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream, view
 from meshd.proxy.upstream.endpoint import Host
-from meshd.proxy.upstream.load_balancer import RequestSource
-from meshd.snapshot.listener import TcpProxy
-from meshd.telemetry.istio_metrics import TcpSeries
+from meshd.telemetry.metrics.istio import TcpSeries
 
 if TYPE_CHECKING:
-    from meshd.exchange.callout_request_and_response import Answer, Question
+    from meshd.callout import Answer, Question
 
 SELECTIONS: Final = 5
 """Number of picks to find a host that has not failed yet for this connection (Istio's value for HTTP)."""
@@ -133,7 +133,7 @@ class TcpConnection:
             host = await pick()
             return host, await upstream.open_tcp(host)
         # Many clusters have a single host, so this module is often not needed.
-        from meshd.proxy.downstream.tcp_connect_attempts import ConnectAttempts
+        from meshd.proxy.downstream.attempts import ConnectAttempts
 
         host, connection = await ConnectAttempts(upstream, pick).take()
         self._note(host)
@@ -154,7 +154,7 @@ class TcpConnection:
         upstream = live.upstreams.get(name)
         if upstream is None:
             # Loaded here because most proxies start without a failure.
-            from meshd.proxy.unreachable_destination_reasons import missing_destination_reason
+            from meshd.proxy.reasons import missing_destination_reason
 
             cause = missing_destination_reason(live.snapshot.clusters, name, tcp.missing)
             raise UpstreamError("no cluster", ResponseFlag.NO_CLUSTER, cause=cause)
@@ -165,8 +165,8 @@ class TcpConnection:
         exchange, snapshot = self._exchange, self._live.snapshot
         if error.flag is not ResponseFlag.NO_HEALTHY_UPSTREAM:
             return str(error)
-        from meshd.proxy.unreachable_destination_reasons import closed_connection_reason
-        from meshd.snapshot.cluster_names import BLACK_HOLE
+        from meshd.protocol.snapshot.names import BLACK_HOLE
+        from meshd.proxy.reasons import closed_connection_reason
 
         if exchange.cluster != BLACK_HOLE:
             return str(error)

@@ -6,7 +6,7 @@ or host name.
 ``pick``, ``take`` and ``lease_nowait`` never wait; in the common case a request uses a free connection. ``lease``
 waits while a connection is opened.
 
-``cluster_endpoints.py`` manages the hosts, ``connections.py`` the connections, and ``circuit_breakers.py`` the limits
+``hosts.py`` manages the hosts, ``pool.py`` the connections, and ``breakers.py`` the limits
 and running requests.
 
 Some connections to a host may serve only some requests. A ``HostView`` keeps them separate; the balancer still
@@ -27,17 +27,17 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from meshd.errors import NoResponseError, ResponseFlag, UpstreamError
-from meshd.exchange.request_and_response import ConnectionInfo
-from meshd.http.codec_interface import ClientStream
-from meshd.http.headers import RequestHead
+from meshd.exchange import ConnectionInfo
+from meshd.net.abc import Connection
 from meshd.net.address import Address, is_ip_literal
-from meshd.net.connection_and_resolver_interfaces import Connection
-from meshd.proxy.upstream.circuit_breakers import Usage
-from meshd.proxy.upstream.cluster_endpoints import Members
-from meshd.proxy.upstream.connections import Connections, Connector
+from meshd.net.http.abc import ClientStream
+from meshd.net.http.headers import RequestHead
+from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
+from meshd.protocol.snapshot.matching import host_of
+from meshd.proxy.upstream.breakers import Usage
 from meshd.proxy.upstream.endpoint import Host, Pool, Pooled, StreamHandle, Waiter
-from meshd.snapshot.cluster import Cluster, Endpoint, TlsMode
-from meshd.snapshot.route_selection_and_matchers import host_of
+from meshd.proxy.upstream.hosts import Members
+from meshd.proxy.upstream.pool import Connections, Connector
 
 # A cluster at run time: its hosts, and streams to them.
 
@@ -82,7 +82,7 @@ class Upstream(Members):
         """See ``SearchableList``."""
         nursery = self.connector.nursery
         if nursery is not None:
-            from meshd.proxy.upstream.cluster_endpoints import make_tables
+            from meshd.proxy.upstream.hosts import make_tables
 
             self.expect_tables()
             nursery.start_soon(make_tables, self, None if at_once else self.connector.turns)

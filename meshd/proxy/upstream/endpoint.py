@@ -3,11 +3,11 @@
 HTTP/1.1: a connection serves one exchange at a time. The most recently used free connection is used first, so that
 unneeded ones become old and are closed. HTTP/2: connections are shared up to the peer's limit of streams.
 
-Other modules execute the decisions: ``connections.py`` opens and closes connections, ``cluster.py`` opens streams
+Other modules execute the decisions: ``pool.py`` opens and closes connections, ``cluster.py`` opens streams
 and wakes waiting requests.
 
 The admin interface (``/clusters``) reads the results of the attempts. Outlier detection replaces the object that
-counts them with its own (``outlier_ejection_rules.py``). A response is counted when its head arrives. The status of a
+counts them with its own (``proxy/upstream/outliers/rules.py``). A response is counted when its head arrives. The status of a
 gRPC call may arrive at the end, and is counted then. A missing response is counted when the proxy detects it. An
 attempt that ended for another reason (the client disconnected, or a limit of this proxy) is not counted. A TCP
 connection counts as an attempt, too: it succeeds when it is open.
@@ -27,18 +27,18 @@ import attrs
 import trio
 
 from meshd.errors import DeadlineExceeded, ResponseFlag, UpstreamError
-from meshd.http.codec_interface import ClientConnection, ClientStream
 from meshd.net.address import Address
-from meshd.snapshot.cluster import Endpoint
+from meshd.net.http.abc import ClientConnection, ClientStream
+from meshd.protocol.snapshot.cluster import Endpoint
 
 if TYPE_CHECKING:
-    from meshd.proxy.upstream.reported_utilization import ReportedLoad
+    from meshd.proxy.upstream.utilization import ReportedLoad
 
 # One connection to a host, with the data that its pool needs.
 
 
 class Pooled:
-    """A connection in a pool. Opened and closed by ``connections.py``."""
+    """A connection in a pool. Opened and closed by ``pool.py``."""
 
     __slots__ = ("born", "client", "dropped", "local", "mtls", "multiplexed", "told")
 
@@ -374,7 +374,7 @@ class Host:
         """The host of which this is a view. None for a host itself."""
         self.address = Address(endpoint.host, endpoint.port)
         self.dial: Callable[[], Sequence[Address]] | None = None
-        """The addresses to try in this order, when ``address`` is not enough: see ``dns_and_headless_clusters.py``."""
+        """The addresses to try in this order, when ``address`` is not enough: see ``discovery.py``."""
         self.fallbacks: frozenset[str] = frozenset()
         """The addresses of ``dial``, other than its own, to which the host has opened connections."""
         self.name = str(self.address)

@@ -16,19 +16,19 @@ from typing import Any
 
 import attrs
 
-from meshd.analysis.all_finding_help import FINDING_HELP
-from meshd.control.operator_api.console_http_server import page
-from meshd.control.proxy_api.registration_and_polling import Answer
-from meshd.control_plane_protocol.proxy_agent_messages import write
-from meshd.explain.describing.service_view import service_view
-from meshd.explain.request_hops import explain
-from meshd.explain.request_spec import ExplainRequest
-from meshd.explain.text_output import rows
-from meshd.http.headers import Headers
-from meshd.model.finding_codes import CODES
+from meshd.analysis.analyzers.help import FINDING_HELP
+from meshd.analysis.describe.service import service_view
+from meshd.analysis.explain.hops import explain
+from meshd.analysis.explain.request import ExplainRequest
+from meshd.analysis.explain.text import rows
+from meshd.config.model.codes import CODES
+from meshd.control.api.operator.console import page
+from meshd.control.api.proxy.handlers import Answer
+from meshd.net.http.headers import Headers
+from meshd.protocol.messages.proxy import write
+from tests.analysis.describe.test_service import HOST as REVIEWS
+from tests.analysis.describe.test_service import world
 from tests.control.console.meshes import FINDINGS, MESHES, NODES, REQUESTS
-from tests.explain.describing.test_service_view import HOST as REVIEWS
-from tests.explain.describing.test_service_view import world
 
 WORLD = world()
 

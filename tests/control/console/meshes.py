@@ -8,11 +8,11 @@ from typing import Any
 
 import attrs
 
-from meshd.api.document import Origin
-from meshd.api.field_problems import Level
-from meshd.control_plane_protocol.operator_messages import GraphEdge, GraphNode, GraphResponse, Minute
-from meshd.control_plane_protocol.proxy_agent_messages import NodesResponse, NodeStatus
-from meshd.model.findings import Finding
+from meshd.config.kinds.problems import Level
+from meshd.config.model.findings import Finding
+from meshd.config.yaml.document import Origin
+from meshd.protocol.messages.operator import GraphEdge, GraphNode, GraphResponse, Minute
+from meshd.protocol.messages.proxy import NodesResponse, NodeStatus
 
 NOW = 1_797_750_000
 DOMAIN = "svc.cluster.local"

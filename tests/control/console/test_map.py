@@ -8,7 +8,7 @@ from typing import Any
 import attrs
 import pytest
 
-from meshd.control_plane_protocol.proxy_agent_messages import write
+from meshd.protocol.messages.proxy import write
 from tests.control.console.conftest import PHONE, Open
 from tests.control.console.fake import FakeControl
 from tests.control.console.meshes import MESHES, bookinfo

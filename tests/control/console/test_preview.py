@@ -7,17 +7,17 @@ from typing import Any
 import attrs
 import pytest
 
-from meshd.control_plane_protocol.operator_messages import ChangeResponse, ObjectChange, SentText
-from meshd.control_plane_protocol.operator_traffic_evaluation import TrafficRequest, TrafficResponse
-from meshd.control_plane_protocol.proxy_agent_messages import read
-from meshd.control_plane_protocol.recorded_calls import RecordedCalls
-from meshd.explain.configuration_and_snapshots import MeshConfiguration
-from meshd.modes.plane.recorded_call_evaluation import evaluate
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.app.control.traffic import evaluate
+from meshd.protocol.messages.calls import RecordedCalls
+from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
+from meshd.protocol.messages.operator import ChangeResponse, ObjectChange, SentText
+from meshd.protocol.messages.proxy import read
+from tests.analysis.traffic.test_comparison import GET, SERVICES, policy
+from tests.config.model.documents import documents
 from tests.control.console.conftest import DESKTOP, PHONE, Open
 from tests.control.console.fake import FakeControl
 from tests.control.console.test_accessibility import complaints
-from tests.model.documents import documents
-from tests.traffic_analysis.test_configuration_comparison import GET, SERVICES, policy
 
 pytestmark = pytest.mark.slow
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from meshd.control_plane_protocol.proxy_agent_messages import Absent, CertificateStatus, NodesResponse, Silent
+from meshd.protocol.messages.proxy import Absent, CertificateStatus, NodesResponse, Silent
 from tests.control.console.conftest import Open
 from tests.control.console.fake import FakeControl
 from tests.control.console.meshes import MESHES, NODES, NOW, REQUESTS

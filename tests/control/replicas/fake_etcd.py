@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping, Sequence
 import attrs
 import trio
 
-from meshd.external_services import ServiceError
-from meshd.external_services.etcd_client import Compare, Event, Item, WatchBatch
+from meshd.net.clients import ServiceError
+from meshd.net.clients.etcd import Compare, Event, Item, WatchBatch
 
 
 @attrs.define(eq=False)

@@ -9,9 +9,9 @@ from random import Random
 import pytest
 import trio
 
-from meshd.control.replicas.state_agreement import SharedStateUnavailable
+from meshd.control.replicas.agreement import SharedStateUnavailable
 from tests.control.replicas.fake_etcd import FakeEtcd
-from tests.control.replicas.test_etcd_state_transactions import WEB, Plane
+from tests.control.replicas.test_transactions import WEB, Plane
 
 pytestmark = pytest.mark.slow
 STEPS = 150

@@ -10,16 +10,16 @@ import attrs
 import pytest
 import trio
 
-from meshd.control.replicas.state_agreement import SharedStateUnavailable
-from meshd.external_services import ClientContext as OutsideWorld
-from meshd.external_services import ServiceError
-from meshd.external_services.etcd_client import Compare, EtcdClient
-from meshd.modes.plane.configuration_stores import EtcdAt, services_of
-from meshd.modes.plane.state_replication import LIMITS
-from meshd.modes.process_runtime import ProcessDependencies, open_dependencies
+from meshd.app.control.replication import LIMITS
+from meshd.app.control.stores import EtcdAt, services_of
+from meshd.app.process.runtime import ProcessDependencies, open_dependencies
+from meshd.control.replicas.agreement import SharedStateUnavailable
 from meshd.net.address import Address
+from meshd.net.clients import ClientContext as OutsideWorld
+from meshd.net.clients import ServiceError
+from meshd.net.clients.etcd import Compare, EtcdClient
 from tests.control.replicas.fake_etcd import FakeEtcd
-from tests.control.replicas.test_etcd_state_transactions import WEB, Plane
+from tests.control.replicas.test_transactions import WEB, Plane
 from tests.etcd_server import Etcd, cluster, etcd, needs_etcd
 
 pytestmark = [pytest.mark.slow, needs_etcd]

@@ -14,9 +14,9 @@ from urllib.parse import parse_qs, urlsplit
 
 import trio
 
-from meshd.http.codec_interface import ServerStream
 from meshd.net.address import Address
-from meshd.net.memory_network import MemoryNetwork
+from meshd.net.http.abc import ServerStream
+from meshd.net.memory import MemoryNetwork
 from tests.fakes import FakeUpstream, Received, answer
 
 ADDRESS = Address("10.0.0.1", 8500)

@@ -11,14 +11,14 @@ from urllib.parse import parse_qs, urlsplit
 import attrs
 import trio
 
-from meshd.control.sources.kubernetes.cluster_source import KubernetesSource
-from meshd.control.sources.source_supervisor import State, Supervisor
-from meshd.external_services import ClientContext, Service
-from meshd.http.codec_interface import ServerStream
-from meshd.http.headers import ResponseHead
-from meshd.model.configuration.source_document_set import SourceSet
+from meshd.config.documents.source import SourceSet
+from meshd.control.sources.kubernetes.source import KubernetesSource
+from meshd.control.sources.supervisor import State, Supervisor
 from meshd.net.address import Address
-from meshd.net.memory_network import MemoryNetwork, StaticResolver
+from meshd.net.clients import ClientContext, Service
+from meshd.net.http.abc import ServerStream
+from meshd.net.http.headers import ResponseHead
+from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from tests.fakes import FakeUpstream, Received, answer
 

@@ -9,15 +9,15 @@ import trio
 import yaml
 from trio.testing import MockClock
 
-from meshd.control.sources.kubernetes import api_client, cluster_source, object_cache
-from meshd.control.sources.kubernetes.cluster_source import KubernetesSource
-from meshd.control.sources.kubernetes.watched_kinds import SERVICES, WATCHED, Resource
-from meshd.control.sources.last_valid_resources import LastValidResourceStore
-from meshd.control.sources.source_supervisor import State
-from meshd.external_services import Service
-from meshd.model.configuration.source_document_set import SourceSet
-from meshd.modes.mesh_config_file_reader import with_settings_of
-from meshd.modes.proxy_and_node_agent_settings import MeshFiles
+from meshd.app.mesh_config import with_settings_of
+from meshd.app.settings import MeshFiles
+from meshd.config.documents.source import SourceSet
+from meshd.control.sources.kubernetes import cache, client, source
+from meshd.control.sources.kubernetes.kinds import SERVICES, WATCHED, Resource
+from meshd.control.sources.kubernetes.source import KubernetesSource
+from meshd.control.sources.last_valid import LastValidResourceStore
+from meshd.control.sources.supervisor import State
+from meshd.net.clients import Service
 from tests.control.sources.cluster import ADDRESS, PATHS, SPECS, Rig, make_rig, routes, serve
 from tests.fakes import answer
 
@@ -49,7 +49,7 @@ async def test_a_watch_is_renewed_and_loses_nothing(rig: Rig, autojump_clock: Mo
     rig.server.put("VirtualService", "a")
     await rig.start()
     lists = len(rig.server.asked("limit="))
-    await trio.sleep(api_client.LONGEST + 20)
+    await trio.sleep(client.LONGEST + 20)
     rig.server.put("VirtualService", "b")
     await trio.sleep(0.1)
     assert rig.names == routes("a", "b")
@@ -93,7 +93,7 @@ async def test_a_missing_right_is_told_and_the_rest_goes_on(rig: Rig, autojump_c
     assert state is State.WORKING
     assert 'meshd has no right to list secrets of the core group: grant "list" and "watch"' in problem
     rig.server.refuse.clear()
-    await trio.sleep(api_client.AGAIN + 1)
+    await trio.sleep(client.AGAIN + 1)
     assert rig.names == routes("a") | {"kubernetes://default/Secret/door"}
     assert rig.state == (State.WORKING, "")
 
@@ -103,12 +103,12 @@ async def test_a_right_that_is_taken_back_takes_no_object_with_it(rig: Rig, auto
     rig.server.put("VirtualService", "a")
     await rig.start()
     rig.server.refuse["watch virtualservices"] = 403
-    await trio.sleep(api_client.LONGEST + 20)
+    await trio.sleep(client.LONGEST + 20)
     assert "meshd has no right to watch virtualservices of networking.istio.io" in rig.state[1]
     assert rig.names == routes("a")
     # Who may list still sees what changes, though late.
     rig.server.put("VirtualService", "b")
-    await trio.sleep(api_client.AGAIN + 1)
+    await trio.sleep(client.AGAIN + 1)
     assert rig.names == routes("a", "b")
 
 
@@ -177,16 +177,16 @@ async def test_kinds_come_and_go(rig: Rig, autojump_clock: MockClock) -> None:
     assert rig.names == set()
     rig.server.objects[path] = {}
     rig.server.put("VirtualService", "a")
-    await trio.sleep(cluster_source.DISCOVERY + 1)
+    await trio.sleep(source.DISCOVERY + 1)
     assert rig.names == routes("a")
     # A server that has just begun may not know all of its kinds yet: they are missed before they are gone.
     del rig.server.objects[path]
     rig.server.refuse["virtualservices"] = 404
     rig.server.oldest = rig.server.version = 500
     rig.server.wake()
-    await trio.sleep(cluster_source.GONE_AFTER - 5)
+    await trio.sleep(source.GONE_AFTER - 5)
     assert rig.names == routes("a")
-    await trio.sleep(2 * cluster_source.DISCOVERY + 5)
+    await trio.sleep(2 * source.DISCOVERY + 5)
     assert rig.names == set()
 
 
@@ -249,8 +249,8 @@ async def test_a_registry_reads_services_alone(nursery: trio.Nursery, autojump_c
 async def test_more_than_a_mesh_is_made_of(
     rig: Rig, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(api_client, "MOST", 3)
-    monkeypatch.setattr(object_cache, "MOST", 3)
+    monkeypatch.setattr(client, "MOST", 3)
+    monkeypatch.setattr(cache, "MOST", 3)
     for name in "abc":
         rig.server.put("VirtualService", name)
     await rig.start()
@@ -303,7 +303,7 @@ async def test_a_change_by_an_operator_is_published_whole(rig: Rig, autojump_clo
     # One that takes too long keeps nobody waiting for ever.
     with made.gathering():
         rig.server.put("VirtualService", "c")
-        await trio.sleep(cluster_source.MOST_HELD + 5)
+        await trio.sleep(source.MOST_HELD + 5)
         assert rig.names >= routes("b", "c")
 
 

@@ -10,12 +10,12 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.control.sources.kubernetes import api_client, cluster_source
-from meshd.control.sources.kubernetes.cluster_source import KubernetesSource
-from meshd.control.sources.source_supervisor import State, Supervisor
+from meshd.config.documents.source import SourceSet
+from meshd.control.sources.kubernetes import client, source
+from meshd.control.sources.kubernetes.source import KubernetesSource
+from meshd.control.sources.supervisor import State, Supervisor
 from meshd.errors import ConfigError
-from meshd.external_services import Limits, Service
-from meshd.model.configuration.source_document_set import SourceSet
+from meshd.net.clients import Limits, Service
 from tests.control.sources.cluster import ADDRESS, PATHS, Rig, make_rig, routes, serve
 from tests.fakes import answer
 
@@ -45,7 +45,7 @@ async def test_a_mesh_starts_without_secrets_that_cannot_be_decrypted(
     await trio.sleep(0.1)
     assert rig.names == routes("a", "b")
     rig.server.refuse.clear()
-    await trio.sleep(api_client.BUSY_PAUSES.most + 1)
+    await trio.sleep(client.BUSY_PAUSES.most + 1)
     assert rig.names == {*routes("a", "b"), SECRET}
     assert rig.state == (State.WORKING, "")
 
@@ -190,8 +190,8 @@ async def test_types_of_a_server_that_is_not_ready_stay(rig: Rig, autojump_clock
     await rig.start()
     del rig.server.objects[PATHS["VirtualService"]]
     rig.server.refuse["readyz"] = 500
-    await trio.sleep(2 * cluster_source.GONE_AFTER)
+    await trio.sleep(2 * source.GONE_AFTER)
     assert rig.names == {*routes("a"), SECRET}
     rig.server.refuse.clear()
-    await trio.sleep(2 * cluster_source.DISCOVERY)
+    await trio.sleep(2 * source.DISCOVERY)
     assert rig.names == {SECRET}

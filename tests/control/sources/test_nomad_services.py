@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from meshd.analysis.all_analyzers import analyze
+from meshd.analysis.analyzers.registry import analyze
 from meshd.control.sources.nomad_services import ServiceName, documents_of, read_checks, read_names, read_registrations
 from meshd.errors import ConfigError
 

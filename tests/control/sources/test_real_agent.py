@@ -15,16 +15,16 @@ import attrs
 import pytest
 import trio
 
-from meshd.control.sources.source_merger import SourceMerger
-from meshd.control.sources.source_supervisor import State, Supervisor
-from meshd.model.configuration.source_merge import Merged
-from meshd.model.configuration.version_and_diff import Change
-from meshd.modes.plane.control_settings import ControlSettings
-from meshd.modes.plane.service_registries import parse, sources_of
-from meshd.modes.process_runtime import ProcessDependencies
-from meshd.net.memory_network import MemoryNetwork
-from meshd.net.socket_readiness_and_send_buffer import make_poller
-from meshd.net.tcp_network import SocketNetwork
+from meshd.app.control.registries import parse, sources_of
+from meshd.app.control.settings import ControlSettings
+from meshd.app.process.runtime import ProcessDependencies
+from meshd.config.documents.merge import Merged
+from meshd.config.documents.version import Change
+from meshd.control.sources.merger import SourceMerger
+from meshd.control.sources.supervisor import State, Supervisor
+from meshd.net.memory import MemoryNetwork
+from meshd.net.network import SocketNetwork
+from meshd.net.poller import make_poller
 from meshd.net.timers import Timers
 from tests.certs.pki import make_ca
 from tests.consul_agent import PROGRAM, ConsulAgent, consul, needs_consul

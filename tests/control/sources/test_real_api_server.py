@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 import trio
 
-from meshd.control.sources.kubernetes.api_client import ApiServer
-from meshd.control.sources.kubernetes.watched_kinds import Resource
-from meshd.external_services import ClientContext, Service, ServiceError
-from meshd.modes.plane.kubernetes_store_and_registry import read_service
-from meshd.modes.process_runtime import open_dependencies
+from meshd.app.control.kubernetes.store import read_service
+from meshd.app.process.runtime import open_dependencies
+from meshd.control.sources.kubernetes.client import ApiServer
+from meshd.control.sources.kubernetes.kinds import Resource
+from meshd.net.clients import ClientContext, Service, ServiceError
 from tests.clusters import kubernetes, needs_kubernetes
 from tests.control.sources.cluster import ADDRESS, PATHS, serve
 

@@ -11,18 +11,18 @@ from typing import Any
 import trio
 from trio.testing import MockClock
 
-from meshd.control.sources.kubernetes.cluster_source import KubernetesSource
-from meshd.control.sources.kubernetes.watched_kinds import SERVICES
-from meshd.external_services import ClientContext, Service
-from meshd.http.codec_interface import ServerStream
-from meshd.http.headers import ResponseHead
-from meshd.model.configuration.source_document_set import SourceSet
-from meshd.model.mesh import Mesh
+from meshd.config.documents.source import SourceSet
+from meshd.config.model.mesh import Mesh
+from meshd.control.sources.kubernetes.kinds import SERVICES
+from meshd.control.sources.kubernetes.source import KubernetesSource
 from meshd.net.address import Address
-from meshd.net.memory_network import MemoryNetwork, StaticResolver
+from meshd.net.clients import ClientContext, Service
+from meshd.net.http.abc import ServerStream
+from meshd.net.http.headers import ResponseHead
+from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
+from tests.config.model.documents import documents
 from tests.fakes import FakeUpstream, Received, answer
-from tests.model.documents import documents
 
 RECORDED: dict[str, Any] = json.loads(Path(__file__).with_name("recorded.json").read_text())
 ADDRESS = Address("10.0.0.1", 6443)

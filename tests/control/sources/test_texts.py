@@ -6,10 +6,10 @@ import json
 
 import pytest
 
-from meshd.api.document import Key
-from meshd.api.kinds import GATEWAY_API, NETWORKING
-from meshd.control.sources.kubernetes.object_conversion import address_of, author_of, key_at, text_of
-from meshd.model.configuration.original_and_redacted_yaml import LAST_APPLIED
+from meshd.config.documents.text import LAST_APPLIED
+from meshd.config.kinds.registry import GATEWAY_API, NETWORKING
+from meshd.config.yaml.document import Key
+from meshd.control.sources.kubernetes.conversion import address_of, author_of, key_at, text_of
 
 
 @pytest.mark.parametrize(

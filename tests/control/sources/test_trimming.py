@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from meshd.control.sources.kubernetes.object_cache import Objects
-from meshd.control.sources.kubernetes.object_conversion import trimmed
-from meshd.control.sources.kubernetes.watched_kinds import Resource
-from meshd.model.configuration.source_document_set import SHARED
-from meshd.model.configuration.source_merge import apply_source_set, combine
-from meshd.model.mesh import Mesh
+from meshd.config.documents.merge import apply_source_set, combine
+from meshd.config.documents.source import SHARED
+from meshd.config.model.mesh import Mesh
+from meshd.control.sources.kubernetes.cache import Objects
+from meshd.control.sources.kubernetes.conversion import trimmed
+from meshd.control.sources.kubernetes.kinds import Resource
 
 SERVICE = Resource("", "v1", "services", "Service")
 SLICES = Resource("discovery.k8s.io", "v1", "endpointslices", "EndpointSlice")

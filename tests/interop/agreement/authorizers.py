@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from meshd.grpc.wire_format import frame
-from meshd.policy.ext_authz.grpc_check_messages import MESSAGES as M
+from meshd.net.grpc.wire import frame
+from meshd.policy.ext_authz.grpc import MESSAGES as M
 from tests.fakes import Behaviour, answer, hang, reset
 from tests.interop.agreement.scenario import AUTHORIZER, GRPC, Ask, Host, Scenario, host
 

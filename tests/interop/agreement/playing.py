@@ -11,8 +11,8 @@ import attrs
 import trio
 
 from meshd.errors import MeshdError
+from meshd.net.abc import Connection, Listener, Network
 from meshd.net.address import Address
-from meshd.net.connection_and_resolver_interfaces import Connection, Listener, Network
 from tests.fakes import Answer, FakeClient, FakeUpstream, Received, answer
 from tests.interop.agreement.scenario import AUTHORIZER, Ask, Host, Scenario
 

@@ -14,23 +14,23 @@ import pytest
 import trio
 import trio.testing
 
-from meshd.compiler import compile_snapshot
-from meshd.envoy_config.http_connection_manager import restore_application_headers, save_application_headers
-from meshd.envoy_config.route_configurations import route_configuration
-from meshd.model.mesh import Mesh
-from meshd.model.proxy_attributes import ProxyAttributes
+from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
 from meshd.net.address import Address
-from meshd.net.memory_network import MemoryNetwork
-from meshd.net.socket_readiness_and_send_buffer import EdgePoller
-from meshd.net.tcp_network import SocketNetwork
-from meshd.snapshot.snapshot import AccessLog, Snapshot
-from tests.compiler.rendering import GATEWAY
+from meshd.net.memory import MemoryNetwork
+from meshd.net.network import SocketNetwork
+from meshd.net.poller import EdgePoller
+from meshd.protocol.snapshot.root import AccessLog, Snapshot
+from meshd.proxy.envoy.http import restore_application_headers, save_application_headers
+from meshd.proxy.envoy.routes.tables import route_configuration
+from tests.config.compiler.rendering import GATEWAY
+from tests.config.model.documents import documents
 from tests.interop.agreement import istiod
 from tests.interop.agreement.playing import LOG, Called, Outcome, Stage, backend, domain, outcome, play
 from tests.interop.agreement.scenario import AUTHORIZER, Host, Scenario
 from tests.interop.envoy import http_listener, running
 from tests.interop.translated import clusters_of
-from tests.model.documents import documents
 from tests.proxy.rig import Rig
 
 LOOPBACK = "127.0.0.1"
@@ -72,7 +72,7 @@ def by_envoy(scenarios: Sequence[Scenario], folder: Path, *, translated: bool = 
     Args:
         scenarios: What is played.
         folder: For Envoy's files.
-        translated: Clusters and routes are a snapshot's as ``meshd.envoy_config`` says them, instead of as Istio does.
+        translated: Clusters and routes are a snapshot's as ``meshd.proxy.envoy`` says them, instead of as Istio does.
     """
     return trio.run(_by_envoy, scenarios, folder, translated)
 

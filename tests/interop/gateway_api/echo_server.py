@@ -24,16 +24,16 @@ import attrs
 import trio
 
 from meshd.errors import ConnectionLost, MeshdError
-from meshd.grpc.client_and_server import GrpcServer, ServerCall
-from meshd.grpc.protobuf_message_factory import declare
-from meshd.http.codec_interface import ServerStream
-from meshd.http.headers import Headers, ResponseHead, websocket_accept
-from meshd.http.server_connection import Handler, serve_connection
+from meshd.net.abc import Connection
 from meshd.net.address import Address
-from meshd.net.connection_and_resolver_interfaces import Connection
-from meshd.net.tcp_network import open_socket_network
+from meshd.net.grpc.calls import GrpcServer, ServerCall
+from meshd.net.grpc.messages import declare
+from meshd.net.http.abc import ServerStream
+from meshd.net.http.headers import Headers, ResponseHead, websocket_accept
+from meshd.net.http.server import Handler, serve_connection
+from meshd.net.network import open_socket_network
 from meshd.net.timers import Timers
-from meshd.net.tls_connection import wrap_server
+from meshd.net.tls.connection import wrap_server
 from tests.namespaces import NEW_NETWORK
 
 Serve = Callable[[Connection], Awaitable[None]]

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import json
 
-from meshd.compiler import compile_snapshot
-from meshd.model.mesh import Mesh
-from meshd.model.proxy_attributes import ProxyAttributes
-from meshd.modes.proxies.snapshots_from_files import without_identity
+from meshd.app.proxy.sources.files import without_identity
+from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
 from meshd.net.address import Address
-from meshd.snapshot.snapshot import Snapshot
-from tests.compiler.rendering import GATEWAY
-from tests.model.documents import documents
+from meshd.protocol.snapshot.root import Snapshot
+from tests.config.compiler.rendering import GATEWAY
+from tests.config.model.documents import documents
 
 LOG = {
     "call": "%REQ(X-CALL)%",

@@ -11,8 +11,8 @@ import attrs
 import trio
 
 from meshd.errors import ConnectionLost, MeshdError
+from meshd.net.abc import Connection, Network
 from meshd.net.address import Address
-from meshd.net.connection_and_resolver_interfaces import Connection, Network
 from tests.fakes import FakeClient, RawUpstream
 
 CALL = "x-call"

@@ -13,20 +13,20 @@ import attrs
 import trio
 import trio.testing
 
-from meshd.envoy_config.endpoints import load_assignment
-from meshd.envoy_config.snapshot_xds_resources import every_cluster
+from meshd.net.abc import Network
 from meshd.net.address import Address
-from meshd.net.connection_and_resolver_interfaces import Network
-from meshd.net.memory_network import MemoryNetwork
-from meshd.net.socket_readiness_and_send_buffer import EdgePoller
-from meshd.net.tcp_network import SocketNetwork
-from meshd.snapshot.snapshot import Snapshot
-from tests.envoy_config.test_snapshot_xds_resources import plain, translated, whole
+from meshd.net.memory import MemoryNetwork
+from meshd.net.network import SocketNetwork
+from meshd.net.poller import EdgePoller
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.envoy.endpoints import load_assignment
+from meshd.proxy.envoy.resources import every_cluster
 from tests.fakes import FakeClient, RawUpstream
 from tests.interop.envoy import running
 from tests.interop.local_replies.configuration import snapshots
 from tests.interop.local_replies.playing import FULL, Answered, Request, application, by_http1, by_http2, with_logs
 from tests.ports import free_port
+from tests.proxy.envoy.test_resources import plain, translated, whole
 from tests.proxy.rig import Rig
 
 APP, CLOSED = Address("127.0.0.1", 8080), Address("127.0.0.1", 8081)

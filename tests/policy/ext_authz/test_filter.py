@@ -7,10 +7,10 @@ import pytest
 import trio
 
 from meshd.errors import ConnectionLost
-from meshd.http.headers import RequestHead
-from meshd.snapshot.filter_config import AuthorizationPolicy, AuthorizationRule, ExternalAuthorization, Operation
-from meshd.snapshot.match_and_header_types import MatchKind, StringMatch
-from meshd.snapshot.snapshot import AccessLog
+from meshd.net.http.headers import RequestHead
+from meshd.protocol.snapshot.filters import AuthorizationPolicy, AuthorizationRule, ExternalAuthorization, Operation
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.protocol.snapshot.root import AccessLog
 from tests.fakes import Answer, FakeUpstream, answer, hang, read_answer, reset
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import cluster, forward, inbound, route

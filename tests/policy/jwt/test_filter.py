@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from meshd.exchange.request_and_response import Exchange, HeadFilter
-from meshd.policy.authorization.filter import RequestAuthorization
-from meshd.policy.filter_factory_context import FilterContext
+from meshd.exchange import Exchange, HeadFilter
+from meshd.policy.authz.filter import RequestAuthorization
+from meshd.policy.context import FilterContext
 from meshd.policy.jwt.filter import make_tokens
-from meshd.snapshot.filter_config import (
+from meshd.protocol.snapshot.filters import (
     Authorization,
     AuthorizationPolicy,
     AuthorizationRule,
@@ -21,7 +21,7 @@ from meshd.snapshot.filter_config import (
     TokenRule,
     TokenRules,
 )
-from meshd.snapshot.match_and_header_types import MatchKind, Step, StringMatch
+from meshd.protocol.snapshot.matches import MatchKind, Step, StringMatch
 from tests.policy.signing import Signer, b64
 from tests.policy.subjects import exchange
 

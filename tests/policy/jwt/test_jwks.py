@@ -10,12 +10,12 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.external_services import ClientContext
 from meshd.net.address import Address
-from meshd.net.memory_network import MemoryNetwork, StaticResolver
+from meshd.net.clients import ClientContext
+from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from meshd.policy.jwt.jwks import KeySource
-from meshd.telemetry.prometheus_metrics import Registry
+from meshd.telemetry.metrics.prometheus import Registry
 from tests.fakes import FakeUpstream, answer
 from tests.policy.signing import Signer
 

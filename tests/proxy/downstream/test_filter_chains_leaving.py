@@ -7,12 +7,12 @@ import trio
 import trio.testing
 
 from meshd.errors import ConnectionLost
-from meshd.http.headers import RequestHead
 from meshd.net.address import Address
-from meshd.proxy.connection_and_memory_limits import ProxyLimits
-from meshd.snapshot.filter_config import Authorization
-from meshd.snapshot.listener import FilterChain, FilterChainMatch, HttpManager, Listener, TcpProxy
-from meshd.snapshot.match_and_header_types import Direction
+from meshd.net.http.headers import RequestHead
+from meshd.protocol.snapshot.filters import Authorization
+from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, HttpManager, Listener, TcpProxy
+from meshd.protocol.snapshot.matches import Direction
+from meshd.proxy.limits import ProxyLimits
 from tests.fakes import RawUpstream, answer, read_answer
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import assemble, forward, route, table

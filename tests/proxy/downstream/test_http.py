@@ -6,21 +6,21 @@ import attrs
 import pytest
 import trio
 
+from meshd.app.proxy.sources.plain import plain_snapshot
 from meshd.errors import ConnectionLost
-from meshd.http.codec_interface import ClientConnection, ClientStream
-from meshd.http.h1.client import H1ClientConnection
-from meshd.http.h2.client import connect_h2
-from meshd.http.headers import RequestHead
-from meshd.modes.proxies.pass_through_snapshot import plain_snapshot
 from meshd.net.address import Address
-from meshd.net.memory_network import StaticResolver
-from meshd.proxy.connection_and_memory_limits import ProxyLimits
-from meshd.proxy.mesh_dns_records import allocate
-from meshd.snapshot.cluster import Cluster
-from meshd.snapshot.listener import FilterChain, Listener, TcpProxy
-from meshd.snapshot.match_and_header_types import Direction
-from meshd.snapshot.route import DirectResponse
-from meshd.snapshot.snapshot import AccessLog, Snapshot, Telemetry
+from meshd.net.http.abc import ClientConnection, ClientStream
+from meshd.net.http.h1.client import H1ClientConnection
+from meshd.net.http.h2.client import connect_h2
+from meshd.net.http.headers import RequestHead
+from meshd.net.memory import StaticResolver
+from meshd.protocol.snapshot.cluster import Cluster
+from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import AccessLog, Snapshot, Telemetry
+from meshd.protocol.snapshot.route import DirectResponse
+from meshd.proxy.capture.records import allocate
+from meshd.proxy.limits import ProxyLimits
 from tests.fakes import RawUpstream
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import NODE, assemble, gateway, outbound, route

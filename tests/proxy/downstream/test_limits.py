@@ -9,11 +9,11 @@ import trio
 import trio.testing
 
 from meshd.errors import ConnectionLost, MeshdError
-from meshd.http.headers import Headers, RequestHead
-from meshd.http.limits_and_timeouts import HttpLimits
 from meshd.net.address import Address
-from meshd.proxy.connection_and_memory_limits import ProxyLimits
-from meshd.snapshot.route import DirectResponse
+from meshd.net.http.headers import Headers, RequestHead
+from meshd.net.http.limits import HttpLimits
+from meshd.protocol.snapshot.route import DirectResponse
+from meshd.proxy.limits import ProxyLimits
 from tests.fakes import RawUpstream, answer
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import forward, gateway, route

@@ -11,10 +11,10 @@ import trio.testing
 
 from meshd.errors import ConnectionLost
 from meshd.net.address import Address
-from meshd.proxy.connection_and_memory_limits import ProxyLimits
-from meshd.snapshot.listener import FilterChain, FilterChainMatch, HttpManager, Listener, TcpProxy
-from meshd.snapshot.match_and_header_types import Direction
-from meshd.snapshot.route import DirectResponse
+from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, HttpManager, Listener, TcpProxy
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.route import DirectResponse
+from meshd.proxy.limits import ProxyLimits
 from tests.fakes import FakeClient, RawUpstream, answer
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import assemble, forward, gateway, route, table

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.modes.proxies.pass_through_snapshot import plain_snapshot
+from meshd.app.proxy.sources.plain import plain_snapshot
 from meshd.net.address import Address
-from meshd.snapshot.cluster import Peer
+from meshd.protocol.snapshot.cluster import Peer
 from tests.fakes import RawUpstream
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import forward, gateway, route

@@ -12,9 +12,9 @@ import trio.testing
 from meshd.errors import ConnectionLost
 from meshd.net.address import Address
 from meshd.net.proxy_protocol import render
-from meshd.proxy.connection_and_memory_limits import ProxyLimits
-from meshd.snapshot.filter_config import Authorization, AuthorizationPolicy, AuthorizationRule, Source
-from meshd.snapshot.snapshot import Snapshot
+from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, Source
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.limits import ProxyLimits
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import forward, gateway, route
 

@@ -6,15 +6,15 @@ import attrs
 import pytest
 import trio
 
-from meshd.envoy_config import listeners
-from meshd.envoy_config.protobuf_json_values import duration
-from meshd.envoy_config.translation_context import EnvoySockets, TranslationContext
-from meshd.modes.proxies.pass_through_snapshot import plain_snapshot
+from meshd.app.proxy.sources.plain import plain_snapshot
 from meshd.net.address import Address
-from meshd.snapshot.cluster import Peer
-from meshd.snapshot.filter_chain_selection import server_first_ports
-from meshd.snapshot.snapshot import Snapshot
-from tests.compiler.rendering import SIDECAR, compiled
+from meshd.protocol.snapshot.chains import server_first_ports
+from meshd.protocol.snapshot.cluster import Peer
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.envoy import listeners
+from meshd.proxy.envoy.context import EnvoySockets, TranslationContext
+from meshd.proxy.envoy.values import duration
+from tests.config.compiler.rendering import SIDECAR, compiled
 from tests.proxy.rig import Rig
 
 APPLICATION = Address("127.0.0.1", 7000)

@@ -11,13 +11,13 @@ import trio.testing
 
 from meshd.errors import ConnectionLost
 from meshd.net.address import Address
-from meshd.net.memory_network import MemoryNetwork
-from meshd.snapshot.filter_config import Authorization, AuthorizationPolicy, AuthorizationRule, WatchedPolicy
-from meshd.snapshot.snapshot import AccessLog
+from meshd.net.memory import MemoryNetwork
+from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, WatchedPolicy
+from meshd.protocol.snapshot.root import AccessLog
 from tests.fakes import RawUpstream
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import cluster, tcp
-from tests.telemetry.test_istio_metrics import read
+from tests.telemetry.metrics.test_istio import read
 
 A = "10.0.0.1:9080"
 

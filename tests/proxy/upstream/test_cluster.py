@@ -6,7 +6,7 @@ import pytest
 import trio
 import trio.testing
 
-from meshd.snapshot.cluster import Discovery
+from meshd.protocol.snapshot.cluster import Discovery
 from tests.fakes import answer, hang
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import cluster, forward, gateway, outbound, route

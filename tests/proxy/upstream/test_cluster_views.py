@@ -8,10 +8,10 @@ import trio.testing
 
 from meshd.net.address import Address
 from meshd.net.proxy_protocol import parse
-from meshd.snapshot.cluster import Discovery
-from meshd.snapshot.filter_config import Fault, FaultDelay
-from meshd.snapshot.match_and_header_types import Percent
-from meshd.snapshot.route import RetryPolicy
+from meshd.protocol.snapshot.cluster import Discovery
+from meshd.protocol.snapshot.filters import Fault, FaultDelay
+from meshd.protocol.snapshot.matches import Percent
+from meshd.protocol.snapshot.route import RetryPolicy
 from tests.fakes import RawUpstream
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import cluster, endpoint, forward, gateway, route, tcp

@@ -9,9 +9,9 @@ import trio
 import trio.testing
 
 from meshd.errors import ConnectionLost, DeadlineExceeded, ResponseFlag, UpstreamError
-from meshd.proxy.local_reply import ClientGone
+from meshd.protocol.snapshot.route import RetryPolicy
+from meshd.proxy.http.replies import ClientGone
 from meshd.proxy.upstream.endpoint import Host, NoResponse, Outcomes, no_response_reason
-from meshd.snapshot.route import RetryPolicy
 from tests.fakes import Behaviour, answer, hang, pieces, reset
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import cluster, forward, gateway, route, tcp

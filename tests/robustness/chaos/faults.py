@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
-from meshd.testing.simulated_machines import unplugged, wires_of
+from meshd.testing.machines import unplugged, wires_of
 from tests.certs.pki import RATINGS, REVIEWS
 from tests.fakes import Behaviour, answer, hang, reset
 from tests.robustness.chaos.fleet import Fleet, Server, issue

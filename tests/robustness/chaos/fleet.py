@@ -14,16 +14,16 @@ from functools import cache
 import attrs
 import trio
 
-from meshd.certs.x509_svid_and_bundle import Identity
-from meshd.compiler import http_routes
+from meshd.certs.spiffe.svid import Identity
+from meshd.config.compiler.routes import http
 from meshd.errors import MeshdError
 from meshd.net.address import Address
-from meshd.net.memory_network import MemoryNetwork, Wire
-from meshd.proxy.own_addresses import Binding, Bindings
-from meshd.snapshot.cluster import OutlierDetection, Peer, TlsMode, UpstreamTls
-from meshd.snapshot.route import RetryPolicy
-from meshd.snapshot.snapshot import Snapshot
-from meshd.testing.simulated_machines import ProcessNetwork
+from meshd.net.memory import MemoryNetwork, Wire
+from meshd.protocol.snapshot.cluster import OutlierDetection, Peer, TlsMode, UpstreamTls
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.route import RetryPolicy
+from meshd.proxy.addresses import Binding, Bindings
+from meshd.testing.machines import ProcessNetwork
 from tests.certs.pki import RATINGS, REVIEWS, make_ca
 from tests.fakes import Answer, Behaviour, FakeUpstream, answer
 from tests.proxy.rig import EPOCH, Rig
@@ -77,7 +77,7 @@ class Server:
         self._nursery = nursery
         self._machine = network.machine(ip)
         http2 = protocol != "HTTP/1.1"
-        retry = http_routes.inbound_retry_policy(None, grpc=protocol == "gRPC")
+        retry = http.inbound_retry_policy(None, grpc=protocol == "gRPC")
         self._snapshot = inbound(
             route(forward(INBOUND, retry=retry)),
             clusters=[cluster(INBOUND, http2=http2)],
@@ -146,7 +146,7 @@ class Fleet:
         self.certificate = Holder(issue(REVIEWS))
         self._nursery = nursery
         self._version = 0
-        self.retry: RetryPolicy | None = http_routes.outbound_retry_policy(None)
+        self.retry: RetryPolicy | None = http.outbound_retry_policy(None)
         self.outliers: OutlierDetection | None = None
         self.timeout = 0.0
         self.pause = 4 * WORK

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 import trio
 
-from meshd.snapshot.route import RetryPolicy
-from meshd.testing.simulated_machines import unplugged
+from meshd.protocol.snapshot.route import RetryPolicy
+from meshd.testing.machines import unplugged
 from tests.robustness.chaos.faults import NO_CALLER_NOTICES, WITH_A_RULE, Fault, application_killed
 from tests.robustness.chaos.fleet import AS_PEOPLE_WRITE, PROTOCOLS, Fleet
 

@@ -13,11 +13,11 @@ import trio
 import trio.testing
 
 from meshd.errors import MeshdError
-from meshd.net.memory_network import StaticResolver
-from meshd.snapshot.cluster import Discovery, OutlierDetection
-from meshd.snapshot.route import RetryPolicy
-from meshd.snapshot.snapshot import Snapshot
-from meshd.telemetry.recent_request_recorder import Recorder
+from meshd.net.memory import StaticResolver
+from meshd.protocol.snapshot.cluster import Discovery, OutlierDetection
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.route import RetryPolicy
+from meshd.telemetry.recorder.observer import Recorder
 from tests.fakes import FakeClient, FakeUpstream, answer, hang, pieces, reset
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import cluster, endpoint, forward, gateway, route

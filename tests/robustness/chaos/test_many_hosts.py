@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
-from meshd.snapshot.cluster import OutlierDetection
-from meshd.snapshot.snapshot import Snapshot
+from meshd.protocol.snapshot.cluster import OutlierDetection
+from meshd.protocol.snapshot.root import Snapshot
 from tests.counting import calls
 from tests.fakes import answer
 from tests.proxy.rig import Rig

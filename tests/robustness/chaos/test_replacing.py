@@ -7,9 +7,9 @@ from collections import Counter
 import pytest
 import trio
 
-from meshd.net.memory_network import StaticResolver
-from meshd.snapshot.cluster import Discovery
-from meshd.snapshot.route import RetryPolicy
+from meshd.net.memory import StaticResolver
+from meshd.protocol.snapshot.cluster import Discovery
+from meshd.protocol.snapshot.route import RetryPolicy
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import cluster, forward, gateway, route
 from tests.robustness.chaos.fleet import PROTOCOLS, Fleet, Server

@@ -9,7 +9,7 @@ import attrs
 from google.protobuf.json_format import MessageToDict
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
 
-from meshd.grpc.protobuf_message_factory import declare
+from meshd.net.grpc.messages import declare
 
 ADDRESS, MOMENT = "Address", "google.protobuf.Timestamp"
 CERTIFICATE = "Certificate"

@@ -6,7 +6,7 @@ import json
 
 import attrs
 
-from meshd.grpc.protobuf_message_factory import declare
+from meshd.net.grpc.messages import declare
 from tests.fakes import FakeUpstream
 
 ANY = {"string_value": (1, "string")}

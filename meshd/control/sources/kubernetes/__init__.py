@@ -1,5 +1,5 @@
 """A Kubernetes cluster as a source of resources and services.
 
-``watched_kinds.py`` names the API paths, and ``object_conversion.py`` converts the objects, both without I/O.
-``api_client.py`` lists and watches one kind of object, and ``cluster_source.py`` does this for all kinds.
+``kinds.py`` names the API paths, and ``conversion.py`` converts the objects, both without I/O.
+``client.py`` lists and watches one kind of object, and ``source.py`` does this for all kinds.
 """

@@ -1,0 +1,264 @@
+"""Values in AuthorizationPolicies that match no request, or that a request can avoid with another spelling of its path or host. Pure.
+
+``VARIANTS`` lists the different spellings of a path that each mode of normalization does not remove. A test checks
+that the proxies do the same. Source: Istio's pages on security best practices and on path normalization; Envoy's
+``path_utility.cc``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
+
+import attrs
+
+from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.config.kinds.mesh.config import NormalizationType
+from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.security import Action, AuthorizationPolicy, Operation, Rule, Source
+from meshd.config.model.findings import Finding
+from meshd.config.model.routing.request_values import encoded_in_paths
+from meshd.config.yaml.document import Path
+
+NEVER_MATCHES: Final = "MD0054"
+SLIPS_THROUGH: Final = "MD0055"
+HOST_WITHOUT_PORT: Final = "MD0056"
+
+NONE, BASE = NormalizationType.NONE, NormalizationType.BASE
+MERGE, DECODE = NormalizationType.MERGE_SLASHES, NormalizationType.DECODE_AND_MERGE_SLASHES
+ORDER: Final = (NONE, BASE, MERGE, DECODE)
+"""From the weakest to the strongest."""
+
+
+def mode_of(facts: AnalyzerContext) -> NormalizationType:
+    """The path normalization of the mesh."""
+    chosen = facts.mesh.config.pathNormalization.normalization
+    return BASE if chosen is NormalizationType.DEFAULT else chosen
+
+
+@attrs.frozen
+class Variant:
+    """Another spelling of a path that many servers treat as the same path.
+
+    ``write`` returns "" if it cannot change the path. ``undone_by`` is the weakest mode that removes the difference
+    before policies are checked.
+    """
+
+    write: Callable[[str], str]
+    undone_by: NormalizationType
+
+
+def _dot(path: str) -> str:
+    return f"/.{path}"
+
+
+def _encoded_letter(path: str) -> str:
+    found = re.search(r"[A-Za-z0-9]", path)
+    return f"{path[: found.start()]}%{ord(found[0]):02x}{path[found.end() :]}" if found else ""
+
+
+def _two_slashes(path: str) -> str:
+    return f"/{path}"
+
+
+def _encoded_slash(path: str) -> str:
+    head, slash, tail = path[1:].partition("/")
+    return f"/{head}%2f{tail}" if slash and tail else ""
+
+
+VARIANTS: Final = (
+    Variant(_dot, BASE),
+    Variant(_encoded_letter, BASE),
+    Variant(_two_slashes, MERGE),
+    Variant(_encoded_slash, DECODE),
+)
+
+NEVER_NORMAL: Final = (
+    (
+        re.compile(r"/\.\.?(?=/|$)"),
+        BASE,
+        'proxies resolve dot segments before they check policies: write the path without "."',
+    ),
+    (re.compile(r"\\"), BASE, 'proxies replace backslashes by slashes before they check policies: write "/"'),
+    (
+        re.compile(r"%(?:2[dDeE]|3[0-9]|4[1-9a-fA-F]|5[0-9aAfF]|6[1-9a-fA-F]|7[0-9aAeE])"),
+        BASE,
+        "proxies decode letters, digits and -._~ before they check policies: write them without escapes",
+    ),
+    (re.compile(r"//"), MERGE, 'proxies merge several slashes into one before they check policies: write "/"'),
+    (re.compile(r"%(?:2[fF]|5[cC])"), DECODE, 'proxies decode encoded slashes before they check policies: write "/"'),
+)
+"""Text that no normalized path contains, the weakest mode for which this is true, and the correct spelling."""
+
+
+def policy_values(facts: AnalyzerContext) -> Iterable[Finding]:
+    """Finds values that match nothing, and values that requests can easily bypass."""
+    mode = mode_of(facts)
+    for document in facts.all(AuthorizationPolicy):
+        policy: AuthorizationPolicy = document.resource
+        problems: list[Problem] = []
+        for index, rule in enumerate(policy.rules):
+            here: Path = ("spec", "rules", index)
+            for at, source in enumerate(rule.from_):
+                if source.source is not None:
+                    problems += _source(source.source, (*here, "from", at, "source"))
+            for at, each in enumerate(rule.to):
+                if each.operation is not None:
+                    problems += _operation(each.operation, policy.action, mode, (*here, "to", at, "operation"))
+            problems += _conditions(rule, here)
+        yield from findings_of(document, problems)
+
+
+def _source(source: Source, path: Path) -> Iterator[Problem]:
+    for name in ("principals", "notPrincipals"):
+        for index, value in enumerate(getattr(source, name)):
+            if "*" not in value and ("/" not in value or re.match(r"/?ns/", value)):
+                yield meshd_problem(
+                    NEVER_MATCHES,
+                    (*path, name, index),
+                    f'"{value}" is not a possible principal of a caller: write "cluster.local/ns/NAMESPACE/sa/ACCOUNT", '
+                    'or "*" with the beginning or the end of a principal',
+                    at_value=True,
+                )
+    yield from _contrary(source, ("principals", "namespaces", "serviceAccounts", "requestPrincipals"), path)
+
+
+def _contrary(value: Source | Operation, names: Iterable[str], path: Path) -> Iterator[Problem]:
+    """Finds lists whose values are all excluded again."""
+    for name in names:
+        wanted = set(getattr(value, name))
+        excluded = set(getattr(value, f"not{name[0].upper()}{name[1:]}"))
+        if wanted and (wanted <= excluded or "*" in excluded):
+            yield meshd_problem(
+                NEVER_MATCHES,
+                (*path, name),
+                f"this never matches: not{name[0].upper()}{name[1:]} excludes all values of {name}; remove one of them",
+            )
+
+
+def _operation(operation: Operation, action: Action, mode: NormalizationType, path: Path) -> Iterator[Problem]:
+    yield from _contrary(operation, ("hosts", "ports", "methods", "paths"), path)
+    for name in ("methods", "notMethods"):
+        for index, value in enumerate(getattr(operation, name)):
+            if value != value.upper():
+                yield meshd_problem(
+                    NEVER_MATCHES,
+                    (*path, name, index),
+                    f'"{value}" matches no request: methods are case-sensitive; write "{value.upper()}"',
+                    at_value=True,
+                )
+    for name in ("paths", "notPaths"):
+        for index, value in enumerate(getattr(operation, name)):
+            yield from _path(value, mode, (*path, name, index))
+    for name in ("hosts", "notHosts"):
+        for index, value in enumerate(getattr(operation, name)):
+            if "/" in value:
+                yield meshd_problem(
+                    NEVER_MATCHES,
+                    (*path, name, index),
+                    f'"{value}" matches no host: write it without a scheme and a path',
+                    at_value=True,
+                )
+    denied = "paths" if action is Action.DENY else "notPaths"
+    if action in {Action.ALLOW, Action.DENY}:
+        yield from _slipping(getattr(operation, denied), mode, (*path, denied))
+        hosts = "hosts" if action is Action.DENY else "notHosts"
+        yield from _without_port(getattr(operation, hosts), (*path, hosts))
+
+
+def _path(value: str, mode: NormalizationType, path: Path) -> Iterator[Problem]:
+    why = ""
+    if value[:1] not in {"/", "*", "{"}:
+        why = f'paths begin with a slash; write "/{value}"'
+    elif "?" in value or "#" in value:
+        why = "the compared path has no query; write only the part before it"
+    elif encoded := encoded_in_paths(value):
+        why = f'clients encode spaces and other special characters; write "{encoded}"'
+    else:
+        for pattern, since, reason in NEVER_NORMAL:
+            if ORDER.index(mode) >= ORDER.index(since) and pattern.search(value):
+                why = f"{reason} (pathNormalization {mode.value})"
+                break
+    if why:
+        yield meshd_problem(NEVER_MATCHES, path, f'"{value}" matches no request: {why}', at_value=True)
+
+
+def _slipping(values: tuple[str, ...], mode: NormalizationType, path: Path) -> Iterator[Problem]:
+    """Finds denied paths that requests can reach with another spelling."""
+    listed = set(values)
+    for index, value in enumerate(values):
+        if not value.startswith("/") or "{" in value or value in {"/", "/*"}:
+            continue
+        plain = value.removesuffix("*")
+        samples = [
+            written
+            for variant in VARIANTS
+            if ORDER.index(mode) < ORDER.index(variant.undone_by) and (written := variant.write(plain))
+            if not any(_matches(each, written) for each in listed)
+        ]
+        exact = [] if value.endswith(("*", "/")) else [f"{value}/"]
+        samples += [each for each in exact if not any(_matches(other, each) for other in listed)]
+        if samples:
+            yield meshd_problem(
+                SLIPS_THROUGH,
+                (*path, index),
+                f"{_quoted(samples)} {'bypasses' if len(samples) == 1 else 'bypass'} this rule and reach{'es' if len(samples) == 1 else ''} a server that may treat {'it' if len(samples) == 1 else 'them'} as "
+                f'"{value}": {_remedy(value, mode, exact=bool(exact) and samples[-1] == exact[0])}',
+                at_value=True,
+            )
+
+
+def _quoted(samples: list[str]) -> str:
+    quoted = [f'"{each}"' for each in samples]
+    return quoted[0] if len(quoted) == 1 else f"{', '.join(quoted[:-1])} and {quoted[-1]}"
+
+
+def _remedy(value: str, mode: NormalizationType, *, exact: bool) -> str:
+    parts = [] if not exact else [f'add "{value}/*" (and "{value}/")']
+    if mode is not DECODE:
+        parts.append("set pathNormalization DECODE_AND_MERGE_SLASHES in MeshConfig")
+    parts.append("or better list the allowed paths")
+    return ", ".join(parts)
+
+
+def _matches(pattern: str, path: str) -> bool:
+    """Whether a policy's value matches a path."""
+    if pattern == "*":
+        return True
+    if pattern.endswith("*"):
+        return path.startswith(pattern[:-1])
+    if pattern.startswith("*"):
+        return path.endswith(pattern[1:])
+    return path == pattern
+
+
+def _without_port(values: tuple[str, ...], path: Path) -> Iterator[Problem]:
+    """Finds denied hosts that requests can reach in Istio with a port, or with a dot at the end of the host."""
+    for index, value in enumerate(values):
+        if value.endswith("*") or re.search(r":\d+$", value) or f"{value}:*" in values or "/" in value:
+            continue
+        sample = f"x{value[1:]}" if value.startswith("*") else value
+        remedy = (
+            "a pattern can have only one star, so list the allowed hosts instead"
+            if value.startswith("*")
+            else f'add "{value}:*" and "{value}.", or better list the allowed hosts'
+        )
+        yield meshd_problem(
+            HOST_WITHOUT_PORT,
+            (*path, index),
+            f'in Istio, requests with "Host: {sample}:80" and "Host: {sample}." bypass this rule, because '
+            f"Istio compares the host as it is sent; meshd denies them, too; {remedy}",
+            at_value=True,
+        )
+
+
+def _conditions(rule: Rule, path: Path) -> Iterator[Problem]:
+    for index, condition in enumerate(rule.when):
+        wanted, excluded = set(condition.values), set(condition.notValues)
+        if wanted and (wanted <= excluded or "*" in excluded):
+            yield meshd_problem(
+                NEVER_MATCHES,
+                (*path, "when", index, "values"),
+                f"this never matches: notValues excludes all values of {condition.key}; remove one of them",
+            )

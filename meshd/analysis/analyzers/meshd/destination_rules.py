@@ -1,0 +1,290 @@
+"""DestinationRules: unused or invisible subsets, rules that are merged or ignored, port settings that replace others, and outlier detection without effect. Pure.
+
+Envoy ejects an endpoint only if the share of ejected endpoints then stays within the percentage. Source: Envoy's
+``ejectHost``.
+
+``portLevelSettings`` replace all four blocks for their port. Source: Istio's
+``networking/util.GetPortLevelTrafficPolicy``.
+
+Source for merged rules, and for the namespaces in which a rule is searched: Istio's
+``pilot/pkg/model/destination_rule.go`` (``mergeDestinationRule``) and ``push_context.go``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from math import ceil
+from typing import Final
+
+import attrs
+
+from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.index import destinations
+from meshd.analysis.analyzers.meshd.visibility import viewers
+from meshd.config.compiler.clusters import outlier_detection
+from meshd.config.kinds.networking.destination_rule import DestinationRule, OutlierDetection, TrafficPolicy
+from meshd.config.kinds.networking.proxies import Gateway, ServerTLSmode
+from meshd.config.kinds.networking.virtual_service import Destination, VirtualService
+from meshd.config.kinds.problems import Problem
+from meshd.config.model import hosts
+from meshd.config.model.discovery.services import Source
+from meshd.config.model.findings import Finding
+from meshd.config.model.routing.rules import DestinationRules
+from meshd.config.yaml.document import Document, Path
+
+# Finds outlier detection that can never eject an endpoint.
+
+NEVER_EJECTS: Final = "MD0094"
+
+
+def never_ejected(facts: AnalyzerContext) -> Iterable[Finding]:
+    """Finds hosts with so few endpoints that the percentage is less than one of them."""
+    for document in facts.all(DestinationRule):
+        rule: DestinationRule = document.resource
+        if rule.trafficPolicy is None:
+            continue
+        host = facts.hosts.resolve(rule.host, document.namespace)
+        count = _endpoints(facts, host)
+        problems = [
+            _problem(path, settings, host, count)
+            for path, settings in _blocks(rule.trafficPolicy)
+            # It is better not to eject the only endpoint.
+            if count > 1 and count * outlier_detection(settings).max_ejection_percent < 100
+        ]
+        yield from findings_of(document, problems)
+
+
+def _endpoints(facts: AnalyzerContext, host: str) -> int:
+    """The most endpoints on any port of the host; 0 if they are only known from DNS."""
+    ports = [
+        port
+        for service in facts.mesh.by_host.get(host, ())
+        if service.source is Source.WORKLOADS
+        for port in facts.mesh.backends.get((host, service.namespace), ())
+    ]
+    return max((len(backends) for _, backends in ports), default=0)
+
+
+def _blocks(policy: TrafficPolicy) -> Iterator[tuple[Path, OutlierDetection]]:
+    here: Path = ("spec", "trafficPolicy")
+    if policy.outlierDetection is not None:
+        yield (*here, "outlierDetection"), policy.outlierDetection
+    for index, setting in enumerate(policy.portLevelSettings):
+        if setting.outlierDetection is not None:
+            yield (*here, "portLevelSettings", index, "outlierDetection"), setting.outlierDetection
+
+
+def _problem(path: Path, settings: OutlierDetection, host: str, count: int) -> Problem:
+    percent = outlier_detection(settings).max_ejection_percent
+    said = "maxEjectionPercent is" if settings.maxEjectionPercent else "without maxEjectionPercent, it is"
+    return meshd_problem(
+        NEVER_EJECTS,
+        path,
+        f"outlier detection can never eject an endpoint of {host}: {said} {percent}, which is less than "
+        f"one of {count} endpoints; set at least {ceil(100 / count)}",
+    )
+
+
+# Finds settings of a DestinationRule that do not apply to a port, because the port has its own settings.
+
+NOT_INHERITED: Final = "MD0096"
+
+
+def not_inherited(facts: AnalyzerContext) -> Iterable[Finding]:
+    """Finds circuit breakers, outlier detection and hashes that apply to all ports except those with their own settings."""
+    for document in facts.all(DestinationRule):
+        yield from findings_of(document, _lost(document.resource))
+
+
+def _lost(rule: DestinationRule) -> Iterator[Problem]:
+    whole = rule.trafficPolicy
+    if whole is not None:
+        yield from _of_ports((whole,), whole, ("spec", "trafficPolicy"))
+    for index, subset in enumerate(rule.subsets):
+        if subset.trafficPolicy is not None:
+            above = (subset.trafficPolicy, *([whole] if whole is not None else []))
+            yield from _of_ports(above, subset.trafficPolicy, ("spec", "subsets", index, "trafficPolicy"))
+
+
+def _of_ports(above: tuple[TrafficPolicy, ...], policy: TrafficPolicy, path: Path) -> Iterator[Problem]:
+    for index, settings in enumerate(policy.portLevelSettings):
+        lost = [name for name in _telling(above) if getattr(settings, name) is None]
+        if lost and settings.port is not None:
+            yield meshd_problem(
+                NOT_INHERITED,
+                (*path, "portLevelSettings", index),
+                f"port {settings.port.number} does not use the {' and the '.join(lost)} of the other ports, "
+                "because the settings of a port replace all others; repeat them here if the port needs them",
+            )
+
+
+def _telling(above: tuple[TrafficPolicy, ...]) -> Iterator[str]:
+    """The blocks whose loss matters.
+
+    Simple load balancing is not among them, because its algorithms are similar.
+    """
+    if any(each.connectionPool is not None for each in above):
+        yield "connectionPool"
+    if any(each.outlierDetection is not None for each in above):
+        yield "outlierDetection"
+    if any(each.loadBalancer is not None and each.loadBalancer.consistentHash is not None for each in above):
+        yield "loadBalancer"
+
+
+# Finds conflicts between DestinationRules, and subsets that VirtualServices cannot use.
+
+SUBSET_UNUSED: Final = "MD0033"
+MERGED: Final = "MD0034"
+SUBSET_NOT_SEEN: Final = "MD0047"
+
+
+def overridden_destination_rules(facts: AnalyzerContext) -> Iterable[Finding]:
+    """Finds settings of DestinationRules that do not apply, because an earlier rule of the same host has priority."""
+    groups: dict[tuple[str, str, tuple[str, ...]], list[Document]] = {}
+    for document in facts.all(DestinationRule):
+        rule: DestinationRule = document.resource
+        if rule.workloadSelector is None:
+            host = facts.hosts.resolve(rule.host, document.namespace)
+            groups.setdefault((document.namespace, host, tuple(sorted(rule.exportTo))), []).append(document)
+    for (_, host, _), documents in groups.items():
+        if len(documents) > 1:
+            yield from _merged(host, sorted(documents, key=lambda each: each.seniority))
+
+
+def _merged(host: str, documents: list[Document]) -> Iterator[Finding]:
+    policy: Document | None = None
+    subsets: dict[str, Document] = {}
+    for document in documents:
+        rule: DestinationRule = document.resource
+        problems: list[Problem] = []
+        if rule.trafficPolicy is not None and policy is not None:
+            problems.append(_ignored(("spec", "trafficPolicy"), "this trafficPolicy does", host, policy))
+        policy = policy or (document if rule.trafficPolicy is not None else None)
+        for index, subset in enumerate(rule.subsets):
+            first = subsets.setdefault(subset.name, document)
+            if first is not document:
+                problems.append(_ignored(("spec", "subsets", index), f'the subset "{subset.name}" does', host, first))
+        yield from findings_of(document, problems)
+
+
+def _ignored(path: Path, what: str, host: str, first: Document) -> Problem:
+    return meshd_problem(
+        MERGED,
+        path,
+        f"{what} not apply: DestinationRule {first.namespace}/{first.name} ({first.origin}) has the same "
+        f"host {host}, already defines it and has priority (older, or first by name); merge the two",
+    )
+
+
+def unused_subsets(facts: AnalyzerContext) -> Iterable[Finding]:
+    """Finds subsets without a route, if other subsets of the host have routes."""
+    passing = any(
+        server.tls is not None and server.tls.mode is ServerTLSmode.AUTO_PASSTHROUGH
+        for document in facts.all(Gateway)
+        for server in document.resource.servers
+    )
+    if passing or facts.lost("VirtualService", "Gateway"):
+        return  # Such a gateway forwards to every subset, by server name.
+    used: dict[str, set[str]] = {}
+    for document in facts.all(VirtualService):
+        for _, target in destinations(document.resource):
+            if target.subset:
+                used.setdefault(facts.hosts.resolve(target.host, document.namespace), set()).add(target.subset)
+    for document in facts.all(DestinationRule):
+        host = facts.hosts.resolve(document.resource.host, document.namespace)
+        for index, subset in enumerate(document.resource.subsets):
+            if host in used and subset.name not in used[host]:
+                yield from findings_of(
+                    document,
+                    [
+                        meshd_problem(
+                            SUBSET_UNUSED,
+                            ("spec", "subsets", index),
+                            f'no route uses the subset "{subset.name}", although other subsets of {host} have routes: remove '
+                            "it, or add a route",
+                        )
+                    ],
+                )
+
+
+@attrs.frozen(eq=False)
+class _Seen:
+    """The DestinationRules that each namespace sees. Each host and namespace is looked up once."""
+
+    facts: AnalyzerContext
+    rules: DestinationRules
+    private: frozenset[tuple[str, str]]
+    """Namespaces, with the subsets that rules for some of their workloads define."""
+    refused: frozenset[tuple[str, str]]
+    """Hosts, with the subsets of invalid rules."""
+    known: dict[tuple[str, str], tuple[tuple[str, frozenset[str]], ...] | None] = attrs.field(factory=dict)
+
+    def of(self, host: str, viewer: str) -> tuple[tuple[str, frozenset[str]], ...] | None:
+        """The rules that apply to a host, by name, with their subsets; None if the host is not visible."""
+        key = (host, viewer)
+        if key not in self.known:
+            service = self.facts.mesh.service(host, viewer)
+            self.known[key] = (
+                None
+                if service is None
+                else tuple(
+                    (f"{rule.namespace}/{rule.name}", frozenset(subset.name for subset in rule.resource.subsets))
+                    for rule in self.rules.find(service, viewer, ())
+                )
+            )
+        return self.known[key]
+
+
+def unseen_subsets(facts: AnalyzerContext) -> Iterable[Finding]:
+    """Finds subsets whose DestinationRule is not visible to the caller, or does not have priority."""
+    if facts.lost("DestinationRule"):
+        return
+    private = frozenset(
+        (document.namespace, subset.name)
+        for document in facts.all(DestinationRule)
+        if document.resource.workloadSelector is not None
+        for subset in document.resource.subsets
+    )
+    # Another finding reports the mistake in a rejected rule.
+    refused = frozenset(
+        (facts.hosts.resolve(document.resource.host, document.namespace), subset.name)
+        for document in facts.all(DestinationRule)
+        if document.key in facts.refused
+        for subset in document.resource.subsets
+    )
+    seen = _Seen(facts, DestinationRules(facts.mesh), private, refused)
+    for document in facts.all(VirtualService):
+        problems: list[Problem] = []
+        for path, target in destinations(document.resource):
+            if target.subset:
+                problems += _unseen(seen, document, target, path)
+        yield from findings_of(document, problems)
+
+
+def _unseen(seen: _Seen, document: Document, target: Destination, path: Path) -> Iterator[Problem]:
+    facts = seen.facts
+    host = facts.hosts.resolve(target.host, document.namespace)
+    if hosts.is_wildcard(host) or (host, target.subset) in seen.refused:
+        return
+    if not facts.hosts.has_subset(host, target.subset):
+        return
+    for viewer in viewers(facts, document, path):
+        rules = seen.of(host, viewer)
+        if rules is None or (viewer, target.subset) in seen.private or any(target.subset in own for _, own in rules):
+            continue
+        names = " and ".join(name for name, _ in rules)
+        why = (
+            f"there, DestinationRule {names} applies to {host} and does not define this subset: a rule in "
+            "the caller's namespace replaces the service's own; define the subset there, too"
+            if rules
+            else "the DestinationRule that defines it is not visible there: proxies search for a rule in the "
+            f"caller's namespace, then in the service's, then in {facts.mesh.root_namespace}, and it must be "
+            "exported; move or export it"
+        )
+        yield meshd_problem(
+            SUBSET_NOT_SEEN,
+            (*path, "subset"),
+            f'callers in namespace {viewer} get 503 for the subset "{target.subset}": {why}',
+            at_value=True,
+        )
+        return

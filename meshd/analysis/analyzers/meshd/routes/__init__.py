@@ -1,0 +1,1 @@
+"""Analyzers of the routes in VirtualServices."""

@@ -1,0 +1,248 @@
+"""Matches of routes that no request fulfils: values that requests never have, ports that do not exist, and conditions that exclude each other. Pure.
+
+All results are certain. ``paths.py`` reports paths without their first slash or with a query, and
+``shadowing.py`` reports matches that earlier rules include.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final
+
+import attrs
+
+from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.meshd.authz_values import mode_of
+from meshd.analysis.analyzers.meshd.routes.paths import NEVER_MATCHES, has_alternatives, split_regex
+from meshd.config.kinds.fields import StringMatch
+from meshd.config.kinds.gateway_api.routes import HTTPRoute as KubernetesHTTPRoute
+from meshd.config.kinds.gateway_api.routes import MatchType, PathMatchType
+from meshd.config.kinds.networking.proxies import Sidecar
+from meshd.config.kinds.networking.virtual_service import (
+    HTTPMatchRequest,
+    L4MatchAttributes,
+    TLSMatchAttributes,
+    VirtualService,
+)
+from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.registry import NETWORKING
+from meshd.config.model import hosts as model_hosts
+from meshd.config.model.findings import Finding
+from meshd.config.model.hosts import MESH
+from meshd.config.model.routing.request_values import METHODS, SCHEMES, why_no_host, why_no_path, why_no_query
+from meshd.config.validation.matches import CLAIM_PREFIX
+from meshd.config.yaml.document import Document, Key, Path
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.regex import full_match
+
+_CANNOT_BE_IN_PATH: Final = re.compile(r"[^!-~]|#")
+
+
+def impossible_matches(facts: AnalyzerContext) -> Iterable[Finding]:
+    """Finds matches of VirtualServices that no request and no connection fulfils."""
+    mode = mode_of(facts).value
+    for document in facts.all(VirtualService):
+        service: VirtualService = document.resource
+        places = _Places.of(facts, document)
+        problems: list[Problem] = []
+        for index, route in enumerate(service.http):
+            for at, match in enumerate(route.match):
+                here: Path = ("spec", "http", index, "match", at)
+                problems += _of_request(match, mode, here)
+                problems += _of_host(match, service.hosts, places, here)
+                problems += places.problems(match.port, match.gateways, here)
+        for path, connection in _connections(service):
+            problems += places.problems(connection.port, connection.gateways, path)
+        yield from findings_of(document, problems)
+
+
+def _connections(service: VirtualService) -> Iterator[tuple[Path, TLSMatchAttributes | L4MatchAttributes]]:
+    """The matches of tls and tcp rules with their places."""
+    for index, tls in enumerate(service.tls):
+        yield from ((("spec", "tls", index, "match", at), each) for at, each in enumerate(tls.match))
+    for index, tcp in enumerate(service.tcp):
+        yield from ((("spec", "tcp", index, "match", at), each) for at, each in enumerate(tcp.match))
+
+
+def _never(path: Path, value: object, why: str) -> Problem:
+    return meshd_problem(NEVER_MATCHES, path, f'"{value}" matches no request: {why}', at_value=True)
+
+
+def _of_request(match: HTTPMatchRequest, mode: str, path: Path) -> Iterator[Problem]:
+    """Values that no request has."""
+    if match.uri is not None:
+        yield from _of_path(match.uri, mode, (*path, "uri"), ignore_case=match.ignoreUriCase)
+    for name, known in (("method", METHODS), ("scheme", SCHEMES)):
+        value: StringMatch | None = getattr(match, name)
+        if value is not None:
+            yield from _of_word(value, known, (*path, name))
+    for name, header in match.headers.items():
+        yield from _of_header(header, (*path, "headers", name))
+        excluded = _same_name(match.withoutHeaders, name)
+        if excluded is not None and (excluded.presence or excluded == header):
+            why = f"withoutHeaders excludes all requests with this value of {name}; remove one of the two"
+            yield _never((*path, "headers", name), name, why)
+    for name, parameter in match.queryParams.items():
+        if why := why_no_query(name, name=True):
+            yield _never((*path, "queryParams", name), name, why)
+        for form in ("exact", "prefix"):
+            text = getattr(parameter, form)
+            if text and (why := why_no_query(text)):
+                yield _never((*path, "queryParams", name, form), text, why)
+
+
+def _same_name(headers: Mapping[str, StringMatch], name: str) -> StringMatch | None:
+    """The condition on a header; upper and lower case of its name do not matter."""
+    return next((match for other, match in headers.items() if other.lower() == name.lower()), None)
+
+
+def _of_path(match: StringMatch, mode: str, path: Path, *, ignore_case: bool) -> Iterator[Problem]:
+    if match.exact == "":
+        yield _never((*path, "exact"), "", 'every path begins with a slash; write "/", or leave out uri for all paths')
+    for form, text in (("exact", match.exact), ("prefix", match.prefix)):
+        if text and text.startswith("/") and "?" not in text:
+            why = why_no_path(text, mode, prefix=form == "prefix", ignore_case=ignore_case)
+            if why:
+                yield _never((*path, form), text, why)
+    if match.regex:
+        character = _impossible_character(match.regex)
+        if character:
+            encoded = "".join(f"%{each:02X}" for each in character.encode())
+            remedy = f'; write "{encoded}"' if character != "#" else ""
+            why = f'no path contains "{character}", because clients encode it{remedy}'
+            yield _never((*path, "regex"), match.regex, why)
+
+
+def _impossible_character(pattern: str) -> str:
+    """A character that each matching text has, but no path; "" if there is none in the literal beginning."""
+    if has_alternatives(pattern) or "(?" in pattern:
+        return ""
+    found = _CANNOT_BE_IN_PATH.search(split_regex(pattern).literal)
+    return found[0] if found else ""
+
+
+def _of_word(match: StringMatch, known: tuple[str, ...], path: Path) -> Iterator[Problem]:
+    """Methods are in capital letters, and schemes in small letters. Clients may use other methods, too."""
+    form, text = next(
+        ((form, text) for form in ("exact", "prefix", "regex") if (text := getattr(match, form))), ("", "")
+    )
+    if match.exact == "":
+        yield _never((*path, "exact"), "", f"every request has a {path[-1]}; write one, such as {known[0]}")
+    if not text or any(_matches(form, text, each) for each in known):
+        return
+    meant = [each for each in known if _matches(form, text.lower(), each.lower())]
+    if meant and not (form == "regex" and "\\" in text):
+        yield _never((*path, form), text, f"upper and lower case matter; write {' or '.join(meant[:2])}")
+    elif path[-1] == "scheme":
+        yield _never((*path, form), text, f"the scheme is {' or '.join(known)}")
+
+
+def _matches(form: str, text: str, value: str) -> bool:
+    if form == "regex":
+        try:
+            return bool(full_match(text)(value.encode()))
+        except ConfigError:
+            return True
+    return value.startswith(text) if form == "prefix" else value == text
+
+
+def _of_header(match: StringMatch, path: Path) -> Iterator[Problem]:
+    for form, text in (("exact", match.exact), ("prefix", match.prefix)):
+        if not text:
+            continue
+        trimmed = text.strip(" \t") if form == "exact" else text.lstrip(" \t")
+        if trimmed != text:
+            why = f'values of headers have no spaces at their ends; write "{trimmed}"'
+            yield _never((*path, form), text, why)
+        elif re.search(r"[\x00-\x08\x0a-\x1f\x7f]", text):
+            yield _never((*path, form), text, "values of headers have no line breaks and control characters")
+
+
+@attrs.frozen
+class _Places:
+    """The ports at which the requests of a VirtualService arrive; None if they are not certain."""
+
+    ports: frozenset[int] | None
+    gateways: frozenset[str]
+    namespace: str
+
+    @classmethod
+    def of(cls, facts: AnalyzerContext, document: Document) -> _Places:
+        service: VirtualService = document.resource
+        names = frozenset(model_hosts.gateway_name(name, document.namespace) for name in service.gateways or (MESH,))
+        ports: set[int] = set()
+        certain = bool(service.hosts)
+        for name in names:
+            found = _ports_of_services(facts, document) if name == MESH else _ports_of_gateway(facts, name)
+            certain = certain and bool(found)
+            ports |= found
+        return cls(frozenset(ports) if certain else None, names if service.hosts else frozenset(), document.namespace)
+
+    def problems(self, port: int, gateways: tuple[str, ...], path: Path) -> Iterator[Problem]:
+        """The conditions on the port and the gateway that cannot be true."""
+        if port and self.ports is not None and port not in self.ports:
+            listed = ", ".join(map(str, sorted(self.ports)))
+            owner = "service" if self.gateways == {MESH} else "gateway"
+            why = f"no {owner} of this VirtualService has port {port}, only {listed}, so this match has no effect"
+            yield meshd_problem(NEVER_MATCHES, (*path, "port"), why, at_value=True)
+        elsewhere = [each for each in gateways if model_hosts.gateway_name(each, self.namespace) not in self.gateways]
+        if self.gateways and gateways and len(elsewhere) == len(gateways):
+            why = "the VirtualService is not bound to this gateway; add it to spec.gateways, or correct its name"
+            yield _never((*path, "gateways"), ", ".join(gateways), why)
+
+
+def _ports_of_gateway(facts: AnalyzerContext, name: str) -> set[int]:
+    """The ports of a Gateway; none if it is unknown."""
+    namespace, _, short = name.partition("/")
+    gateway = facts.by_key.get(Key(NETWORKING, "Gateway", namespace, short))
+    return {server.port.number for server in gateway.resource.servers} if gateway is not None else set()
+
+
+def _ports_of_services(facts: AnalyzerContext, document: Document) -> set[int]:
+    """The ports of the VirtualService's own hosts; none if one of them is unknown."""
+    found: set[int] = set()
+    for host in document.resource.hosts:
+        services = facts.mesh.by_host.get(facts.hosts.resolve(host, document.namespace), ())
+        if not services:
+            return set()
+        found |= {port.number for service in services for port in service.ports}
+    listeners = (egress.port for each in facts.all(Sidecar) for egress in each.resource.egress)
+    return found | {port.number for port in listeners if port is not None}
+
+
+def _of_host(match: HTTPMatchRequest, hosts: tuple[str, ...], places: _Places, path: Path) -> Iterator[Problem]:
+    """A condition on the Host header that is not possible, or that contradicts the hosts of the VirtualService."""
+    written = match.authority.exact if match.authority is not None else None
+    here = (*path, "authority", "exact")
+    if written == "":
+        yield _never(here, "", "every request has a host; leave out authority for all hosts")
+    if written and (why := why_no_host(written)):
+        yield _never(here, written, why)
+    elif written and hosts and places.gateways and MESH not in places.gateways:
+        name = re.sub(r":\d*$", "", written).lower()
+        if not any(model_hosts.covers(each.lower(), name) for each in hosts):
+            yield _never(here, written, f"this VirtualService only gets requests for {', '.join(hosts[:3])}")
+    if MESH in places.gateways and len(places.gateways) == 1:
+        for name in match.headers:
+            if name.lower().startswith(CLAIM_PREFIX):
+                why = "only gateways can use claims of a token for routes, and this VirtualService is for sidecars"
+                yield _never((*path, "headers", name), name, why)
+
+
+def impossible_matches_of_http_routes(facts: AnalyzerContext) -> Iterable[Finding]:
+    """Finds the same in HTTPRoutes."""
+    mode = mode_of(facts).value
+    for document in facts.all(KubernetesHTTPRoute):
+        problems: list[Problem] = []
+        for index, rule in enumerate(document.resource.rules):
+            for at, match in enumerate(rule.matches):
+                here: Path = ("spec", "rules", index, "matches", at)
+                if match.path is not None and match.path.type is not PathMatchType.REGULAR_EXPRESSION:
+                    prefix = match.path.type is PathMatchType.PATH_PREFIX
+                    if why := why_no_path(match.path.value, mode, prefix=prefix):
+                        problems.append(_never((*here, "path", "value"), match.path.value, why))
+                for number, each in enumerate(match.queryParams):
+                    if each.type is MatchType.EXACT and (why := why_no_query(each.value)):
+                        problems.append(_never((*here, "queryParams", number, "value"), each.value, why))
+        yield from findings_of(document, problems)

@@ -1,0 +1,470 @@
+"""Rules and matches of VirtualServices that no request reaches, because an earlier match covers them. Pure.
+
+The comparison of two matches is cautious: True is certain, False means "not certain". The proxy checks the rule of
+the first match earlier, so it never reaches a later match that is included. Source: Istio's
+``pilot/pkg/networking/core/route/route.go``.
+
+Istio's own codes report equal matches and rules without matches (``unreachable``). This module also finds earlier
+matches that are more general: a prefix includes longer paths, and a rule without a header includes rules with one.
+The module does not repeat the findings of Istio's codes.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from enum import Enum
+from functools import cached_property
+from typing import Final
+
+import attrs
+
+from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.istio.virtual_services import unreachable
+from meshd.analysis.analyzers.meshd.routes.paths import split_regex
+from meshd.config.kinds.fields import StringMatch
+from meshd.config.kinds.networking.virtual_service import (
+    HTTPMatchRequest,
+    HTTPRoute,
+    L4MatchAttributes,
+    TCPRoute,
+    TLSMatchAttributes,
+    TLSRoute,
+    VirtualService,
+)
+from meshd.config.kinds.problems import Problem
+from meshd.config.model import hosts
+from meshd.config.model.findings import Finding
+from meshd.config.model.routing.rules import MESH, gateway_name
+from meshd.config.yaml.document import Document, Path
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.regex import full_match
+
+# Determines whether one match includes all requests of another.
+
+
+class Kind(Enum):
+    """How a text is compared."""
+
+    ANY = "any"
+    PRESENT = "present"
+    EXACT = "exact"
+    PREFIX = "prefix"
+    REGEX = "regex"
+
+
+@attrs.frozen
+class TextMatcher:
+    """One comparison. ``literal`` is the beginning of every text that matches."""
+
+    kind: Kind
+    value: str = ""
+    literal: str = ""
+    ignore_case: bool = False
+
+    @cached_property
+    def matches(self) -> Callable[[bytes], object]:
+        """The source of a regular expression."""
+        try:
+            return full_match(self.value)
+        except ConfigError:
+            return lambda _text: False
+
+    def covers(self, other: TextMatcher) -> bool:
+        """Whether this comparison matches every text that ``other`` matches."""
+        if self.kind is Kind.ANY:
+            return True
+        if self.kind is Kind.PRESENT or other.kind in {Kind.ANY, Kind.PRESENT}:
+            return self.kind is Kind.PRESENT and other.kind is not Kind.ANY
+        if self.kind is Kind.REGEX:
+            same = other.kind is Kind.REGEX and other.value == self.value
+            return same or (
+                other.kind is Kind.EXACT and not other.ignore_case and bool(self.matches(other.value.encode()))
+            )
+        mine, theirs = self.value, other.literal
+        if other.ignore_case and not self.ignore_case and mine.lower() != mine.upper():
+            return False
+        if self.ignore_case:
+            mine, theirs = mine.lower(), theirs.lower()
+        if self.kind is Kind.EXACT:
+            return other.kind is Kind.EXACT and mine == theirs
+        return theirs.startswith(mine)
+
+
+ANY = TextMatcher(Kind.ANY)
+
+
+def of_path(match: StringMatch | None, *, ignore_case: bool = False) -> TextMatcher:
+    """A comparison of paths, which all begin with ``/``."""
+    found = _of_text(match, ignore_case=ignore_case)
+    anything = found.kind is Kind.PRESENT or (found.kind is Kind.PREFIX and found.value in {"", "/"})
+    return ANY if anything else found
+
+
+def of_header(match: StringMatch | None) -> TextMatcher:
+    """A comparison of a header, a parameter or another text."""
+    found = _of_text(match)
+    return TextMatcher(Kind.PRESENT) if found.kind is Kind.PREFIX and not found.value else found
+
+
+def _of_text(match: StringMatch | None, *, ignore_case: bool = False) -> TextMatcher:
+    if match is None:
+        return ANY
+    if match.presence:
+        return TextMatcher(Kind.PRESENT)
+    if match.exact is not None:
+        return TextMatcher(Kind.EXACT, match.exact, match.exact, ignore_case)
+    if match.prefix is not None:
+        return TextMatcher(Kind.PREFIX, match.prefix, match.prefix, ignore_case)
+    pattern = match.regex or ""
+    shape = split_regex(pattern)
+    if shape.exact:
+        return TextMatcher(Kind.EXACT, shape.literal, shape.literal)
+    if shape.prefix:
+        return TextMatcher(Kind.PREFIX, shape.literal, shape.literal)
+    return TextMatcher(Kind.REGEX, pattern, shape.literal)
+
+
+@attrs.frozen
+class CoveredMatch:
+    """The requests or connections that one match includes."""
+
+    path: TextMatcher = ANY
+    method: TextMatcher = ANY
+    scheme: TextMatcher = ANY
+    authority: TextMatcher = ANY
+    headers: Mapping[str, TextMatcher] = attrs.field(factory=dict)
+    without: Mapping[str, TextMatcher] = attrs.field(factory=dict)
+    query: Mapping[str, TextMatcher] = attrs.field(factory=dict)
+    server_names: tuple[str, ...] = ()
+    subnets: tuple[str, ...] = ()
+    port: int = 0
+    gateways: frozenset[str] = frozenset()
+    labels: frozenset[tuple[str, str]] = frozenset()
+    namespace: str = ""
+
+    def covers(self, other: CoveredMatch) -> bool:
+        """Whether this match includes everything that ``other`` includes."""
+        return (
+            self.port in {0, other.port}
+            and self.path.covers(other.path)
+            and self.method.covers(other.method)
+            and self.scheme.covers(other.scheme)
+            and self.authority.covers(other.authority)
+            and self.gateways >= other.gateways
+            and self.labels <= other.labels
+            and self.namespace in {"", other.namespace}
+            and _all_covered(self.headers, other.headers)
+            and _all_covered(self.query, other.query)
+            and _none_let_in(self.without, other.without)
+            and _names_covered(self.server_names, other.server_names)
+            and _subnets_covered(self.subnets, other.subnets)
+        )
+
+    @property
+    def everything(self) -> bool:
+        """Whether the match has no conditions on the request. It may have conditions on gateways and sidecars."""
+        return (
+            self.path is ANY
+            and self.method is ANY
+            and self.scheme is ANY
+            and self.authority is ANY
+            and not (self.headers or self.without or self.query or self.port or self.server_names or self.subnets)
+        )
+
+
+def _all_covered(mine: Mapping[str, TextMatcher], theirs: Mapping[str, TextMatcher]) -> bool:
+    return all(text.covers(theirs.get(name, ANY)) for name, text in mine.items())
+
+
+def _none_let_in(mine: Mapping[str, TextMatcher], theirs: Mapping[str, TextMatcher]) -> bool:
+    """Compares exclusions: the exclusion of the other match must include this one."""
+    return all(name in theirs and _excludes(theirs[name], text) for name, text in mine.items())
+
+
+def _excludes(wider: TextMatcher, text: TextMatcher) -> bool:
+    # An absent header counts as empty, except where the exclusion concerns its presence.
+    if text.kind is Kind.PRESENT:
+        return wider.kind is Kind.PRESENT
+    if wider.kind is Kind.PRESENT:
+        return not text.covers(TextMatcher(Kind.EXACT))
+    return wider.covers(text)
+
+
+def _names_covered(mine: Sequence[str], theirs: Sequence[str]) -> bool:
+    if not mine:
+        return True
+    return bool(theirs) and all(any(hosts.covers(one, name) for one in mine) for name in theirs)
+
+
+def _subnets_covered(mine: Sequence[str], theirs: Sequence[str]) -> bool:
+    if not mine:
+        return True
+    return bool(theirs) and all(any(_within(each, one) for one in mine) for each in theirs)
+
+
+def _within(inner: str, outer: str) -> bool:
+    try:
+        small, large = ipaddress.ip_network(inner, strict=False), ipaddress.ip_network(outer, strict=False)
+    except ValueError:
+        return inner == outer
+    return small.version == large.version and (small.network_address in large and small.broadcast_address in large)
+
+
+def covered_http_match(match: HTTPMatchRequest, gateways: Sequence[str], namespace: str) -> CoveredMatch:
+    """The requests that a match of an HTTP rule includes.
+
+    Args:
+        match: The match.
+        gateways: The gateways of the VirtualService.
+        namespace: The namespace of the VirtualService.
+    """
+    bound, labels, source = _of_proxy(match, gateways, namespace)
+    return CoveredMatch(
+        path=of_path(match.uri, ignore_case=match.ignoreUriCase),
+        method=of_header(match.method),
+        scheme=of_header(match.scheme),
+        authority=of_header(match.authority),
+        headers={name.lower(): of_header(each) for name, each in match.headers.items()},
+        without={name.lower(): of_header(each) for name, each in match.withoutHeaders.items()},
+        query={name: of_header(each) for name, each in match.queryParams.items()},
+        port=match.port,
+        gateways=bound,
+        labels=labels,
+        namespace=source,
+    )
+
+
+def covered_connection_match(
+    match: TLSMatchAttributes | L4MatchAttributes, gateways: Sequence[str], namespace: str
+) -> CoveredMatch:
+    """The connections that a match of a TLS or TCP rule includes."""
+    bound, labels, source = _of_proxy(match, gateways, namespace)
+    return CoveredMatch(
+        server_names=match.sniHosts if isinstance(match, TLSMatchAttributes) else (),
+        subnets=match.destinationSubnets,
+        port=match.port,
+        gateways=bound,
+        labels=labels,
+        namespace=source,
+    )
+
+
+def _of_proxy(
+    match: HTTPMatchRequest | TLSMatchAttributes | L4MatchAttributes, gateways: Sequence[str], namespace: str
+) -> tuple[frozenset[str], frozenset[tuple[str, str]], str]:
+    """The conditions on the proxy. If a match has gateways, its other conditions on the proxy do not apply."""
+    names = frozenset(gateway_name(name, namespace) for name in match.gateways or gateways) or frozenset((MESH,))
+    if match.gateways:
+        return names, frozenset(), ""
+    return names, frozenset(match.sourceLabels.items()), match.sourceNamespace
+
+
+# Finds rules and matches that are never used, because earlier ones include all their requests.
+
+SHADOWED_RULE: Final = "MD0010"
+SHADOWED_MATCH: Final = "MD0011"
+
+MOST_COMPARISONS: Final = 50_000
+"""The most comparisons between the matches of one list of rules.
+
+Usual lists need some hundreds. The rest is not checked.
+"""
+
+Route = HTTPRoute | TLSRoute | TCPRoute
+
+
+@attrs.frozen
+class Place:
+    """A match: the index of its rule, and its own index (-1: the rule has no match and includes everything)."""
+
+    rule: int
+    match: int = -1
+    owner: str = ""
+    """The name of the VirtualService, if the rule belongs to another one."""
+
+
+class EarlierMatchIndex:
+    """An index of earlier matches, to find one that includes another without comparing all.
+
+    Each match is stored under one property that every included match must have: a literal beginning of the path, a
+    header, a method, a port. Only ``add`` changes the index.
+    """
+
+    def __init__(self) -> None:
+        self._filed: dict[object, list[tuple[CoveredMatch, Place]]] = {}
+        self.comparisons = 0
+
+    def add(self, taken: CoveredMatch, place: Place) -> None:
+        """Adds a match."""
+        key = min(_needs(taken), key=lambda each: len(self._filed.get(each, ())))
+        self._filed.setdefault(key, []).append((taken, place))
+
+    def covering(self, taken: CoveredMatch) -> Place | None:
+        """An earlier match that includes everything of this one."""
+        for key in _has(taken):
+            for other, place in self._filed.get(key, ()):
+                if self.comparisons >= MOST_COMPARISONS:
+                    return None
+                self.comparisons += 1
+                if other.covers(taken):
+                    return place
+        return None
+
+
+def _needs(taken: CoveredMatch) -> list[object]:
+    """The properties that every match included in this one must have.
+
+    Each of them is a possible key of the index.
+    """
+    found: list[object] = []
+    if taken.path.kind is not Kind.ANY:
+        literal = taken.path.literal
+        exact = taken.path.kind is Kind.EXACT
+        found.append(("path", literal.lower()) if exact else ("begins", literal.lower()))
+    for kind, texts in (("header", taken.headers), ("query", taken.query)):
+        for name, text in texts.items():
+            found.append((kind, name, text.literal) if text.kind is Kind.EXACT else (kind, name))
+    if taken.method.kind is Kind.EXACT:
+        found.append(("method", taken.method.value))
+    if taken.port:
+        found.append(("port", taken.port))
+    found += [("name", name) for name in taken.server_names[:1] if len(taken.server_names) == 1 and name[0] != "*"]
+    return found or [()]
+
+
+def _has(taken: CoveredMatch) -> Iterator[object]:
+    """All keys under which a match that includes this one may be stored."""
+    literal = taken.path.literal.lower()
+    if taken.path.kind is Kind.EXACT:
+        yield ("path", literal)
+    if taken.path.kind is not Kind.ANY:
+        yield from (("begins", literal[:length]) for length in range(len(literal) + 1))
+    for kind, texts in (("header", taken.headers), ("query", taken.query)):
+        for name, text in texts.items():
+            yield (kind, name)
+            if text.kind is Kind.EXACT:
+                yield (kind, name, text.literal)
+    if taken.method.kind is Kind.EXACT:
+        yield ("method", taken.method.value)
+    if taken.port:
+        yield ("port", taken.port)
+    yield from (("name", name) for name in taken.server_names)
+    yield ()
+
+
+def shadowed_rules(facts: AnalyzerContext) -> Iterable[Finding]:
+    """Finds rules and matches of VirtualServices that earlier ones include."""
+    for document in facts.all(VirtualService):
+        yield from findings_of(document, shadowed(document))
+
+
+def shadowed(document: Document) -> Iterator[Problem]:
+    """The rules and matches of one VirtualService that no request reaches."""
+    service: VirtualService = document.resource
+    lists: tuple[tuple[str, Sequence[Route]], ...] = (
+        ("http", service.http),
+        ("tls", service.tls),
+        ("tcp", service.tcp),
+    )
+    if not any(len(routes) > 1 or any(len(route.match) > 1 for route in routes) for _, routes in lists):
+        return
+    found = [problem for kind, routes in lists for problem in _of_list(document, routes, ("spec", kind))]
+    if found:
+        # Istio's codes are computed last, because mostly there is nothing to report.
+        said = {problem.path for problem in unreachable(document)}
+        yield from (problem for problem in found if problem.path not in said and problem.path[:3] not in said)
+
+
+def _of_list(document: Document, routes: Sequence[Route], path: Path) -> Iterator[Problem]:
+    earlier = EarlierMatchIndex()
+    for index, route in enumerate(routes):
+        here = (*path, index)
+        matches = covered_matches_of_route(route, document)
+        covers = [earlier.covering(taken) for taken in matches]
+        if all(covers):
+            yield _of_rule(here, route, routes, [place for place in covers if place is not None])
+        elif route.match:
+            yield from _of_matches(here, routes, matches, covers)
+        if isinstance(route, HTTPRoute) and route.delegate is not None:
+            continue  # It includes only the requests of its delegate, and that may be none.
+        for at, taken in enumerate(matches):
+            earlier.add(taken, Place(index, at if route.match else -1))
+
+
+def covered_matches_of_route(route: Route, document: Document) -> list[CoveredMatch]:
+    """The requests that each match of a rule includes. A rule without matches includes everything."""
+    service: VirtualService = document.resource
+    if isinstance(route, HTTPRoute):
+        matches = route.match or (HTTPMatchRequest(),)
+        return [covered_http_match(match, service.gateways, document.namespace) for match in matches]
+    if not route.match:
+        return [covered_http_match(HTTPMatchRequest(), service.gateways, document.namespace)]
+    return [covered_connection_match(match, service.gateways, document.namespace) for match in route.match]
+
+
+def _of_rule(path: Path, route: Route, routes: Sequence[Route], places: Sequence[Place]) -> Problem:
+    rules = sorted({place.rule for place in places})
+    index = path[-1]
+    named = " and ".join(f"rule {number}{_named(routes[number])}" for number in rules)
+    verb = "matches" if len(rules) == 1 else "match"
+    hint = _word_boundary(route, routes, places)
+    return meshd_problem(
+        SHADOWED_RULE,
+        path,
+        f"rule {index}{_named(route)} is never used: {named} before it {verb} all its requests{hint}; "
+        f"put it before {'that one' if len(rules) == 1 else 'those'}, or remove it",
+    )
+
+
+def _of_matches(
+    path: Path,
+    routes: Sequence[Route],
+    matches: Sequence[CoveredMatch],
+    covers: Sequence[Place | None],
+) -> Iterator[Problem]:
+    route = routes[int(path[-1])]
+    own = EarlierMatchIndex()
+    if len(matches) == 1 and covers[0] is None:
+        return
+    for at, (taken, place) in enumerate(zip(matches, covers, strict=True)):
+        here = (*path, "match", at)
+        found = place or own.covering(taken)
+        own.add(taken, Place(int(path[-1]), at))
+        if found is None:
+            continue
+        if found.rule == path[-1]:
+            why = f"match {found.match} of the same rule includes all its requests; remove one of the two"
+        else:
+            hint = _word_boundary(route, routes, [found], at)
+            why = (
+                f"the earlier rule {found.rule}{_named(routes[found.rule])} matches all its requests{hint}; put "
+                "this rule before that one, or remove the match"
+            )
+        yield meshd_problem(SHADOWED_MATCH, here, f"match {at} of rule {path[-1]} is never used: {why}")
+
+
+def _named(route: Route) -> str:
+    return f' "{route.name}"' if isinstance(route, HTTPRoute) and route.name else ""
+
+
+def _word_boundary(route: Route, routes: Sequence[Route], places: Sequence[Place], only: int | None = None) -> str:
+    """An explanation if a prefix includes a path only because of the same first letters: ``/foo`` includes ``/foobar``."""
+    if not isinstance(route, HTTPRoute):
+        return ""
+    for place in places:
+        other = routes[place.rule]
+        if not isinstance(other, HTTPRoute) or place.match < 0 or place.match >= len(other.match):
+            continue
+        uri = other.match[place.match].uri
+        prefix = uri.prefix if uri is not None else None
+        for at, match in enumerate(route.match):
+            mine = (match.uri.exact or match.uri.prefix) if match.uri is not None else None
+            wanted = only is None or at == only
+            if wanted and prefix and mine and mine.startswith(prefix) and not _at_boundary(prefix, mine):
+                return f' (the prefix "{prefix}" also matches "{mine}", because a prefix need not end at a slash)'
+    return ""
+
+
+def _at_boundary(prefix: str, path: str) -> bool:
+    return prefix.endswith("/") or len(path) == len(prefix) or path[len(prefix)] in "/?"

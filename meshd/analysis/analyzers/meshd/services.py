@@ -1,0 +1,368 @@
+"""Services and ServiceEntries: hosts and addresses that are defined twice, services with two kinds of routes or without endpoints, and ports that do not work. Pure.
+
+A Kubernetes Service has priority over a ServiceEntry with the same host, then the older resource. Each address and
+port has one listener. Source: Istio's ``pilot/pkg/serviceregistry/aggregate`` and ``core/listener.go``.
+
+Istio has its own code for port names without a protocol. This module reports only the ports that cause failures.
+Source: Istio's page on server-first protocols.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+import attrs
+
+from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.index import WORKLOAD_KINDS, destinations
+from meshd.config.kinds.networking.entries import ServiceEntry, WorkloadEntry
+from meshd.config.kinds.networking.virtual_service import VirtualService
+from meshd.config.kinds.problems import Level, Problem
+from meshd.config.model.discovery.services import Protocol, Service, Source, from_kubernetes, protocol_of
+from meshd.config.model.discovery.workloads import (
+    APP_PORT,
+    Workload,
+    WorkloadIndex,
+    backends_of_workloads,
+    from_document,
+)
+from meshd.config.model.findings import Finding
+from meshd.config.model.hosts import visible
+from meshd.config.model.resource import NamedResource
+from meshd.config.model.routing.rules import MESH, gateways_of
+from meshd.config.yaml.document import Document, Path
+
+# Finds ServiceEntries that conflict with others or with Services: a host or an address twice, and short hosts.
+
+OVERLAP: Final = "MD0038"
+SHORT_HOST: Final = "MD0039"
+SHARED_ADDRESS: Final = "MD0040"
+
+
+def overlaps(facts: AnalyzerContext) -> Iterable[Finding]:
+    """Finds hosts that are declared twice, and hosts without a domain."""
+    declared: dict[str, list[Document]] = {}
+    for document in facts.all(ServiceEntry):
+        for host in dict.fromkeys(document.resource.hosts):
+            declared.setdefault(host, []).append(document)
+    for document in facts.all(ServiceEntry):
+        problems: list[Problem] = []
+        for index, host in enumerate(document.resource.hosts):
+            if "." not in host and ":" not in host and host != "*":
+                problems.append(_short(facts, document, host, index))
+            problems += _beside_service(facts, document, host, index)
+            problems += _beside(document, host, index, declared[host])
+        yield from findings_of(document, problems)
+
+
+def _short(facts: AnalyzerContext, document: Document, host: str, index: int) -> Problem:
+    full = facts.hosts.resolve(host, document.namespace)
+    return meshd_problem(
+        SHORT_HOST,
+        ("spec", "hosts", index),
+        f'the short host "{host}" is used literally, but rules with "{host}" mean {full} and do not find '
+        f'it: write the host with its domain, as in "{full}"',
+        at_value=True,
+    )
+
+
+def _beside_service(facts: AnalyzerContext, document: Document, host: str, index: int) -> Iterator[Problem]:
+    """A Kubernetes Service with the same host, which has priority."""
+    for service in facts.mesh.by_host.get(host, ()):
+        if service.registry and _meet(document, service.export_to, service.namespace):
+            yield meshd_problem(
+                OVERLAP,
+                ("spec", "hosts", index),
+                f"Service {service.namespace}/{service.name} has the same host {host} and has priority: where "
+                "both are visible, its endpoints and settings apply, not these; remove one of them, or use a "
+                "WorkloadEntry that the Service selects",
+                at_value=True,
+            )
+            return
+
+
+def _meet(document: Document, export_to: tuple[str, ...], owner: str) -> bool:
+    """Whether some namespace sees both."""
+    entry: ServiceEntry = document.resource
+    spaces = {document.namespace, owner, *entry.exportTo, *export_to} - {".", "~", "*"}
+    everywhere = all(not each or "*" in each for each in (entry.exportTo, export_to))
+    return everywhere or any(
+        visible(entry.exportTo, document.namespace, space) and visible(export_to, owner, space) for space in spaces
+    )
+
+
+def _beside(document: Document, host: str, index: int, declared: list[Document]) -> Iterator[Problem]:
+    """An older ServiceEntry of the same host with different settings."""
+    if len(declared) < 2:
+        return
+    first = min(declared, key=lambda each: each.seniority)
+    if first is document or not _meet(document, first.resource.exportTo, first.namespace):
+        return
+    differing = _differences(document.resource, first.resource)
+    if differing:
+        verb = "applies" if len(differing) == 1 else "apply"
+        yield meshd_problem(
+            OVERLAP,
+            ("spec", "hosts", index),
+            f"ServiceEntry {first.namespace}/{first.name} ({first.origin}) has the same host {host} and is "
+            f"older (or first by name): where both are visible, its {' and '.join(differing)} {verb}, not "
+            "those written here; merge the two",
+            at_value=True,
+        )
+
+
+def _differences(one: ServiceEntry, other: ServiceEntry) -> list[str]:
+    """Settings of which a host has only one.
+
+    Ports and addresses are merged; Istio has its own code for different protocols.
+    """
+    return [name for name in ("resolution", "location") if getattr(one, name) != getattr(other, name)]
+
+
+def shared_addresses(facts: AnalyzerContext) -> Iterable[Finding]:
+    """Finds an address and TCP port that belong to two hosts. Only one of them gets the connections."""
+    claims: dict[tuple[str, int], list[Service]] = {}
+    for service in facts.mesh.services:
+        for port in service.ports:
+            if port.protocol is Protocol.TCP:
+                for address in filter(None, service.addresses_at(port.number)):
+                    claims.setdefault((address, port.number), []).append(service)
+    for document in facts.all(ServiceEntry):
+        yield from findings_of(document, _shared(document, claims))
+
+
+def _shared(document: Document, claims: dict[tuple[str, int], list[Service]]) -> Iterator[Problem]:
+    entry: ServiceEntry = document.resource
+    for index, address in enumerate(entry.addresses):
+        for port in entry.ports:
+            if protocol_of(port.number, "", port.protocol) is not Protocol.TCP:
+                continue
+            others = claims.get((address, port.number), [])
+            first = others[0] if len(others) > 1 else None
+            if first is None or first.host in entry.hosts or not _meet(document, first.export_to, first.namespace):
+                continue
+            yield meshd_problem(
+                SHARED_ADDRESS,
+                ("spec", "addresses", index),
+                f"connections to {address} port {port.number} go to {first.host} (namespace {first.namespace}), "
+                "which is older, because a proxy cannot distinguish the two hosts on a TCP port; give each host "
+                "its own address or port",
+                at_value=True,
+            )
+            break
+
+
+# Finds Services whose TCP connections a sidecar cannot distinguish.
+
+SHARED_TCP_PORT: Final = "MD0145"
+OUTSIDE_KUBERNETES: Final = frozenset({"WorkloadEntry", "WorkloadGroup", "ServiceEntry"})
+"""Kinds that describe workloads on machines."""
+
+
+def shared_tcp_ports(facts: AnalyzerContext) -> Iterable[Finding]:
+    """Finds Services without an address that have the same TCP port as another one.
+
+    In a Kubernetes cluster every Service gets its own address, so files with pods or namespaces are not checked. Files
+    with only Services may be for a cluster, too.
+    """
+    described = {known.document.kind for known in facts.pods.everything if known.document is not None}
+    if facts.namespaces or described - OUTSIDE_KUBERNETES:
+        return
+    claims: dict[int, dict[tuple[str, str], Service]] = {}
+    for service in sorted(facts.mesh.services, key=lambda each: each.host):
+        if service.registry and service.source is Source.WORKLOADS and not (service.headless or service.addresses):
+            for port in service.ports:
+                if port.protocol is Protocol.TCP:
+                    claims.setdefault(port.number, {})[service.namespace, service.name] = service
+    certain = not facts.complete or bool(facts.all(WorkloadEntry))
+    for document in facts.kind("Service"):
+        # A registered Service is often called by `--bind`, which does not need an address.
+        level = Level.WARNING if certain and document.marks is not None else Level.INFO
+        problems = _same_tcp_port(document, claims)
+        yield from findings_of(document, (attrs.evolve(each, level=level) for each in problems))
+
+
+def _same_tcp_port(document: Document, claims: dict[int, dict[tuple[str, str], Service]]) -> Iterator[Problem]:
+    for index, port in enumerate(document.resource.ports):
+        rivals = claims.get(port.port, {})
+        own = rivals.get((document.namespace, document.name))
+        if own is None:
+            continue
+        # The sidecar uses the first host in alphabetical order.
+        seen = (each for each in rivals.values() if visible(each.export_to, each.namespace, own.namespace))
+        first = next(seen, own)
+        if first is own:
+            continue
+        yield meshd_problem(
+            SHARED_TCP_PORT,
+            ("spec", "ports", index),
+            f"{first.name} (namespace {first.namespace}) has the same TCP port {port.port}, and neither Service has an "
+            "address: outside Kubernetes, a sidecar that captures connections sends those for "
+            f"{own.name} to {first.name}; give one of them another port, set clusterIP, or start the sidecars with --dns",
+        )
+
+
+# Finds service ports without an application, and ports on which client and server wait for each other.
+
+SERVER_FIRST: Final = "MD0058"
+ANOTHER_PORT: Final = "MD0093"
+
+NUMBERS: Final = {
+    21: "FTP",
+    22: "SSH",
+    23: "Telnet",
+    110: "POP3",
+    119: "NNTP",
+    143: "IMAP",
+    587: "SMTP",
+    2525: "SMTP",
+    3307: "MySQL",
+    5900: "VNC",
+    33060: "MySQL",
+}
+"""Ports of protocols in which the server sends first, except those without protocol detection (25, 53, 3306, 27017)."""
+
+NAMES: Final = ("ftp", "ssh", "sftp", "telnet", "smtp", "pop3", "imap", "nntp", "vnc", "mysql", "mariadb", "percona")
+"""Usual names of such ports, if the name is not a known protocol."""
+
+
+def server_first(facts: AnalyzerContext) -> Iterable[Finding]:
+    """Finds ports with protocol detection whose server sends first."""
+    for document in facts.kind("Service"):
+        ports = from_kubernetes(document).ports
+        numbers = [port.port for port in document.resource.ports]
+        said = [
+            (numbers.index(port.number), port.number, port.name) for port in ports if port.protocol is Protocol.AUTO
+        ]
+        yield from findings_of(document, _server_first(document, said))
+    for document in facts.all(ServiceEntry):
+        listed = [
+            (index, port.number, port.name)
+            for index, port in enumerate(document.resource.ports)
+            if protocol_of(port.number, "", port.protocol) is Protocol.AUTO
+        ]
+        yield from findings_of(document, _server_first(document, listed))
+
+
+def _server_first(document: Document, ports: Iterable[tuple[int, int, str]]) -> Iterable[Problem]:
+    for index, number, name in ports:
+        spoken = NUMBERS.get(number) or next((each for each in NAMES if each in name.lower().split("-")), "")
+        if spoken:
+            path: Path = ("spec", "ports", index)
+            yield meshd_problem(
+                SERVER_FIRST,
+                path,
+                f"connections to port {number} hang: in {spoken} the server sends first, but the proxy waits for data of the client to detect the protocol; "
+                f'name the port "tcp-{name or spoken.lower()}" or set '
+                f"{'appProtocol: tcp' if document.kind == 'Service' else 'protocol: TCP'}",
+            )
+
+
+def workload_port_mismatches(facts: AnalyzerContext) -> Iterable[Finding]:
+    """Finds Services that do not have the port at which the application of a registered workload listens."""
+    # The health of the workload does not matter for its port.
+    registered = [
+        attrs.evolve(from_document(each), unwell="")
+        for each in facts.all(WorkloadEntry)
+        if APP_PORT in each.annotations
+    ]
+    index = WorkloadIndex(registered)
+    for document in facts.kind("Service") if registered else ():
+        service = from_kubernetes(document)
+        missed = [
+            workload
+            for workload in index.select(service.namespace, service.selector)
+            if not any(backends for _, backends in backends_of_workloads(service, (workload,)))
+        ]
+        if missed and service.ports:
+            yield from findings_of(document, [_at_other_ports(missed, [port.target for port in service.ports])])
+
+
+def _at_other_ports(missed: list[Workload], targets: list[int | str]) -> Problem:
+    first = min(missed, key=lambda each: each.name)
+    more = f" (and {len(missed) - 1} more)" if len(missed) > 1 else ""
+    return meshd_problem(
+        ANOTHER_PORT,
+        ("spec", "ports"),
+        f"this Service sends no requests to {first.name}{more}: that application listens on port "
+        f"{first.app_port}, but the Service has the target port {' and '.join(map(str, targets))}; start "
+        "the application there (several on one machine: at 127.0.0.1, 127.0.0.2 ...), or set its port "
+        "as targetPort",
+    )
+
+
+# Finds services whose routes are defined twice: in a VirtualService and in routes of the Gateway API.
+
+SAME_HOST: Final = "MD0095"
+
+
+def services_with_two_kinds_of_routes(facts: AnalyzerContext) -> Iterable[Finding]:
+    """Finds hosts of VirtualServices for sidecars that an HTTPRoute or GRPCRoute also has."""
+    routes = {
+        host: rule
+        for rule in reversed(facts.mesh.virtual_services)
+        if rule.gateway_api and rule.resource.http and MESH in gateways_of(rule)
+        for host in rule.resource.hosts
+    }
+    for document in facts.all(VirtualService) if routes else ():
+        service: VirtualService = document.resource
+        if service.http and (not service.gateways or MESH in service.gateways):
+            yield from findings_of(document, _rivals(facts, document, routes))
+
+
+def _rivals(
+    facts: AnalyzerContext, document: Document, routes: dict[str, NamedResource[VirtualService]]
+) -> Iterator[Problem]:
+    for index, written in enumerate(document.resource.hosts):
+        host = facts.hosts.resolve(written, document.namespace)
+        route = routes.get(host)
+        if route is not None:
+            yield meshd_problem(
+                SAME_HOST,
+                ("spec", "hosts", index),
+                f"{route} is also for {host}, and each caller uses only one of the two: in namespace "
+                f"{route.namespace} the {route.kind}, elsewhere the older one; put all rules into one of them",
+                at_value=True,
+            )
+
+
+SERVICE_WITHOUT_ENDPOINTS: Final = "MD0037"
+
+
+def without_endpoints(facts: AnalyzerContext) -> Iterable[Finding]:
+    """Finds services with routes that select no known workload."""
+    if facts.lost(*WORKLOAD_KINDS):
+        return
+    wanted = {
+        facts.hosts.resolve(target.host, document.namespace)
+        for document in facts.all(VirtualService)
+        for _, target in destinations(document.resource)
+    }
+    lost = {
+        (service.namespace, service.name)
+        for host in wanted
+        for service in facts.mesh.by_host.get(host, ())
+        if service.registry and service.source is Source.WORKLOADS and _selects_nothing(facts, service)
+    }
+    for document in facts.kind("Service"):
+        if (document.namespace, document.name) in lost:
+            labels = ", ".join(f"{key}={value}" for key, value in sorted(document.resource.selector.items()))
+            yield from findings_of(
+                document,
+                [
+                    meshd_problem(
+                        SERVICE_WITHOUT_ENDPOINTS,
+                        ("spec", "selector"),
+                        f"requests to this Service get 503: no known workload in namespace {document.namespace} has the "
+                        f"labels {labels}; correct the selector or the labels",
+                    )
+                ],
+            )
+
+
+def _selects_nothing(facts: AnalyzerContext, service: Service) -> bool:
+    if not service.selector or not facts.workloads.knows(service.namespace):
+        return False
+    backends = facts.mesh.backends.get((service.host, service.namespace), ())
+    return not facts.workloads.of_service(service) and not any(each for _, each in backends)

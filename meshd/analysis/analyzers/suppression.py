@@ -1,0 +1,70 @@
+"""Findings that the user suppresses, with a command-line option or with an annotation on the resource. Pure.
+
+There are two ways, both from istioctl: ``-S CODE=RESOURCE`` for one run, and the annotation
+``galley.istio.io/analyze-suppress`` on a resource, which contains codes separated by commas, or ``*``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from fnmatch import fnmatchcase
+
+import attrs
+
+from meshd.analysis.analyzers.istio.annotations import SUPPRESS
+from meshd.config.model.codes import CODES
+from meshd.config.model.findings import Finding
+from meshd.config.yaml.document import Document
+from meshd.errors import ConfigError
+
+
+@attrs.frozen
+class Suppression:
+    """The findings of a code for some resources. Both may contain ``*``."""
+
+    code: str
+    resource: str = "*"
+
+    @classmethod
+    def parse(cls, text: str) -> Suppression:
+        """Reads a value such as ``IST0118=Service default/*``. Without ``=``, it applies to all resources.
+
+        Raises:
+            ConfigError: The text contains no code.
+        """
+        code, _, resource = text.partition("=")
+        code, resource = code.strip().upper(), resource.strip() or "*"
+        if not any(fnmatchcase(known, code) for known in CODES):
+            raise ConfigError(
+                f"{text!r} suppresses nothing: expected CODE=KIND NAMESPACE/NAME, as in IST0118=Service */*"
+            )
+        return cls(code, resource)
+
+    def covers(self, finding: Finding) -> bool:
+        """Whether it applies to this finding."""
+        if not fnmatchcase(finding.code, self.code):
+            return False
+        return any(fnmatchcase(each, self.resource) for each in _names(finding.resource))
+
+
+def _names(resource: str) -> tuple[str, ...]:
+    """A resource as meshd writes it, ``Pod default/x``, and as older releases of istioctl do, ``Pod x.default``."""
+    kind, _, name = resource.partition(" ")
+    namespace, slash, plain = name.partition("/")
+    return (resource, f"{kind} {plain}.{namespace}") if slash else (resource,)
+
+
+def suppressions_from_annotations(documents: Iterable[Document]) -> dict[str, frozenset[str]]:
+    """The codes that each resource suppresses, by the name of the resource in findings."""
+    found: dict[str, frozenset[str]] = {}
+    for document in documents:
+        said = document.annotations.get(SUPPRESS)
+        if said:
+            found[str(document.key)] = frozenset(code.strip() for code in said.split(","))
+    return found
+
+
+def is_suppressed_by_annotation(finding: Finding, by_annotation: Mapping[str, frozenset[str]]) -> bool:
+    """Whether the resource itself suppresses a finding."""
+    codes = by_annotation.get(finding.resource, frozenset())
+    return "*" in codes or finding.code in codes

@@ -1,0 +1,355 @@
+"""The fields that `meshd describe` returns for a service or workload, and their output as text. Pure.
+
+The field ``file`` is always ``file:line``, "" if it is unknown.
+
+Names may come from untrusted clients, so all text is made printable.
+"""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+import attrs
+
+from meshd.text import printable
+
+# The description of a service or a workload. Pure values, with the types of JSON.
+
+LOOKED_AT = "detected automatically"
+"""The protocol of a port without a declared one."""
+
+
+@attrs.frozen
+class PortLine:
+    """A port of a service, and the workload ports behind it."""
+
+    port: int
+    name: str = ""
+    protocol: str = ""
+    target: str = ""
+
+
+@attrs.frozen
+class EndpointEjection:
+    """A proxy that has ejected an endpoint, the reason, and for how many more seconds."""
+
+    by: str
+    why: str
+    seconds: int
+
+
+@attrs.frozen
+class EndpointLine:
+    """The addresses at which callers reach a workload: one for each port. An unhealthy workload has none."""
+
+    name: str
+    """The name that callers see. Pods of one Deployment share it."""
+    address: str
+    version: str = ""
+    locality: str = ""
+    account: str = ""
+    ejected: tuple[EndpointEjection, ...] = ()
+    cluster: str = ""
+    """The cluster, if the mesh has several."""
+
+
+@attrs.frozen
+class WorkloadLine:
+    """A workload of the service."""
+
+    name: str
+    namespace: str = ""
+    address: str = ""
+    """"" if no resource contains it."""
+    labels: dict[str, str] = attrs.field(factory=dict)
+    service_account: str = ""
+    locality: str = ""
+    sidecar: bool = True
+    trouble: str = ""
+    """Why it gets no requests; "" if it does."""
+    ejected: str = ""
+    """The proxies that have ejected it, and their reasons."""
+    status: str = ""
+    """The state of its proxy in ``proxy-status``."""
+    certificate_expiry: float = 0.0
+    """Seconds since the epoch, 0 if unknown."""
+    cluster: str = ""
+    """The cluster, if the mesh has several."""
+
+
+@attrs.frozen
+class ShareLine:
+    """A share of a route's requests."""
+
+    cluster: str
+    percent: float
+
+
+@attrs.frozen
+class RouteLine:
+    """What a proxy does with requests that match a route."""
+
+    at: str
+    """``sidecars``, or the workload of a running gateway."""
+    hosts: tuple[str, ...]
+    match: str
+    to: tuple[ShareLine, ...] = ()
+    instead: str = ""
+    """The response, if no upstream gets the request."""
+    resource: str = ""
+    """The resource that sets it; "" for the default."""
+    file: str = ""
+    faults: tuple[str, ...] = ()
+    """The injected faults."""
+
+
+@attrs.frozen
+class RuleLine:
+    """A rule for requests. The first one that matches applies."""
+
+    match: str
+    to: str
+    file: str = ""
+    faults: tuple[str, ...] = ()
+    """The injected faults."""
+    timeout: float = 0.0
+    """Seconds, 0 for none."""
+    retries: str = ""
+    """The number and the conditions; "" for Istio's default."""
+
+
+@attrs.frozen
+class RoutingLine:
+    """A resource with routes. ``gateways`` is set if it applies to gateways instead of sidecars."""
+
+    resource: str
+    file: str = ""
+    gateways: tuple[str, ...] = ()
+    hosts: tuple[str, ...] = ()
+    rules: tuple[RuleLine, ...] = ()
+
+
+@attrs.frozen
+class SubsetLine:
+    """A subset, and its number of workloads."""
+
+    name: str
+    labels: dict[str, str] = attrs.field(factory=dict)
+    workloads: int = 0
+
+
+@attrs.frozen
+class DestinationLine:
+    """A DestinationRule. The first one with a policy for all subsets applies."""
+
+    resource: str
+    file: str = ""
+    subsets: tuple[SubsetLine, ...] = ()
+    settings: tuple[str, ...] = ()
+    """The settings for all subsets: ``loadBalancer``, ``outlierDetection``."""
+
+
+@attrs.frozen
+class MutualLine:
+    """The mTLS mode of a port of the workloads, and the resource that sets it."""
+
+    port: int
+    mode: str
+    resource: str = ""
+    file: str = ""
+
+
+@attrs.frozen
+class PolicyLine:
+    """A policy of the workloads. ``only``: the workloads to which it applies, () for all."""
+
+    resource: str
+    does: str
+    file: str = ""
+    only: tuple[str, ...] = ()
+    whom: tuple[str, ...] = ()
+    """All workloads to which it applies, by the names of their endpoints."""
+
+
+@attrs.frozen
+class Description:
+    """The complete description. Lists are in the order of their priority."""
+
+    kind: str
+    """``Service``, ``ServiceEntry``, ``workload``, or ``gateway`` for a running one without a resource."""
+    name: str
+    namespace: str = ""
+    file: str = ""
+    services: tuple[str, ...] = ()
+    """For a workload: the services that select it."""
+    surprises: tuple[str, ...] = ()
+    """Facts that a reader may not expect."""
+    ports: tuple[PortLine, ...] = ()
+    workloads: tuple[WorkloadLine, ...] = ()
+    endpoints: tuple[EndpointLine, ...] = ()
+    routing: tuple[RoutingLine, ...] = ()
+    """By resource."""
+    routes: tuple[RouteLine, ...] = ()
+    """As proxies have them: the routes of sidecars, then those of the running gateways."""
+    destinations: tuple[DestinationLine, ...] = ()
+    mutual_tls: tuple[MutualLine, ...] = ()
+    authentications: tuple[PolicyLine, ...] = ()
+    """The PeerAuthentications of its workloads. ``mutual_tls`` has the resulting modes."""
+    policies: tuple[PolicyLine, ...] = ()
+    findings: tuple[dict[str, str], ...] = ()
+    """The findings, as ``meshd analyze -o json`` prints them."""
+
+    @property
+    def resources(self) -> frozenset[str]:
+        """The resources in the description."""
+        said = (self.routing, self.routes, self.destinations, self.mutual_tls, self.authentications, self.policies)
+        return frozenset(each.resource for lines in said for each in lines if each.resource)
+
+    def to_json(self) -> dict[str, Any]:
+        """The form for programs."""
+        return attrs.asdict(self)
+
+
+# Prints a description as text.
+
+LEAST_WIDTH = 60
+MOST_LINES = 20
+"""The most lines of one section. The page counts the rest."""
+HOUR = 3600.0
+
+
+def description_text(found: Description, width: int, now: float) -> Iterator[str]:
+    """The lines of the page.
+
+    Args:
+        found: The description.
+        width: Columns of the terminal.
+        now: Seconds since the epoch, to show how long certificates are valid.
+    """
+    width = max(width, LEAST_WIDTH)
+    yield from _wrapped(f"{found.kind} {found.name}{_at(found.file)}", "", width)
+    if found.services:
+        yield from _wrapped(f"serves {', '.join(found.services)}", "", width)
+    for title, lines in _sections(found, now):
+        listed = list(lines)
+        if not listed:
+            continue
+        yield ""
+        yield title
+        for line in listed[:MOST_LINES]:
+            depth = len(line) - len(line.lstrip())
+            yield from _wrapped(line.lstrip(), "  " + " " * depth, width)
+        if len(listed) > MOST_LINES:
+            yield f"  and {len(listed) - MOST_LINES} more (-o json shows all)"
+
+
+def _sections(found: Description, now: float) -> Sequence[tuple[str, Iterable[str]]]:
+    return (
+        ("Surprises", found.surprises),
+        ("Ports", (f"{each.port} {each.name or '-'}, {each.protocol}, to {each.target}" for each in found.ports)),
+        (
+            "Proxy" if found.kind in {"workload", "gateway"} else "Workloads",
+            (_workload(each, now) for each in found.workloads),
+        ),
+        ("Routes (the first match applies)", _routes(found.routing, gateways=False)),
+        ("From gateways", _routes(found.routing, gateways=True)),
+        ("Destination rules", _destinations(found)),
+        ("Mutual TLS", (*_mutual(found.mutual_tls), *_overruled(found))),
+        ("Policies, in the order in which proxies apply them", map(_policy, found.policies)),
+        (
+            "Findings",
+            (
+                f"{each['level'].lower()} {each['code']}: {each['message']}{_at(each['reference'])}"
+                for each in found.findings
+            ),
+        ),
+    )
+
+
+def _wrapped(text: str, indent: str, width: int) -> list[str]:
+    return textwrap.wrap(
+        printable(text),
+        width,
+        initial_indent=indent,
+        subsequent_indent=f"{indent}    ",
+        break_on_hyphens=False,
+    )
+
+
+def _at(file: str) -> str:
+    return f" ({file})" if file else ""
+
+
+def _workload(line: WorkloadLine, now: float) -> str:
+    version = line.labels.get("version", "")
+    left = line.certificate_expiry - now
+    certificate = "certificate has expired" if left <= 0 else f"certificate for {_duration(left)}"
+    said = (
+        f"version {version}"
+        if version and not line.name.startswith(f"{line.name.partition('-')[0]}-{version}")
+        else "",
+        f"as {line.service_account}" if line.service_account else "",
+        f"in {line.locality}" if line.locality else "",
+        f"cluster {line.cluster}" if line.cluster else "",
+        "" if line.sidecar else "no sidecar",
+        line.status,
+        certificate if line.certificate_expiry else "",
+        f"gets no requests: {line.trouble}" if line.trouble else "",
+        line.ejected,
+    )
+    return ", ".join((f"{line.name}{f' at {line.address}' if line.address else ''}", *filter(None, said)))
+
+
+def _duration(seconds: float) -> str:
+    return f"{seconds / HOUR:.0f} h" if seconds >= 2 * HOUR else f"{seconds / 60:.0f} min"
+
+
+def _routes(lines: Iterable[RoutingLine], *, gateways: bool) -> Iterator[str]:
+    for line in lines:
+        if bool(line.gateways) is not gateways:
+            continue
+        at = f" at {', '.join(line.gateways)}" if gateways else ""
+        hosts = f" for {', '.join(line.hosts)}" if line.hosts else ""
+        yield f"{line.resource}{at}{hosts}{_at(line.file)}"
+        for rule in line.rules:
+            yield f"  {_rule(rule)}{_at(rule.file)}"
+
+
+def _rule(rule: RuleLine) -> str:
+    timeout = f"timeout {rule.timeout:g} s" if rule.timeout else ""
+    retries = f"retries: {rule.retries}" if rule.retries else ""
+    return "; ".join(filter(None, (f"{rule.match} -> {rule.to}", *rule.faults, timeout, retries)))
+
+
+def _destinations(found: Description) -> Iterator[str]:
+    for rule in found.destinations:
+        settings = f", sets {', '.join(rule.settings)}" if rule.settings else ""
+        yield f"{rule.resource}{settings}{_at(rule.file)}"
+        for subset in rule.subsets:
+            labels = ", ".join(f"{key}={value}" for key, value in subset.labels.items())
+            count = "1 workload" if subset.workloads == 1 else f"{subset.workloads} workloads"
+            yield f"  {subset.name}: {labels or 'all'}, {count}"
+
+
+def _mutual(lines: Sequence[MutualLine]) -> Iterator[str]:
+    """One line for each resource that sets a mode, with the ports where the modes differ."""
+    alike: dict[tuple[str, str, str], list[int]] = {}
+    for line in lines:
+        alike.setdefault((line.mode, line.resource, line.file), []).append(line.port)
+    for (mode, resource, file), ports in alike.items():
+        where = f" at port {', '.join(map(str, dict.fromkeys(ports)))}" if len(alike) > 1 else ""
+        yield f"{mode}{where}, by {resource or 'default'}{_at(file)}"
+
+
+def _overruled(found: Description) -> Iterator[str]:
+    deciding = {line.resource for line in found.mutual_tls}
+    for line in found.authentications:
+        if found.mutual_tls and line.resource not in deciding:
+            yield f"without effect here: {_policy(line)}"
+
+
+def _policy(line: PolicyLine) -> str:
+    only = f", at {', '.join(line.only)} alone" if line.only else ""
+    return f"{line.resource}{f' {line.does}' if line.does else ''}{only}{_at(line.file)}"

@@ -1,0 +1,111 @@
+"""The description of one service that the console shows (`GET /debug/service`). Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import attrs
+
+from meshd.analysis.describe.format import (
+    LOOKED_AT,
+    Description,
+    DestinationLine,
+    EndpointLine,
+    MutualLine,
+    PortLine,
+    RouteLine,
+    WorkloadLine,
+)
+from meshd.analysis.describe.subject import of_gateway, of_service
+from meshd.analysis.describe.workloads import by_name
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.config.model.proxy import GATEWAY
+from meshd.protocol.messages.proxy import NodeStatus
+
+CALLERS = "callers"
+
+
+@attrs.frozen
+class ServedPort:
+    """A port of the service."""
+
+    number: int
+    name: str
+    protocol: str
+    target: str = ""
+
+
+@attrs.frozen
+class AppliedResource:
+    """A resource that applies, and to whom: ``callers``, or the names of endpoints."""
+
+    resource: str
+    file: str
+    whom: tuple[str, ...]
+    does: str = ""
+    everybody: bool = True
+    """The workloads to which it may apply."""
+
+
+@attrs.frozen
+class ServiceView:
+    """See ``GET /debug/service``."""
+
+    host: str
+    namespace: str
+    ports: tuple[ServedPort, ...]
+    endpoints: tuple[EndpointLine, ...]
+    routes: tuple[RouteLine, ...]
+    policies: tuple[AppliedResource, ...]
+    kind: str = ""
+    file: str = ""
+    surprises: tuple[str, ...] = ()
+    workloads: tuple[WorkloadLine, ...] = ()
+    destinations: tuple[DestinationLine, ...] = ()
+    mutual_tls: tuple[MutualLine, ...] = ()
+
+
+def service_view(
+    world: MeshConfiguration, host: str, namespace: str = "", nodes: Iterable[NodeStatus] = ()
+) -> ServiceView | None:
+    """The description of a service by its host, or of a running gateway by its workload.
+
+    If several services have the host, it is the one of the namespace, else the first. None: there is none.
+    """
+    services = world.mesh.by_host.get(host, ())
+    service = next((each for each in services if each.namespace == namespace), next(iter(services), None))
+    if service is not None:
+        return _portrait(of_service(world, service, by_name(nodes)), host)
+    gateways = (scope for scope in world.proxies if scope.kind == GATEWAY)
+    gateway = next((each for each in gateways if (each.name, each.namespace) == (host, namespace)), None)
+    return None if gateway is None else _portrait(of_gateway(world, gateway, by_name(nodes)), host)
+
+
+def _portrait(found: Description, host: str) -> ServiceView:
+    rules = (AppliedResource(each.resource, each.file, (CALLERS,)) for each in found.destinations)
+    policies = (*found.authentications, *found.policies)
+    return ServiceView(
+        host=host,
+        namespace=found.namespace,
+        ports=tuple(_port(each) for each in found.ports),
+        endpoints=found.endpoints,
+        routes=found.routes,
+        policies=(
+            *rules,
+            *(
+                AppliedResource(each.resource, each.file, each.whom, each.does, everybody=not each.only)
+                for each in policies
+            ),
+        ),
+        kind=found.kind,
+        file=found.file,
+        surprises=found.surprises,
+        workloads=found.workloads,
+        destinations=found.destinations,
+        mutual_tls=found.mutual_tls,
+    )
+
+
+def _port(line: PortLine) -> ServedPort:
+    protocol = "AUTO" if line.protocol == LOOKED_AT else line.protocol
+    return ServedPort(line.port, line.name, protocol, line.target)

@@ -1,0 +1,349 @@
+"""The configuration that an explanation uses: all resources with their file and line, the workloads, and the snapshots compiled from them. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from copy import copy
+from typing import Final
+
+import attrs
+
+from meshd.analysis.analyzers.istio.injection import AMBIENT, DATAPLANE_MODE, IGNORED_NAMESPACES, INJECTION, REVISION
+from meshd.analysis.explain.decision import ConnectionSecurity, Decision, DecisionStep, RouteTaken
+from meshd.config.compiler.clusters import rules_of
+from meshd.config.compiler.snapshot import ResultCache, compile_snapshot
+from meshd.config.compiler.view import ProxyView as Compilation
+from meshd.config.kinds.fields import Map
+from meshd.config.kinds.networking.entries import WorkloadEntry
+from meshd.config.kinds.networking.virtual_service import VirtualService
+from meshd.config.kinds.registry import GATEWAY_API
+from meshd.config.model.discovery.kubernetes import KnownWorkload, PodFacts, known_of, service_account_of
+from meshd.config.model.discovery.services import Service, Source
+from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.gateway_api import infrastructure
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.yaml.document import Document, Origin
+from meshd.protocol.messages.reports import Ejections
+from meshd.protocol.snapshot.cluster import Cluster
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.upstream.inbound import CALLED_HOST, with_original_destinations
+
+# Finds the file and line of a resource or rule: ``VirtualService default/reviews``, rule 1, is ``vs.yaml:12``.
+
+POLICY: Final = re.compile(r"ns\[([^\]]*)\]-policy\[([^\]]*)\]")
+"""The form of a policy's name in response code details."""
+
+CLOSURE: Final = re.compile(r"unenforced\[([^/]*)/(.*)\]")
+"""The same for a resource that meshd cannot carry out."""
+
+NAMED: Final = re.compile(r"([A-Z][A-Za-z]+) ([^\s/]+)/([^\s:,;]+)")
+"""The form of a resource's name everywhere else."""
+
+RULES: Final = {
+    ("VirtualService", "http"): ("spec", "http"),
+    ("VirtualService", "tls"): ("spec", "tls"),
+    ("VirtualService", "tcp"): ("spec", "tcp"),
+    ("AuthorizationPolicy", "http"): ("spec", "rules"),
+    ("RateLimit", "http"): ("spec", "limits"),
+    ("AccessList", "http"): ("spec", "entries"),
+    ("HeaderPolicy", "http"): ("spec", "rules"),
+    ("HTTPRoute", "http"): ("spec", "rules"),
+    ("Ingress", "http"): ("spec", "rules"),
+    ("GRPCRoute", "http"): ("spec", "rules"),
+    ("TLSRoute", "tls"): ("spec", "rules"),
+    ("TLSRoute", "tcp"): ("spec", "rules"),
+    ("TCPRoute", "tcp"): ("spec", "rules"),
+}
+
+OF_GATEWAY_API: Final = frozenset({"HTTPRoute", "GRPCRoute"})
+"""Kinds whose rules have ``matches``. Those of a VirtualService have a ``match``."""
+
+Path = tuple[str | int, ...]
+
+
+class ResourcePositions:
+    """The resources by kind and name. It never changes."""
+
+    def __init__(self, documents: Iterable[Document]) -> None:
+        self._documents: dict[tuple[str, str, str], Document] = {}
+        for document in documents:
+            key = (document.kind, document.namespace, document.name)
+            # The Gateway API has kinds with the same names. Istio's have priority.
+            if key not in self._documents or self._documents[key].key.group == GATEWAY_API:
+                self._documents[key] = document
+
+    def document(self, resource: str) -> Document | None:
+        """The resource of ``Kind namespace/name``."""
+        kind, _, name = resource.partition(" ")
+        namespace, _, name = name.partition("/")
+        return self._documents.get((kind, namespace, name))
+
+    def of(self, resource: str, *paths: Path) -> str:
+        """``file:line`` of the first existing path, else of the resource; "" if unknown."""
+        document = self.document(resource)
+        if document is None:
+            return ""
+        for path in paths:
+            if document.has(path):
+                return file_and_line(document.origin_of(path))
+        return file_and_line(document.origin)
+
+    def rule(self, resource: str, rule: int, match: int = -1, section: str = "http") -> str:
+        """``file:line`` of a resource's rule, or of a match block in it."""
+        kind = resource.partition(" ")[0]
+        at: Path = RULES.get((kind, section), ())
+        if rule < 0 or not at:
+            return self.of(resource)
+        at = (*at, rule)
+        matches = "matches" if kind in OF_GATEWAY_API else "match"
+        return self.of(resource, (*at, matches, match), at) if match >= 0 else self.of(resource, at)
+
+    def locate(self, decision: Decision) -> Decision:
+        """A decision with the place of everything that it names."""
+        route = decision.route
+        return attrs.evolve(
+            decision,
+            reason=POLICY.sub(r"AuthorizationPolicy \1/\2", decision.reason),
+            route=None if route is None else self._route(route),
+            mtls=self._mutual(decision.mtls),
+            steps=tuple(self._step(step) for step in decision.steps),
+        )
+
+    def _route(self, route: RouteTaken) -> RouteTaken:
+        return attrs.evolve(route, file=self.rule(route.resource, route.rule, route.match, route.section))
+
+    def _mutual(self, mutual: ConnectionSecurity) -> ConnectionSecurity:
+        if mutual.file:
+            return mutual
+        resource = mutual.resource or first_resource_name(mutual.because)
+        return attrs.evolve(mutual, resource=resource, file=self.of(resource)) if resource else mutual
+
+    def _step(self, step: DecisionStep) -> DecisionStep:
+        policy = POLICY.fullmatch(step.resource)
+        if policy is not None:
+            resource = f"AuthorizationPolicy {policy[1]}/{policy[2]}"
+            return attrs.evolve(step, resource=resource, file=self.rule(resource, step.rule))
+        closure = CLOSURE.fullmatch(step.resource)
+        if closure is not None:
+            resource = f"{closure[1]} {closure[2]}"
+            return attrs.evolve(step, resource=resource, rule=-1, file=self.of(resource))
+        if not step.resource or step.file:
+            return step
+        return attrs.evolve(step, file=self.rule(step.resource, step.rule, step.match, step.section))
+
+    def rules_of(self, resource: str) -> int:
+        """The number of HTTP rules of a VirtualService."""
+        document = self.document(resource)
+        spec = document.resource if document is not None else None
+        return len(spec.http) if isinstance(spec, VirtualService) else 0
+
+
+def file_and_line(origin: Origin) -> str:
+    """``file:line``."""
+    return f"{origin.file}:{origin.line}" if origin.line else origin.file
+
+
+def first_resource_name(text: str) -> str:
+    """The first ``Kind namespace/name`` in a sentence, "" if there is none."""
+    found = NAMED.search(text)
+    return f"{found[1]} {found[2]}/{found[3]}" if found else ""
+
+
+# The input of all explanations: the resources, their mesh, and the compiled snapshots.
+
+Labels = tuple[tuple[str, str], ...]
+
+MOST_SCOPES = 64
+"""The most snapshots in the cache. Users may ask for any number of namespaces and labels."""
+
+
+@attrs.frozen
+class RunningProxy:
+    """A running proxy by its name, and its ejected endpoints."""
+
+    name: str
+    scope: ProxyAttributes
+    ejections: Ejections
+
+
+@attrs.define(eq=False)
+class MeshConfiguration:
+    """The input for a set of resources. Several explanations share the compiled snapshots.
+
+    ``complete``: the resources come from a control plane, so a service without endpoints really has none. Files alone
+    seldom contain the addresses of pods.
+    """
+
+    documents: tuple[Document, ...]
+    mesh: Mesh
+    complete: bool = False
+    proxies: tuple[ProxyAttributes, ...] = ()
+    """The running proxies.
+
+    The control plane sets them, because no resource describes a client or a self-registered gateway.
+    """
+    witnesses: tuple[RunningProxy, ...] = ()
+    """The running proxies that have ejected an endpoint."""
+    trust_domain: str = "cluster.local"
+    """The trust domain of the mesh. Resources need not contain it; the control plane sets it."""
+    banned: Mapping[str, str] = attrs.field(factory=dict)
+    """Banned identities, with the reason."""
+    places: ResourcePositions = attrs.field(init=False)
+    _memo: ResultCache = attrs.field(factory=ResultCache, init=False)
+    _snapshots: dict[ProxyAttributes, Snapshot] = attrs.field(factory=dict, init=False)
+    _pods: PodFacts | None = attrs.field(default=None, init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.places = ResourcePositions(self.documents)
+
+    @classmethod
+    def of(cls, documents: Iterable[Document], *, complete: bool = False, home: str = "") -> MeshConfiguration:
+        """Creates the input from resources.
+
+        Files do not contain the resources that a controller creates. ``home``: see ``Mesh``.
+        """
+        found = tuple(documents)
+        if not complete:
+            found = (*found, *infrastructure.services(found))
+        return cls(found, Mesh.of(found, home=home), complete)
+
+    def separate(self) -> MeshConfiguration:
+        """A copy that another thread can use at the same time."""
+        twin = copy(self)
+        twin._memo, twin._snapshots = ResultCache(), {}
+        return twin
+
+    def with_mesh(self, mesh: Mesh) -> MeshConfiguration:
+        """The same resources and workloads with another mesh, for example one with only some of the services."""
+        twin = self.separate()
+        twin.mesh, twin._pods = mesh, self.pods
+        return twin
+
+    def changed(self, documents: tuple[Document, ...], mesh: Mesh) -> MeshConfiguration:
+        """The configuration after a change of the resources. ``mesh`` is the mesh of the new ones."""
+        found = MeshConfiguration(documents, mesh, self.complete, self.proxies, self.witnesses, self.trust_domain)
+        found.banned = self.banned
+        old, new = ({id(each): each for each in listed} for listed in (self.documents, documents))
+        different = [each for one, other in ((old, new), (new, old)) for at, each in one.items() if at not in other]
+        if not any(map(known_of, different)):
+            found._pods = self.pods
+        return found
+
+    @property
+    def pods(self) -> PodFacts:
+        """The workloads in the resources."""
+        if self._pods is None:
+            self._pods = PodFacts.of(self.documents)
+        return self._pods
+
+    def snapshot(self, scope: ProxyAttributes) -> Snapshot:
+        """The snapshot of a proxy."""
+        found = self._snapshots.get(scope)
+        if found is None:
+            if len(self._snapshots) >= MOST_SCOPES:
+                self._snapshots.clear()
+                self._memo = ResultCache()
+            found = compile_snapshot(self.mesh, scope, self._memo)
+            if scope.app_host == CALLED_HOST and not scope.app_ports:
+                # A sidecar with captured traffic makes the same change.
+                found = with_original_destinations(found)
+            self._snapshots[scope] = found
+        return found
+
+    def compilation(self, scope: ProxyAttributes) -> Compilation:
+        """The indexes that the compiler creates for a proxy."""
+        return Compilation(self.mesh, scope, self._memo)
+
+    def service(self, cluster: Cluster, scope: ProxyAttributes) -> Service | None:
+        """The service of a cluster, as a proxy sees it."""
+        return self.mesh.service(cluster.service, scope.namespace) if cluster.service else None
+
+    def subset_labels(self, service: Service, subset: str, scope: ProxyAttributes) -> Labels | None:
+        """The labels of a subset, None if there is no such subset."""
+        if not subset:
+            return ()
+        rules = rules_of(self.compilation(scope).destination_rules(service))
+        return next((tuple(each.labels.items()) for each in rules.subsets if each.name == subset), None)
+
+    def behind(self, service: Service, subset: Labels = ()) -> tuple[KnownWorkload, ...]:
+        """The workloads behind a service (and subset) in the resources, () if it selects none."""
+        if not service.selector:
+            return ()
+        found = self.pods.select(dict(service.selector), service.namespace)
+        return tuple(each for each in found if selects(subset, each.labels))
+
+    def endpoints_known(self, cluster: Cluster, scope: ProxyAttributes) -> bool:
+        """Whether a cluster without endpoints really has none."""
+        service = self.service(cluster, scope)
+        if self.complete or service is None or service.source is not Source.WORKLOADS:
+            return True
+        if any(backends for _, backends in self.mesh.backends.get((service.host, service.namespace), ())):
+            return True
+        if not service.selector:
+            # A ServiceEntry contains its endpoints. Those of a Service may be in other files.
+            return not service.registry
+        everyone = self.behind(service)
+        # Templates contain the labels of future pods.
+        return bool(everyone) and not self.behind(service, self.subset_labels(service, cluster.subset, scope) or ())
+
+
+# Data of workloads: their service account, their address, and whether they have a sidecar.
+
+INJECT: Final = "sidecar.istio.io/inject"
+TLS_MODE: Final = "security.istio.io/tlsMode"
+
+
+def account_of(known: KnownWorkload) -> str:
+    """The service account of a workload."""
+    resource = known.document.resource if known.document is not None else None
+    if isinstance(resource, WorkloadEntry):
+        return resource.serviceAccount
+    return service_account_of(known.spec)
+
+
+def address_of(known: KnownWorkload) -> str:
+    """The address of a workload, "" if no resource contains it."""
+    document = known.document
+    if document is None:
+        return ""
+    if isinstance(document.resource, WorkloadEntry):
+        return document.resource.address
+    return str(document.status.get("podIP") or "") if document.kind == "Pod" else ""
+
+
+def why_no_sidecar(world: MeshConfiguration, known: KnownWorkload) -> str:
+    """Why a workload has no sidecar and will get none; "" if it has one.
+
+    If the files do not have the Namespace of a future pod, it counts as one with injection.
+    """
+    document = known.document
+    if document is None or known.has_proxy:
+        return ""
+    if (known.labels.get(INJECT) or known.annotations.get(INJECT)) == "false":
+        return f"it has {INJECT}: false"
+    if isinstance(document.resource, WorkloadEntry):
+        mode = known.labels.get(TLS_MODE)
+        meshed = mode == "istio" if mode is not None else bool(document.resource.serviceAccount)
+        asks = "true" in (known.labels.get(INJECT), known.annotations.get(INJECT))
+        return "" if meshed or asks else f"its WorkloadEntry has no service account, or {TLS_MODE} is not istio"
+    if known.labels.get(TLS_MODE) == "istio":
+        return ""
+    if document.kind == "Pod" and document.status.get("podIP"):
+        return "its pod runs without one"
+    if known.spec.get("hostNetwork") is True or known.namespace in IGNORED_NAMESPACES:
+        return "pods with hostNetwork and those of Kubernetes itself get none"
+    return _why_not_injected(known, world.places.document(f"Namespace /{known.namespace}"))
+
+
+def _why_not_injected(known: KnownWorkload, namespace: Document | None) -> str:
+    """The rules of the selectors of the injection webhooks."""
+    labels = namespace.labels if namespace is not None else Map[str, str]()
+    if INJECTION in labels:
+        return "" if labels[INJECTION] == "enabled" else f"its namespace has {INJECTION}={labels[INJECTION]}"
+    if REVISION in labels or REVISION in known.labels or known.labels.get(INJECT) == "true":
+        return ""
+    if AMBIENT in (labels.get(DATAPLANE_MODE), known.labels.get(DATAPLANE_MODE)):
+        return "it relies on ambient mode, which meshd does not have"
+    return "" if namespace is None else f"its namespace does not have the label {INJECTION}=enabled"

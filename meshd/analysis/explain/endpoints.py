@@ -1,0 +1,313 @@
+"""The cluster and endpoints to which a proxy sends a request, and why it prefers some endpoints (priority, locality, zone). Pure."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import attrs
+
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.explain.decision import ConnectionSecurity, Decision, Preference, Verdict
+from meshd.analysis.explain.request import Call
+from meshd.analysis.explain.routing import end_decision
+from meshd.config.compiler.names import BLOCK_ALL
+from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.errors import ConfigError
+from meshd.exchange import ConnectionInfo
+from meshd.net.address import Address
+from meshd.net.http.headers import RequestHead
+from meshd.protocol.snapshot.cluster import (
+    Balancing,
+    Cluster,
+    Discovery,
+    Endpoint,
+    Hashing,
+    OutlierDetection,
+    TlsMode,
+    UpstreamTls,
+)
+from meshd.protocol.snapshot.matches import Direction, Recorder, Step
+from meshd.protocol.snapshot.names import BLACK_HOLE
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.capture.records import unreachable_port_reason
+from meshd.proxy.passthrough import parse_authority_address
+from meshd.proxy.reasons import blocked_host_reason, closed_connection_reason, missing_destination_reason
+from meshd.proxy.upstream.discovery import unknown_endpoint_reason, workload_name
+from meshd.proxy.upstream.hosts import no_endpoints_reason
+from meshd.proxy.upstream.weights import OVERPROVISIONING
+
+# Explains which endpoints of a cluster get requests if priorities, localities or zones matter.
+
+ENOUGH: Final = math.ceil(100 * 100 / OVERPROVISIONING)
+"""The percentage of healthy endpoints that is enough for the whole load: 72."""
+_NAMES: Final = ("region", "zone", "subzone")
+
+
+def preferences(cluster: Cluster, endpoints: Sequence[Endpoint]) -> tuple[Preference, ...]:
+    """The role of each group of endpoints; nothing if all have the same."""
+    if cluster.zones is None and not any(each.priority or each.locality_weight for each in endpoints):
+        return ()
+    groups: dict[tuple[int, str], list[Endpoint]] = {}
+    for each in endpoints:
+        groups.setdefault((each.priority, each.locality), []).append(each)
+    first = next(locality for priority, locality in sorted(groups) if not priority)
+    detection = cluster.outlier_detection
+    # With few endpoints, a small maxEjectionPercent never allows an ejection.
+    ejects = detection is not None and len(endpoints) * detection.max_ejection_percent >= 100
+    found = []
+    for (priority, locality), members in sorted(groups.items()):
+        whole = sum(group[0].locality_weight for (other, _), group in groups.items() if other == priority)
+        reasons = [_instead(priority, _difference(first, locality), ejects=ejects)] if priority else []
+        if members[0].locality_weight:
+            reasons.append(
+                f"{100 * members[0].locality_weight / whole:.3g} % of the requests {'then' if priority else ''}"
+            )
+        elif not priority and cluster.zones is not None:
+            own = locality == cluster.zones.here
+            reasons.append(
+                "the caller's own zone"
+                if own
+                else "gets the requests that exceed the capacity of the callers' own zones"
+            )
+        addresses = tuple(str(Address(each.host, each.port)) for each in members)
+        because = ", ".join(reason.strip() for reason in reasons) or "preferred"
+        found.append(Preference(addresses, locality, used=not priority, because=because))
+    return tuple(found)
+
+
+def with_excluded_localities(world: MeshConfiguration, scope: ProxyAttributes, decision: Decision) -> Decision:
+    """A decision that also shows the endpoints that the proxy did not get, because their localities get no share."""
+    cluster = next((each for each in world.snapshot(scope).clusters if each.name == decision.cluster), None)
+    service = world.service(cluster, scope) if cluster is not None else None
+    if cluster is None or service is None:
+        return decision
+    compilation = world.compilation(scope)
+    view = dict(compilation.views(service)).get(cluster.name)
+    if view is None or not view.shares:
+        return decision
+    labels = world.subset_labels(service, cluster.subset, scope) or ()
+    found: dict[str, list[str]] = {}
+    for backend in dict(world.mesh.backends[service.host, service.namespace]).get(cluster.port, ()):
+        address = str(Address(backend.host, backend.port))
+        if address not in decision.endpoints and selects(labels, backend.labels):
+            found.setdefault(backend.locality, []).append(address)
+    left = tuple(
+        Preference(tuple(addresses), locality, used=False, because="no share: distribute has other localities")
+        for locality, addresses in sorted(found.items())
+    )
+    if left and not decision.endpoints:
+        reason = f"distribute sends all requests to localities where {service.host} has no endpoint"
+        return attrs.evolve(decision, reason=reason, preferences=left)
+    return attrs.evolve(decision, preferences=(*decision.preferences, *left))
+
+
+def _instead(priority: int, difference: str, *, ejects: bool) -> str:
+    if not ejects:
+        # Unhealthy endpoints count until they are removed.
+        return f"{difference}, used if no earlier endpoint is left"
+    if priority > 1:
+        return f"{difference}, used if the earlier endpoints cannot carry the load"
+    return f"{difference}, used if fewer than {ENOUGH} % of the preferred endpoints are healthy"
+
+
+def _difference(first: str, locality: str) -> str:
+    """The difference to the locality of the preferred endpoints."""
+    one, other = ((*each.split("/"), "", "")[:3] for each in (first, locality))
+    named = (name for name, here, there in zip(_NAMES, one, other, strict=True) if here != there)
+    return f"another {name}" if (name := next(named, "")) else "fewer labels in common with the caller"
+
+
+# The upstream part of a decision: its cluster, the endpoints, and the TLS mode.
+
+UNAVAILABLE: Final = 503
+
+
+def select_endpoints(
+    snapshot: Snapshot,
+    info: ConnectionInfo,
+    decision: Decision,
+    record: Recorder,
+    endpoints_known: Callable[[Cluster], bool],
+) -> Decision:
+    """Adds endpoints and TLS mode, or the reason why no endpoint can respond."""
+    name = decision.cluster
+    cluster = next((each for each in snapshot.clusters if each.name == name), None)
+    status = UNAVAILABLE if decision.route_config else 0
+    if cluster is None:
+        status = status and (decision.missing_status or status)
+        reason = missing_destination_reason(snapshot.clusters, name, decision.missing)
+        record(Step("cluster", -1, matched=False, because=reason, name=name))
+        return attrs.evolve(end_decision(decision, Verdict.NO_HEALTHY_UPSTREAM, reason, status), flags=("NC",))
+    endpoints = next((group.endpoints for group in snapshot.endpoints if group.cluster == name), ())
+    shown = tuple(str(Address(each.host, each.port)) for each in endpoints)
+    preferred = preferences(cluster, endpoints)
+    decision = attrs.evolve(decision, endpoints=shown, limits=cluster.limits, preferences=preferred)
+    if info.direction is not Direction.INBOUND:
+        decision = attrs.evolve(
+            decision, mtls=upstream_connection_security(cluster, endpoints, by_requests=bool(decision.route_config))
+        )
+    if name == BLACK_HOLE:
+        reason = closed_connection_reason(snapshot.clusters, info, snapshot.telemetry.node.namespace)
+        record(Step("cluster", -1, matched=False, because=reason, name=name))
+        return attrs.evolve(end_decision(decision, Verdict.RESET, reason, status), flags=("UH",))
+    if cluster.discovery is not Discovery.ORIGINAL_DESTINATION and not endpoints and endpoints_known(cluster):
+        reason = no_endpoints_reason(cluster)
+        record(Step("cluster", -1, matched=False, because=reason, name=name))
+        return attrs.evolve(end_decision(decision, Verdict.NO_HEALTHY_UPSTREAM, reason, status), flags=("UH",))
+    because = _where(cluster, shown)
+    if cluster.outlier_detection is not None:
+        because += f"; {_ejected(cluster.outlier_detection, 0 if cluster.discovery is Discovery.DNS else len(shown))}"
+    record(Step("cluster", -1, matched=True, because=because, name=name))
+    return decision
+
+
+def with_missing_mirrors(snapshot: Snapshot, decision: Decision) -> Decision:
+    """The decision, with the reason for each mirror that does not exist. The proxy ignores such mirrors."""
+    known = {each.name for each in snapshot.clusters}
+    if all(each.cluster in known for each in decision.mirrors):
+        return decision
+    mirrors = (
+        each
+        if each.cluster in known
+        else attrs.evolve(each, missing=missing_destination_reason(snapshot.clusters, each.cluster, decision.missing))
+        for each in decision.mirrors
+    )
+    return attrs.evolve(decision, mirrors=tuple(mirrors))
+
+
+def send_to_named_host(
+    snapshot: Snapshot, mode: Direction, call: Call, decision: Decision, record: Recorder
+) -> Decision:
+    """Selects one workload of a headless service, if the client did, as ``proxy/upstream/discovery.py`` does."""
+    cluster = next((each for each in snapshot.clusters if each.name == decision.cluster), None)
+    if cluster is None or not cluster.headless or mode is not Direction.OUTBOUND or not decision.endpoints:
+        return decision
+    endpoints = next(group.endpoints for group in snapshot.endpoints if group.cluster == cluster.name)
+    authority = (decision.rewritten.host or call.authority) if decision.route_config else ""
+    name = workload_name(cluster, authority.encode())
+    meant = [each for each in endpoints if name and each.hostname == name]
+    meant = meant or [each for each in endpoints if call.address and each.host == call.address]
+    if not meant and name:
+        reason = unknown_endpoint_reason(cluster, name)
+        record(Step("cluster", -1, matched=False, because=reason, name=cluster.name))
+        refusal = end_decision(decision, Verdict.NO_HEALTHY_UPSTREAM, reason, UNAVAILABLE)
+        return attrs.evolve(refusal, flags=("UH",))
+    if len(meant) != 1:
+        return decision
+    record(Step("cluster", -1, matched=True, because="the workload that the client selected", name=cluster.name))
+    return attrs.evolve(decision, endpoints=(str(Address(meant[0].host, meant[0].port)),))
+
+
+def send_to_application(snapshot: Snapshot, request: RequestHead, decision: Decision, record: Recorder) -> Decision:
+    """Refuses calls to unknown hosts with a name of the mesh, as the proxy does (``proxy/capture/records.py``)."""
+    cluster = next((each for each in snapshot.clusters if each.name == decision.cluster), None)
+    if cluster is None or cluster.discovery is not Discovery.ORIGINAL_DESTINATION:
+        return decision
+    try:
+        wanted = parse_authority_address(request)
+    except ConfigError:
+        return decision
+    reason = unreachable_port_reason(snapshot.clusters, wanted.host, wanted.port, snapshot.telemetry.node.namespace)
+    if not reason:
+        return decision
+    record(Step("cluster", -1, matched=False, because=reason, name=cluster.name))
+    refusal = end_decision(decision, Verdict.NO_HEALTHY_UPSTREAM, reason, UNAVAILABLE)
+    return attrs.evolve(refusal, flags=("UH",))
+
+
+def explain_blocked_host(snapshot: Snapshot, request: RequestHead, decision: Decision) -> Decision:
+    """Adds why the proxy refuses an unknown host (``REGISTRY_ONLY``), as ``proxy/compiler.py`` does."""
+    if decision.virtual_host != BLOCK_ALL:
+        return decision
+    reason = blocked_host_reason(snapshot.clusters, request, snapshot.telemetry.node.namespace)
+    return attrs.evolve(decision, reason=reason)
+
+
+def _where(cluster: Cluster, endpoints: tuple[str, ...]) -> str:
+    if cluster.discovery is Discovery.ORIGINAL_DESTINATION:
+        return "the host of the call, resolved with DNS" if cluster.dynamic_dns else "the original address of the call"
+    if len(endpoints) == 1 and cluster.discovery is not Discovery.DNS:
+        return "one endpoint"
+    known = "this configuration does not contain its endpoints"
+    if endpoints:
+        known = f"{len(endpoints)} endpoints" if len(endpoints) > 1 else "one endpoint"
+        known += " by name" if cluster.discovery is Discovery.DNS else ""
+        known += ", an address for each connection" if cluster.logical_dns else ""
+    hashed = _hashed(cluster.hashing) if cluster.hashing is not None else ""
+    warmup = cluster.warmup if cluster.hashing is None and cluster.balancing is not Balancing.RANDOM else None
+    warming = f"; a new endpoint gets its full share after {warmup.duration:g} s" if warmup is not None else ""
+    return f"{known}; a hash of {hashed} selects one" if hashed else f"{known}{warming}"
+
+
+def _ejected(detection: OutlierDetection, count: int) -> str:
+    """What ejects one of ``count`` endpoints (0: unknown).
+
+    ``live_state.py`` adds the endpoints that are ejected now.
+    """
+    rows = {
+        "errors": detection.consecutive_5xx,
+        "gateway errors": detection.consecutive_gateway_errors,
+        "failed connections or timeouts": detection.consecutive_local_errors,
+    }
+    said = " or ".join(f"{number} {what}" for what, number in rows.items() if number)
+    if not said:
+        return "no endpoint is ever ejected, because no errors are counted"
+    if 0 < count * detection.max_ejection_percent < 100:
+        return f"none of the {count} endpoints is ever ejected: maxEjectionPercent is {detection.max_ejection_percent}"
+    return f"{said} in a row eject an endpoint"
+
+
+def _hashed(hashing: Hashing) -> str:
+    """The input of the hash that selects an endpoint; "" if there is none."""
+    if hashing.cookie is not None:
+        return f"the cookie {hashing.cookie.name}"
+    if hashing.header or hashing.query:
+        return f"the header {hashing.header}" if hashing.header else f"the query parameter {hashing.query}"
+    return "the client's address" if hashing.source else ""
+
+
+def _called(tls: UpstreamTls, service: str, *, by_requests: bool) -> str:
+    """The server name for a server outside the mesh, and whether the proxy verifies it.
+
+    Opaque connections have no name.
+    """
+    name = tls.sni or ("" if by_requests or service.startswith("*") else service)
+    how = f"as {name}" if name else "the name of the call as server name" if by_requests else "no server name"
+    name = f"the proxy sends {how}"
+    return f"{name}, and accepts any server certificate" if tls.insecure_skip_verify else name
+
+
+def upstream_connection_security(
+    cluster: Cluster, endpoints: tuple[Endpoint, ...], *, by_requests: bool
+) -> ConnectionSecurity:
+    """The TLS mode for the cluster's endpoints. ``by_requests``: the proxy sends requests, not bytes."""
+    tls = cluster.tls
+    said = cluster.tls_reason
+    if tls is None or tls.mode is TlsMode.DISABLE:
+        passed = cluster.discovery is Discovery.ORIGINAL_DESTINATION and not cluster.service
+        return ConnectionSecurity("disable", said or ("forwarded unchanged" if passed else "TLS is disabled"))
+    if tls.mode is TlsMode.SIMPLE:
+        return ConnectionSecurity(
+            "simple",
+            f"{said or 'a DestinationRule asks for TLS'}; {_called(tls, cluster.service, by_requests=by_requests)}",
+        )
+    if tls.mode is TlsMode.MUTUAL:
+        return ConnectionSecurity(
+            "mutual",
+            f"{said or 'a DestinationRule asks for mTLS'}; {_called(tls, cluster.service, by_requests=by_requests)}",
+        )
+    if tls.mode is not TlsMode.AUTO:
+        return ConnectionSecurity("mutual", said or "a DestinationRule sets mTLS")
+    if not endpoints:
+        return ConnectionSecurity("mutual", "automatic: mTLS to endpoints of the mesh")
+    able = sum(each.mtls for each in endpoints)
+    if able == len(endpoints):
+        return ConnectionSecurity("mutual", "automatic: every endpoint accepts mesh mTLS")
+    if able:
+        return ConnectionSecurity(
+            "mutual", f"automatic: {able} of {len(endpoints)} endpoints accept mesh mTLS, the others get plaintext"
+        )
+    return ConnectionSecurity("disable", "automatic: no endpoint is known to accept mesh mTLS")

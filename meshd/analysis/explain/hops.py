@@ -1,0 +1,504 @@
+"""The way of a request from proxy to proxy, with the decision of each proxy. Pure.
+
+``explain`` is the entry point of `meshd explain`.
+
+The code that serves real traffic makes all decisions, from the compiled snapshot. ``config.py``
+adds the file and line of each step afterwards.
+
+A client's sidecar sends a request to a service. Behind the service are workloads, each with its own sidecar, or a
+gateway, which forwards the request again. Each proxy gets the request as the previous one changed it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import attrs
+
+from meshd.analysis.explain.causes import plaintext_to, takes_mtls, with_responsible_resources
+from meshd.analysis.explain.certs import assumed_certificate, with_unusable_certificates
+from meshd.analysis.explain.config import TLS_MODE, MeshConfiguration, account_of, address_of, why_no_sidecar
+from meshd.analysis.explain.decision import (
+    SERVED,
+    ConnectionSecurity,
+    Decision,
+    DecisionStep,
+    DestinationShare,
+    RouteTaken,
+    Server,
+    Verdict,
+)
+from meshd.analysis.explain.endpoints import (
+    explain_blocked_host,
+    select_endpoints,
+    send_to_application,
+    send_to_named_host,
+    with_excluded_localities,
+    with_missing_mirrors,
+)
+from meshd.analysis.explain.first_hop import (
+    DecidingProxy,
+    find_proxy,
+    gateway_behind_service,
+    infer_call_addresses,
+    is_gateway,
+    map_gateway_service_port,
+)
+from meshd.analysis.explain.hosts import resolve_call_address, why_unknown
+from meshd.analysis.explain.live_state import with_ejections, without_banned, without_ejected_endpoints
+from meshd.analysis.explain.names import printed_name
+from meshd.analysis.explain.request import MESH_ALPN, WEB_ALPN, Call, ExplainRequest, Protocol, Tls
+from meshd.analysis.explain.routing import accept_connection, decide_http_request
+from meshd.config.kinds.mesh.config import MeshConfig
+from meshd.config.model.discovery.kubernetes import KnownWorkload
+from meshd.config.model.discovery.services import Port, Service, Source
+from meshd.config.model.discovery.workloads import Backend
+from meshd.config.model.proxy import ProxyAttributes, peer_of
+from meshd.net.address import Address
+from meshd.protocol.snapshot.cluster import Cluster, Peer, TlsMode
+from meshd.protocol.snapshot.listener import TcpProxy
+from meshd.protocol.snapshot.matches import Direction, Recorder, Step
+from meshd.protocol.snapshot.matching import host_of, text
+from meshd.protocol.snapshot.root import Snapshot
+
+# Decides one call at one proxy, step by step.
+
+
+def decide(
+    snapshot: Snapshot, mode: Direction, call: Call, endpoints_known: Callable[[Cluster], bool] = lambda _cluster: True
+) -> Decision:
+    """The decision of a proxy about a call.
+
+    Args:
+        snapshot: The snapshot of the proxy.
+        mode: The direction from which the call reaches the proxy.
+        call: The call.
+        endpoints_known: Whether a cluster with an empty list has no endpoints. If False, its endpoints are unknown.
+    """
+    steps: list[Step] = []
+    decision, taken = accept_connection(snapshot, mode, call, Decision(), steps.append)
+    passed_on = False
+    if taken is not None:
+        if taken.chain.tcp is not None:
+            decision = _opaque(taken.chain.tcp, decision, steps.append)
+            passed_on = call.tls is not Tls.PLAINTEXT and taken.chain.tls is None
+        else:
+            decision, exchange = decide_http_request(snapshot, call, taken, decision, steps.append)
+            if taken.chain.http is not None and taken.chain.http.route_by_port:
+                decision = send_to_application(snapshot, exchange.request, decision, steps.append)
+            decision = explain_blocked_host(snapshot, exchange.request, decision)
+        if decision.cluster and decision.verdict is Verdict.ALLOW:
+            info = attrs.evolve(taken.info, server_name=taken.info.server_name or call.host)
+            decision = select_endpoints(snapshot, info, decision, steps.append, endpoints_known)
+            decision = send_to_named_host(snapshot, mode, call, decision, steps.append)
+            decision = with_missing_mirrors(snapshot, decision)
+        if passed_on and decision.mtls.mode == "disable":
+            own = "mutual" if call.tls is Tls.MTLS else "simple"
+            decision = attrs.evolve(
+                decision, mtls=ConnectionSecurity(own, "the proxy forwards the client's own TLS unchanged")
+            )
+    seen = tuple(_seen(each) for each in steps)
+    return attrs.evolve(decision, steps=seen)
+
+
+def _opaque(proxy: TcpProxy, decision: Decision, record: Recorder) -> Decision:
+    total = sum(weight for _, weight in proxy.clusters) or 1
+    shares = tuple(DestinationShare(name, 100.0 * weight / total) for name, weight in proxy.clusters)
+    most = max(shares, key=lambda share: share.percent)
+    decision = attrs.evolve(decision, cluster=most.cluster, shares=shares, verdict=Verdict.ALLOW, missing=proxy.missing)
+    origin = proxy.origin
+    if not origin.resource:
+        return decision
+    because = "forwards this connection"
+    record(
+        Step(origin.section, origin.rule, matched=True, because=because, resource=origin.resource, match=origin.match)
+    )
+    return attrs.evolve(decision, route=RouteTaken("", origin.resource, origin.rule, origin.match, origin.section))
+
+
+def _seen(step: Step) -> DecisionStep:
+    section = step.at if step.at in {"tls", "tcp"} and step.resource else "http"
+    return DecisionStep(step.at, step.rule, step.matched, step.because, step.name, step.resource, step.match, section)
+
+
+# Finds the endpoints of a decision that are gateways to other networks.
+
+
+def with_endpoint_networks(world: MeshConfiguration, decision: Decision) -> Decision:
+    """The decision with the networks behind its endpoints."""
+    known = {str(Address(*way)): network for network, ways in world.mesh.networks.gateways for way in ways}
+    found = tuple((each, known[each]) for each in decision.endpoints if each in known)
+    return attrs.evolve(decision, entrances=found) if found else decision
+
+
+# Follows a call from proxy to proxy.
+
+MOST_HOPS: Final = 5
+"""A client, an egress gateway, an east-west gateway, a server: a longer path is a loop."""
+
+MOST_SERVERS: Final = 50
+"""The most different workloads behind one service that are checked.
+
+They mostly differ only in their version.
+"""
+
+
+@attrs.frozen
+class Hop:
+    """One proxy and its decision.
+
+    ``notes`` contains assumptions, and differences between the workloads of a service.
+    """
+
+    view: DecidingProxy
+    call: Call
+    decision: Decision
+    notes: tuple[str, ...] = ()
+
+    @property
+    def note(self) -> str:
+        """All notes in one line, "" if there are none."""
+        return "; ".join(self.notes)
+
+
+def hop(world: MeshConfiguration, view: DecidingProxy, call: Call) -> Hop:
+    """The decision of one proxy."""
+    scope = view.scope
+    decision = decide(world.snapshot(scope), view.mode, call, lambda cluster: world.endpoints_known(cluster, scope))
+    decision = with_excluded_localities(world, scope, with_unusable_certificates(world, scope, decision))
+    decision = with_endpoint_networks(world, decision)
+    decision = with_ejections(world, view.mode, scope, decision)
+    missing = why_unknown(world, view, call, decision)
+    assumed = assumed_certificate(world, scope, decision)
+    notes = (*view.notes, *filter(None, (missing, assumed, without_ejected_endpoints(world, scope))))
+    decision = without_banned(world, view, call, with_responsible_resources(world, view, call, decision))
+    found = Hop(view, call, decision, notes)
+    return found if view.mode is Direction.INBOUND else _as_servers_speak(world, found)
+
+
+def _as_servers_speak(world: MeshConfiguration, found: Hop) -> Hop:
+    """Sets automatic TLS for endpoints that no resource lists, as their future workloads will accept it."""
+    cluster, decision = _cluster(world, found), found.decision
+    if cluster is None or cluster.tls is None or cluster.tls.mode is not TlsMode.AUTO or decision.endpoints:
+        return found
+    service = world.service(cluster, found.view.scope)
+    servers = _servers(world, found, cluster, service) if service is not None else []
+    if not servers or any(takes_mtls(world, each) for each in servers):
+        return found
+    return attrs.evolve(found, decision=attrs.evolve(decision, mtls=plaintext_to(world, servers[0])))
+
+
+def trace_hops(world: MeshConfiguration, view: DecidingProxy, call: Call, *, further: bool = True) -> tuple[Hop, ...]:
+    """The hops of a call, beginning with the first proxy. Only one, unless ``further`` is set."""
+    plain = _without_rules(world) if view.absent else world
+    hops = [_direct_hop(plain, view, call) if view.absent else hop(world, view, call)]
+    while further and len(hops) < MOST_HOPS and hops[-1].view.mode is not Direction.INBOUND:
+        destination = _destination(plain if len(hops) == 1 else world, hops[-1])
+        if destination is None:
+            break
+        cluster, service = destination
+        servers = _servers(world, hops[-1], cluster, service)
+        if not servers:
+            hops[-1] = _with_unchecked_policies(world, hops[-1], service)
+        with_sidecar = [each for each in servers if each.sidecar][:MOST_SERVERS]
+        hops[-1] = _with_missing_sidecars(world, hops[-1], service, servers)
+        if not with_sidecar:
+            break
+        hops.append(_next(world, hops[-1], cluster, service, with_sidecar))
+    return tuple(hops)
+
+
+def _without_rules(world: MeshConfiguration) -> MeshConfiguration:
+    """The configuration in which a sidecar finds the same servers as an application without one."""
+    rules: dict[str, Any] = dict.fromkeys(
+        ("virtual_services", "destination_rules", "backend_tls", "sidecars", "closures"), ()
+    )
+    return world.with_mesh(
+        attrs.evolve(world.mesh, config=MeshConfig(rootNamespace=world.mesh.root_namespace), **rules)
+    )
+
+
+def _direct_hop(world: MeshConfiguration, view: DecidingProxy, call: Call) -> Hop:
+    """The connection of an application without a sidecar."""
+    found = hop(world, view, call).decision
+    security = ConnectionSecurity("disable", "the caller has no sidecar")
+    decision = Decision(verdict=found.verdict, reason=found.reason, cluster=found.cluster, mtls=security)
+    return Hop(view, call, attrs.evolve(decision, shares=found.shares, endpoints=found.endpoints), view.notes)
+
+
+def _with_missing_sidecars(world: MeshConfiguration, last: Hop, service: Service, servers: list[Server]) -> Hop:
+    """Add a note if the namespace has policies, but no proxy of some workloads could apply them."""
+    bare = {each.name for each in servers if not each.sidecar}
+    mesh = world.mesh
+    guarded = {each.namespace for each in mesh.authorization_policies} | {
+        each.namespace for each in mesh.peer_authentications
+    }
+    if not bare or guarded.isdisjoint((service.namespace, mesh.root_namespace)):
+        return last
+    why = next((why_no_sidecar(world, each) for each in world.behind(service) if each.name in bare), "")
+    note = f"no policy protects {service.namespace}/{min(bare)}, because it has no sidecar{f': {why}' if why else ''}"
+    return attrs.evolve(last, notes=(*last.notes, note))
+
+
+def _destination(world: MeshConfiguration, last: Hop) -> tuple[Cluster, Service] | None:
+    """The cluster and the service of a call that is forwarded to workloads of the mesh."""
+    cluster = _cluster(world, last)
+    if last.decision.verdict is not Verdict.ALLOW or cluster is None or cluster.external:
+        return None
+    service = world.service(cluster, last.view.scope)
+    return (cluster, service) if service is not None and service.source is Source.WORKLOADS else None
+
+
+def _with_unchecked_policies(world: MeshConfiguration, last: Hop, service: Service) -> Hop:
+    """Add a note for a service without a known workload. Its access policies may still deny the call."""
+    namespaces = (service.namespace, world.mesh.root_namespace)
+    if not any(each.namespace in namespaces for each in world.mesh.authorization_policies):
+        return last
+    note = (
+        f"no workload of {service.host} is known, so its access policies are not checked; "
+        "add a file with its Deployment or WorkloadEntry"
+    )
+    return attrs.evolve(last, notes=(*last.notes, note))
+
+
+def _next(world: MeshConfiguration, last: Hop, cluster: Cluster, service: Service, servers: list[Server]) -> Hop:
+    """The next hop after a forwarded call: the worst result of the workloads there, with a note if they differ."""
+    found: dict[tuple[object, ...], Hop] = {}
+    for server in servers:
+        key = (server.namespace, server.labels, server.account, server.port)
+        if key not in found:
+            found[key] = _arrive(world, last, cluster, server)
+    hops = list(found.values())
+    worst = next((each for each in hops if each.decision.verdict not in SERVED), hops[0])
+    alike = sum((each.decision.verdict, each.decision.status) == _outcome(worst) for each in hops)
+    if alike == len(hops):
+        return worst
+    note = f"this applies to {alike} of the {len(hops)} workloads behind {service.host}; the others decide differently"
+    return attrs.evolve(worst, notes=(*worst.notes, note))
+
+
+def _outcome(hop: Hop) -> tuple[Verdict, int]:
+    return hop.decision.verdict, hop.decision.status
+
+
+def _cluster(world: MeshConfiguration, last: Hop) -> Cluster | None:
+    clusters = world.snapshot(last.view.scope).clusters
+    return next((each for each in clusters if each.name == last.decision.cluster), None)
+
+
+def _servers(world: MeshConfiguration, last: Hop, cluster: Cluster, service: Service) -> list[Server]:
+    """The workloads behind a cluster: those with an address, else those that templates will create."""
+    port = service.port(cluster.port)
+    listed = dict(world.mesh.backends.get((service.host, service.namespace), ())).get(cluster.port, ())
+    left_alone = {each.endpoint for each in last.decision.ejected if each.by}
+    # If all are ejected, the proxy may use any of them again.
+    wanted = set(last.decision.endpoints) - left_alone or set(last.decision.endpoints)
+    backends = [each for each in listed if str(Address(each.host, each.port)) in wanted]
+    if any(each.labels or each.mtls for each in backends):
+        return [_of_backend(each) for each in backends]
+    if port is None:
+        return []
+    labels = world.subset_labels(service, cluster.subset, last.view.scope) or ()
+    known = [_of_known(world, each, port) for each in world.behind(service, labels)]
+    return known or _gateways_behind(world, service, port)
+
+
+def _gateways_behind(world: MeshConfiguration, service: Service, port: Port) -> list[Server]:
+    """The gateway that a Service selects, if no resource describes its workload.
+
+    Gateways are installed separately from the configuration.
+    """
+    if not service.selector or not is_gateway(world, dict(service.selector)):
+        return []
+    number = port.target if isinstance(port.target, int) else port.number
+    door = gateway_behind_service(world, service)
+    return [Server(service.name, service.namespace, door.labels, door.account, "", number, sidecar=True, gateway=True)]
+
+
+def _of_backend(backend: Backend) -> Server:
+    return Server(
+        backend.name or str(Address(backend.host, backend.port)),
+        backend.namespace,
+        tuple(backend.labels.items()),
+        backend.service_account,
+        backend.host,
+        backend.app_port,
+        sidecar=backend.mtls,
+    )
+
+
+def _of_known(world: MeshConfiguration, known: KnownWorkload, port: Port) -> Server:
+    number = port.target if isinstance(port.target, int) else _named_port(known, port)
+    return Server(
+        known.name,
+        known.namespace,
+        tuple(known.labels.items()),
+        account_of(known),
+        address_of(known),
+        number,
+        sidecar=is_gateway(world, dict(known.labels)) or not why_no_sidecar(world, known),
+        gateway=is_gateway(world, dict(known.labels)) and known.labels.get(TLS_MODE) != "istio",
+        app_ports=(number,) if isinstance(port.target, str) else (),
+    )
+
+
+def _named_port(known: KnownWorkload, port: Port) -> int:
+    for container in known.containers:
+        for each in container.get("ports") or ():
+            if each.get("name") == port.target and isinstance(each.get("containerPort"), int):
+                return int(each["containerPort"])
+    return port.number
+
+
+def _arrive(world: MeshConfiguration, last: Hop, cluster: Cluster, server: Server) -> Hop:
+    gateway = is_gateway(world, dict(server.labels))
+    scope = ProxyAttributes(
+        kind="gateway" if gateway else "sidecar",
+        namespace=server.namespace,
+        service_account=server.account or "default",
+        name=server.name,
+        labels=server.labels,
+        address=server.address,
+        app_ports=() if gateway else server.app_ports,
+        trust_domain=last.view.scope.trust_domain,
+    )
+    mode = Direction.GATEWAY if gateway else Direction.INBOUND
+    name = printed_name(server.name, server.namespace, server.account)
+    return hop(world, DecidingProxy(mode, scope, name), _carried(world, last, cluster, server, mode))
+
+
+def _carried(world: MeshConfiguration, last: Hop, cluster: Cluster, server: Server, mode: Direction) -> Call:
+    """The call as the last proxy forwards it."""
+    call, decision, tls = last.call, last.decision, cluster.tls
+    automatic = tls is not None and tls.mode is TlsMode.AUTO
+    mesh = decision.mtls.mode == "mutual" and tls is not None and tls.mode in {TlsMode.AUTO, TlsMode.ISTIO_MUTUAL}
+    mesh = mesh and (not automatic or takes_mtls(world, server))
+    plain = tls is None or automatic or decision.mtls.mode == "disable"
+    secured = Tls.MTLS if mesh else Tls.PLAINTEXT if plain else Tls.TLS
+    kept = cluster.follows_clients and call.protocol is Protocol.HTTP2
+    read = Protocol.HTTP2 if cluster.http2 or kept else Protocol.HTTP
+    protocol = Protocol.TCP if call.protocol is Protocol.TCP else read
+    offered = () if secured is Tls.PLAINTEXT else (MESH_ALPN if mesh else WEB_ALPN)[protocol]
+    passed_on = not decision.route_config and call.tls is not Tls.PLAINTEXT and secured is Tls.PLAINTEXT
+    if passed_on:
+        # The proxy only forwards the client's own TLS, so the server sees the client's handshake.
+        secured, offered = call.tls, call.alpn
+    return attrs.evolve(
+        call,
+        authority=decision.rewritten.host or call.authority,
+        target=decision.rewritten.path or call.target,
+        headers=decision.headers or call.headers,
+        address=server.address,
+        port=server.port if mode is Direction.INBOUND else _gateway_port(cluster, server),
+        protocol=protocol,
+        tls=secured,
+        sni=call.sni if passed_on else "" if secured is Tls.PLAINTEXT else _server_name(cluster, call, decision),
+        alpn=offered,
+        peer=last.view.scope.identity if mesh else call.peer if passed_on else "",
+        client=last.view.scope.address,
+        caller=_introduced(last.view.scope) if mesh else None,
+    )
+
+
+def _introduced(caller: ProxyAttributes) -> Peer:
+    """The data that a sidecar sends about its workload."""
+    told = peer_of(dict(caller.labels), workload=caller.name, namespace=caller.namespace, principal=caller.identity)
+    return attrs.evolve(told, labels=caller.labels)
+
+
+def _server_name(cluster: Cluster, call: Call, decision: Decision) -> str:
+    """The server name that the proxy sends if it starts TLS."""
+    if cluster.named_by_calls and call.protocol is not Protocol.TCP:
+        return text(host_of((decision.rewritten.host or call.authority).encode())).rstrip(".")
+    if cluster.tls is None:
+        return ""
+    return cluster.tls.sni or ("" if cluster.service.startswith("*") else cluster.service)
+
+
+def _gateway_port(cluster: Cluster, server: Server) -> int:
+    return server.port or cluster.port
+
+
+# Explains calls: the main function of this package.
+
+BROKEN_CONNECTION = 503
+"""The response of a client's sidecar if the server's sidecar resets the connection."""
+
+
+@attrs.frozen
+class Explanation:
+    """The hops of a call, beginning with the first proxy.
+
+    Verdict, status and reason are those of the call: of the first hop that ends it, else of the last one.
+    """
+
+    question: ExplainRequest
+    hops: tuple[Hop, ...]
+
+    @property
+    def deciding(self) -> Hop:
+        """The hop whose decision is the result of the call."""
+        return next((hop for hop in self.hops if hop.decision.verdict is not Verdict.ALLOW), self.hops[-1])
+
+    @property
+    def verdict(self) -> Verdict:
+        """The result of the call."""
+        return self.deciding.decision.verdict
+
+    @property
+    def status(self) -> int:
+        """The status that the client gets from meshd; 0 if a backend responds, or if there is no response."""
+        decision = self.deciding.decision
+        if (
+            decision.verdict is Verdict.RESET
+            and self.deciding is not self.hops[0]
+            and self.hops[0].decision.route_config
+        ):
+            return BROKEN_CONNECTION
+        return decision.status
+
+    @property
+    def reason(self) -> str:
+        """Why the call is not served; "" if it is."""
+        decision = self.deciding.decision
+        if self.deciding is self.hops[0] or not decision.reason:
+            return decision.reason
+        return f"at the {self.deciding.view}: {decision.reason}"
+
+    @property
+    def served(self) -> bool:
+        """Whether the result matches the intention of the configuration."""
+        return self.verdict in SERVED
+
+    def to_json(self) -> dict[str, Any]:
+        """The form for ``-o json``: the first proxy's decision, the verdict of the call, and the other hops."""
+        first = self.hops[0]
+        found = first.decision.to_json()
+        found |= {"verdict": self.verdict.value, "status": self.status, "reason": self.reason}
+        return {
+            **found,
+            "proxy": str(first.view),
+            "note": first.note,
+            "decided_by": str(self.deciding.view),
+            "next": [{"proxy": str(hop.view), "note": hop.note, **hop.decision.to_json()} for hop in self.hops[1:]],
+        }
+
+
+def explain(world: MeshConfiguration, question: ExplainRequest) -> Explanation:
+    """Explains what happens to a call.
+
+    With ``mode``, it is the decision of exactly one proxy. Otherwise the result follows the call to the server.
+
+    Raises:
+        InvalidRequestSpec: The call is invalid, or its proxy is unknown.
+        ConfigError: The configuration is not usable.
+    """
+    asked = question.call()
+    view = find_proxy(world, question, asked)
+    view = attrs.evolve(view, scope=attrs.evolve(view.scope, trust_domain=world.trust_domain))
+    call = resolve_call_address(world, view, infer_call_addresses(asked, view))
+    if not question.mode:
+        view, call = map_gateway_service_port(world, view, call)
+    hops = trace_hops(world, view, call, further=not question.mode)
+    return Explanation(question, hops)

@@ -1,0 +1,124 @@
+"""The service and address that a host name means for a caller, and why a host is unknown to a sidecar. Pure."""
+
+from __future__ import annotations
+
+from difflib import get_close_matches
+from typing import Final
+
+import attrs
+
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.explain.decision import Decision
+from meshd.analysis.explain.first_hop import DecidingProxy
+from meshd.analysis.explain.request import Call, Protocol
+from meshd.config.compiler.names import (
+    ALLOW_ANY,
+    ALLOW_ANY_DYNAMIC_DNS,
+    BLACK_HOLE,
+    BLOCK_ALL,
+    DYNAMIC_DNS,
+    PASSTHROUGH,
+)
+from meshd.config.model.discovery.services import Service, hidden_host_reason
+from meshd.config.model.hosts import covers, domains, is_ip
+from meshd.net.address import is_ip_literal
+from meshd.protocol.snapshot.matches import Direction
+
+# Resolves names as a client does before it connects.
+
+
+def is_called(service: Service, name: str, world: MeshConfiguration, view: DecidingProxy) -> bool:
+    """Whether a client can use this name for a service, or for a workload of a headless one."""
+    names = domains(service.host, view.scope.namespace, world.mesh.domain)
+    if name in names or covers(service.host, name):
+        return True
+    return service.headless and name.partition(".")[2] in names
+
+
+def resolve_call_address(world: MeshConfiguration, view: DecidingProxy, call: Call) -> Call:
+    """A call with the address of its host, if a sidecar uses addresses to distinguish services."""
+    if view.mode is not Direction.OUTBOUND or call.address or is_ip_literal(call.host):
+        return call
+    seen = world.compilation(view.scope).services.values()
+    service = next((each for each in seen if is_called(each, call.host, world, view)), None)
+    address = "" if service is None else _address(world, call, service)
+    return attrs.evolve(call, address=address) if address else call
+
+
+def _address(world: MeshConfiguration, call: Call, service: Service) -> str:
+    if not service.headless:
+        return next(filter(is_ip, service.addresses), "")
+    if call.protocol is not Protocol.TCP:
+        # Requests contain their host. An address would select one workload.
+        return ""
+    backends = dict(world.mesh.backends[service.host, service.namespace]).get(call.port, ())
+    wanted = call.host.partition(".")[0]
+    named = [each for each in backends if each.hostname.lower() == wanted]
+    return next((each.host for each in (*named, *backends) if is_ip(each.host)), "")
+
+
+# Explains why a sidecar does not know the host of a call.
+
+FOR_STRANGERS: Final = frozenset({PASSTHROUGH, BLACK_HOLE, DYNAMIC_DNS, ALLOW_ANY, BLOCK_ALL, ALLOW_ANY_DYNAMIC_DNS})
+"""The clusters and virtual hosts for calls to unknown hosts."""
+
+LONGEST: Final = 64
+"""The most characters of a host that are compared, because the comparison of long names is slow."""
+
+
+def why_unknown(world: MeshConfiguration, view: DecidingProxy, call: Call, decision: Decision) -> str:
+    """Why a sidecar does not know the host of a call; "" if it does."""
+    if view.mode is not Direction.OUTBOUND or not {decision.cluster, decision.virtual_host} & FOR_STRANGERS:
+        return ""
+    if is_ip_literal(call.host):
+        return ""
+    known = [each for each in world.mesh.services if is_called(each, call.host, world, view)]
+    if not known:
+        called = sorted({_from_anywhere(each) for each in world.mesh.services if _own_name(each) == call.host.lower()})
+        if called:
+            return (
+                f"in the namespace {view.scope.namespace}, the name of the service {call.host} is {' or '.join(called)}"
+            )
+        more = "" if world.complete else ": if another file defines it, pass that file with --file"
+        return f"no Service or ServiceEntry has the host {call.host}{_like(world, call.host)}{more}"
+    ports = sorted({port.number for service in known for port in service.ports})
+    if call.port not in ports:
+        return f"{known[0].host} has no port {call.port}, only {', '.join(map(str, ports)) or 'none'}"
+    return _in_the_way(world, view, known[0])
+
+
+def _own_name(service: Service) -> str:
+    """The name of a service in its own namespace. From other namespaces, a name with dots means another host."""
+    return _from_anywhere(service).removesuffix(f".{service.namespace}")
+
+
+def _from_anywhere(service: Service) -> str:
+    return service.host.lower().partition(".svc.")[0]
+
+
+def _like(world: MeshConfiguration, host: str) -> str:
+    """A service with a similar name."""
+    names = {
+        name: None for each in world.mesh.services for name in (each.name, f"{each.name}.{each.namespace}", each.host)
+    }
+    close = get_close_matches(host[:LONGEST], names, n=1, cutoff=0.75)
+    return f", but there is {close[0]}" if close else ""
+
+
+def _in_the_way(world: MeshConfiguration, view: DecidingProxy, service: Service) -> str:
+    """Why an existing service does not take part in the decision."""
+    namespace = view.scope.namespace
+    if hidden := hidden_host_reason((service,), namespace, world.mesh.config.defaultServiceExportTo):
+        return hidden
+    compilation = world.compilation(view.scope)
+    sidecar = compilation.sidecar
+    # A sidecar also knows the destinations of its routes, but its application cannot call them by their own names.
+    outside = service.host not in compilation.services or not service.headless
+    if outside and sidecar is not None and sidecar.sidecar is not None:
+        return f"{service.host} is not visible here, because no egress host of {sidecar.sidecar} includes it"
+    if service.headless and not any(backends for _, backends in world.mesh.backends[service.host, service.namespace]):
+        return (
+            f"{service.host} is headless: proxies use the addresses of its workloads, and this configuration "
+            "contains none; a running control plane knows them"
+        )
+    return ""

@@ -1,0 +1,48 @@
+"""Short texts for the matches and actions of routes, for tables. Pure."""
+
+from __future__ import annotations
+
+from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, QueryMatch, Redirect, RouteMatch, StringMatch
+from meshd.protocol.snapshot.route import DirectResponse, Forward, Route
+
+
+def match_text(match: RouteMatch, *, values: bool = False) -> str:
+    """The requests of a route: ``/api*, header end-user``; with ``values``, ``header end-user: jason``."""
+    named = (("", match.path), ("method ", match.method), ("authority ", match.authority), ("scheme ", match.scheme))
+    parts = [f"{name}{_said(each)}" for name, each in named if each is not None]
+    parts += [
+        f"{name} {each.name}{_value(each) if values else ''}"
+        for name, some in (("header", match.headers), ("query", match.query))
+        for each in some
+    ]
+    parts += [f"claim {each.name}" for each in match.claims]
+    return ", ".join(parts) or "/*"
+
+
+def _value(match: HeaderMatch | QueryMatch) -> str:
+    unwanted = "not " if isinstance(match, HeaderMatch) and match.invert else ""
+    return f": {unwanted}{_said(match.match)}"
+
+
+def _said(match: StringMatch) -> str:
+    forms = {
+        MatchKind.EXACT: "{}",
+        MatchKind.PREFIX: "{}*",
+        MatchKind.SUFFIX: "*{}",
+        MatchKind.REGEX: "~{}",
+        MatchKind.PATH_PREFIX: "{}/*",
+    }
+    return forms.get(match.kind, "*").format(match.value)
+
+
+def action_text(route: Route) -> str:
+    """The destinations of a route."""
+    match route.action:
+        case Forward(clusters=(only,)):
+            return only.cluster
+        case Forward(clusters=several):
+            return ", ".join(f"{each.weight} {each.cluster}" for each in several)
+        case Redirect(status=status):
+            return f"redirect {status}"
+        case DirectResponse(status=status):
+            return f"answer {status}"

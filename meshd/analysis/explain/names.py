@@ -1,0 +1,92 @@
+"""Finds a proxy by a name that `meshd proxy-status` prints, and the nearest name for a wrong one. Pure.
+
+`meshd proxy-status` prints ``reviews-v1.host-7.15006.default``: the service with its version, the machine, the port
+and the namespace. In Kubernetes, it prints the pod and the namespace. People also write ``reviews.default`` and
+``reviews``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from difflib import get_close_matches
+from typing import Final
+
+from meshd.analysis.explain.config import MeshConfiguration, account_of
+from meshd.config.model.discovery.kubernetes import KnownWorkload
+from meshd.config.model.proxy import ProxyAttributes
+
+LONGEST: Final = 64
+"""The most characters of a name that are compared, because the comparison of long names is slow."""
+ALIKE: Final = 0.7
+
+
+def printed_name(name: str, namespace: str, account: str) -> str:
+    """The name of a sidecar as in `meshd proxy-status`; for workloads of resources, ``NAMESPACE/NAME``.
+
+    Registered workloads have the name of their node, which ends with the port, and that of their account.
+    """
+    node = name.removesuffix(f".{account}")
+    registered = node != name and node.rpartition(".")[2].isdigit()
+    return f"{node}.{namespace}" if registered else f"{namespace}/{name}"
+
+
+def running_proxy(proxies: Iterable[ProxyAttributes], name: str, namespace: str) -> ProxyAttributes | None:
+    """The running proxy with a name of ``proxy-status``; ``namespace`` applies to names without one."""
+    found: tuple[int, ProxyAttributes | None] = (0, None)
+    for each in proxies:
+        called = _without_namespace(name, each.namespace, namespace)
+        for own in _names(each):
+            # The longest name is the most specific one: ``shop-v2`` also begins like the proxy ``shop``.
+            if called and len(own) > found[0] and _is_node(called, own):
+                found = len(own), each
+    return found[1]
+
+
+def described_workload(workloads: Iterable[KnownWorkload], name: str, namespace: str) -> KnownWorkload | None:
+    """The same for a workload in the resources."""
+    for each in workloads:
+        called = _without_namespace(name, each.namespace, namespace)
+        if called and called in {each.name, each.labels.get("app", ""), account_of(each)}:
+            return each
+    return None
+
+
+def _without_namespace(name: str, own: str, default: str) -> str:
+    """A name without its namespace, which is before or after it; "" if it has another namespace than ``own``."""
+    space, slash, bare = name.rpartition("/")
+    if slash and space != own:
+        return ""
+    if bare.endswith(f".{own}"):
+        return bare.removesuffix(f".{own}")
+    return bare if slash or own == default else ""
+
+
+def _is_node(called: str, own: str) -> bool:
+    """Whether this is ``own``, its name with machine and port, or one of its pods."""
+    if called == own:
+        return True
+    head, _, port = called.rpartition(".")
+    return (port.isdigit() and f"{head}.".startswith(f"{own}.")) or called.startswith(f"{own}-")
+
+
+def _names(proxy: ProxyAttributes) -> Iterator[str]:
+    """The names of a proxy, with and without its version."""
+    labels = dict(proxy.labels)
+    app, version = labels.get("app", ""), labels.get("version", "")
+    if app and version:
+        yield f"{app}-{version}"
+    if proxy.name:
+        yield proxy.name
+    if app and not version:
+        yield app
+
+
+def similar_proxy(world: MeshConfiguration, name: str, namespace: str) -> str:
+    """The existing name that is most similar to a wrong one, as in ``default/reviews``; "" if there is none."""
+    known = {f"{each.namespace}/{own}": None for each in world.proxies for own in (each.name, each.service_account)}
+    known |= {
+        f"{each.namespace}/{own}": None for each in world.pods.everything for own in (each.name, account_of(each))
+    }
+    wanted = name if "/" in name else f"{namespace}/{name}"
+    found = get_close_matches(wanted[:LONGEST], known, n=1, cutoff=ALIKE)
+    return found[0] if found else ""

@@ -1,0 +1,460 @@
+"""How one proxy processes a request up to its route: listener, filter chain, TLS, virtual host, route and filters. Pure.
+
+The module calls the proxy's own functions, in the proxy's order. For a connection, this is the order of the acceptor
+(``proxy/downstream/listeners.py``). For a request, it is the order of ``proxy/downstream/http.py`` and
+``proxy/compiler.py``: identity headers, path, route, filters of the chain, filters of the route, action. The
+recorder shows the rules that the reference (``protocol/snapshot/matching.py``) checked before it found
+the same route.
+
+Filters that decide are run. Filters that would wait (a delay, another server) are only described. Random decisions
+are taken as negative, unless their probability is 100 %.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import Final
+
+import attrs
+
+from meshd.analysis.explain.decision import (
+    ConnectionSecurity,
+    Decision,
+    DestinationShare,
+    Rewritten,
+    RouteTaken,
+    Verdict,
+)
+from meshd.analysis.explain.request import Call, Protocol, Tls
+from meshd.errors import ProtocolError
+from meshd.exchange import ConnectionInfo, Denial, Exchange, HeadFilter, Reply, namespace_of
+from meshd.net.abc import TlsInfo
+from meshd.net.address import Address
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.http.validation import normalizer
+from meshd.policy.chain import FilterContext, Named, build_connection_filters, build_filters, waits
+from meshd.policy.cors import ALLOW_ORIGIN, ORIGIN, CrossOrigin
+from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, ConnectionFacts, select_chain, select_listener
+from meshd.protocol.snapshot.filters import Cors, ExternalAuthorization, Fault, FilterSpec, HeaderPolicies, TokenRules
+from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, HttpManager, Listener
+from meshd.protocol.snapshot.matches import Direction, HeaderOperations, Recorder, Step
+from meshd.protocol.snapshot.matching import (
+    NoRoute,
+    nobody_for,
+    select_route_in,
+    select_table,
+    select_virtual_host,
+    text,
+    without_root,
+)
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.route import DirectResponse, Forward, Route, RouteTable, VirtualHost, WeightedCluster
+from meshd.proxy.http.headers import ForwardingHeaders
+from meshd.proxy.http.router import CompiledVirtualHost, RouteEntry, Target, misdirected
+
+# Runs the filters of the proxy for an explanation, with a recorder.
+
+FAULT: Final = "fault"
+"""The filter that has its own line in every explanation."""
+
+
+class _Never:
+    """A random source that always returns its highest value."""
+
+    def random(self) -> float:
+        return 1.0 - 2**-53
+
+
+FILTER_CONTEXT: Final = FilterContext(rng=_Never())
+"""For filters without state."""
+
+
+def first_filter_reply(specifications: Collection[FilterSpec], exchange: Exchange, record: Recorder) -> Reply | None:
+    """The first response of one of the filters. They change the headers of the request as in a proxy."""
+    for each in build_filters(specifications, FilterContext(rng=_Never())):
+        if waits(each.item) and not hasattr(each.item, "explain"):
+            continue
+        reply = _ask(each.item, exchange, record)  # type: ignore[arg-type]
+        if reply is not None:
+            if each.name != FAULT:
+                _record_answer(each, reply, record)
+            return reply
+    return None
+
+
+def _ask(item: HeadFilter, exchange: Exchange, record: Recorder) -> Reply | None:
+    explain = getattr(item, "explain", None)
+    answer: Reply | None = explain(exchange, record) if explain is not None else item.request(exchange)
+    return answer
+
+
+def _record_answer(each: Named, reply: Reply, record: Recorder) -> None:
+    if getattr(each.item, "explain", None) is None:
+        because = reply.reason or f"responds with {reply.status}"
+        record(Step("filter", -1, matched=True, because=because, name=each.name))
+
+
+# Finds the listener, filter chain, TLS mode and connection policies of a connection.
+
+
+@attrs.frozen
+class AcceptedConnection:
+    """A connection with its filter chain."""
+
+    listener: Listener
+    chain: FilterChain
+    info: ConnectionInfo
+
+
+def accept_connection(
+    snapshot: Snapshot, mode: Direction, call: Call, decision: Decision, record: Recorder
+) -> tuple[Decision, AcceptedConnection | None]:
+    """The filter chain of the call's connection; None if there is none, and the decision contains the reason."""
+    listener = find_listener(snapshot, mode, call)
+    where = f"{call.address or 'any address'} port {call.port}"
+    if listener is None:
+        why = f"no listener accepts connections to {where}{_others(snapshot)}"
+        record(Step("listener", -1, matched=False, because=why))
+        return end_decision(decision, Verdict.NO_LISTENER, why), None
+    record(Step("listener", -1, matched=True, because=_why(listener, call), name=listener.name))
+    decision = attrs.evolve(decision, listener=listener.name)
+    chain = select_chain(listener, facts_of(call), record)
+    if chain is None:
+        return end_decision(
+            decision, Verdict.RESET, f"no filter chain of {listener.name} matches this connection"
+        ), None
+    decision = attrs.evolve(decision, filter_chain=chain.name)
+    wrong = _tls_mistake(chain.tls, call) or _protocol_mistake(chain, call)
+    if wrong:
+        record(Step("tls" if chain.tls is not None else "chain", -1, matched=False, because=wrong, name=chain.name))
+        return end_decision(decision, Verdict.RESET, wrong), None
+    info = _info(mode, listener, chain, call)
+    for item in build_connection_filters(chain.filters, FILTER_CONTEXT):
+        explain = getattr(item, "explain", None)
+        denial: Denial | None = explain(info, record) if explain is not None else item.accept(info)  # type: ignore[union-attr]
+        if denial is not None:
+            return end_decision(decision, Verdict.DENY, denial.reason or denial.detail), None
+    if mode is Direction.INBOUND:
+        decision = attrs.evolve(decision, mtls=_inbound_tls(chain, call))
+    return decision, AcceptedConnection(listener, chain, info)
+
+
+def end_decision(decision: Decision, verdict: Verdict, reason: str, status: int = 0) -> Decision:
+    """Ends the decision."""
+    return attrs.evolve(decision, verdict=verdict, reason=reason, status=status)
+
+
+def find_listener(snapshot: Snapshot, mode: Direction, call: Call) -> Listener | None:
+    """The listener of a proxy that gets the call."""
+    if mode is Direction.INBOUND:
+        return next((each for each in snapshot.listeners if each.name == VIRTUAL_INBOUND), None)
+    return select_listener(snapshot.listeners, call.address, call.port)
+
+
+def facts_of(call: Call) -> ConnectionFacts:
+    """The properties that the first bytes of the call's connection would show."""
+    return ConnectionFacts(
+        destination_port=call.port,
+        server_name=call.sni.lower() if call.tls is not Tls.PLAINTEXT else "",
+        transport_protocol="raw_buffer" if call.tls is Tls.PLAINTEXT else "tls",
+        application_protocols=call.application_protocols,
+        destination_ip=call.address,
+    )
+
+
+def _others(snapshot: Snapshot) -> str:
+    ports = sorted({each.port for each in snapshot.listeners})
+    if not ports:
+        return ": this proxy has no listeners"
+    more = f" and {len(ports) - 10} more" if len(ports) > 10 else ""
+    return f"; there are listeners for port {', '.join(map(str, ports[:10]))}{more}"
+
+
+def _why(listener: Listener, call: Call) -> str:
+    if listener.direction is Direction.INBOUND:
+        return f"all incoming connections, here for port {call.port}"
+    if listener.port != call.port:
+        return (
+            f"there is no listener for {call.address or 'any address'} port {call.port}, so the default one "
+            "accepts the connection"
+        )
+    return f"connections to {listener.host or 'any address'} port {listener.port}"
+
+
+def _tls_mistake(tls: DownstreamTls | None, call: Call) -> str:
+    """Why a TLS handshake fails; "" if it succeeds or there is none."""
+    if tls is None:
+        return ""
+    mesh = tls.of_the_mesh
+    if call.tls is Tls.PLAINTEXT:
+        return f"this filter chain requires {'mesh mTLS' if mesh else 'TLS'}, but the client uses plaintext"
+    if tls.require_client_certificate and call.tls is not Tls.MTLS:
+        whose = " of the mesh" if mesh else ""
+        return f"this filter chain requires a client certificate{whose} (mTLS), but the client sends none"
+    if not mesh and not tls.validation and call.tls is Tls.MTLS:
+        return "the client requires mTLS, but this filter chain uses its own certificate and requests none from clients"
+    return ""
+
+
+def _protocol_mistake(chain: FilterChain, call: Call) -> str:
+    """Why the filter chain cannot parse the client's data."""
+    if chain.http is None:
+        return ""
+    if chain.tls is None and call.tls is not Tls.PLAINTEXT:
+        return "protocol error: this filter chain expects plaintext HTTP, but the client sends TLS"
+    if call.protocol is Protocol.TCP:
+        return "protocol error: this filter chain expects HTTP, but the client sends another protocol"
+    return ""
+
+
+def _info(mode: Direction, listener: Listener, chain: FilterChain, call: Call) -> ConnectionInfo:
+    terminated = chain.tls is not None
+    proven = terminated and call.tls is Tls.MTLS
+    principal = call.peer.removeprefix("spiffe://") if proven else ""
+    return ConnectionInfo(
+        direction=mode,
+        peer=Address(call.client, 0),
+        local=Address(call.address, call.port),
+        destination_port=call.port,
+        principal=principal,
+        namespace=namespace_of(principal),
+        server_name=call.sni.lower() if call.tls is not Tls.PLAINTEXT else "",
+        tls=terminated,
+        mtls=proven,
+        listener=listener.name,
+        chain=chain.name,
+    )
+
+
+def _inbound_tls(chain: FilterChain, call: Call) -> ConnectionSecurity:
+    if chain.tls is None:
+        if call.tls is Tls.PLAINTEXT:
+            return ConnectionSecurity("disable", "the client uses plaintext, and this port accepts it")
+        return ConnectionSecurity("disable", "the proxy forwards the TLS of the application unchanged")
+    if call.tls is Tls.MTLS:
+        return ConnectionSecurity("mutual", f"the client proved its identity {call.peer}" if call.peer else "mesh mTLS")
+    return ConnectionSecurity("simple", "the proxy terminates TLS")
+
+
+# The HTTP part of an explanation: the route of a request, and its action.
+
+NEW_REQUEST_ID = b"(a new one)"
+
+
+def decide_http_request(
+    snapshot: Snapshot, call: Call, taken: AcceptedConnection, decision: Decision, record: Recorder
+) -> tuple[Decision, Exchange]:
+    """Decides a request on an HTTP filter chain.
+
+    ``decision.cluster`` is set if the proxy forwards the request.
+    """
+    manager = taken.chain.http
+    assert manager is not None
+    exchange = _exchange(call, taken.info, manager)
+    head = exchange.request
+    try:
+        head.target = normalizer(manager.path_normalization)(head.target)
+    except ProtocolError as error:
+        record(Step("path", -1, matched=False, because=str(error)))
+        return end_decision(decision, Verdict.DENY, str(error), error.status), exchange
+    # Routes may depend on claims of a token, and on the path that a policy normalized. So these steps come first, also
+    # in the output.
+    early = tuple(
+        each for each in manager.filters if isinstance(each, HeaderPolicies | TokenRules | ExternalAuthorization)
+    )
+    reply = first_filter_reply(early, exchange, record)
+    if reply is not None:
+        return _answered(decision, _verdict_of(reply), reply), exchange
+    entry: RouteEntry | Reply
+    elsewhere = misdirected(taken.listener, taken.chain, head.authority)
+    if elsewhere is not None:
+        record(Step("connection", -1, matched=False, because=elsewhere.reason))
+        entry = elsewhere
+    else:
+        entry, decision = _find(snapshot, manager, head, decision, record)
+    if isinstance(entry, RouteEntry):
+        exchange.route, exchange.virtual_host = entry.route, entry.virtual_host
+    # Filters come before the missing route: a denied client must not learn which routes exist.
+    reply = first_filter_reply([each for each in manager.filters if each not in early], exchange, record)
+    if reply is not None:
+        return _answered(decision, _verdict_of(reply), reply), exchange
+    if isinstance(entry, Reply):
+        verdict = Verdict.REDIRECT if entry.status == 301 else Verdict.NO_ROUTE
+        return _answered(decision, verdict, entry), exchange
+    return _act(entry, exchange, decision, record), exchange
+
+
+def _exchange(call: Call, info: ConnectionInfo, manager: HttpManager) -> Exchange:
+    """The exchange as the downstream side creates it: the request headers, with the identity headers."""
+    headers = Headers.of((name.encode(), value.encode()) for name, value in call.headers)
+    upgrade = headers.get(b"upgrade") or b""
+    headers.remove(b"upgrade")
+    head = RequestHead(
+        call.method.encode(),
+        call.target.encode(),
+        without_root(call.authority.encode()),
+        headers,
+        scheme=b"https" if info.tls else b"http",
+        version="HTTP/2" if call.protocol is Protocol.HTTP2 else "HTTP/1.1",
+        upgrade=upgrade,
+    )
+    exchange = Exchange(info, head, 0.0)
+    exchange.downstream_peer = call.caller
+    content = headers.get(b"content-type") or b""
+    exchange.grpc = call.method == "POST" and content.startswith(b"application/grpc")
+    tls = None
+    if info.tls:
+        peer = call.peer if call.tls is Tls.MTLS else ""
+        tls = TlsInfo("TLSv1.3", "", ",".join(call.alpn[:1]), call.sni, peer)
+    ForwardingHeaders(manager, info.peer, tls, request_id=lambda: NEW_REQUEST_ID).apply(exchange)
+    return exchange
+
+
+def _find(
+    snapshot: Snapshot, manager: HttpManager, head: RequestHead, decision: Decision, record: Recorder
+) -> tuple[RouteEntry | Reply, Decision]:
+    """The route from the router, with the reasons from the reference."""
+    tables = {table.name: table for table in snapshot.route_tables}
+    table = select_table(tables, manager, head.authority)
+    decision = attrs.evolve(decision, route_config=manager.route_table or _name(table))
+    if isinstance(table, NoRoute):
+        record(Step("route_config", -1, matched=False, because=table.reason))
+        return Reply(404, reason=table.reason, flags=()), decision
+    pinned = next((each for each in table.virtual_hosts if manager.virtual_host == each.name), None)
+    host = pinned or select_virtual_host(table, head.authority, record)
+    if host is None:
+        return Reply(404, reason=nobody_for(table, head.authority)), decision
+    decision = attrs.evolve(decision, virtual_host=host.name)
+    found = CompiledVirtualHost(host).select(head)
+    if host.require_tls and head.scheme != b"https":
+        record(Step("virtual_host", -1, matched=True, because="plaintext is redirected to https", name=host.name))
+        return found, decision
+    _record_routes(host, head, record)
+    if isinstance(found, RouteEntry):
+        origin = found.route.origin
+        taken = RouteTaken(found.route.name, origin.resource, origin.rule, origin.match)
+        decision = attrs.evolve(decision, route=taken)
+    return found, decision
+
+
+def _name(table: RouteTable | NoRoute) -> str:
+    return table.name if isinstance(table, RouteTable) else ""
+
+
+def _record_routes(host: VirtualHost, head: RequestHead, record: Recorder) -> None:
+    """The checked routes, each with the index of its rule in its resource."""
+
+    def in_document(step: Step) -> None:
+        origin = host.routes[step.rule].origin
+        found = attrs.evolve(step, rule=origin.rule, match=origin.match) if origin.resource else step
+        record(found)
+
+    select_route_in(host, head, in_document)
+
+
+def _answered(decision: Decision, verdict: Verdict, reply: Reply) -> Decision:
+    location = next((value for name, value in reply.headers if name == b"location"), b"")
+    return attrs.evolve(
+        decision,
+        verdict=verdict,
+        status=reply.status,
+        reason=reply.reason,
+        flags=tuple(str(flag) for flag in reply.flags),
+        location=text(location),
+        body=text(reply.body),
+    )
+
+
+def _verdict_of(reply: Reply) -> Verdict:
+    """The type of a filter's response.
+
+    It is a refusal, or a response that the configuration intends (CORS, an injected fault).
+    """
+    if any(name == b"location" for name, _ in reply.headers):
+        return Verdict.REDIRECT
+    meant = reply.status < 400 or reply.detail == "fault_filter_abort"
+    return Verdict.DIRECT_RESPONSE if meant else Verdict.DENY
+
+
+def _act(entry: RouteEntry, exchange: Exchange, decision: Decision, record: Recorder) -> Decision:
+    route = entry.route
+    fault = next((each for each in route.filters if isinstance(each, Fault)), None)
+    decision = attrs.evolve(decision, fault=fault, response_headers=route.response_headers)
+    reply = first_filter_reply(route.filters, exchange, record)
+    marks = _cross_origin(route, exchange, reply, record)
+    if reply is not None:
+        answered = _answered(decision, _verdict_of(reply), reply)
+        return attrs.evolve(answered, response_headers=_then(marks, answered.response_headers))
+    if isinstance(route.action, DirectResponse) and route.action.reason:
+        return _answered(decision, Verdict.DENY, entry.reply(exchange))
+    if entry.forward is None:
+        # The steps show the rule that responds.
+        reply = attrs.evolve(entry.reply(exchange), reason="")
+        redirect = any(name == b"location" for name, _ in reply.headers)
+        return _answered(decision, Verdict.REDIRECT if redirect else Verdict.DIRECT_RESPONSE, reply)
+    decision = _forward(entry, entry.forward, exchange, decision)
+    return attrs.evolve(decision, response_headers=_then(marks, decision.response_headers))
+
+
+def _cross_origin(route: Route, exchange: Exchange, reply: Reply | None, record: Recorder) -> HeaderOperations:
+    """The CORS headers of the response, if the request has an origin and the policy allows it."""
+    policy = next((each for each in route.filters if isinstance(each, Cors)), None)
+    origin = exchange.request.headers.get(ORIGIN)
+    if policy is None or not origin:
+        return HeaderOperations()
+    answer = ResponseHead(200, Headers.of(reply.headers if reply is not None else ()))
+    CrossOrigin(policy).response(exchange, answer)
+    if reply is None and ALLOW_ORIGIN not in answer.headers:
+        because = f"origin {text(origin)!r} is not allowed, so a browser does not give the response to the page"
+        record(Step("filter", -1, matched=False, because=because, name="cors"))
+    return HeaderOperations(set=tuple((text(name), text(value)) for name, value in answer.headers.items()))
+
+
+def _whole(value: bytes) -> str:
+    """The complete text for the next hop; ``text`` would shorten long values."""
+    return value.decode("utf-8", "backslashreplace")
+
+
+def _forward(entry: RouteEntry, forward: Forward, exchange: Exchange, decision: Decision) -> Decision:
+    target, weighted = heaviest(entry, forward)
+    head = exchange.request
+    path, authority = head.target, head.authority
+    target.edit_request(exchange, head)
+    total = sum(each.weight for each in forward.clusters)
+    return attrs.evolve(
+        decision,
+        cluster=target.cluster,
+        shares=tuple(DestinationShare(each.cluster, 100.0 * each.weight / total) for each in forward.clusters)
+        if len(forward.clusters) > 1
+        else (DestinationShare(target.cluster, 100.0),),
+        mirrors=tuple(DestinationShare(each.cluster, each.percent.per_million / 10_000) for each in forward.mirrors),
+        session=forward.session,
+        missing_status=forward.missing_cluster_status,
+        missing=forward.missing,
+        timeout=forward.timeout,
+        retry=forward.retry,
+        rewritten=Rewritten(
+            path=_whole(head.target) if head.target != path else "",
+            host=_whole(head.authority) if head.authority != authority else "",
+        ),
+        headers=tuple((_whole(name), _whole(value)) for name, value in _fields(head)),
+        response_headers=_then(weighted.response_headers, entry.route.response_headers),
+    )
+
+
+def _fields(head: RequestHead) -> Iterator[tuple[bytes, bytes]]:
+    """The headers in their written form."""
+    yield from head.headers.items()
+    if head.upgrade:
+        yield b"upgrade", head.upgrade
+
+
+def heaviest(entry: RouteEntry, forward: Forward) -> tuple[Target, WeightedCluster]:
+    """The destination with the largest share of requests; the first of several with the same share."""
+    at = max(range(len(forward.clusters)), key=lambda index: (forward.clusters[index].weight, -index))
+    return entry.targets[at], forward.clusters[at]
+
+
+def _then(first: HeaderOperations, second: HeaderOperations) -> HeaderOperations:
+    """Both, in order."""
+    return HeaderOperations((*first.remove, *second.remove), (*first.set, *second.set), (*first.add, *second.add))

@@ -1,0 +1,379 @@
+"""The text output of `meshd explain`: for each proxy, the steps in their order, and the line of configuration that decides. Pure.
+
+Each hop is a list of lines: a mark, a label, a text, and its file and line. ``>`` marks the deciding step, ``-`` a
+rule that did not match.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from textwrap import shorten
+from typing import Any, Final
+
+import attrs
+
+from meshd.analysis.explain.decision import SERVED, Decision, DecisionStep, DestinationShare, EjectedEndpoint, Verdict
+from meshd.analysis.explain.hops import Explanation, Hop
+from meshd.analysis.explain.request import Call
+from meshd.net.http.h2.frames import name_of
+from meshd.protocol.snapshot.filters import Fault
+from meshd.protocol.snapshot.matches import Percent
+from meshd.protocol.snapshot.names import SPECIAL, cluster_text
+from meshd.protocol.snapshot.route import RetryPolicy, Session
+from meshd.text import printable
+
+WIDEST: Final = 76
+"""Texts up to this length have their places in one column."""
+
+MOST_ALIKE: Final = 8
+"""The most lines of one kind that did not match. The output counts the rest."""
+
+LABELS: Final = {
+    "listener": "listener",
+    "chain": "filter chain",
+    "tls": "TLS",
+    "path": "path",
+    "route_config": "routes",
+    "virtual_host": "virtual host",
+    "virtual_service": "rules",
+    "gateway": "gateway",
+    "subset": "subset",
+    "settings": "settings",
+    "authorization": "policy",
+    "provider": "provider",
+    "filter": "filter",
+    "cluster": "cluster",
+    "tracing": "traces",
+}
+QUIET: Final = frozenset({"chain"})
+"""Kinds whose mismatches appear only with -v, because they say little about the configuration."""
+
+LIMITS: Final = {
+    "max_connections": "connections",
+    "max_pending_requests": "requests waiting for a connection",
+    "max_requests": "requests",
+    "max_retries": "retries",
+}
+
+OF_COURSE: Final = frozenset(
+    {
+        "x-request-id",
+        "x-forwarded-proto",
+        "x-forwarded-for",
+        "x-envoy-external-address",
+        "x-envoy-original-path",
+        "x-envoy-original-host",
+    }
+)
+"""Headers that every request gets, or that only repeat another line."""
+
+MESH_SERVER_NAME: Final = re.compile(r", server name 'outbound_\.[^']*'")
+"""Every connection inside the mesh has such a server name, derived from the cluster's name."""
+
+SHORT: Final = 72
+"""The most characters of connection data. -v shows all."""
+
+LONGEST: Final = 256
+"""The most characters of a header."""
+
+JUDGES: Final = frozenset({"authorization", "filter", "path"})
+"""The steps that can refuse a call."""
+
+
+@attrs.frozen
+class Line:
+    """One line of a hop. ``mark``: ``>`` decides, ``-`` did not match, "" for others."""
+
+    label: str
+    text: str
+    file: str = ""
+    mark: str = ""
+
+
+@attrs.frozen
+class TextStyle:
+    """Escape sequences for colors, or none."""
+
+    colour: bool = False
+
+    def bold(self, text: str) -> str:
+        return self._in("1", text)
+
+    def dim(self, text: str) -> str:
+        return self._in("2", text)
+
+    def good(self, text: str) -> str:
+        return self._in("1;32", text)
+
+    def bad(self, text: str) -> str:
+        return self._in("1;31", text)
+
+    def _in(self, code: str, text: str) -> str:
+        return f"\x1b[{code}m{text}\x1b[0m" if self.colour and text else text
+
+
+def explanation_text(explanation: Explanation, *, verbose: bool = False, colour: bool = False) -> str:
+    """The complete text, without a line break at its end."""
+    paint = TextStyle(colour)
+    first = explanation.hops[0]
+    said = [paint.bold(f"{first.call.method} {printable(first.call.url)}"), ""]
+    said += [_outcome(explanation, paint)]
+    for number, hop in enumerate(explanation.hops, 1):
+        said += ["", f"{number}. {printable(str(hop.view))}"]
+        said += [f"   {paint.dim(f'({printable(note)})')}" for note in hop.notes]
+        said += _table(list(_lines(hop, verbose=verbose)), paint)
+    return "\n".join(said)
+
+
+def rows(explanation: Explanation, *, verbose: bool = False) -> dict[str, Any]:
+    """The same as plain data for a web page: the sentence, and the lines of each hop."""
+    hops = [
+        {
+            "proxy": printable(str(hop.view)),
+            "notes": [printable(note) for note in hop.notes],
+            "lines": [attrs.asdict(line) for line in _lines(hop, verbose=verbose)],
+        }
+        for hop in explanation.hops
+    ]
+    return {"outcome": _sentence(explanation), "hops": hops}
+
+
+def _outcome(explanation: Explanation, paint: TextStyle) -> str:
+    """The verdict and its sentence."""
+    verdict = explanation.verdict
+    status = f" {explanation.status}" if explanation.status else ""
+    head = f"{verdict.value}{status}"
+    return f"{(paint.good if explanation.served else paint.bad)(head)}: {_sentence(explanation)}"
+
+
+def _sentence(explanation: Explanation) -> str:
+    return (printable(explanation.reason) or _ending(explanation)) + _provided(explanation)
+
+
+def _provided(explanation: Explanation) -> str:
+    """Further conditions: an explanation does not call external authorizers."""
+    if not explanation.served:
+        return ""
+    steps = (step for hop in explanation.hops for step in hop.decision.steps)
+    asked = dict.fromkeys(printable(step.name) for step in steps if step.at == "provider")
+    return f", if {' and '.join(asked)} {'allows' if len(asked) == 1 else 'allow'} it" if asked else ""
+
+
+def _ending(explanation: Explanation) -> str:
+    decision = explanation.deciding.decision
+    match decision.verdict:
+        case Verdict.REDIRECT:
+            return f"to {printable(decision.location)}"
+        case Verdict.DIRECT_RESPONSE:
+            return f"this proxy responds itself{f' with {printable(decision.body[:80])!r}' if decision.body else ''}"
+    decision = explanation.hops[0].decision
+    shares = [each for each in decision.shares if each.percent]
+    if len(shares) > 1:
+        return "it goes to " + " or ".join(f"{cluster_text(each.cluster)} ({each.percent:g} %)" for each in shares)
+    return f"it goes to {cluster_text(decision.cluster)}"
+
+
+def _table(lines: list[Line], paint: TextStyle) -> list[str]:
+    label = max((len(line.label) for line in lines), default=0)
+    width = max((len(line.text) for line in lines if line.file and len(line.text) <= WIDEST), default=0)
+    return [_row(line, label, width, paint) for line in lines]
+
+
+def _row(line: Line, label: int, width: int, paint: TextStyle) -> str:
+    text = line.text.ljust(width) if line.file else line.text
+    row = f" {line.mark or ' '} {line.label.ljust(label)}  {text}"
+    place = f"  {line.file}" if line.file else ""
+    if line.mark == "-":
+        return paint.dim(f"{row}{place}".rstrip())
+    if line.mark == ">":
+        return f"{paint.bold(row.rstrip() if not place else row)}{place}"
+    return f"{row}{place}".rstrip()
+
+
+def _lines(hop: Hop, *, verbose: bool) -> Iterator[Line]:
+    decision = hop.decision
+    deciding = _deciding(decision)
+    alike: dict[str, int] = {}
+    for index, step in enumerate(decision.steps):
+        if not step.matched and index != deciding:
+            alike[step.at] = alike.get(step.at, 0) + 1
+            if not verbose and (step.at in QUIET or alike[step.at] > MOST_ALIKE):
+                if alike[step.at] == MOST_ALIKE + 1 and step.at not in QUIET:
+                    more = sum(each.at == step.at and not each.matched for each in decision.steps) - MOST_ALIKE
+                    yield Line("", f"and {more} more that do not match (-v shows them)", mark="-")
+                continue
+        yield _line(step, deciding=index == deciding, verbose=verbose)
+        if step.at == "chain" and step.matched and decision.route_config:
+            yield Line("routes", decision.route_config)
+    if decision.verdict is Verdict.NO_ROUTE:
+        yield Line("no route", decision.reason, mark=">")
+    if decision.verdict is Verdict.ALLOW:
+        yield from _going_up(decision, hop.call, verbose=verbose)
+    else:
+        yield from _faults(decision)
+        if decision.mtls.because:
+            yield _mtls(decision)
+        yield from _responses(decision)
+
+
+def _deciding(decision: Decision) -> int:
+    """The deciding step: the matching rule, or the step that ended the call; -1 if another line shows it."""
+    steps = decision.steps
+    if decision.verdict is Verdict.NO_ROUTE:
+        return -1
+    if decision.verdict in SERVED:
+        wanted = {"route", "virtual_host"} if decision.route_config else {"chain", "tls", "tcp"}
+        return max((index for index, step in enumerate(steps) if step.matched and step.at in wanted), default=-1)
+    if decision.verdict is Verdict.DENY:
+        return max((index for index, step in enumerate(steps) if step.at in JUDGES), default=-1)
+    return max((index for index, step in enumerate(steps) if not step.matched), default=-1)
+
+
+def _line(step: DecisionStep, *, deciding: bool, verbose: bool) -> Line:
+    mark = ">" if deciding else "" if step.matched else "-"
+    because = printable(step.because)
+    match step.at:
+        case "route":
+            rule = f"rule {step.rule}" if step.resource else "default rule"
+            block = f" match {step.match}" if step.match > 0 else ""
+            of = f" ({step.resource})" if deciding and step.resource else ""
+            return Line(f"{rule}{block}", f"{because}{of}", step.file, mark)
+        case "tls" | "tcp" if step.resource:
+            block = f" match {step.match}" if step.match > 0 else ""
+            return Line(f"{step.at} rule {step.rule}{block}", f"{because} ({step.resource})", step.file, mark)
+        case "authorization":
+            name = f"{step.resource} rule {step.rule}: " if step.resource else ""
+            return Line(LABELS[step.at], f"{name}{because}", step.file, mark)
+    name = "" if step.name in SPECIAL and because else printable(step.name)
+    if step.at == "chain" and step.matched and not verbose:
+        because = shorten(MESH_SERVER_NAME.sub("", because), SHORT, placeholder=" ...")
+    text = f"{name}: {because}" if name and because else name or because
+    return Line(LABELS.get(step.at, step.at), text, step.file, mark)
+
+
+def _going_up(decision: Decision, call: Call, *, verbose: bool) -> Iterator[Line]:
+    if len(decision.shares) > 1:
+        yield from (Line("weight", f"{each.percent:g} % {each.cluster}") for each in decision.shares)
+    if decision.endpoints and not decision.preferences:
+        yield Line("endpoints", _several(decision.endpoints, 100 if verbose else 5))
+    if decision.limits.breakers():
+        yield Line("limits", _limits(decision.limits.breakers()))
+    for index, each in enumerate(decision.preferences):
+        shown = _several(each.endpoints, 100 if verbose else 3)
+        place = f" in {printable(each.locality)}" if each.locality else ""
+        text = f"{shown}{place}: {printable(each.because)}"
+        yield Line("" if index else "endpoints", text, mark="" if each.used else "-")
+    for address, network in decision.entrances:
+        yield Line("gateway", f"{address} is a gateway to the network {printable(network)}, and forwards mutual TLS")
+    yield from (Line("ejected", _out(each), mark="-" if each.by else "") for each in decision.ejected)
+    if decision.mtls.mode:
+        yield _mtls(decision)
+    if decision.rewritten.path:
+        yield Line("path", f"rewritten to {printable(decision.rewritten.path)}")
+    if decision.rewritten.host:
+        yield Line("host", f"rewritten to {printable(decision.rewritten.host)}")
+    yield from _faults(decision)
+    if decision.timeout:
+        yield Line("timeout", f"{decision.timeout:g} s, retries included")
+    if decision.retry is not None:
+        yield Line("retries", retries_text(decision.retry))
+    yield from (Line("mirrored", _mirrored(each)) for each in decision.mirrors)
+    if decision.session is not None:
+        yield Line("session", _in_session(decision.session))
+    yield from _headers(decision, call, verbose=verbose)
+
+
+def _out(out: EjectedEndpoint) -> str:
+    """The proxies that have ejected an endpoint, the reason, and the duration."""
+    others = f"{out.others} other {'proxy' if out.others == 1 else 'proxies'}" if out.others else ""
+    who = f"by {_several(out.by, 3)}{f' and {others}' if others else ''}" if out.by else f"not here, but by {others}"
+    return printable(f"{out.endpoint} {who}, after {out.because}, for {out.seconds} s more")
+
+
+def _limits(breakers: Mapping[str, int | float]) -> str:
+    """The limits of concurrent requests to the cluster. Above them, this proxy responds with 503."""
+    shown = [f"{most} {LIMITS[name]}" for name, most in breakers.items() if name in LIMITS]
+    if "retry_percent" in breakers:
+        shown.append(f"{breakers['retry_percent']:g} % retries, but at least {breakers['least_retries']}")
+    return f"concurrently at most {', '.join(shown)}"
+
+
+def _mtls(decision: Decision) -> Line:
+    mutual = decision.mtls
+    mode = f"{mutual.mode}: " if mutual.mode else ""
+    return Line("mTLS", f"{mode}{printable(mutual.because)}", mutual.file)
+
+
+def _faults(decision: Decision) -> Iterator[Line]:
+    if decision.fault is not None:
+        yield from (Line("fault", text) for text in fault_texts(decision.fault))
+
+
+def _several(items: tuple[str, ...], most: int) -> str:
+    more = f" and {len(items) - most} more" if len(items) > most else ""
+    return ", ".join(items[:most]) + more
+
+
+def _percent(percent: Percent) -> str:
+    return f"{percent.per_million / 10_000:g} % of requests"
+
+
+def fault_texts(fault: Fault) -> Iterable[str]:
+    """The injected faults, one sentence for each."""
+    if fault.delay is not None:
+        mean = " on average" if fault.delay.exponential else ""
+        yield f"{_percent(fault.delay.percent)} wait {fault.delay.seconds:g} s{mean}"
+    if fault.abort is not None and fault.abort.http2_error >= 0:
+        yield f"{_percent(fault.abort.percent)} are reset here (HTTP/2's {name_of(fault.abort.http2_error)})"
+    elif fault.abort is not None:
+        status = fault.abort.http_status if fault.abort.http_status >= 0 else f"gRPC status {fault.abort.grpc_status}"
+        yield f"{_percent(fault.abort.percent)} get {status} here"
+
+
+def retries_text(retry: RetryPolicy | None) -> str:
+    """The number of retries, and their conditions."""
+    if retry is None or not retry.attempts:
+        return "none"
+    each = f", {retry.per_try_timeout:g} s for each attempt" if retry.per_try_timeout else ""
+    codes = [str(code) for code in retry.status_codes]
+    return f"{retry.attempts}, on {', '.join((*retry.on, *codes))}{each}"
+
+
+def _mirrored(share: DestinationShare) -> str:
+    lost = f"; the copies are lost: {share.missing}" if share.missing else ""
+    return f"to {share.cluster}, {share.percent:g} %{lost}"
+
+
+def _in_session(session: Session) -> str:
+    by = f"the cookie {printable(session.cookie)}" if session.cookie else f"the header {printable(session.header)}"
+    ends = f", for {session.lifetime:g} s" if session.lifetime else ""
+    return f"uses the same endpoint again by {by}{ends}"
+
+
+def _headers(decision: Decision, call: Call, *, verbose: bool) -> Iterator[Line]:
+    if verbose:
+        yield from (Line("header", f"{name}: {_brief(value)}") for name, value in decision.headers)
+    elif decision.route_config:
+        came, goes = set(call.headers), set(decision.headers)
+        for name, value in decision.headers:
+            if (name, value) not in came and name not in OF_COURSE:
+                yield Line("request", f"{name}: {_brief(value)}")
+        for name in dict.fromkeys(name for name, _ in call.headers):
+            if not any(name == each for each, _ in goes):
+                yield Line("request", f"{name} is removed")
+    yield from _responses(decision)
+
+
+def _brief(value: str) -> str:
+    """The value of a header. Tokens are shortened, because they are long."""
+    shown = printable(value)
+    return shown if len(shown) <= LONGEST else f"{shown[:LONGEST]}..."
+
+
+def _responses(decision: Decision) -> Iterator[Line]:
+    """The changes of the response headers."""
+    operations = decision.response_headers
+    yield from (Line("response", f"{name} is removed") for name in operations.remove)
+    yield from (Line("response", f"{name} is set to {printable(value)!r}") for name, value in operations.set)
+    yield from (Line("response", f"{name}: {printable(value)!r} is added") for name, value in operations.add)

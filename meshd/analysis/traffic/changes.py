@@ -1,0 +1,117 @@
+"""The resources that differ between two configurations, and the calls that they can affect. Pure.
+
+Most changes concern one namespace or a few hosts. All other calls need no evaluation, so the comparison of a large mesh
+is fast.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+import attrs
+
+from meshd.config.kinds.fields import WorkloadSelector
+from meshd.config.kinds.networking.destination_rule import DestinationRule
+from meshd.config.kinds.networking.entries import ServiceEntry
+from meshd.config.kinds.networking.virtual_service import VirtualService
+from meshd.config.model.discovery.services import Service
+from meshd.config.model.hosts import covers, resolve, service_host
+from meshd.config.model.mesh import Mesh
+from meshd.config.yaml.document import Document
+from meshd.exchange import namespace_of
+from meshd.protocol.messages.calls import CallKind
+
+POLICIES: Final = frozenset(
+    {
+        "AuthorizationPolicy",
+        "PeerAuthentication",
+        "RequestAuthentication",
+        "RateLimit",
+        "AccessList",
+        "HeaderPolicy",
+        "Quota",
+        "Adapter",
+    }
+)
+"""Kinds that affect only calls to workloads in their namespace; in the root namespace, all calls."""
+WITHOUT_EFFECT: Final = frozenset({"Telemetry"})
+
+Labels = tuple[tuple[str, str], ...]
+
+
+@attrs.frozen
+class ChangedResources:
+    """The resources that differ."""
+
+    names: frozenset[str]
+    """``Kind namespace/name``."""
+    workloads: frozenset[tuple[str, Labels]] = frozenset()
+    """All calls to workloads in a namespace with some labels may be affected."""
+    hosts: frozenset[str] = frozenset()
+    """All calls to these hosts may be affected."""
+    everything: bool = False
+    resources: tuple[Document, ...] = attrs.field(default=(), eq=False)
+    """The old and the new versions."""
+
+    @classmethod
+    def between(cls, before: Iterable[Document], after: Iterable[Document], root: str) -> ChangedResources:
+        """The differences between two sets of resources. ``root`` is the root namespace."""
+        old, new = ({each.key: each for each in documents} for documents in (before, after))
+        changed = [
+            (old.get(key), new.get(key))
+            for key in dict.fromkeys((*old, *new))
+            if old.get(key) is not new.get(key) and _content(old.get(key)) != _content(new.get(key))
+        ]
+        versions = [each for pair in changed for each in pair if each is not None and each.kind not in WITHOUT_EFFECT]
+        names = frozenset(f"{each.kind} {each.namespace}/{each.name}" for each in versions)
+        workloads = {(each.namespace, _selected(each)) for each in versions if each.kind in POLICIES}
+        hosts = {host for each in versions if each.kind not in POLICIES for host in _hosts(each)}
+        everything = "" in hosts or any(namespace == root for namespace, _ in workloads)
+        return cls(names, frozenset(workloads), frozenset(hosts - {""}), everything, tuple(versions))
+
+    def may_affect(self, kind: CallKind, mesh: Mesh) -> bool:
+        """Whether a call may have another result. ``mesh``: one of the two configurations."""
+        if self.everything:
+            return True
+        hosts = {kind.service, resolve(kind.host, namespace_of(kind.caller)) or kind.service}
+        if any(covers(changed, host) for changed in self.hosts for host in hosts):
+            return True
+        if kind.gateway:
+            # The routes of a gateway can lead to any host.
+            return bool(self.hosts) or kind.gateway.partition("/")[0] in {namespace for namespace, _ in self.workloads}
+        services = [service for host in hosts for service in mesh.by_host.get(host, ())]
+        return bool(self.workloads) and (not services or any(map(self._may_select, services)))
+
+    def _may_select(self, service: Service) -> bool:
+        """Whether a changed policy may apply to a workload of a service."""
+        known = dict(service.selector)
+        return any(
+            namespace == service.namespace and all(known.get(key, value) == value for key, value in labels)
+            for namespace, labels in self.workloads
+        )
+
+
+def _selected(document: Document) -> Labels:
+    """The labels of the workloads to which a policy applies."""
+    selector = getattr(document.resource, "selector", None)
+    return tuple(selector.matchLabels.items()) if isinstance(selector, WorkloadSelector) else ()
+
+
+def _content(document: Document | None) -> object:
+    """What counts of a resource. Its file and its line do not."""
+    return document and (document.resource, document.labels, document.annotations, document.status, document.stands_in)
+
+
+def _hosts(document: Document) -> tuple[str, ...]:
+    """The hosts whose calls a resource can affect; ("",) if it may be any."""
+    resource, namespace = document.resource, document.namespace
+    if isinstance(resource, VirtualService) and resource.hosts:
+        return tuple(resolve(host, namespace) for host in resource.hosts)
+    if isinstance(resource, DestinationRule):
+        return (resolve(resource.host, namespace),)
+    if isinstance(resource, ServiceEntry):
+        return resource.hosts
+    if document.kind == "Service" and not document.key.group:
+        return (service_host(document.name, namespace),)
+    return ("",)

@@ -1,0 +1,178 @@
+"""The parts of requests that the rules of a mesh compare: headers, claims, query parameters and paths. Pure.
+
+Each part has examples: for each condition, a text that matches it. So a comparison can find out whether a part that is
+not recorded matters.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+import attrs
+
+from meshd.analysis.traffic.examples import ANY, example_of_match, example_of_pattern
+from meshd.config.kinds.fields import StringMatch
+from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest
+from meshd.config.kinds.security import AuthorizationPolicy, Condition, JWTRule, Operation, Source
+from meshd.config.model.mesh import Mesh
+
+Examples = Mapping[str, tuple[str, ...]]
+"""Examples by the name of the part."""
+
+MOST_EXAMPLES: Final = 20
+"""The maximum number of examples for one part."""
+ISSUER: Final = "iss"
+SUBJECT: Final = "sub"
+
+_HEADER: Final = re.compile(r"request\.headers\[([^\]]+)\]")
+_CLAIM: Final = re.compile(r"(?:request\.auth\.claims|@request\.auth\.claims)(?:\[([^\]]+)\]|\.([\w.-]+))")
+_ADDRESSES: Final = "the addresses of callers"
+_UNRECORDED_KINDS: Final = {
+    "AccessList": "the addresses and keys of callers",
+    "Adapter": "the decisions of its code",
+    "Quota": "the number of requests of each customer",
+    "RateLimit": "the number of requests in each moment",
+    "RequestAuthentication": "the signatures and lifetimes of tokens",
+    "EnvoyFilter": "the decisions of its filters",
+    "WasmPlugin": "the decisions of its code",
+}
+_PLACES: Final = (
+    "virtual_services",
+    "authorization_policies",
+    "request_authentications",
+    "rate_limits",
+    "access_lists",
+    "header_policies",
+    "quotas",
+)
+"""The collections of the mesh whose rules compare requests."""
+
+
+@attrs.frozen
+class ComparedParts:
+    """All compared parts."""
+
+    headers: Examples = attrs.field(factory=dict)
+    claims: Examples = attrs.field(factory=dict)
+    queries: Examples = attrs.field(factory=dict)
+    paths: tuple[str, ...] = ()
+
+    @classmethod
+    def of(cls, *meshes: Mesh) -> ComparedParts:
+        """The parts that the rules of at least one mesh compare."""
+        found = _Collected()
+        for mesh in meshes:
+            for place in _PLACES:
+                for rule in getattr(mesh, place):
+                    found.look(rule.resource)
+        return cls(_fixed(found.headers), _fixed(found.claims), _fixed(found.queries), tuple(found.paths))
+
+
+def unrecorded_inputs(kind: str, resource: object) -> Iterator[str]:
+    """What the result of a resource depends on, although neither a record nor an example can stand for it."""
+    if kind in _UNRECORDED_KINDS:
+        yield _UNRECORDED_KINDS[kind]
+    for node in _nodes(resource):
+        if isinstance(node, Source):
+            if node.ipBlocks or node.notIpBlocks or node.remoteIpBlocks or node.notRemoteIpBlocks:
+                yield _ADDRESSES
+        elif isinstance(node, Condition) and node.key.endswith((".ip", ".sni")):
+            yield f"the values of {node.key}"
+        elif isinstance(node, Operation) and (node.hosts or node.notHosts):
+            yield "the exact Host headers"
+        elif isinstance(node, HTTPMatchRequest) and (node.sourceLabels or node.authority is not None):
+            yield "the labels of callers" if node.sourceLabels else "the exact Host headers"
+        elif isinstance(node, AuthorizationPolicy) and node.provider is not None:
+            yield "the responses of the authorizer"
+
+
+@attrs.define
+class _Collected:
+    """The parts found so far. The keys of the inner mappings are the examples, in their order."""
+
+    headers: dict[str, dict[str, None]] = attrs.field(factory=dict)
+    claims: dict[str, dict[str, None]] = attrs.field(factory=dict)
+    queries: dict[str, dict[str, None]] = attrs.field(factory=dict)
+    paths: dict[str, None] = attrs.field(factory=dict)
+
+    def look(self, resource: object) -> None:
+        for node in _nodes(resource):
+            if isinstance(node, HTTPMatchRequest):
+                self._match(node)
+            elif isinstance(node, Condition):
+                self._condition(node)
+            elif isinstance(node, Operation):
+                self._add_paths(example_of_pattern(text) for text in (*node.paths, *node.notPaths))
+            elif isinstance(node, Source):
+                for text in (*node.requestPrincipals, *node.notRequestPrincipals):
+                    issuer, _, subject = text.rpartition("/")
+                    _add(self.claims, ISSUER, example_of_pattern(issuer))
+                    _add(self.claims, SUBJECT, example_of_pattern(subject))
+            elif isinstance(node, JWTRule):
+                _add(self.claims, ISSUER, node.issuer)
+            else:
+                self._others(node)
+
+    def _match(self, match: HTTPMatchRequest) -> None:
+        for name, wanted in (*match.headers.items(), *match.withoutHeaders.items()):
+            claim = _CLAIM.fullmatch(name)
+            if claim is not None:
+                _add(self.claims, claim[1] or claim[2], example_of_match(wanted))
+            else:
+                _add(self.headers, name.lower(), example_of_match(wanted))
+        for name, wanted in match.queryParams.items():
+            _add(self.queries, name, example_of_match(wanted))
+        if match.uri is not None:
+            self._add_paths([example_of_match(match.uri)])
+
+    def _condition(self, condition: Condition) -> None:
+        header, claim = _HEADER.fullmatch(condition.key), _CLAIM.fullmatch(condition.key)
+        for text in (*condition.values, *condition.notValues):
+            if header is not None:
+                _add(self.headers, header[1].lower(), example_of_pattern(text))
+            elif claim is not None:
+                _add(self.claims, claim[1] or claim[2], example_of_pattern(text))
+            elif condition.key == "request.auth.principal":
+                _add(self.claims, SUBJECT, example_of_pattern(text.rpartition("/")[2]))
+
+    def _others(self, node: object) -> None:
+        """Rules of other kinds, which have headers and paths in fields with these names."""
+        headers = getattr(node, "headers", None)
+        if isinstance(headers, Mapping):
+            for name, wanted in headers.items():
+                if isinstance(wanted, StringMatch):
+                    _add(self.headers, name.lower(), example_of_match(wanted))
+
+    def _add_paths(self, paths: Any) -> None:
+        for path in paths:
+            if path.startswith("/"):
+                self.paths.setdefault(path)
+
+
+def _fixed(part: dict[str, dict[str, None]]) -> Examples:
+    return {name: tuple(texts) for name, texts in part.items()}
+
+
+def _add(part: dict[str, dict[str, None]], name: str, example: str) -> None:
+    if name.startswith(":") or name == "host":
+        # The record has the method, the path and the host.
+        return
+    examples = part.setdefault(name, {})
+    if len(examples) < MOST_EXAMPLES:
+        examples.setdefault(example or ANY)
+
+
+def _nodes(value: Any) -> Iterator[object]:
+    """All objects in a resource."""
+    if isinstance(value, Mapping):
+        for each in value.values():
+            yield from _nodes(each)
+    elif isinstance(value, tuple):
+        for each in value:
+            yield from _nodes(each)
+    elif attrs.has(type(value)):
+        yield value
+        for field in attrs.fields(type(value)):
+            yield from _nodes(getattr(value, field.name))

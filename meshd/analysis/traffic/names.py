@@ -1,0 +1,64 @@
+"""The names of callers, services and destinations for people. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from meshd.exchange import namespace_of
+from meshd.protocol.messages.calls import CallKind, RecordedCalls
+from meshd.protocol.snapshot.names import parse_cluster_name
+
+MOST_NAMED: Final = 3
+"""The maximum number of names in one list."""
+
+
+def some(names: Iterable[str]) -> str:
+    """The first names, and the number of the others."""
+    found = list(names)
+    more = f" and {len(found) - MOST_NAMED} more" if len(found) > MOST_NAMED else ""
+    return ", ".join(found[:MOST_NAMED]) + more
+
+
+def counted(count: int, noun: str) -> str:
+    """``1 kind``, ``84 kinds``."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
+def called(calls: Iterable[RecordedCalls]) -> str:
+    """Calls between two workloads: ``page → reviews DELETE /reviews/*``."""
+    kinds = [each.kind for each in calls]
+    methods = some(dict.fromkeys(kind.method or "TCP" for kind in kinds))
+    paths = some(dict.fromkeys(kind.path for kind in kinds if kind.path))
+    return " ".join(filter(None, (f"{short_caller(kinds[0])} → {short_service(kinds[0].service)}", methods, paths)))
+
+
+def calls_text(calls: Sequence[RecordedCalls]) -> str:
+    """The number of calls, with the most frequent ones as examples."""
+    examples = dict.fromkeys(called([each]) for each in sorted(calls, key=lambda each: -each.count))
+    return f"{counted(sum(each.count for each in calls), 'call')} ({some(examples)})"
+
+
+def short_service(host: str) -> str:
+    """``reviews`` for a service in the namespace ``default``, ``reviews.shop`` for others; other hosts unchanged."""
+    name, found, _ = host.partition(".svc.")
+    return name.removesuffix(".default") if found else host
+
+
+def short_caller(kind: CallKind) -> str:
+    """The name of a caller for people."""
+    if kind.gateway:
+        return f"gateway {kind.gateway}"
+    namespace, account = namespace_of(kind.caller), kind.caller.rpartition("/")[2]
+    if not kind.caller:
+        return "a client without an identity"
+    return account if namespace in {"default", ""} else f"{namespace}/{account}"
+
+
+def destination_name(cluster: str, service: str) -> str:
+    """A cluster in the words of operators: the subset, or the other service."""
+    found = parse_cluster_name(cluster)
+    if found is None or not found.host:
+        return cluster
+    name = short_service(found.host) if found.host != service or not found.subset else ""
+    return " ".join(filter(None, (name, found.subset)))

@@ -1,0 +1,1 @@
+"""Proposes policies and settings that fit the recorded calls."""

@@ -1,0 +1,389 @@
+"""Finds the smallest set of AuthorizationPolicies that allows recorded calls and nothing else. Pure.
+
+There is one policy for all services with the same workloads, because a policy applies to workloads. Callers with the
+same calls share a rule. Calls that a policy of the mesh refused are not allowed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Final
+
+import attrs
+
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.traffic.fields import ComparedParts
+from meshd.analysis.traffic.names import calls_text, short_service, some
+from meshd.analysis.traffic.proposals.paths import SEGMENT, has_pattern, path_patterns, with_any_name
+from meshd.analysis.traffic.proposals.services import target_ports, with_same_workloads
+from meshd.analysis.traffic.simulation import CallConfiguration, Callers, concerns_hosts, narrowed
+from meshd.analysis.traffic.variants import possible_requests
+from meshd.config.kinds.networking.virtual_service import VirtualService
+from meshd.config.kinds.security import Action, AuthorizationPolicy
+from meshd.config.model.discovery.services import Service
+from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.hosts import resolve
+from meshd.config.model.resource import NamedResource
+from meshd.errors import ConfigError
+from meshd.exchange import namespace_of
+from meshd.protocol.messages.calls import CallKind, RecordedCalls
+from meshd.telemetry.calls.paths import FOLDED
+
+RARE_SHARE: Final = 0.001
+"""Calls below this share of all calls of a service are rare."""
+RARE_COUNT: Final = 10
+"""More calls are never rare."""
+NOTHING: Final = "allow-nothing"
+"""The name of the policy that refuses all calls that no other policy allows. Source: Istio's documentation."""
+
+_MARK: Final = "40717"
+"""Stands for the variable segments of a path, so that they are found again after a rewrite."""
+
+# The reasons why calls get no rule.
+_OUTSIDE: Final = "they leave the mesh"
+_AT_GATEWAY: Final = "they came to a gateway from outside the mesh"
+_REFUSED: Final = "they were refused"
+_NO_SERVICE: Final = "the configuration does not have their service"
+_OTHER_SERVICE: Final = "their service gets no policy"
+_NO_PATTERN: Final = "their paths are too many, too long or not valid; add rules for them, or they may be refused"
+_REWRITTEN: Final = "a route changes some paths in an unknown way, so their service gets no policy"
+_STRAY: Final = "they are connections without a request at a port for HTTP, and a rule would allow every request"
+
+Labels = tuple[tuple[str, str], ...]
+Ports = tuple[int, ...]
+
+
+@attrs.frozen
+class AllowedOperation:
+    """Requests of a rule. Without methods: TCP connections."""
+
+    methods: tuple[str, ...] = ()
+    paths: tuple[str, ...] = ()
+    """Patterns; () for any path."""
+    ports: tuple[int, ...] = ()
+    """Only set for TCP, and if the workloads have several ports."""
+
+
+@attrs.frozen
+class AllowedCalls:
+    """One rule: callers, and what they may do."""
+
+    callers: tuple[str, ...]
+    """Identities; "" stands for callers that do not prove one."""
+    operations: tuple[AllowedOperation, ...]
+
+
+@attrs.frozen
+class ProposedPolicy:
+    """One policy. Without rules, it allows nothing."""
+
+    name: str
+    namespace: str
+    selector: Labels = ()
+    rules: tuple[AllowedCalls, ...] = ()
+    calls: int = 0
+    since: float = 0.0
+    """The time of the first call."""
+    rare: tuple[RecordedCalls, ...] = ()
+    """Calls that happened so seldom that an operator should decide about them. The rules allow them."""
+    everything: bool = False
+    """Whether it allows everything: for gateways, which receive requests from outside the mesh."""
+    any_name: tuple[str, ...] = ()
+    """The patterns that replace many paths with different names."""
+
+
+@attrs.frozen
+class PolicyProposal:
+    """All policies, and the calls for which there is none."""
+
+    policies: tuple[ProposedPolicy, ...]
+    outside: int = 0
+    """The number of calls to services without workloads in the mesh. They need no policy."""
+    notes: tuple[str, ...] = ()
+    """The other calls without a rule, and what the policies allow beyond the calls."""
+
+
+@attrs.frozen
+class _Arrival:
+    """Calls as they arrive at the workloads of a service."""
+
+    service: Service
+    path: str
+    """The folded path after the rewrites of the caller's proxy."""
+    calls: RecordedCalls
+
+
+def propose_policies(
+    world: MeshConfiguration,
+    calls: Iterable[RecordedCalls],
+    wanted: Callable[[Service], bool] = lambda _service: True,
+    *,
+    complete: Callable[[str], bool] = lambda _namespace: True,
+) -> PolicyProposal:
+    """The policies for recorded calls.
+
+    Args:
+        world: The configuration. It must have the called services.
+        calls: The calls.
+        wanted: Selects the services for which to propose a policy.
+        complete: Selects the namespaces in which all calls to other workloads are refused.
+    """
+    arrivals: list[_Arrival] = []
+    left_out: dict[str, list[RecordedCalls]] = {}
+    rewrites = _Rewrites(world)
+    for each in calls:
+        found = _arrival(world, each, wanted, rewrites)
+        if isinstance(found, _Arrival):
+            arrivals.append(found)
+        else:
+            left_out.setdefault(found, []).append(each)
+    unknown = with_same_workloads(world, frozenset(each.kind.service for each in left_out.get(_REWRITTEN, ())))
+    requests = {(each.service.host, each.calls.kind.port) for each in arrivals if each.calls.kind.method}
+    groups: dict[tuple[str, Labels], list[_Arrival]] = {}
+    for arrival in arrivals:
+        service, kind = arrival.service, arrival.calls.kind
+        if service.host in unknown:
+            left_out[_REWRITTEN].append(arrival.calls)
+        elif not kind.method and ((service.host, kind.port) in requests or _is_http(service, kind.port)):
+            left_out.setdefault(_STRAY, []).append(arrival.calls)
+        else:
+            groups.setdefault((service.namespace, service.selector), []).append(arrival)
+    several = _with_several_ports(world.mesh.services)
+    policies = [_policy(world, key[1], group, several=key in several) for key, group in sorted(groups.items())]
+    # A policy without a selector in the root namespace would apply to the whole mesh.
+    stay_open = {world.mesh.root_namespace, *(each.namespace for each in world.mesh.services if each.host in unknown)}
+    for namespace in filter(complete, sorted({namespace for namespace, _ in groups} - stay_open)):
+        policies += _for_the_rest(world, namespace)
+    named = _with_unique_names(world, policies)
+    outside = sum(each.count for each in left_out.pop(_OUTSIDE, ()))
+    # Policies for services do not affect these requests. The calls that the gateway makes for them have their own kinds.
+    left_out.pop(_AT_GATEWAY, None)
+    notes = [f"there is no rule for {calls_text(each)}: {reason}" for reason, each in left_out.items()]
+    return PolicyProposal(named, outside, (*notes, *_width_notes(named), *_effect_notes(world, named)))
+
+
+def has_rule(kind: CallKind) -> bool:
+    """Whether a rule can name these calls and no others. A ``*`` in a method or an identity would be a wildcard."""
+    if "*" in kind.method or "*" in kind.caller:
+        return False
+    return has_pattern(kind.path) or (not kind.path and kind.method in {"", "CONNECT"})
+
+
+def _arrival(
+    world: MeshConfiguration, calls: RecordedCalls, wanted: Callable[[Service], bool], rewrites: _Rewrites
+) -> _Arrival | str:
+    """The calls at the workloads of their service, or the reason why they get no rule."""
+    kind = calls.kind
+    service = next(iter(world.mesh.by_host.get(kind.service, ())), None)
+    if kind.gateway or kind.refused:
+        return _AT_GATEWAY if kind.gateway else _REFUSED
+    if service is None or not service.selector:
+        return _NO_SERVICE if service is None and ".svc." in kind.service else _OUTSIDE
+    if not wanted(service) or not has_rule(kind):
+        return _NO_PATTERN if wanted(service) else _OTHER_SERVICE
+    try:
+        path = rewrites.arrived_path(kind)
+    except ConfigError:
+        return _REWRITTEN
+    return _Arrival(service, path, calls) if path == kind.path or has_pattern(path) else _REWRITTEN
+
+
+def _is_http(service: Service, number: int) -> bool:
+    port = service.port(number)
+    return port is not None and port.protocol.http
+
+
+@attrs.define(eq=False)
+class _Rewrites:
+    """Finds the paths with which calls arrive. A record has the path that the caller sent."""
+
+    world: MeshConfiguration
+    _callers: Callers = attrs.field(init=False)
+    _rules: tuple[NamedResource[VirtualService], ...] = attrs.field(init=False)
+    """The VirtualServices with rewrites. Most meshes have only few."""
+    _known: dict[frozenset[str], CallConfiguration] = attrs.field(factory=dict, init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._callers = Callers.of(self.world)
+        self._rules = tuple(
+            rule
+            for rule in self.world.mesh.virtual_services
+            if any(route.rewrite is not None for route in rule.resource.http)
+        )
+
+    def arrived_path(self, kind: CallKind) -> str:
+        """The path of a call after all rewrites.
+
+        Raises:
+            ConfigError: It is not known.
+        """
+        hosts = frozenset(filter(None, (kind.service, resolve(kind.host, namespace_of(kind.caller)))))
+        gateway = self._callers.is_gateway(kind.caller)
+        rewritten = (
+            kind.service in self._callers.rewritten
+            if gateway
+            else any(concerns_hosts(rule, hosts) for rule in self._rules)
+        )
+        if not (rewritten and kind.caller and kind.path):
+            return kind.path
+        if hosts not in self._known:
+            # A policy that refuses the call now would hide its route.
+            world = self.world.with_mesh(attrs.evolve(self.world.mesh, authorization_policies=()))
+            world.complete = False
+            self._known[hosts] = narrowed(world, self._callers, hosts)
+        (request, *_) = possible_requests(kind, ComparedParts())
+        path = self._known[hosts].arrived_path(kind, attrs.evolve(request, path=kind.path.replace(FOLDED, _MARK)))
+        return "/".join(FOLDED if _MARK in each else each for each in path.split("/"))
+
+
+def _policy(world: MeshConfiguration, selector: Labels, arrivals: list[_Arrival], *, several: bool) -> ProposedPolicy:
+    """The policy for the workloads of one selector. ``several``: see ``_with_several_ports``."""
+    services = {each.service.host: each.service for each in arrivals}
+    first = min(services.values(), key=lambda service: (len(service.name), service.name))
+    used = {(each.service.host, each.calls.kind.port) for each in arrivals}
+    targets = {(host, port): tuple(sorted(target_ports(world, services[host], port))) for host, port in used}
+    operations: dict[str, dict[tuple[str, Ports], list[_Arrival]]] = {}
+    for each in arrivals:
+        kind = each.calls.kind
+        # Without a port, a rule for connections would allow everything.
+        ports = targets[each.service.host, kind.port] if several or not kind.method else ()
+        operations.setdefault(kind.caller, {}).setdefault((kind.method, ports), []).append(each)
+    rules: dict[tuple[AllowedOperation, ...], list[str]] = {}
+    for caller in sorted(operations):
+        found = tuple(_operations(operations[caller]))
+        # A rule with methods or paths never applies to TCP connections, not even with another operation (Istio).
+        for part in (tuple(each for each in found if each.methods), tuple(each for each in found if not each.methods)):
+            if part:
+                rules.setdefault(part, []).append(caller)
+    total = sum(each.calls.count for each in arrivals)
+    any_name = {
+        path.replace(FOLDED, SEGMENT)
+        for allowed in operations.values()
+        for group in allowed.values()
+        for path in with_any_name({each.path for each in group if each.calls.kind.status < 400})
+    }
+    return ProposedPolicy(
+        first.name.strip("*."),
+        first.namespace,
+        selector,
+        tuple(AllowedCalls(tuple(callers), allowed) for allowed, callers in rules.items()),
+        total,
+        min(each.calls.first for each in arrivals),
+        tuple(each.calls for each in arrivals if each.calls.count < min(RARE_COUNT, total * RARE_SHARE)),
+        any_name=tuple(sorted(any_name)),
+    )
+
+
+def _operations(allowed: Mapping[tuple[str, Ports], list[_Arrival]]) -> Iterator[AllowedOperation]:
+    """The operations of one caller. Methods with the same paths share one."""
+    methods: dict[tuple[tuple[str, ...], Ports, bool], list[str]] = {}
+    for method, ports in sorted(allowed):
+        arrivals = [each for each in allowed[method, ports] if each.path]
+        patterns = path_patterns(
+            (each.path for each in arrivals if each.calls.kind.status < 400),
+            (each.path for each in arrivals if each.calls.kind.status >= 400),
+        )
+        methods.setdefault((patterns, ports, bool(method)), []).append(method)
+    for (patterns, ports, _), names in methods.items():
+        yield AllowedOperation(tuple(filter(None, names)), patterns, ports)
+
+
+def _with_several_ports(services: Iterable[Service]) -> frozenset[tuple[str, Labels]]:
+    """The workloads whose services have different ports: namespaces and selectors."""
+    targets: dict[tuple[str, Labels], set[object]] = {}
+    for service in services:
+        targets.setdefault((service.namespace, service.selector), set()).update(port.target for port in service.ports)
+    return frozenset(workloads for workloads, found in targets.items() if len(found) > 1)
+
+
+def _for_the_rest(world: MeshConfiguration, namespace: str) -> Iterator[ProposedPolicy]:
+    """The policies for workloads without recorded calls: they refuse all. Gateways accept requests from outside."""
+    yield ProposedPolicy(NOTHING, namespace)
+    running = [dict(each.labels) for each in world.proxies if each.kind == "gateway" and each.namespace == namespace]
+    known = [each.labels for each in world.pods.select({}, namespace)]
+    selectors = {tuple(each.resource.selector.items()) for each in world.mesh.gateways if each.resource.selector}
+    for selector in sorted(selectors):
+        gateways = [labels for labels in (*running, *known) if selects(selector, labels)]
+        # A policy that allows everything would cancel the gateway's own policies, such as a list of addresses.
+        if gateways and not any(_allowing(world, namespace, gateways)):
+            yield ProposedPolicy(selector[0][1].lower().replace("_", "-"), namespace, selector, everything=True)
+
+
+def _allowing(
+    world: MeshConfiguration, namespace: str, workloads: Sequence[Mapping[str, str]]
+) -> Iterator[NamedResource[AuthorizationPolicy]]:
+    """The ALLOW policies in force that may apply to one of these workloads."""
+    for policy in world.mesh.authorization_policies:
+        spec = policy.resource
+        if (
+            policy.namespace in {namespace, world.mesh.root_namespace}
+            and spec.action is Action.ALLOW
+            and not policy.dry_run
+        ):
+            selector = spec.selector.matchLabels.items() if spec.selector is not None else ()
+            if any(selects(selector, labels) for labels in workloads):
+                yield policy
+
+
+def _with_unique_names(world: MeshConfiguration, policies: Iterable[ProposedPolicy]) -> tuple[ProposedPolicy, ...]:
+    """The policies with different names. Each may replace only an ALLOW policy for the same workloads."""
+    present = {(each.namespace, each.name): each.resource for each in world.mesh.authorization_policies}
+    taken: set[tuple[str, str]] = set()
+    found = []
+    for policy in policies:
+        name, number = policy.name, 1
+        while (policy.namespace, name) in taken or not _may_replace(policy, present.get((policy.namespace, name))):
+            number += 1
+            name = f"{policy.name}-{number}"
+        taken.add((policy.namespace, name))
+        found.append(attrs.evolve(policy, name=name))
+    return tuple(found)
+
+
+def _may_replace(policy: ProposedPolicy, old: AuthorizationPolicy | None) -> bool:
+    if old is None:
+        return True
+    selector = dict(old.selector.matchLabels) if old.selector is not None else {}
+    targets = old.targetRefs or old.targetRef
+    return old.action is Action.ALLOW and selector == dict(policy.selector) and not targets
+
+
+def _width_notes(policies: Sequence[ProposedPolicy]) -> Iterator[str]:
+    """Notes about rules that allow much more than the calls."""
+    anonymous, wide = [], []
+    for policy in policies:
+        name = f"{policy.namespace}/{policy.name}"
+        if any("" in rule.callers for rule in policy.rules):
+            anonymous.append(name)
+        paths = {path for rule in policy.rules for operation in rule.operations for path in operation.paths}
+        wide += [f"{path} in {name}" for path in sorted(paths) if set(path.split("/")) == {"", SEGMENT}]
+    if anonymous:
+        yield f"some callers proved no identity, so these policies allow all such callers: {some(anonymous)}"
+    if names := [f"{path} in {each.namespace}/{each.name}" for each in policies for path in each.any_name]:
+        yield f"many paths differ only in a name, so these patterns allow every name: {some(names)}"
+    if wide:
+        yield f"these patterns allow every path with as many segments, such as /admin: {some(wide)}"
+
+
+def _effect_notes(world: MeshConfiguration, policies: Sequence[ProposedPolicy]) -> Iterator[str]:
+    """Notes about present policies, and about services that the proposal closes."""
+    names = {(each.namespace, each.name) for each in policies}
+    replaced: dict[str, bool] = {}
+    wider: dict[str, bool] = {}
+    for policy in policies:
+        known = world.pods.select(dict(policy.selector), policy.namespace)
+        for old in _allowing(world, policy.namespace, [dict(policy.selector), *(each.labels for each in known)]):
+            if old.resource.rules:
+                (replaced if (old.namespace, old.name) in names else wider)[f"{old.namespace}/{old.name}"] = True
+    if replaced:
+        yield f"the proposal replaces {some(replaced)}: copy the conditions that you still need, such as a token"
+    if wider:
+        yield f"these policies also apply, and their calls stay allowed: {some(wider)}"
+    selectors = {(each.namespace, each.selector) for each in policies}
+    closed = [
+        short_service(each.host)
+        for each in world.mesh.services
+        if each.selector and (each.namespace, ()) in selectors and (each.namespace, each.selector) not in selectors
+    ]
+    if closed:
+        yield f"{NOTHING} also applies to services without allowed calls: {some(closed)}"

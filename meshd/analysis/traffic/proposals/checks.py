@@ -1,0 +1,131 @@
+"""Validates a proposal, and simulates the recorded calls with it. Pure."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Iterator, Sequence
+
+import attrs
+
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.traffic.changes import ChangedResources
+from meshd.analysis.traffic.comparison import Progress, busiest_first, concerned_calls
+from meshd.analysis.traffic.fields import ComparedParts
+from meshd.analysis.traffic.simulation import CallConfiguration, Callers, CallOutcome, narrowed
+from meshd.analysis.traffic.variants import possible_requests
+from meshd.config.documents.source import read_entries
+from meshd.config.kinds.problems import Level
+from meshd.config.model.cache import IncrementalCache
+from meshd.config.model.mesh import Mesh
+from meshd.config.yaml.document import Document
+from meshd.config.yaml.loader import Loader
+from meshd.errors import ConfigError
+from meshd.protocol.messages.calls import CallKind, RecordedCalls
+
+
+@attrs.frozen
+class Simulation:
+    """The limits and helpers of a long simulation."""
+
+    expired: Callable[[], bool] = lambda: False
+    """Whether the time is over."""
+    progress: Progress = lambda _done, _total: None
+    kept: IncrementalCache | None = None
+    """The cache with which the present mesh was created."""
+
+
+@attrs.define
+class CheckResult:
+    """What a proposal does to the recorded calls."""
+
+    broken: list[RecordedCalls] = attrs.Factory(list)
+    """The present configuration serves them, and the proposal refuses them or sends them elsewhere."""
+    opened: list[RecordedCalls] = attrs.Factory(list)
+    """A policy refused them, and the proposal allows them."""
+    unchecked: list[RecordedCalls] = attrs.Factory(list)
+    """The configuration has too little data about them, or the time was over."""
+
+
+def valid_documents(text: str, file: str, namespace: str = "default") -> Iterator[Document]:
+    """The resources of a text.
+
+    Raises:
+        ConfigError: One of them is not valid.
+    """
+    for entry in read_entries(Loader(namespace=namespace), text, file, math.inf):
+        for finding in entry.findings:
+            if finding.level is Level.ERROR:
+                raise ConfigError(str(finding))
+        if entry.document is not None:
+            yield entry.document
+
+
+def before_and_after(
+    world: MeshConfiguration, new: Iterable[Document], kept: IncrementalCache | None
+) -> tuple[MeshConfiguration, MeshConfiguration]:
+    """The configuration without and with new resources."""
+    documents = tuple({each.key: each for each in (*world.documents, *new)}.values())
+    mesh = Mesh.of(documents, kept or IncrementalCache(), jwks=world.mesh.jwks, home=world.mesh.home)
+    before, after = world.separate(), world.changed(documents, mesh)
+    # The calls happened, so an endpoint that is missing now does not matter.
+    before.complete = after.complete = False
+    return before, after
+
+
+def check_proposal(
+    world: MeshConfiguration, text: str, calls: Sequence[RecordedCalls], simulation: Simulation
+) -> CheckResult:
+    """Read a proposal as `meshd apply` does, and evaluate the calls with it.
+
+    Raises:
+        ConfigError: The proposal is not valid.
+    """
+    try:
+        new = tuple(valid_documents(text, "proposal"))
+    except ConfigError as error:
+        raise ConfigError(f"the proposal is not printed, because it is not valid: {error}") from error
+    before, after = before_and_after(world, new, simulation.kept)
+    changed = ChangedResources.between(before.documents, after.documents, world.mesh.root_namespace)
+    concerned = concerned_calls(calls, changed, before, after)
+    callers = Callers.of(world)
+    result, done = CheckResult(), 0
+    for hosts, group in busiest_first(concerned):
+        if simulation.expired():
+            result.unchecked += group
+            continue
+        sides = [narrowed(side, callers, frozenset(filter(None, hosts))) for side in (before, after)]
+        # Calls that differ only in their status have the same outcome.
+        known: dict[CallKind, tuple[CallOutcome, CallOutcome] | None] = {}
+        for each in group:
+            simulation.progress(done := done + 1, len(concerned))
+            kind = attrs.evolve(each.kind, status=0, refused=False)
+            if kind not in known:
+                known[kind] = None if simulation.expired() else _outcomes(kind, *sides)
+            outcomes = known[kind]
+            if outcomes is None:
+                result.unchecked.append(each)
+            elif each.kind.refused:
+                if outcomes[1].served and outcomes[1].arrived:
+                    result.opened.append(each)
+            elif _breaks(*outcomes):
+                result.broken.append(each)
+    return result
+
+
+def _outcomes(
+    kind: CallKind, before: CallConfiguration, after: CallConfiguration
+) -> tuple[CallOutcome, CallOutcome] | None:
+    (request, *_) = possible_requests(kind, ComparedParts())
+    try:
+        present = before.outcome(kind, request)
+        if kind.host and not any(name.endswith(f"|{kind.service}") for name, _ in present.destinations):
+            # The route has changed, or depends on a header that is not recorded. The service is known.
+            kind = attrs.evolve(kind, host="") if not before.callers.is_gateway(kind.caller) else kind
+            present = before.outcome(kind, request)
+        return present, after.outcome(kind, request)
+    except ConfigError:
+        return None
+
+
+def _breaks(before: CallOutcome, after: CallOutcome) -> bool:
+    return before.served and (not after.served or after.destinations != before.destinations or after.lost > before.lost)

@@ -1,0 +1,159 @@
+"""All kinds of proposals by the names of their commands. Each one is validated and simulated. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import attrs
+
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.traffic.names import calls_text, short_service, some
+from meshd.analysis.traffic.proposals.authz import has_rule, propose_policies
+from meshd.analysis.traffic.proposals.checks import Simulation, check_proposal
+from meshd.analysis.traffic.proposals.services import selected_services, with_same_workloads
+from meshd.analysis.traffic.proposals.settings import propose_outlier_detection, propose_sidecars, propose_timeouts
+from meshd.analysis.traffic.proposals.yaml import proposal_yaml
+from meshd.errors import ConfigError
+from meshd.exchange import namespace_of
+from meshd.protocol.messages.calls import RecordedCalls
+
+POLICIES: Final = "policies"
+SIDECARS: Final = "sidecars"
+NONE: Final = {
+    POLICIES: "there are no recorded calls to {} that a policy can allow",
+    SIDECARS: "there is no Sidecar to propose for {}: no recorded callers, or the namespaces have one",
+    "timeouts": "there is no timeout to propose for {}: fewer than 1,000 requests, or there are VirtualServices",
+    "outlier-detection": "there is no outlier detection to propose for {}: no failed requests, or there are DestinationRules",
+}
+"""The errors if there is nothing to propose, by kind."""
+
+
+@attrs.frozen
+class Gaps:
+    """What the calls do not show completely. A proposal for it would refuse calls that are needed."""
+
+    services: frozenset[str] = frozenset()
+    """The hosts of services with unknown callers."""
+    namespaces: frozenset[str] = frozenset()
+    """The namespaces with workloads whose calls are unknown in both directions."""
+    cure: str = ""
+    """How to close the gaps; "" if the caller of ``propose`` reports them."""
+
+
+@attrs.frozen
+class Proposal:
+    """Resources as YAML."""
+
+    text: str
+    outside: int = 0
+    """The number of calls to services without workloads in the mesh, which need no policy."""
+    notes: tuple[str, ...] = ()
+    """What the proposal leaves out, and where it differs from the recorded calls."""
+
+
+def propose(
+    kind: str,
+    world: MeshConfiguration,
+    calls: Sequence[RecordedCalls],
+    name: str,
+    gaps: Gaps = Gaps(),
+    *,
+    simulation: Simulation = Simulation(),
+) -> Proposal:
+    """A valid proposal for recorded calls. Resources that would break successful calls are left out.
+
+    Args:
+        kind: One of ``NONE``.
+        world: The configuration.
+        calls: The calls.
+        name: The service or namespace; "" for the whole mesh.
+        gaps: What the calls do not show.
+        simulation: The limits of the simulation.
+
+    Raises:
+        ConfigError: There is nothing to propose, or no such service.
+    """
+    if kind not in NONE:
+        raise ConfigError(f"{kind!r} is not a proposal: expected {', '.join(NONE)}")
+    notes = list(_gap_notes(kind, world, calls, name, gaps))
+    # The notes of the proposal already name the calls for which no rule is possible.
+    checked = [each for each in calls if kind != POLICIES or has_rule(each.kind)]
+    while True:
+        draft = _draft(kind, world, calls, name, gaps)
+        if not draft.text:
+            raise ConfigError("; ".join((NONE[kind].format(name or "the mesh"), *notes, *draft.notes)))
+        result = check_proposal(world, draft.text, checked, simulation)
+        broken = [each for each in result.broken if each.kind.status < 400]
+        if not broken:
+            break
+        wider = _with_gaps(kind, world, gaps, broken)
+        if wider == gaps:
+            raise ConfigError(f"the proposal is not printed, because it would break {calls_text(broken)}")
+        gaps = wider
+        notes.append(f"some resources are left out, because they would break {calls_text(broken)}")
+    notes += draft.notes
+    if result.broken:
+        notes.append(f"the proposal refuses calls that already fail: {calls_text(result.broken)}")
+    # A missing token or a rate limit is not a decision about the caller.
+    opened = [each for each in result.opened if each.kind.status not in {401, 429}]
+    if kind == POLICIES and opened:
+        notes.append(f"with the proposal, no policy refuses some calls that were refused: {calls_text(opened)}")
+    if result.unchecked:
+        reason = "the time was over" if simulation.expired() else "the configuration has too little data about them"
+        notes.append(f"the proposal is not tested with {calls_text(result.unchecked)}: {reason}")
+    return attrs.evolve(draft, notes=tuple(notes))
+
+
+def _draft(kind: str, world: MeshConfiguration, calls: Sequence[RecordedCalls], name: str, gaps: Gaps) -> Proposal:
+    named, complete = selected_services(name, world.mesh)
+    hosts = frozenset(service.host for service in world.mesh.services if named(service))
+    if kind == SIDECARS:
+        # With logs, the callers' own lines show all that they call. A record has only the reports of the services.
+        visible = frozenset() if gaps.cure else gaps.services
+        texts = propose_sidecars(
+            world, calls, lambda service: named(service) and service.namespace not in gaps.namespaces, visible
+        )
+        return Proposal("---\n".join(texts))
+    if kind != POLICIES:
+        function = propose_timeouts if kind == "timeouts" else propose_outlier_detection
+        known = hosts - gaps.services
+        return Proposal("---\n".join(function(world, calls, lambda service: service.host in known)))
+    # A policy applies to workloads, so it must also allow the calls to their other services.
+    hosts = with_same_workloads(world, hosts) - gaps.services
+    namespaces = {service.namespace for service in world.mesh.services if complete and named(service)}
+    namespaces -= gaps.namespaces | {each.namespace for each in world.mesh.services if each.host in gaps.services}
+    found = propose_policies(world, calls, lambda service: service.host in hosts, complete=namespaces.__contains__)
+    return Proposal(proposal_yaml(found), found.outside, found.notes)
+
+
+def _with_gaps(kind: str, world: MeshConfiguration, gaps: Gaps, broken: Sequence[RecordedCalls]) -> Gaps:
+    """The gaps with everything whose resources can affect these calls."""
+    if kind == SIDECARS:
+        return attrs.evolve(gaps, namespaces=gaps.namespaces.union(namespace_of(each.kind.caller) for each in broken))
+    hosts = frozenset(each.kind.service for each in broken)
+    gateways = {each.kind.gateway.partition("/")[0] for each in broken if each.kind.gateway}
+    services = gaps.services | (with_same_workloads(world, hosts) if kind == POLICIES else hosts)
+    return Gaps(services, gaps.namespaces | gateways, gaps.cure)
+
+
+def _gap_notes(
+    kind: str, world: MeshConfiguration, calls: Sequence[RecordedCalls], name: str, gaps: Gaps
+) -> Iterator[str]:
+    named, complete = selected_services(name, world.mesh)
+    if not gaps.cure:
+        return
+    services = [each for each in world.mesh.services if named(each)]
+    if kind == SIDECARS:
+        callers = {namespace_of(each.kind.caller) for each in calls}
+        if namespaces := sorted(gaps.namespaces & callers & {each.namespace for each in services}):
+            yield f"there is no Sidecar for {some(namespaces)}, because the calls of some pods are unknown: {gaps.cure}"
+        return
+    called = {each.kind.service for each in calls}
+    unknown = [each for each in services if each.host in gaps.services]
+    if hosts := [short_service(each.host) for each in unknown if name or each.host in called]:
+        yield f"there is no proposal for {some(hosts)}, because their callers are unknown: {gaps.cure}"
+    proposed = {each.namespace for each in services if each.host in called - gaps.services}
+    namespaces = sorted(proposed & gaps.namespaces.union(each.namespace for each in unknown))
+    if kind == POLICIES and complete and namespaces:
+        yield f"other workloads in {some(namespaces)} stay open, because their callers are unknown: {gaps.cure}"

@@ -1,0 +1,118 @@
+"""The result of a comparison as text for terminals and as plain data. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from meshd.analysis.traffic.comparison import AffectedCalls, Comparison
+from meshd.analysis.traffic.names import called, counted, short_caller
+from meshd.protocol.messages.calls import RecordedCalls
+
+MOST_LINES: Final = 50
+"""The maximum number of lines of one part. ``-o json`` has everything."""
+
+
+def comparison_text(comparison: Comparison) -> Iterator[str]:
+    """The lines of the result. Calls that would fail come first."""
+    since = f" since {minute_text(comparison.since)}" if comparison.since else ""
+    yield f"{comparison.requests:,} requests of {counted(comparison.kinds, 'kind')}{since}."
+    certain = [each for each in comparison.affected if not each.assumed]
+    yield from _limited(_lines(certain))
+    assumed = [each for each in comparison.affected if each.assumed]
+    if assumed:
+        yield "The record does not have everything that the rules compare. The result of these calls depends on it:"
+        yield from _limited(_lines(assumed))
+    if comparison.unknown:
+        yield "These calls cannot be evaluated:"
+        yield from _limited(f"{calls.count:,}: {called([calls])}: {reason}" for calls, reason in comparison.unknown)
+    if comparison.left_out:
+        requests, kinds = counted(comparison.left_out_requests, "request"), counted(comparison.left_out, "kind")
+        yield (
+            f"The time limit is over: {requests} of {kinds} are not evaluated."
+            " For a complete result, use a file from `meshd propose record`."
+        )
+    yield from comparison.doubts
+    if comparison.doubts:
+        yield "Apart from this, all others are unchanged."
+    elif comparison.affected or comparison.unknown or comparison.left_out:
+        yield "All others are unchanged."
+    else:
+        yield "Nothing changes for them."
+
+
+def _limited(lines: Iterable[str]) -> Iterator[str]:
+    found = list(lines)
+    yield from found[:MOST_LINES]
+    if len(found) > MOST_LINES:
+        yield f"{len(found) - MOST_LINES} more lines: use -o json to see them."
+
+
+def _lines(affected: Iterable[AffectedCalls]) -> Iterator[str]:
+    """One line for all calls between the same workloads with the same effect."""
+    groups: dict[tuple[object, ...], list[AffectedCalls]] = {}
+    for each in affected:
+        kind, effect = each.calls.kind, each.effect
+        key = (effect.text, effect.rule, each.assumed, round(effect.percent, 2), short_caller(kind), kind.service)
+        groups.setdefault(key, []).append(each)
+    for group in sorted(
+        groups.values(), key=lambda group: (not group[0].effect.fails, -sum(each.count for each in group))
+    ):
+        first = group[0]
+        count = sum(each.count for each in group)
+        share = f"{first.effect.percent:.3g} % ({count:,})" if first.effect.percent < 100 else f"{count:,}"
+        rule = first.effect.rule
+        place = f" ({rule.file})" if rule is not None and rule.file else ""
+        because = f", {rule.resource}{place}" if rule is not None else ""
+        condition = f", {first.assumed}" if first.assumed else ""
+        example = next((each.calls.example for each in group if each.calls.example), "")
+        shown = f" [{example}]" if example else ""
+        yield f"{share} {first.effect.text}: {called([each.calls for each in group])}{condition}{because}{shown}"
+
+
+def minute_text(moment: float) -> str:
+    """A time in UTC."""
+    return f"{datetime.fromtimestamp(moment, UTC):%Y-%m-%d %H:%M} UTC"
+
+
+def comparison_to_json(comparison: Comparison, notes: Iterable[str] = ()) -> dict[str, Any]:
+    """The form for ``-o json``. ``notes``: what is missing in the calls."""
+    return {
+        "requests": comparison.requests,
+        "kinds": comparison.kinds,
+        "since": comparison.since,
+        "failing": comparison.failing,
+        "left_out": comparison.left_out,
+        "notes": [*notes, *comparison.doubts],
+        "differences": [
+            {
+                **call_to_json(each.calls),
+                "affected": each.count,
+                "percent": round(each.effect.percent, 2),
+                "effect": each.effect.text,
+                "fails": each.fails,
+                "assumed": each.assumed,
+                "rule": each.effect.rule.resource if each.effect.rule is not None else "",
+                "file": each.effect.rule.file if each.effect.rule is not None else "",
+            }
+            for each in comparison.affected
+        ],
+        "unknown": [{**call_to_json(calls), "reason": reason} for calls, reason in comparison.unknown],
+    }
+
+
+def call_to_json(calls: RecordedCalls) -> dict[str, Any]:
+    """A recorded kind of call for ``-o json``."""
+    kind = calls.kind
+    return {
+        "caller": kind.caller,
+        "gateway": kind.gateway,
+        "service": kind.service,
+        "port": kind.port,
+        "method": kind.method,
+        "path": kind.path,
+        "status": kind.status,
+        "requests": calls.count,
+        "example": calls.example,
+    }

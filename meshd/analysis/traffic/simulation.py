@@ -1,0 +1,421 @@
+"""The result of a recorded call with a given configuration, by the code of `meshd explain`. Pure.
+
+A call from a sidecar is followed from the sidecar of its caller to that of the service. Calls from gateways and from
+clients without a sidecar are evaluated where they arrive, because the route of a gateway depends on the host of the
+original request. The gateway itself records that request.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from functools import cached_property
+from typing import Any, Final
+from zlib import crc32
+
+import attrs
+
+from meshd.analysis.explain.config import MeshConfiguration, account_of, address_of
+from meshd.analysis.explain.decision import SERVED, Decision
+from meshd.analysis.explain.first_hop import DecidingProxy, infer_call_addresses, is_gateway
+from meshd.analysis.explain.hops import Explanation, Hop, explain, hop, trace_hops
+from meshd.analysis.explain.hosts import resolve_call_address
+from meshd.analysis.explain.request import Call, ExplainRequest, RequestOptions, Tls
+from meshd.analysis.traffic.variants import PossibleRequest
+from meshd.config.kinds.networking.virtual_service import VirtualService
+from meshd.config.kinds.security import AuthorizationPolicy
+from meshd.config.model.discovery.services import Service
+from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.hosts import MESH, covers, overlaps, resolve
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.model.resource import NamedResource
+from meshd.config.model.routing.rules import gateways_of
+from meshd.errors import ConfigError
+from meshd.exchange import namespace_of
+from meshd.policy.jwt.tokens import make_unsigned_token
+from meshd.protocol.messages.calls import CallKind
+from meshd.protocol.snapshot.matches import Direction
+
+UNKNOWN_ADDRESSES: Final = "240.240"
+"""The block of addresses for services whose addresses are unknown. Source: Istio assigns addresses of this block itself."""
+_ABOUT_CALLS: Final = frozenset(
+    {"authorization", "route", "filter", "provider", "tls", "tcp", "cluster", "virtual_host"}
+)
+"""The steps of an explanation whose resource can change the result of a call."""
+
+
+@attrs.frozen
+class Rule:
+    """A rule, or the resource that contains it."""
+
+    resource: str
+    """``Kind namespace/name``."""
+    file: str = ""
+    """``file:line``."""
+
+
+@attrs.frozen
+class CallOutcome:
+    """What happens to a call."""
+
+    served: bool = True
+    status: int = 0
+    """The status of a response that the mesh creates; 0 if the service responds, or if the connection is closed."""
+    reason: str = ""
+    """Why the call is not served."""
+    destinations: tuple[tuple[str, float], ...] = ()
+    """The names of the destinations, each with its percentage."""
+    lost: float = 0.0
+    """The percentage of the calls that fail although the others are served: injected errors and missing destinations."""
+    timeout: float = 0.0
+    settings: tuple[tuple[str, str], ...] = ()
+    """Everything else that a change may affect, by name, such as ``retries``."""
+    rules: tuple[Rule, ...] = attrs.field(default=(), eq=False)
+    """The rules that were considered, the most important first."""
+    arrived: bool = attrs.field(default=False, eq=False)
+    """Whether the sidecar of a workload has served the call, so that its policies were evaluated."""
+
+
+Account = tuple[str, str]
+"""A namespace, and a service account in it."""
+
+
+@attrs.frozen(eq=False)
+class Callers:
+    """The workloads of a configuration by their service accounts."""
+
+    sidecars: Mapping[Account, ProxyAttributes]
+    gateways: frozenset[Account]
+    rewritten: frozenset[str]
+    """The services to which gateways send requests with another path."""
+
+    @classmethod
+    def of(cls, world: MeshConfiguration) -> Callers:
+        """The workloads that resources describe, and the running proxies."""
+        sidecars: dict[Account, ProxyAttributes] = {}
+        gateways = {(each.namespace, each.service_account) for each in world.proxies if each.kind == "gateway"}
+        for known in world.pods.everything:
+            account = (known.namespace, account_of(known))
+            if is_gateway(world, dict(known.labels)):
+                gateways.add(account)
+            labels = tuple(known.labels.items())
+            scope = ProxyAttributes("sidecar", *account, known.name, labels, address_of(known))
+            sidecars.setdefault(account, scope)
+        for running in world.proxies:
+            sidecars.setdefault((running.namespace, running.service_account), running)
+        return cls(sidecars, frozenset(gateways), _rewritten_by_gateways(world.mesh))
+
+    def is_gateway(self, caller: str) -> bool:
+        """Whether gateways use an identity."""
+        return (namespace_of(caller), caller.rpartition("/")[2]) in self.gateways
+
+    def name_of(self, caller: str) -> str:
+        """The name of a workload with an identity."""
+        return self.sidecars[namespace_of(caller), caller.rpartition("/")[2]].name
+
+    def view(self, caller: str, trust_domain: str) -> DecidingProxy:
+        """The sidecar of a caller, as calls leave it. ``caller``: its identity, "" for an unknown one."""
+        account = (namespace_of(caller) or "default", caller.rpartition("/")[2] or "default")
+        known = self.sidecars.get(account) if account not in self.gateways else None
+        scope = known or ProxyAttributes("sidecar", *account)
+        domain = caller.partition("/")[0] or trust_domain
+        return DecidingProxy(Direction.OUTBOUND, attrs.evolve(scope, trust_domain=domain), "/".join(account))
+
+
+@attrs.frozen(eq=False)
+class CallConfiguration:
+    """The part of a configuration that concerns calls to some hosts. See ``narrowed``."""
+
+    world: MeshConfiguration
+    callers: Callers
+    _focused: dict[str, MeshConfiguration] = attrs.field(factory=dict, init=False)
+    """The configurations without splits, by their cluster."""
+
+    @cached_property
+    def plain(self) -> MeshConfiguration:
+        """The same without the routes of sidecars.
+
+        They do not apply to calls from gateways and clients without a sidecar.
+        """
+        return self.world.with_mesh(attrs.evolve(self.world.mesh, virtual_services=(), destination_rules=()))
+
+    def outcome(self, kind: CallKind, request: PossibleRequest) -> CallOutcome:
+        """What happens to one request of a kind.
+
+        Raises:
+            ConfigError: The configuration does not have enough data for this call.
+        """
+        told = _options(request)
+        if kind.gateway:
+            return _outcome((self._at_gateway(kind.gateway, kind.service, kind.port, kind.method, request),))
+        from_gateway = self.callers.is_gateway(kind.caller)
+        path = self.arrived_path(kind, request) if from_gateway else request.path
+        method, rest = kind.method or "GET", f":{kind.port}{path}"
+        scheme = "http" if kind.method else "tcp"
+        self._check_workloads(kind.service)
+        view = self.callers.view(kind.caller, self.world.trust_domain)
+        if kind.caller and not from_gateway:
+            call = Call.of(method, f"{scheme}://{self._called_host(kind)}{rest}", told)
+            return self._at_every_destination(kind, view, call)
+        hops = _hops(self.plain, view, Call.of(method, f"{scheme}://{kind.service}{rest}", told))
+        arrived = next((each for each in hops if each.view.mode is Direction.INBOUND), None)
+        if arrived is not None and not kind.caller:
+            unproven = attrs.evolve(arrived.call, tls=Tls.PLAINTEXT, alpn=(), sni="", peer="", caller=None)
+            arrived = hop(self.plain, arrived.view, unproven)
+        # Without a known workload with a sidecar, nothing decides about the call.
+        return CallOutcome() if arrived is None else _outcome((arrived,))
+
+    def _at_every_destination(self, kind: CallKind, view: DecidingProxy, call: Call) -> CallOutcome:
+        """The outcome of a call from a sidecar. An explanation alone follows only the largest share of a split."""
+        hops = _hops(self.world, view, call)
+        first = hops[0].decision
+        shares = [each for each in first.shares if each.percent and each.cluster not in dict(first.missing)]
+        if len(shares) < 2 or first.verdict not in SERVED:
+            return _outcome(hops)
+        # The calls to the other services of a split have their own kinds.
+        shares = [each for each in shares if each.cluster.endswith(f"|{kind.service}")] or shares
+        outcomes = [_outcome((hops[0], *_hops(self._only(each.cluster), view, call)[1:])) for each in shares]
+        served = next((each for each in outcomes if each.served), None)
+        if served is None:
+            return outcomes[0]
+        refused = [(share, each) for share, each in zip(shares, outcomes, strict=True) if not each.served]
+        lost = 100 * sum(share.percent for share, _ in refused) / sum(share.percent for share in shares)
+        rules = (*(rule for _, each in refused for rule in each.rules), *served.rules)
+        return attrs.evolve(served, lost=min(100.0, served.lost + lost), rules=rules)
+
+    def _only(self, cluster: str) -> MeshConfiguration:
+        """The configuration in which each split with this destination has no other one."""
+        if cluster not in self._focused:
+            *_, subset, host = f"|{cluster}".split("|")
+            rules = tuple(_without_splits(rule, host, subset) for rule in self.world.mesh.virtual_services)
+            self._focused[cluster] = self.world.with_mesh(attrs.evolve(self.world.mesh, virtual_services=rules))
+        return self._focused[cluster]
+
+    def arrived_path(self, kind: CallKind, request: PossibleRequest) -> str:
+        """The path of a request after the rewrites of its caller's proxy. A record has the original path.
+
+        Raises:
+            ConfigError: It is not known.
+        """
+        if not self.callers.is_gateway(kind.caller):
+            view = self.callers.view(kind.caller, self.world.trust_domain)
+            url = f"http://{self._called_host(kind)}:{kind.port}{request.path}"
+            first = _hops(self.world, view, Call.of(kind.method, url, _options(request)))[0]
+            return first.decision.rewritten.path.partition("?")[0] or request.path
+        if not kind.method or kind.service not in self.callers.rewritten:
+            return request.path
+        gateway = "/".join((namespace_of(kind.caller), self.callers.name_of(kind.caller)))
+        ports = {server.port.number for each in self.world.mesh.gateways for server in each.resource.servers}
+        hops = [self._at_gateway(gateway, kind.host or kind.service, port, kind.method, request) for port in ports]
+        paths = {
+            each.decision.rewritten.path.partition("?")[0] or request.path
+            for each in hops
+            if any(share.cluster.endswith(f"|{kind.service}") for share in each.decision.shares)
+        }
+        if len(paths) != 1:
+            raise ConfigError("a gateway changes the paths of this service, and the route of these calls is not known")
+        return paths.pop()
+
+    def _at_gateway(self, gateway: str, host: str, port: int, method: str, request: PossibleRequest) -> Hop:
+        """The decision of a gateway. The record does not show whether the client used TLS, but the port does."""
+        space, _, name = gateway.partition("/")
+        hops = []
+        for scheme in ("http", "https") if method else ("tcp", "https"):
+            url = f"{scheme}://{host or 'unknown.invalid'}:{port}{request.path}"
+            asked = ExplainRequest(method or "GET", url, through=name, namespace=space, told=_options(request))
+            hops.append(explain(self.world, asked).hops[0])
+            if hops[-1].decision.status or hops[-1].decision.verdict in SERVED:
+                return hops[-1]
+        return hops[0]
+
+    def _check_workloads(self, host: str) -> None:
+        """Policies apply to workloads. Without them, it is not known which policies apply to a call."""
+        if ".svc." in host and host not in self.world.mesh.by_host:
+            raise ConfigError(f"the configuration has no service {host}")
+        services = [each for each in self.world.mesh.by_host.get(host, ()) if each.selector]
+        if services and not any(_service_labels(self.world, each) for each in services):
+            raise ConfigError(f"the configuration has no workload of {host}, so its policies are not known")
+
+    def _called_host(self, kind: CallKind) -> str:
+        """The host that the caller used, if a route or a service has it. Callers may send any Host header."""
+        host = resolve(kind.host, namespace_of(kind.caller))
+        mesh = self.world.mesh
+        rules = (rule for rule in mesh.virtual_services if MESH in gateways_of(rule))
+        routed = (resolve(each, rule.namespace) for rule in rules for each in rule.resource.hosts)
+        return (
+            kind.host if host and (host in mesh.by_host or any(covers(each, host) for each in routed)) else kind.service
+        )
+
+
+def _hops(world: MeshConfiguration, view: DecidingProxy, call: Call) -> tuple[Hop, ...]:
+    return trace_hops(world, view, resolve_call_address(world, view, infer_call_addresses(call, view)))
+
+
+def _rewritten_by_gateways(mesh: Mesh) -> frozenset[str]:
+    """The services to which gateways send requests with another path."""
+    return frozenset(
+        resolve(target.destination.host, rule.namespace)
+        for rule in mesh.virtual_services
+        if set(gateways_of(rule)) - {MESH}
+        for route in rule.resource.http
+        if route.rewrite is not None and attrs.evolve(route.rewrite, authority="") != type(route.rewrite)()
+        for target in route.route
+    )
+
+
+def _without_splits(rule: NamedResource[VirtualService], host: str, subset: str) -> NamedResource[VirtualService]:
+    def only(route: Any) -> Any:
+        wanted = (host, subset)
+        own = [
+            each
+            for each in route.route
+            if (resolve(each.destination.host, rule.namespace), each.destination.subset) == wanted
+        ]
+        return attrs.evolve(route, route=(attrs.evolve(own[0], weight=100),)) if own else route
+
+    spec = rule.resource
+    sections = {name: tuple(map(only, getattr(spec, name))) for name in ("http", "tls", "tcp")}
+    return attrs.evolve(rule, resource=attrs.evolve(spec, **sections))
+
+
+def _options(request: PossibleRequest) -> RequestOptions:
+    return RequestOptions(headers=(*request.headers, *_token(request)))
+
+
+def _token(request: PossibleRequest) -> tuple[tuple[str, str], ...]:
+    if not request.claims:
+        return ()
+    return (("authorization", f"Bearer {make_unsigned_token(dict(request.claims))}"),)
+
+
+def _outcome(hops: tuple[Hop, ...]) -> CallOutcome:
+    """The outcome of an explanation, or of a part of it."""
+    explanation = Explanation(ExplainRequest(), hops)
+    first, deciding = hops[0].decision, explanation.deciding.decision
+    served = explanation.verdict in SERVED and explanation.status < 400
+    if not served:
+        return CallOutcome(
+            served=False,
+            status=explanation.status,
+            reason=explanation.reason,
+            rules=tuple(_rules([deciding, first])),
+        )
+    missing = dict(first.missing)
+    abort = first.fault.abort if first.fault is not None else None
+    lost = sum(share.percent for share in first.shares if share.cluster in missing)
+    if abort is not None:
+        lost = min(100.0, lost + abort.percent.per_million / 10_000)
+    return CallOutcome(
+        status=explanation.status,
+        destinations=tuple((share.cluster, round(share.percent, 2)) for share in first.shares if share.percent),
+        lost=lost,
+        timeout=first.timeout,
+        settings=tuple(_settings(first)),
+        rules=tuple(_rules([each.decision for each in hops])),
+        arrived=hops[-1].view.mode is Direction.INBOUND,
+    )
+
+
+def _settings(decision: Decision) -> Iterator[tuple[str, str]]:
+    retry, fault = decision.retry, decision.fault
+    yield "retries", f"{retry.attempts} on {', '.join(retry.on)}" if retry is not None and retry.attempts else "none"
+    yield "redirect", decision.location
+    yield "path", decision.rewritten.path.partition("?")[0]
+    yield "host", decision.rewritten.host
+    yield "TLS", decision.mtls.mode
+    yield "mirror", ", ".join(f"{each.percent:g} % to {each.cluster}" for each in decision.mirrors)
+    delay = fault.delay if fault is not None else None
+    yield "delay", f"{delay.seconds:g} s for {delay.percent.per_million / 10_000:g} %" if delay is not None else ""
+
+
+def _rules(decisions: Iterable[Decision]) -> Iterator[Rule]:
+    """The rules behind decisions: for each decision those that matched, and then the others."""
+    for decision in decisions:
+        considered = [
+            (step.matched, Rule(step.resource, step.file))
+            for step in decision.steps
+            if step.resource and step.at in _ABOUT_CALLS
+        ]
+        if decision.mtls.resource:
+            considered.append((False, Rule(decision.mtls.resource, decision.mtls.file)))
+        yield from (rule for _, rule in sorted(considered, key=lambda each: not each[0]))
+
+
+def narrowed(world: MeshConfiguration, callers: Callers, hosts: frozenset[str]) -> CallConfiguration:
+    """The part of a configuration that concerns calls to some hosts.
+
+    The snapshots of a proxy for all services of a large mesh need seconds.
+    """
+    mesh = world.mesh
+    rules = tuple(rule for rule in mesh.virtual_services if concerns_hosts(rule, hosts))
+    mesh = _with_services(attrs.evolve(mesh, virtual_services=rules), hosts.union(*map(_destinations, rules)))
+    labels = _workload_labels(world, mesh.services)
+    mesh = attrs.evolve(
+        mesh, authorization_policies=tuple(each for each in mesh.authorization_policies if _concerns(each, labels))
+    )
+    return CallConfiguration(world.with_mesh(mesh), callers)
+
+
+def concerns_hosts(rule: NamedResource[VirtualService], hosts: frozenset[str]) -> bool:
+    """Whether a VirtualService may apply to calls to one of these hosts."""
+    return any(overlaps(resolve(host, rule.namespace), each) for host in rule.resource.hosts for each in hosts)
+
+
+def _destinations(rule: NamedResource[VirtualService]) -> set[str]:
+    """The hosts to which a VirtualService sends calls."""
+    spec = rule.resource
+    targets = [each.destination for route in spec.http for each in route.route]
+    targets += [each.destination for route in spec.tls for each in route.route]
+    targets += [each.destination for route in spec.tcp for each in route.route]
+    targets += [each.destination for route in spec.http for each in route.mirrors]
+    targets += [route.mirror for route in spec.http if route.mirror is not None]
+    return {resolve(target.host, rule.namespace) for target in targets}
+
+
+def _with_services(mesh: Mesh, hosts: frozenset[str]) -> Mesh:
+    """The mesh with only the services of these hosts."""
+
+    def concerned(host: str) -> bool:
+        return host in hosts or (host.startswith("*") and any(overlaps(host, each) for each in hosts))
+
+    by_host = {host: tuple(map(_with_address, services)) for host, services in mesh.by_host.items() if concerned(host)}
+    return attrs.evolve(
+        mesh,
+        services=tuple(_with_address(each) for each in mesh.services if concerned(each.host)),
+        by_host=by_host,
+        destination_rules=tuple(
+            rule
+            for rule in mesh.destination_rules
+            if any(overlaps(resolve(rule.resource.host, rule.namespace), each) for each in hosts)
+        ),
+    )
+
+
+def _with_address(service: Service) -> Service:
+    """A service with an address. Files do not contain the addresses that a cluster assigns, but TCP calls need one."""
+    if service.addresses or service.headless:
+        return service
+    high, low = divmod(crc32(service.host.encode()) & 0xFFFF, 256)
+    return attrs.evolve(service, addresses=(f"{UNKNOWN_ADDRESSES}.{high}.{low}",))
+
+
+def _workload_labels(world: MeshConfiguration, services: Iterable[Service]) -> tuple[Mapping[str, str], ...]:
+    """The labels of the workloads behind services, and of gateways."""
+    found: list[Mapping[str, str]] = [dict(each.labels) for each in world.proxies if each.kind == "gateway"]
+    found += [known.labels for known in world.pods.everything if is_gateway(world, dict(known.labels))]
+    for service in services:
+        found += _service_labels(world, service)
+    return tuple(found)
+
+
+def _service_labels(world: MeshConfiguration, service: Service) -> list[Mapping[str, str]]:
+    """The labels of the workloads behind a service."""
+    backends = world.mesh.backends.get((service.host, service.namespace), ())
+    registered = [each.labels for _, group in backends for each in group]
+    return [*(each.labels for each in world.behind(service)), *registered]
+
+
+def _concerns(policy: NamedResource[AuthorizationPolicy], labels: tuple[Mapping[str, str], ...]) -> bool:
+    """Whether a policy may apply to one of these workloads."""
+    selector = policy.resource.selector
+    return not labels or selector is None or any(selects(selector.matchLabels.items(), each) for each in labels)

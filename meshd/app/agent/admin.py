@@ -1,0 +1,65 @@
+"""The admin interface of the node agent: which workloads get an identity, and the state of each one. The interface never shows a key."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import attrs
+
+from meshd.certs.spiffe.svid import utc_text
+from meshd.certs.workload_api.server import WorkloadApiServer
+from meshd.net.timers import Timers
+from meshd.proxy.admin.server import STATS, Action, Names, Page, SmallServer, metrics_page, ready_page
+from meshd.proxy.agent.node import NodeAgent
+from meshd.telemetry.metrics.prometheus import Registry
+
+
+def admin_server(agent: NodeAgent, door: WorkloadApiServer, timers: Timers) -> SmallServer:
+    """The server. It also responds at the machine's own addresses, because probes of a container use them."""
+    registry = _measured(agent, door)
+    return SmallServer(
+        {
+            "/ready": Action(lambda _query: ready_page(agent.waiting_for())),
+            "/entries": Action(lambda _query: _entries(agent)),
+            STATS: Action(lambda _query: metrics_page(registry)),
+        },
+        timers,
+        names=Names(addresses=True),
+    )
+
+
+def _entries(agent: NodeAgent) -> Page:
+    held = agent.held
+    rows: list[dict[str, Any]] = []
+    for entry in held.entries:
+        identity = held.identities.get(entry.name)
+        rows.append(
+            {
+                "entry": entry.name,
+                "identity": entry.spiffe_id,
+                "selectors": {name: values for name, values in attrs.asdict(entry.selectors).items() if values},
+                "hint": entry.hint,
+                "expires": utc_text(identity.not_after) if identity is not None else "",
+                "serial": identity.serial if identity is not None else "",
+            }
+        )
+    text = json.dumps({"node": agent.node, "entries": rows}, indent=1)
+    return Page(text.encode() + b"\n", content_type="application/json")
+
+
+def _measured(agent: NodeAgent, door: WorkloadApiServer) -> Registry:
+    registry = Registry()
+    for name, text, source in (
+        ("ready", "1 when programs can get their identities, else 0.", lambda: not agent.waiting_for()),
+        ("entries", "Number of identities that programs of this machine can get.", lambda: len(agent.held.entries)),
+        ("certificates", "Number of certificates that the agent has for them.", lambda: len(agent.held.identities)),
+        (
+            "first_expiry_seconds",
+            "Time when the first of these certificates expires, in seconds since 1970; 0 without certificates.",
+            agent.first_expiry,
+        ),
+        ("connections", "Number of connected programs.", lambda: door.connections),
+    ):
+        registry.gauge(f"meshd_agent_{name}", text).labels().follow(source)
+    return registry

@@ -1,0 +1,187 @@
+"""``meshd agent``: the node agent, which gives the programs of a machine their identities over a Unix socket."""
+
+from __future__ import annotations
+
+import logging
+import os
+from functools import partial
+from pathlib import Path
+
+import attrs
+import trio
+
+from meshd.app.pem import read_pem
+from meshd.app.process import runtime as process_runtime
+from meshd.app.process.runtime import ProcessDependencies, listen
+from meshd.app.process.systemd import Service
+from meshd.app.proxy import discovery
+from meshd.app.proxy.sources.late import LOOK, NOBODY_YET
+from meshd.app.settings import AgentSettings, ControlAccess, MachineCertificate
+from meshd.app.state import agent_socket, remember_control, state_home
+from meshd.certs import files as certs_files
+from meshd.certs.spiffe import x509pop
+from meshd.certs.workload_api.server import Arrival, WorkloadApiServer, open_socket
+from meshd.certs.x509.crypto import LocalKeyMaker
+from meshd.control.discovery import runtime_directory
+from meshd.errors import ConfigError, IdentityError, StartError
+from meshd.net.network import SocketListener, SocketNetwork
+from meshd.protocol.messages.node import JoinRequest
+from meshd.proxy.agent.enrolment import Prove
+from meshd.proxy.agent.node import NodeAgent, attestation_token_getter
+from meshd.proxy.agent.node_svids import NodeFile
+from meshd.proxy.agent.settings import AgentConfig, AgentLimits
+from meshd.proxy.agent.settings import AgentDependencies as AgentWorld
+
+logger = logging.getLogger(__name__)
+
+KEYS = "keys.json"
+"""The name of a file in the state directory."""
+LOCAL = "local."
+"""The first characters of the credential of such a control plane."""
+
+
+@attrs.define(eq=False)
+class AgentProgram:
+    """The node agent, as a ``Program``."""
+
+    settings: AgentSettings
+    # The whole mutable state is the agent. It exists as soon as there is a control plane.
+    _agent: NodeAgent | None = attrs.field(default=None, init=False)
+
+    @property
+    def agent(self) -> NodeAgent | None:
+        """The agent, once it runs."""
+        return self._agent
+
+    async def run(self, world: ProcessDependencies) -> None:
+        """See ``Program``."""
+        settings = self.settings
+        state = settings.state or state_home(os.environ) / "agent"
+        access = await self._find_control(world)
+        agent = self._agent = self._make(access, state, world)
+        # `meshd check` reads the address.
+        remember_control(state, access)
+        agent.load()
+        path, listener = self._open_door(world)
+        try:
+            # An error of the agent is fatal. Errors of single clients do not end the socket's server.
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(agent.run)
+                door = WorkloadApiServer(agent, world.timers, world.wall_clock)
+                nursery.start_soon(door.serve, listener)
+                if (admin := listen(world, settings.admin, "admin")) is not None:
+                    from meshd.app.agent.admin import admin_server
+
+                    nursery.start_soon(admin_server(agent, door, world.timers).serve, admin)
+                nursery.start_soon(_tell_ready, agent, path, world)
+        finally:
+            path.unlink(missing_ok=True)
+            agent.close()
+
+    async def drain(self) -> None:
+        """See ``Program``. There is nothing to finish: programs keep their certificates and connect again."""
+
+    def reload(self) -> None:
+        """See ``Program``. There is nothing to reload, because the agent receives all changes itself."""
+
+    async def _find_control(self, world: ProcessDependencies) -> ControlAccess:
+        """The control plane of the flags, or this user's own on this machine as soon as it runs."""
+        told = False
+        while (access := discovery.find_control(self.settings.control, os.environ, world.wall_clock)) is None:
+            if not told:
+                logger.warning("waiting: %s", NOBODY_YET)
+            told = True
+            await trio.sleep(LOOK)
+        return access
+
+    def _open_door(self, world: ProcessDependencies) -> tuple[Path, SocketListener[Arrival]]:
+        runtime = runtime_directory(os.environ)
+        path = self.settings.socket or agent_socket(runtime, os.environ, os.geteuid())
+        assert isinstance(world.network, SocketNetwork), "the kernel identifies the programs that connect"
+        try:
+            if path.parent == runtime:
+                # A control plane of this user stores its credential here.
+                certs_files.ensure_directory(runtime)
+            elif not path.parent.exists():
+                path.parent.mkdir(parents=True)
+                path.parent.chmod(0o755)
+            return path.absolute(), open_socket(world.network, path)
+        except OSError as error:
+            raise StartError(f"--socket {path}: {(error.strerror or str(error)).lower()}") from error
+        except ConfigError as error:
+            raise StartError(f"--socket {error}") from error
+
+    def _make(self, access: ControlAccess, state: Path, world: ProcessDependencies) -> NodeAgent:
+        settings = self.settings
+        control, *others = access.addresses
+        config = AgentConfig(
+            control=control,
+            others=tuple(others),
+            node=settings.node,
+            token="" if access.token.startswith(LOCAL) else access.token,
+            token_file=None if access.token.startswith(LOCAL) else access.token_file,
+            trust_bundle=access.trust_bundle,
+            ca_hash=access.ca_hash,
+            state_dir=state,
+        )
+        # A machine has only one agent, and it creates many keys. It therefore does not start a child process for each
+        # key.
+        keys = world.key_maker or LocalKeyMaker()
+        outside = AgentWorld(world.network, world.resolver, world.rng, keys, world.wall_clock, world.estate)
+        file = NodeFile(state / KEYS)
+        proof = self._proof(access, config.limits, world)
+        try:
+            if not settings.keep_keys:
+                # An earlier run may have stored the keys.
+                file.remove()
+            return NodeAgent(config, outside, proof, file=file if settings.keep_keys else None)
+        except (ConfigError, OSError) as error:
+            raise StartError(f"--state {error}") from error
+
+    def _proof(self, access: ControlAccess, limits: AgentLimits, world: ProcessDependencies) -> Prove | None:
+        """The proof of this machine's identity. None: use the join token, if there is one."""
+        settings = self.settings
+        if settings.certificate is not None:
+            return attestation_token_getter(
+                partial(_certificate, settings.node, settings.certificate), limits, challenged=True
+            )
+        if settings.kubernetes_token is not None:
+            return attestation_token_getter(partial(_kubernetes, settings.node, settings.kubernetes_token), limits)
+        if access.token.startswith(LOCAL):
+            node = settings.node or world.hostname
+            return attestation_token_getter(lambda _: JoinRequest(node), limits, bearer=access.token)
+        return None
+
+
+async def _tell_ready(agent: NodeAgent, path: Path, world: ProcessDependencies) -> None:
+    held = agent.held
+    while agent.waiting_for():
+        held = await agent.wait_change(held)
+    logger.info("programs get their identities at SPIFFE_ENDPOINT_SOCKET=unix://%s", path)
+    world.on_ready()
+
+
+def _certificate(node: str, files: MachineCertificate, challenge: str) -> JoinRequest:
+    chain = _read(files.certificate, "--certificate")
+    return JoinRequest(
+        node,
+        certificate=chain,
+        challenge=challenge,
+        signature=x509pop.prove(_read(files.key, "--key"), challenge),
+    )
+
+
+def _kubernetes(node: str, path: Path, _: str) -> JoinRequest:
+    return JoinRequest(node, service_account_token=_read(path, "--kubernetes-token").strip())
+
+
+def _read(path: Path, flag: str) -> str:
+    try:
+        return read_pem(path)
+    except OSError as error:
+        raise IdentityError(f"{flag} {path} cannot be read: {error.strerror}") from error
+
+
+def run(settings: AgentSettings) -> None:
+    """Run the agent until a signal stops it."""
+    process_runtime.run(Service(AgentProgram(settings)), settings.logging)

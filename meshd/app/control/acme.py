@@ -1,0 +1,206 @@
+"""Orders the certificates of all gateways of a mesh (``meshd control --acme``).
+
+The control plane has the account and the certificates. Each gateway gets the certificates of its hosts and the current
+challenges with its configuration, so every gateway can answer the authority. If several control planes share their
+state, one of them orders, and the others read its results from the state directory.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Callable, Iterator
+from hashlib import sha256
+from pathlib import Path
+from typing import Final
+
+import attrs
+import trio
+
+from meshd.app.control.components import Components
+from meshd.app.control.settings import ControlSettings
+from meshd.app.process.runtime import ProcessDependencies
+from meshd.app.proxy.certs.acme import create_certificates
+from meshd.certs import files
+from meshd.certs.acme.renewer import AutomaticCertificates
+from meshd.certs.acme.snapshot import hosts_without_certificate, with_additions
+from meshd.certs.acme.storage import ACME
+from meshd.config.model.proxy import GATEWAY, ProxyAttributes
+from meshd.control.registry.status import Node
+from meshd.control.replicas.agreement import Agreement, SharedStateUnavailable
+from meshd.errors import ConfigError
+from meshd.protocol.messages.proxy import SecretResponse
+from meshd.protocol.snapshot.encoder import Half
+
+logger = logging.getLogger(__name__)
+
+SECONDS: Final = 1.0
+LOOK: Final = 1 * SECONDS
+"""The pause between two checks for hosts of gateways that have connected."""
+PATIENCE: Final = 10 * SECONDS
+"""The longest wait until the gateways run a configuration with a challenge. A gateway may have lost its connection."""
+LEASE: Final = 300 * SECONDS
+"""The time for which a control plane has the right to order. After its end, another one continues."""
+TURN: Final = "turn.json"
+HOSTS: Final = "hosts-"
+"""The beginning of the names of files with the hosts of one control plane."""
+
+
+@attrs.define(eq=False)
+class StoredTurn:
+    """The right to order, in a file of the state that the control planes share (a ``Turn``)."""
+
+    state: Path
+    name: str
+    """The name of this control plane. It is the same after a restart."""
+    agreement: Agreement
+    wall_clock: Callable[[], float]
+    spreading: float = 0.0
+    interval: float = LEASE / 3
+    _until: float = attrs.field(default=0.0, init=False)
+
+    async def take(self) -> bool:
+        """See ``Turn``."""
+        if self.wall_clock() < self._until - LEASE / 2:
+            return True
+        try:
+            self._until = await self.agreement.settle(self._take)
+        except (SharedStateUnavailable, ConfigError, OSError) as error:
+            logger.warning("this control plane orders no certificates for now: %s", error)
+            self._until = 0.0
+        return self._until > 0
+
+    def _take(self) -> float:
+        """Write the file. Returns the end of the right, 0 if another control plane has it."""
+        now, path = self.wall_clock(), files.ensure_directory(self.state / ACME) / TURN
+        try:
+            found = json.loads(files.read(path) or b"{}")
+            name, until = str(found.get("name", "")), float(found.get("until", 0))
+        except (ValueError, TypeError, AttributeError):
+            name, until = "", 0.0
+        if name != self.name and now < until <= now + LEASE:
+            return 0.0
+        files.write(path, json.dumps({"name": self.name, "until": now + LEASE}).encode())
+        return now + LEASE
+
+
+@attrs.define(eq=False)
+class SharedHosts:
+    """The hosts of the gateways of each control plane, in files of the state that they share.
+
+    So the control plane that orders certificates also knows the hosts of gateways that are connected to others.
+    """
+
+    state: Path
+    name: str
+    wall_clock: Callable[[], float]
+    _written: tuple[tuple[str, ...], float] = attrs.field(default=((), 0.0), init=False)
+    """The last written hosts, and the time of the next writing."""
+
+    def exchange(self, own: tuple[str, ...]) -> tuple[str, ...]:
+        """Write the own hosts if necessary. Returns the hosts of all control planes."""
+        found, now, directory = set(own), self.wall_clock(), self.state / ACME
+        hosts, again = self._written
+        if own != hosts or (own and now >= again):
+            try:
+                text = json.dumps({"hosts": own, "until": now + LEASE}).encode()
+                files.write(files.ensure_directory(directory) / f"{HOSTS}{self._mark}.json", text)
+                self._written = own, now + LEASE / 3
+            except (OSError, ConfigError) as error:
+                logger.debug("the hosts of the gateways cannot be stored: %s", error)
+        for path in directory.glob(f"{HOSTS}*.json"):
+            try:
+                there = json.loads(files.read(path) or b"{}")
+                if path.stem != f"{HOSTS}{self._mark}" and now < float(there["until"]):
+                    found.update(str(host) for host in there["hosts"])
+            except (OSError, ValueError, TypeError, KeyError):
+                # Another control plane may be writing it.
+                continue
+        return tuple(sorted(found))
+
+    @property
+    def _mark(self) -> str:
+        return sha256(self.name.encode()).hexdigest()[:12]
+
+
+@attrs.define(eq=False)
+class GatewayCertificates:
+    """The certificates of the gateways that are connected to this control plane."""
+
+    certificates: AutomaticCertificates
+    office: Components
+    shared: SharedHosts
+    _hosts: dict[ProxyAttributes, tuple[str, ...]] = attrs.field(factory=dict, init=False)
+    """The hosts without a certificate, for each kind of gateway."""
+
+    def add(self, half: Half, scope: ProxyAttributes) -> Half:
+        """See ``OrderedCertificates``."""
+        if scope.kind != GATEWAY:
+            return half
+        hosts = self._hosts[scope] = hosts_without_certificate(half.snapshot)
+        if not hosts:
+            return half
+        # The control plane does not know whether another program uses port 80 of the gateway's machine.
+        additions = attrs.evolve(self.certificates.additions, opens_port=False)
+        return Half(with_additions(half.snapshot, additions), half.place)
+
+    def secret(self, name: str) -> SecretResponse | None:
+        """See ``OrderedCertificates``."""
+        found = self.certificates.secret(name)
+        return None if found is None else SecretResponse(name, found.version, found.certificate_pem, found.key_pem)
+
+    async def run(self) -> None:
+        """Order the certificates of connected gateways until cancelled."""
+        # Both run as long as the control plane.
+        async with trio.open_nursery() as certificate_nursery:
+            certificate_nursery.start_soon(self.certificates.run)
+            while True:
+                serving = {node.scope for node in self.office.nodes if node.scope.kind == GATEWAY}
+                self._hosts = {scope: hosts for scope, hosts in self._hosts.items() if scope in serving}
+                own = tuple(sorted({host for hosts in self._hosts.values() for host in hosts}))
+                self.certificates.want(self.shared.exchange(own))
+                await trio.sleep(LOOK)
+
+    async def publish(self) -> None:
+        """Put the changed certificates and challenges into force, and wait until the gateways have them."""
+        publisher = self.office.publisher
+        if publisher.mesh is None:
+            return
+        publisher.publish(publisher.mesh)
+        with trio.move_on_after(PATIENCE):
+            while any(self._waits(node) for node in self._serving()):  # noqa: ASYNC110 - polls of proxies set no event
+                await trio.sleep(0.1)
+
+    def _serving(self) -> Iterator[Node]:
+        return (node for node in self.office.nodes if self._hosts.get(node.scope))
+
+    def _waits(self, node: Node) -> bool:
+        """Whether a gateway does not run its newest configuration yet."""
+        try:
+            published = self.office.publisher.current(node.scope)
+        except ConfigError:
+            return False
+        applied = node.status.applied if node.status is not None else ""
+        return published is not None and applied != published.version
+
+
+def open_gateway_certificates(
+    settings: ControlSettings, office: Components, world: ProcessDependencies
+) -> GatewayCertificates:
+    """Create the certificates of a control plane, and connect them with its other parts."""
+    assert settings.acme is not None
+    certificates = create_certificates(settings.acme, office.state, world, lambda: office.registry)
+    address = settings.listen.address
+    name = f"{world.hostname}:{address.port if address is not None else 0}"
+    found = GatewayCertificates(certificates, office, SharedHosts(office.state, name, world.wall_clock))
+    certificates.publish = found.publish
+    certificates.turn = StoredTurn(
+        office.state,
+        name,
+        office.authority.agreement,
+        world.wall_clock,
+        spreading=4 * SECONDS if settings.state_key is not None else 0.0,
+    )
+    ordered = office.parts.ordered
+    ordered.add, ordered.secret, ordered.rows = found.add, found.secret, certificates.rows
+    return found

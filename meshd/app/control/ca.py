@@ -1,0 +1,205 @@
+"""Creates the control plane's certificate authority from its settings: its own root, the user's files, or Vault."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+import attrs
+import trio
+
+from meshd.app.control.settings import CaFiles, ControlSettings
+from meshd.app.pem import read_pem
+from meshd.app.process.runtime import ProcessDependencies
+from meshd.certs import files as certs_files
+from meshd.certs.authority import CaMaterial, Lifetimes
+from meshd.certs.x509.crypto import describe
+from meshd.control.ca.authority import Authority, Lists, open_authority
+from meshd.control.ca.issuer import Issuer
+from meshd.control.ca.signing.roots import OwnCa, Roots
+from meshd.control.ca.signing.rotation import Reports, RootRotation, Steps
+from meshd.control.ca.signing.source import Source
+from meshd.control.ca.signing.upstream import PROBE_LIMITS, Renewal, UpstreamCa, Vault
+from meshd.control.ca.signing.vault import VaultAt
+from meshd.control.registry.status import Node
+from meshd.errors import ConfigError
+from meshd.net.clients import ClientContext as OutsideWorld
+from meshd.telemetry.metrics.prometheus import Registry
+
+logger = logging.getLogger(__name__)
+
+REVOCATIONS = "ca-crl.pem"
+"""Istio's name for the file, next to the CA's certificate."""
+
+
+@attrs.frozen
+class FileSource:
+    """A ``Source`` of the operator's CA. Its files may be replaced at run time."""
+
+    files: CaFiles
+    kind: str = "files"
+    decided: bool = False
+
+    @property
+    def origin(self) -> str:
+        """See ``Source``."""
+        return self.files.flags
+
+    def stamp(self) -> tuple[int, ...]:
+        """See ``Source``."""
+        found: list[int] = []
+        for path in (self.files.certificate, self.files.key, self.files.chain, self.files.roots):
+            with contextlib.suppress(OSError):
+                # This follows links, because Kubernetes updates a mounted Secret by changing a link.
+                about = path.stat() if path is not None else None
+                found += [about.st_mtime_ns, about.st_size, about.st_ino] if about else []
+            found.append(0)
+        return tuple(found)
+
+    def read(self) -> CaMaterial:
+        """See ``Source``."""
+        files = self.files
+        above = ((files.chain, "--ca-chain"), (files.roots, "--ca-dir"))
+        return CaMaterial(
+            read_given(files.certificate, "--ca-cert"),
+            read_given(files.key, "--ca-key"),
+            "\n".join(read_given(path, flag) for path, flag in above if path is not None),
+        )
+
+
+def read_given(path: Path, flag: str) -> str:
+    """Read a PEM file that a flag names.
+
+    Raises:
+        ConfigError: it cannot be read.
+    """
+    try:
+        return read_pem(path)
+    except OSError as error:
+        raise ConfigError(
+            f"{flag} {path} cannot be read: {error.strerror}; give a PEM file that this user can read"
+        ) from error
+
+
+def open_signing(settings: ControlSettings, state: Path, wall_clock: Callable[[], float]) -> Authority:
+    """The CA of a state directory, with the settings of the control plane.
+
+    Raises:
+        ConfigError: the directory or the CA is not valid.
+    """
+    if settings.certificate_ttl > Lifetimes().most:
+        logger.warning("--certificate-ttl is lowered to %.0fs, which is the limit", Lifetimes().most)
+    files = settings.ca
+    if files is not None and files.revocations is not None:
+        lists = Lists(files.revocations, wall_clock, needed=True)
+    else:
+        lists = Lists((files.certificate.parent if files is not None else state / "ca") / REVOCATIONS, wall_clock)
+    plugin: Source | None = FileSource(files) if files is not None else None
+    if settings.vault is not None:
+        plugin = UpstreamCa(state, "vault", settings.vault.origin)
+    return open_authority(
+        state,
+        settings.trust_domain,
+        wall_clock,
+        plugin=plugin,
+        lifetimes=Lifetimes(default=settings.certificate_ttl),
+        lists=lists,
+    )
+
+
+class Upstream:
+    """Vault as the CA above the mesh's, while a control plane runs."""
+
+    def __init__(self, at: VaultAt, settings: ControlSettings, state: Path, world: ProcessDependencies) -> None:
+        certs_files.ensure_directory(state)
+        outside = OutsideWorld(world.network, world.resolver, world.timers, world.rng, world.wall_clock)
+        self._vault = Vault(at, outside)
+        # Certificates expire with the CA that signs them. The CA must be valid long enough.
+        ttl = max(at.ttl, 4 * min(settings.certificate_ttl, Lifetimes().most))
+        if ttl > at.ttl:
+            logger.warning(
+                "--vault-ttl is raised from %.0fs to %.0fs, because the CA needs four times --certificate-ttl: for a shorter"
+                " lifetime, lower that flag",
+                at.ttl,
+                ttl,
+            )
+        self.renewal = Renewal(self._vault, state, settings.trust_domain, world.wall_clock, rng=world.rng, ttl=ttl)
+
+    def problem(self) -> str:
+        """Why Vault does not sign a new intermediate certificate, "" when it does."""
+        return self.renewal.problem
+
+    async def probe(self) -> str:
+        """Ask Vault now. Returns why it does not sign, or would not; "" if no reason is visible."""
+        if problem := await self._vault.probe():
+            return problem
+        with trio.move_on_after(PROBE_LIMITS.total):
+            await self.renewal.retry()
+        return self.renewal.problem
+
+    async def run(self) -> None:
+        """Renew the intermediate certificate and the login at Vault, until cancelled."""
+        # Both tasks handle the errors that they expect.
+        async with trio.open_nursery() as upstream_nursery:
+            upstream_nursery.start_soon(self.renewal.run)
+            upstream_nursery.start_soon(self._vault.run)
+
+
+def open_root_rotation(
+    settings: ControlSettings,
+    authority: Authority,
+    nodes: Iterable[Node],
+    name: str,
+    on_trust: Iterable[Callable[[], None]],
+) -> RootRotation:
+    """The maintenance of a control plane's CA.
+
+    Args:
+        settings: The control plane's settings.
+        authority: Created by ``open_signing``.
+        nodes: The control plane's proxies.
+        name: A name that is different for each start of a control plane.
+        on_trust: Called in this order when the signing root or the trusted roots change.
+    """
+
+    def tell() -> None:
+        for each in on_trust:
+            each()
+
+    steps = steps_of(authority.state, authority.trust_domain, authority.wall_clock, name)
+    return RootRotation(authority, steps, nodes, leaf_life=settings.certificate_ttl, on_change=tell)
+
+
+def register_ca_metrics(registry: Registry, authority: Authority, issuer: Issuer) -> None:
+    """The metrics have Istio's names, because dashboards and alerts use them."""
+
+    def follow(name: str, text: str, value: Callable[[], float]) -> None:
+        registry.gauge(f"citadel_server_{name}", text).labels().follow(value)
+
+    def root_end() -> float:
+        return describe(authority.bundle.roots[0])[0].not_after
+
+    follow(
+        "root_cert_expiry_timestamp", "Time when the signing root certificate expires, in seconds since 1970.", root_end
+    )
+    follow(
+        "cert_chain_expiry_timestamp",
+        "Time when the first certificate of the signing chain expires, in seconds since 1970.",
+        lambda: authority.signer.not_after,
+    )
+    counts = (
+        ("csr_count", "Number of requested certificates.", lambda: issuer.issued + issuer.refused),
+        ("success_cert_issuance_count", "Number of issued certificates.", lambda: issuer.issued),
+    )
+    for name, text, count in counts:
+        registry.counter(f"citadel_server_{name}", text).labels().follow(count)
+
+
+def steps_of(state: Path, trust_domain: str, wall_clock: Callable[[], float], name: str = "") -> Steps:
+    """The steps of a root rotation in a state directory.
+
+    ``name`` is for a control plane, which reports its progress there.
+    """
+    return Steps(OwnCa(state, trust_domain, wall_clock), Roots(state, wall_clock), Reports(state, wall_clock, name))

@@ -1,0 +1,1 @@
+"""Connects the control plane to Kubernetes clusters."""

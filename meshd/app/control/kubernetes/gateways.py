@@ -1,0 +1,214 @@
+"""Serves the Gateway API of the cluster that is the control plane's store: writes statuses, and starts proxies for Gateways."""
+
+from __future__ import annotations
+
+import os
+import secrets
+from collections.abc import Callable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import attrs
+import trio
+
+from meshd.app.control.components import Components
+from meshd.app.control.kubernetes.store import ACCOUNT, SCHEME, server_of
+from meshd.app.control.kubernetes.webhooks import proxy_settings
+from meshd.app.control.settings import ControlSettings
+from meshd.app.process.runtime import ProcessDependencies, Work
+from meshd.config.compiler.servers import gateways_served
+from meshd.config.model.discovery.kubernetes import from_pod
+from meshd.config.model.gateway_api.own_proxies import (
+    DeploymentFault,
+    GatewayDeployments,
+    GatewayName,
+    proxies_of_single_gateways,
+)
+from meshd.config.model.gateway_api.status.conditions import OWN_CONTROLLER, ResourceStatus
+from meshd.config.model.gateway_api.status.evaluation import resource_statuses
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.model.routing.ingress_status import ingress_statuses
+from meshd.config.yaml.document import Document
+from meshd.control.kubernetes.election import Election
+from meshd.control.kubernetes.gateways.controller import CLASS, GatewayClassCreator, GatewayDeployer
+from meshd.control.kubernetes.gateways.plan import DeploymentPlan, deployment_plan, used_documents
+from meshd.control.kubernetes.injection.pod import Sidecar
+from meshd.control.kubernetes.status import Status, StatusWriter
+from meshd.control.registry.proxies import Nodes
+
+SECONDS = 1.0
+CHECK_INTERVAL: Final = 0.5 * SECONDS
+"""Seconds between two checks for changed resources."""
+LEASE: Final = "meshd-status"
+NAMESPACE: Final = "meshd-system"
+"""The namespace of the Lease when the control plane does not run in a pod."""
+PROXY: Final = ("meshd.dev/proxy", "gateway")
+"""The label of meshd's gateway pods.
+
+All control planes see them, although each gateway registers with only one.
+"""
+NO_FAULTS: Final[Mapping[GatewayName, DeploymentFault]] = {}
+
+
+@attrs.define(eq=False)
+class StatusWriterInput:
+    """The input for the statuses.
+
+    Args:
+        documents: The current resources.
+        mesh: The mesh that is compiled from them; None before there is one.
+        nodes: The registered proxies.
+        work: Runs long computations.
+        faults: Returns the Gateways whose proxies cannot be started; None: the control plane starts no proxies.
+        namespace: The namespace of the control plane.
+        revision: Its revision.
+    """
+
+    documents: Callable[[], tuple[Document, ...]]
+    mesh: Callable[[], Mesh | None]
+    nodes: Nodes
+    work: Work
+    faults: Callable[[], Mapping[GatewayName, DeploymentFault]] | None = None
+    namespace: str = NAMESPACE
+    revision: str = "default"
+    # The whole mutable state: the last checked resources and faults.
+    _judged: tuple[Document, ...] = attrs.field(default=(), init=False)
+    _faults: Mapping[GatewayName, DeploymentFault] = attrs.field(default=NO_FAULTS, init=False)
+    _nodes_changed: trio.Event = attrs.field(factory=trio.Event, init=False)
+
+    async def judge(self) -> tuple[Status, ...]:
+        """See ``StatusWriter``."""
+        self._judged, self._nodes_changed = self.documents(), self.nodes.changed
+        self._faults = self._present_faults()
+        mesh = self.mesh()
+        ours = any(
+            each.kind == "GatewayClass" and each.resource.controllerName == OWN_CONTROLLER for each in self._judged
+        )
+        if mesh is None:
+            return ()
+        found: tuple[Status, ...] = ()
+        if ours:
+            proxies = tuple(node.scope for node in self.nodes)
+            known = GatewayDeployments(self.faults is not None, faults=self._faults)
+            found += await self.work(partial(_judge, self._judged, mesh, proxies, known))
+        if any(each.kind == "Ingress" for each in self._judged):
+            found += await self.work(
+                partial(ingress_statuses, self._judged, mesh.config, self.namespace, self.revision)
+            )
+        return found
+
+    async def changed(self) -> None:
+        """See ``StatusWriter``."""
+        while (
+            self.documents() is self._judged
+            and not self._nodes_changed.is_set()
+            and self._present_faults() is self._faults
+        ):
+            with trio.move_on_after(CHECK_INTERVAL):
+                await self._nodes_changed.wait()
+
+    def _present_faults(self) -> Mapping[GatewayName, DeploymentFault]:
+        return NO_FAULTS if self.faults is None else self.faults()
+
+
+def _judge(
+    documents: tuple[Document, ...], mesh: Mesh, proxies: tuple[ProxyAttributes, ...], known: GatewayDeployments
+) -> tuple[ResourceStatus, ...]:
+    services = [each for each in documents if each.kind == "Service"]
+    pods = (from_pod(each) for each in documents if each.kind == "Pod" and each.labels.get(PROXY[0]) == PROXY[1])
+    inside = (
+        ProxyAttributes("gateway", pod.namespace, labels=tuple(pod.labels.items()), address=pod.address)
+        for pod in pods
+        if pod.address and not pod.unwell
+    )
+    running = (*proxies, *inside)
+    own, others = proxies_of_single_gateways(documents, running)
+    deployments = attrs.evolve(known, own=own, others=others)
+    return resource_statuses(documents, mesh, gateways_served(mesh, services, running), deployments)
+
+
+@attrs.define(eq=False)
+class DeploymentPlanInput:
+    """The input for the proxies of Gateways.
+
+    Args:
+        documents: The current resources.
+        sidecar: The settings of all proxies in pods.
+        work: Runs long computations.
+    """
+
+    documents: Callable[[], tuple[Document, ...]]
+    sidecar: Callable[[], Sidecar | None]
+    work: Work
+    # The whole mutable state: the last resources, those of them that the plan uses, the last settings, and the last plan.
+    _planned: tuple[Document, ...] = attrs.field(default=(), init=False)
+    _used: tuple[Document, ...] = attrs.field(default=(), init=False)
+    _sidecar: Sidecar | None = attrs.field(default=None, init=False)
+    _plan: DeploymentPlan = attrs.field(factory=DeploymentPlan, init=False)
+
+    async def plan(self) -> DeploymentPlan:
+        """See ``GatewayDeployer``."""
+        self._planned = self.documents()
+        sidecar = self.sidecar()
+        if sidecar is None:
+            return DeploymentPlan()
+        used = used_documents(self._planned)
+        if (used, sidecar) != (self._used, self._sidecar):
+            self._plan = await self.work(partial(deployment_plan, used, sidecar))
+            self._used, self._sidecar = used, sidecar
+        return self._plan
+
+    async def changed(self) -> None:
+        """See ``GatewayDeployer``."""
+        while True:
+            await trio.sleep(CHECK_INTERVAL)
+            if self.documents() is not self._planned:
+                return
+
+    def has_class(self) -> bool:
+        """Whether the GatewayClass exists that the control plane creates."""
+        return any((each.kind, each.name) == ("GatewayClass", CLASS) for each in self.documents())
+
+
+async def serve_gateway_api(
+    settings: ControlSettings,
+    office: Components,
+    documents: Callable[[], tuple[Document, ...]],
+    world: ProcessDependencies,
+) -> None:
+    """Write statuses to the cluster of ``--store kubernetes://``, and start proxies for its Gateways, until cancelled."""
+    server = server_of(str(settings.store).removeprefix(SCHEME), world)
+    namespace = _namespace(ACCOUNT) or NAMESPACE
+    name = f"{world.hostname}_{secrets.token_hex(8)}"
+    election = Election(server, namespace, LEASE, name, world.wall_clock, world.rng)
+    watched = StatusWriterInput(
+        documents,
+        lambda: office.publisher.mesh,
+        office.nodes,
+        world.work,
+        namespace=namespace,
+        revision=settings.revision,
+    )
+    async with trio.open_nursery() as gateway_api_nursery:
+        sidecar = partial(proxy_settings, settings, office)
+        if settings.deploy_gateways and sidecar() is not None:
+            planned = DeploymentPlanInput(documents, sidecar, world.work)
+            deployer = GatewayDeployer(server, election, planned.plan, planned.changed, world.rng)
+            watched.faults = lambda: deployer.faults
+            gateway_api_nursery.start_soon(deployer.run)
+            gateway_api_nursery.start_soon(GatewayClassCreator(server, planned.has_class).run)
+        gateway_api_nursery.start_soon(
+            StatusWriter(server, election, watched.judge, watched.changed, world.wall_clock).run
+        )
+
+
+def _namespace(account: Path) -> str:
+    """The namespace of this process's pod; "" outside of a pod."""
+    if not os.environ.get("KUBERNETES_SERVICE_HOST"):
+        return ""
+    try:
+        return (account / "namespace").read_text("utf-8").strip()
+    except OSError:
+        return ""

@@ -1,0 +1,256 @@
+"""Kubernetes clusters that join or leave while the control plane runs, and the metrics of all its sources."""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import attrs
+
+from meshd.analysis.analyzers.istio.services import UNKNOWN_REGISTRY
+from meshd.app.kubeconfig import KubeAccess, read_kubeconfig
+from meshd.app.process.runtime import Work
+from meshd.config.documents.source import SHARED, ListedClusters, Source, SourceSet
+from meshd.config.model.discovery.networks import RemoteCluster, remote_clusters
+from meshd.config.model.findings import Finding
+from meshd.config.yaml.document import Document
+from meshd.control.sources.gateway_dns import GatewayNames
+from meshd.control.sources.merger import SourceMerger
+from meshd.control.sources.supervisor import State, Supervisor
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.diff import replaced
+from meshd.telemetry.metrics.prometheus import Counter, Family, Gauge, Registry
+
+if TYPE_CHECKING:
+    from meshd.net.clients import ClientContext, Service
+
+
+# The metrics about the control plane's sources.
+
+
+@attrs.define(eq=False)
+class SourceMetrics:
+    """These metrics have a series for each source from the start until its removal."""
+
+    supervisor: Supervisor
+    _objects: Family[Gauge]
+    _working: Family[Gauge]
+    _failures: Family[Counter]
+
+    @classmethod
+    def of(cls, registry: Registry, supervisor: Supervisor) -> SourceMetrics:
+        """Start with the current sources."""
+        made = cls(
+            supervisor,
+            registry.gauge(
+                "meshd_control_source_objects", "Number of valid resources in the last update of a source.", ("source",)
+            ),
+            registry.gauge("meshd_control_source_working", "1 while a source responds, else 0.", ("source",)),
+            registry.counter("meshd_control_source_failures_total", "Number of failures of a source.", ("source",)),
+        )
+        for name in supervisor.status:
+            made.follow(name)
+        return made
+
+    def follow(self, name: str) -> None:
+        """Add a source."""
+        status = self.supervisor.status
+        self._objects.labels(name).follow(lambda: status[name].objects)
+        self._working.labels(name).follow(lambda: status[name].state is State.WORKING)
+        self._failures.labels(name).follow(lambda: status[name].failures)
+
+    def forget(self, name: str) -> None:
+        """Remove a source."""
+        for family in (self._objects, self._working, self._failures):
+            family.forget(lambda labels: labels == (name,))
+
+
+# Sources that are added and removed at run time: clusters that join, and names of the gateways into networks.
+
+logger = logging.getLogger(__name__)
+
+LEAD_ELSEWHERE: Final = frozenset({"Secret", "Service", "Gateway", "ConfigMap"})
+"""Kinds that may name a cluster, or a gateway whose name must be resolved."""
+
+
+def _leads_elsewhere(old: Document, new: Document) -> bool:
+    """Whether a changed resource may change the sources.
+
+    Most resources stay the same when a store is read again.
+    """
+    return not LEAD_ELSEWHERE.isdisjoint((old.kind, new.kind)) and old != new
+
+
+def _of_clusters(sources: Mapping[str, tuple[str | None, bool]]) -> set[str]:
+    return {name for name, (_, listed) in sources.items() if listed}
+
+
+def source_name(cluster: str) -> str:
+    """The name of a cluster's source."""
+    return f"cluster {cluster}"
+
+
+def access_of(cluster: RemoteCluster) -> KubeAccess:
+    """The address of a cluster's API server.
+
+    Raises:
+        ConfigError: its kubeconfig is not valid.
+    """
+    try:
+        return read_kubeconfig(cluster.kubeconfig, None)
+    except ConfigError as error:
+        raise ConfigError(f"{cluster.secret}, kubeconfig of {cluster.name}: {error}") from error
+
+
+@attrs.define(eq=False)
+class RemoteClusters:
+    """Created by the control plane's mode. It gets the resources of all sources."""
+
+    home: str
+    """The control plane's own cluster, which needs no Secret."""
+    make: Callable[[str, Callable[[], KubeAccess]], Source]
+    """Creates the source of a cluster by its name. The address may change later."""
+    names: GatewayNames
+    store: str = ""
+    """The source whose Secrets are used."""
+    # The whole mutable state: the joined clusters, and the supervisor of their sources.
+    _joined: dict[str, RemoteCluster] = attrs.field(factory=dict, init=False)
+    _heard: dict[str, tuple[Document, ...]] = attrs.field(factory=dict, init=False)
+    """The last resources of each source."""
+    _listed: dict[str, tuple[str | None, bool]] = attrs.field(factory=dict, init=False)
+    """``cluster`` and ``listed`` of the last set of each source."""
+    _merged: dict[str, tuple[str | None, bool]] = attrs.field(factory=dict, init=False)
+    """The same for the sets that are in force."""
+    _office: tuple[SourceMerger, Supervisor, SourceMetrics] | None = attrs.field(default=None, init=False)
+
+    def serve(self, store: str, ingest: SourceMerger, supervisor: Supervisor, metrics: SourceMetrics) -> None:
+        """Set the supervisor of sources, and the store."""
+        self.store = store
+        self._office = ingest, supervisor, metrics
+
+    def accept(self, incoming: SourceSet) -> None:
+        """Handle the new resources of a source. At a start, the control plane waits for the sources that they add."""
+        assert self._office is not None
+        ingest, supervisor, _ = self._office
+        ingest.accept(incoming)
+        self._listed[incoming.name] = incoming.cluster, incoming.listed
+        if incoming.name == self.names.name:
+            return
+        documents = ingest.in_force(incoming.name)
+        news = replaced(self._heard.get(incoming.name, ()), documents)
+        self._heard[incoming.name] = documents
+        if news is not None and not any(_leads_elsewhere(*pair) for pair in news):
+            return
+        if incoming.name == self.store:
+            self._adopt(documents)
+        named = self.names.heed(incoming.name, documents)
+        if named and self.names.name not in supervisor.status:
+            self._add(self.names)
+
+    def note_merge(self) -> bool:
+        """Record that the last sets of all sources are in force. Return whether this may change ``listed``."""
+        before, self._merged = self._merged, dict(self._listed)
+        return _of_clusters(before) != _of_clusters(self._merged)
+
+    def listed(self) -> ListedClusters:
+        """The clusters whose present Pods and Services are in force."""
+        assert self._office is not None
+        names, complete = set(), True
+        for name, status in self._office[1].status.items():
+            # A source that has not responded yet may be a cluster.
+            cluster, listed = self._merged.get(name, ("", False))
+            if cluster is None:
+                continue
+            if listed and status.state is State.WORKING:
+                names.add(cluster)
+            else:
+                complete = False
+        return ListedClusters(frozenset(names), complete)
+
+    def _add(self, source: Source) -> None:
+        assert self._office is not None
+        ingest, supervisor, metrics = self._office
+        ingest.expect(source.name)
+        supervisor.add(source)
+        metrics.follow(source.name)
+
+    def _remove(self, name: str) -> None:
+        assert self._office is not None
+        ingest, supervisor, metrics = self._office
+        supervisor.remove(name)
+        metrics.forget(name)
+        ingest.leave(name)
+        self.names.heed(name, ())
+        self._heard.pop(name, None)
+        self._listed.pop(name, None)
+
+    def _adopt(self, documents: Iterable[Document]) -> None:
+        """Handle the new resources of the store."""
+        assert self._office is not None
+        before = self._joined
+        self._joined = {each.name: each for each in remote_clusters(documents, self.home)}
+        for name in before.keys() - self._joined.keys():
+            self._remove(source_name(name))
+            logger.info("a cluster has left the mesh", extra={"cluster": name})
+        for name, cluster in self._joined.items():
+            said = {"cluster": name, "by": cluster.secret}
+            if name not in before:
+                self._add(self.make(name, partial(self._access, name)))
+                logger.info("a cluster has joined the mesh", extra=said)
+            elif cluster.kubeconfig != before[name].kubeconfig:
+                self._office[1].restart(source_name(name))
+                logger.info("the access to a cluster has changed", extra=said)
+
+    @property
+    def accesses(self) -> Mapping[str, Callable[[], KubeAccess]]:
+        """The current address of each API server, by the cluster's name."""
+        return {name: partial(self._access, name) for name in self._joined}
+
+    def unknown(self, finding: Finding) -> bool:
+        """Whether to keep a finding.
+
+        No resource defines the name of the own cluster, but MeshNetworks may contain it.
+        """
+        return finding.code != UNKNOWN_REGISTRY or not finding.message.startswith(f'"{self.home}" in network ')
+
+    def _access(self, name: str) -> KubeAccess:
+        if name not in self._joined:
+            raise ConfigError(f"the cluster {name} has left the mesh")
+        return access_of(self._joined[name])
+
+
+def remote_clusters_of(
+    home: str, outside: ClientContext, service: Callable[[KubeAccess], Service], directory: Path, work: Work
+) -> RemoteClusters:
+    """The remote clusters of a control plane.
+
+    Args:
+        home: See ``RemoteClusters``.
+        outside: What a client needs.
+        service: Creates the client for an API server.
+        directory: A private directory for the last resources of each cluster.
+        work: Runs blocking functions.
+    """
+
+    def make(name: str, access: Callable[[], KubeAccess]) -> Source:
+        # Most control planes have no cluster.
+        from meshd.control.sources.kubernetes.kinds import JOINED
+        from meshd.control.sources.kubernetes.source import ClusterObjectCache, KubernetesSource
+
+        file = directory / f"{hashlib.sha256(name.encode()).hexdigest()[:16]}.json"
+        return KubernetesSource(
+            lambda: service(access()),
+            outside,
+            name=source_name(name),
+            watched=JOINED,
+            rank=SHARED,
+            mark=name,
+            cluster=name,
+            memory=ClusterObjectCache(file, outside.wall_clock, work),
+        )
+
+    return RemoteClusters(home, make, GatewayNames(outside.resolver))

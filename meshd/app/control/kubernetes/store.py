@@ -1,0 +1,199 @@
+"""``kubernetes://`` as ``--store`` and ``--registry``: finds the API server, and creates the source."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from meshd.app.control.kubernetes.remotes import RemoteClusters, remote_clusters_of
+from meshd.app.control.settings import ControlSettings, RegistryAt
+from meshd.app.kubeconfig import KubeAccess, api_server, read_kubeconfig
+from meshd.app.mesh_config import with_settings_of
+from meshd.app.process.runtime import ProcessDependencies
+from meshd.config.documents.source import SHARED, Source
+from meshd.config.model.discovery.networks import UNNAMED
+from meshd.errors import ConfigError, StartError
+from meshd.net.clients import ClientContext as OutsideWorld
+from meshd.net.clients import Limits, Service
+
+if TYPE_CHECKING:
+    from meshd.control.ca.issuer import Review
+    from meshd.control.sources.kubernetes.client import ApiServer
+    from meshd.control.store.history import History
+    from meshd.control.store.kubernetes.writer import ClusterStore
+    from meshd.control.store.plan import RecordingMemory
+
+SCHEME = "kubernetes:"
+"""The beginning of the URL after its conversion to a path, which cannot have two slashes in a row."""
+ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
+"""The directory in which Kubernetes puts the credential of a pod."""
+LIMITS = Limits(total=60.0, body=64 * 1024 * 1024)
+"""Limits for responses.
+
+At a start some forty lists wait for one another, and a page may hold a hundred of the largest EndpointSlices.
+"""
+
+
+def is_kubernetes(store: Path) -> bool:
+    """Whether a store is an API server, not a directory."""
+    return str(store).startswith(SCHEME)
+
+
+def store_of(
+    settings: ControlSettings, history: History, noting: RecordingMemory, world: ProcessDependencies
+) -> ClusterStore:
+    """The source for the settings' store. ``history`` and ``noting`` remember the content of its resources.
+
+    Raises:
+        StartError: the API server is unknown, or its description is not valid.
+    """
+    # Most control planes read a directory.
+    from meshd.control.sources.kubernetes.client import ApiServer
+    from meshd.control.sources.kubernetes.source import KubernetesSource
+    from meshd.control.store.kubernetes.writer import ClusterStore
+
+    service = _service(str(settings.store).removeprefix(SCHEME), "--store kubernetes://")
+    outside = _outside(world)
+    source = KubernetesSource(
+        service, outside, lambda store: with_settings_of(store, settings.mesh), last_good=noting, work=world.work
+    )
+    return ClusterStore(source, lambda: ApiServer(service, outside), history, noting)
+
+
+def registry_of(at: RegistryAt, settings: ControlSettings, world: ProcessDependencies) -> Source | None:
+    """The services of a cluster, as a source; None when the cluster is the store, which has them already.
+
+    Raises:
+        StartError: as ``source_of``.
+    """
+    from meshd.control.sources.kubernetes.kinds import SERVICES
+    from meshd.control.sources.kubernetes.source import KubernetesSource
+
+    service = _service(at.place, f"--registry {at}")
+    if is_kubernetes(settings.store):
+        store = read_service(str(settings.store).removeprefix(SCHEME), os.environ)
+        if store.url == service().url:
+            return None
+    # The pod names of another cluster contain the name of the cluster, the same on every control plane.
+    first = at.place == cluster_of(settings)
+    mark = "" if first else hashlib.sha256(service().url.encode()).hexdigest()[:6]
+    cluster = "" if first else _called(at, settings) or mark
+    return KubernetesSource(
+        service, _outside(world), name=str(at), watched=SERVICES, rank=SHARED, mark=mark, cluster=cluster
+    )
+
+
+def _called(at: RegistryAt, settings: ControlSettings) -> str:
+    """The name of the cluster in a registry's kubeconfig, "" when another one has the same name."""
+    names = {}
+    for place in _places(settings):
+        # An unreadable kubeconfig is reported later.
+        with suppress(ConfigError):
+            names[place] = find_access(place, os.environ).name
+    own = names.pop(at.place, "")
+    return "" if own in {home_of(settings), *names.values()} else own
+
+
+def server_of(named: str, world: ProcessDependencies) -> ApiServer:
+    """The client for the API server of a URL that was valid at the start. The caller closes it."""
+    from meshd.control.sources.kubernetes.client import ApiServer
+
+    return ApiServer(partial(read_service, named, os.environ), _outside(world))
+
+
+def server_at(access: Callable[[], KubeAccess], world: ProcessDependencies) -> ApiServer:
+    """The client for the API server of a cluster that has joined. The caller closes it."""
+    from meshd.control.sources.kubernetes.client import ApiServer
+
+    return ApiServer(lambda: api_server(access(), LIMITS), _outside(world))
+
+
+def _places(settings: ControlSettings) -> tuple[str, ...]:
+    """The places in the URLs of the store and registries that are clusters."""
+    places = [str(settings.store).removeprefix(SCHEME)] if is_kubernetes(settings.store) else []
+    places += [each.place for each in settings.registries if f"{each.scheme}:" == SCHEME]
+    return tuple(dict.fromkeys(places))
+
+
+def cluster_of(settings: ControlSettings) -> str | None:
+    """The control plane's own cluster: the store, else the first registry that is a cluster; None without one."""
+    return next(iter(_places(settings)), None)
+
+
+def home_of(settings: ControlSettings) -> str:
+    """The name of that cluster; "" without one."""
+    return settings.cluster or (UNNAMED if cluster_of(settings) is not None else "")
+
+
+def joined_of(settings: ControlSettings, state: Path, world: ProcessDependencies) -> RemoteClusters:
+    """The clusters that Secrets of the store give access to. ``state``: the control plane's directory."""
+    service = partial(api_server, limits=LIMITS)
+    return remote_clusters_of(home_of(settings), _outside(world), service, state / "clusters", world.work)
+
+
+def reviewer_of(
+    settings: ControlSettings, world: ProcessDependencies, joined: RemoteClusters | None = None
+) -> Review | None:
+    """The reviewer of service account tokens: it asks the clusters of the store, of registries and of Secrets.
+
+    None without clusters.
+    """
+    places = _places(settings)
+    if not places:
+        return None
+    from meshd.app.control.kubernetes.tokens import AccountReviewer
+
+    clusters = tuple(partial(find_access, place, os.environ) for place in places)
+    return AccountReviewer(lambda: (*clusters, *(joined.accesses.values() if joined else ())), _outside(world))
+
+
+def _service(named: str, flag: str) -> Callable[[], Service]:
+    service = partial(read_service, named, os.environ)
+    try:
+        service()
+    except ConfigError as error:
+        raise StartError(f"{flag}: {error}") from error
+    return service
+
+
+def _outside(world: ProcessDependencies) -> OutsideWorld:
+    return OutsideWorld(world.network, world.resolver, world.timers, world.rng, world.wall_clock)
+
+
+def find_access(named: str, environ: Mapping[str, str], account: Path = ACCOUNT) -> KubeAccess:
+    """The API server of the named file, found as kubectl does it, or of the pod of this process.
+
+    Raises:
+        ConfigError: neither exists, or it is not valid.
+    """
+    said = named or environ.get("KUBECONFIG", "")
+    usual = Path(environ.get("HOME", "/")) / ".kube" / "config"
+    if not said and not usual.exists() and environ.get("KUBERNETES_SERVICE_HOST"):
+        host, port = environ["KUBERNETES_SERVICE_HOST"], environ.get("KUBERNETES_SERVICE_PORT", "443")
+        return KubeAccess(
+            f"https://{f'[{host}]' if ':' in host else host}:{port}", account / "ca.crt", token=account / "token"
+        )
+    if not named and os.pathsep in said:
+        raise ConfigError("KUBECONFIG has several files: give the one to use, as in kubernetes:///etc/kubeconfig")
+    path = Path(said) if said else usual
+    try:
+        return read_kubeconfig(path.read_text("utf-8", "replace"), path.absolute().parent)
+    except OSError as error:
+        hint = "" if said else "; give a kubeconfig, as in kubernetes:///etc/kubeconfig"
+        raise ConfigError(f"{path} cannot be read: {error.strerror}{hint}") from error
+    except ConfigError as error:
+        raise ConfigError(f"{path}: {error}") from error
+
+
+def read_service(named: str, environ: Mapping[str, str]) -> Service:
+    """The client for the API server, with the current content of the files.
+
+    Raises:
+        ConfigError: it cannot be found, or a file cannot be read.
+    """
+    return api_server(find_access(named, environ), LIMITS)

@@ -1,0 +1,173 @@
+"""Verifies tokens of Kubernetes service accounts with TokenReview, and finds the pod and the node.
+
+The API server checks whether the token is valid, and for which account and audience (TokenReview). It returns the pod
+and the node. Older servers return only the pod, which is then requested. The credential needs the rights of the
+ClusterRole ``system:auth-delegator``, and for old servers the right to get pods.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import TypeVar
+
+import attrs
+
+from meshd.app.kubeconfig import KubeAccess, api_server
+from meshd.control.ca.attestation import KubernetesNode
+from meshd.control.ca.issuer import Refusal, ServiceAccount
+from meshd.errors import ConfigError, IdentityError
+from meshd.net.clients import ClientContext, Limits, ServiceClient, ServiceError
+from meshd.protocol.messages.proxy import is_name
+
+SECONDS = 1.0
+AUDIENCE = "meshd"
+"""The required audience of the token.
+
+With a token for the API server itself, its receiver could act in the cluster.
+"""
+LIMITS = Limits(answer=5 * SECONDS, total=10 * SECONDS, body=1024 * 1024)
+"""Seconds. A node agent waits for 15 s."""
+REVIEWS = "apis/authentication.k8s.io/v1/tokenreviews"
+ACCOUNT = "system:serviceaccount:"
+POD, NODE = "authentication.kubernetes.io/pod-name", "authentication.kubernetes.io/node-name"
+
+T = TypeVar("T")
+
+
+@attrs.frozen
+class _User:
+    username: str = ""
+    extra: dict[str, tuple[str, ...]] = attrs.field(factory=dict)
+
+    def said(self, name: str) -> str:
+        """The only value of an extra field, "" when there is none."""
+        found = self.extra.get(name, ())
+        return found[0] if len(found) == 1 else ""
+
+
+@attrs.frozen
+class _Status:
+    authenticated: bool = False
+    user: _User = _User()
+    audiences: tuple[str, ...] = ()
+    error: str = ""
+
+
+@attrs.frozen
+class _Review:
+    status: _Status
+
+
+@attrs.frozen
+class _PodSpec:
+    node: str = attrs.field(default="", alias="nodeName")
+
+
+@attrs.frozen
+class _Pod:
+    spec: _PodSpec
+
+
+@attrs.frozen(eq=False)
+class _Reviews:
+    """A cluster that reviews tokens. ``access``: its current address."""
+
+    access: Callable[[], KubeAccess]
+    world: ClientContext
+
+    async def read(self, token: str) -> tuple[str, str, _User]:
+        """The namespace and name of a token's service account, and its extra fields.
+
+        Raises:
+            IdentityError: the token is not valid here.
+            Refusal: Kubernetes does not respond now.
+        """
+        asked = {
+            "apiVersion": "authentication.k8s.io/v1",
+            "kind": "TokenReview",
+            "spec": {"token": token, "audiences": [AUDIENCE]},
+        }
+        status = (await self.ask(_Review, REVIEWS, json.dumps(asked).encode())).status
+        if not status.authenticated or AUDIENCE not in status.audiences:
+            why = f": {status.error[:200]}" if status.error else ""
+            raise IdentityError(f"Kubernetes rejects this token for the audience {AUDIENCE!r}{why}")
+        user = status.user
+        namespace, _, account = user.username.removeprefix(ACCOUNT).partition(":")
+        return (namespace, account, user) if user.username.startswith(ACCOUNT) else ("", "", user)
+
+    async def ask(self, kind: type[T], path: str, body: bytes | None = None) -> T:
+        """Send a request with a new client, because the files may have been renewed since the last one."""
+        try:
+            client = ServiceClient(api_server(self.access(), LIMITS), self.world)
+            try:
+                return await client.ask(kind, path, body=body, repeatable=True)
+            finally:
+                client.close()
+        except (ServiceError, ConfigError, OSError) as error:
+            raise Refusal(
+                503, "no_kubernetes", f"the request to Kubernetes failed: {error}", retry_after=5 * SECONDS
+            ) from error
+
+
+@attrs.frozen(eq=False)
+class TokenReviewer:
+    """Reviews the tokens of node agents (``Review``).
+
+    ``accounts``: the service accounts of their pods, ``NAMESPACE/NAME``.
+    """
+
+    access: KubeAccess
+    accounts: frozenset[str]
+    world: ClientContext
+
+    async def __call__(self, token: str) -> KubernetesNode:
+        """The node of the token's pod.
+
+        Raises:
+            IdentityError: the token is not valid here.
+            Refusal: Kubernetes does not respond now.
+        """
+        reviews = _Reviews(lambda: self.access, self.world)
+        namespace, account, user = await reviews.read(token)
+        if f"{namespace}/{account}" not in self.accounts:
+            raise IdentityError(
+                f"{user.username[:200]} is not the agents' service account (meshd control --node-account)"
+            )
+        pod = user.said(POD)
+        if not is_name(pod):
+            raise IdentityError("the token does not belong to a pod: use one that is projected into the agent's pod")
+        node = user.said(NODE)
+        if not node:
+            node = (await reviews.ask(_Pod, f"api/v1/namespaces/{namespace}/pods/{pod}")).spec.node
+        return KubernetesNode(node, f"{namespace}/{pod}")
+
+
+@attrs.frozen(eq=False)
+class AccountReviewer:
+    """Finds the owner of a service account token (``meshd.control.ca.issuer.Review``).
+
+    ``clusters``: the current addresses of the API servers. Each of them is trusted for all namespaces.
+    """
+
+    clusters: Callable[[], tuple[Callable[[], KubeAccess], ...]]
+    world: ClientContext
+
+    async def __call__(self, token: str) -> ServiceAccount:
+        """The service account of a token.
+
+        Raises:
+            IdentityError: no cluster knows it.
+            Refusal: one cluster does not respond, and no other knows the token.
+        """
+        unknown: IdentityError | Refusal | None = None
+        for access in self.clusters():
+            try:
+                namespace, name, user = await _Reviews(access, self.world).read(token)
+            except (IdentityError, Refusal) as error:
+                unknown = unknown if isinstance(unknown, Refusal) else error
+                continue
+            if name:
+                return ServiceAccount(namespace, name, user.said(POD))
+            unknown = IdentityError(f"{user.username[:200]} is not a service account")
+        raise unknown or IdentityError("there is no cluster that can review tokens")

@@ -1,0 +1,116 @@
+"""The admission webhooks of a control plane for a Kubernetes cluster, and the settings of the proxies in its pods."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from meshd.app.control.components import Components
+from meshd.app.control.kubernetes.remotes import RemoteClusters
+from meshd.app.control.kubernetes.store import cluster_of, server_at, server_of
+from meshd.app.control.settings import ControlSettings
+from meshd.app.process.runtime import ProcessDependencies
+from meshd.certs.tls.contexts import TlsContexts
+from meshd.config.kinds.mesh.config import MeshConfig
+from meshd.config.yaml.document import Document
+from meshd.control.api.listener import ApiListener, make_tls_handshaker
+from meshd.control.ca.issuer import ControlIdentity
+from meshd.control.kubernetes.admission.ca_bundle import LOOK, UninjectedPods, WebhookCaBundleUpdater
+from meshd.control.kubernetes.admission.ownership import Controllers
+from meshd.control.kubernetes.admission.server import Webhooks
+from meshd.control.kubernetes.injection.pod import Sidecar
+from meshd.control.kubernetes.injection.resources import DEFAULT, parse_resources
+
+if TYPE_CHECKING:
+    from meshd.net.abc import Listener
+
+
+# ``meshd control --webhooks``: the admission webhooks for a cluster.
+
+CONFIGURATION: Final = "meshd"
+"""The name of the webhook configurations that this control plane updates."""
+REMOTE: Final = "meshd-remote"
+"""The name in other clusters.
+
+A cluster with its own control plane has ``meshd``, which belongs to that one.
+"""
+
+
+async def serve_webhooks(
+    settings: ControlSettings,
+    world: ProcessDependencies,
+    office: Components,
+    listener: Listener,
+    joined: RemoteClusters,
+    *,
+    documents: Callable[[], tuple[Document, ...]],
+) -> None:
+    """Serve until cancelled, with a certificate for the Service's name.
+
+    ``joined``: other clusters that may call the webhooks. ``documents``: the current resources.
+    """
+    authority = office.authority
+    at = settings.webhook_service
+    names = (at.host, f"{at.host}.cluster.local", "localhost")
+    identity = ControlIdentity(authority, world.wall_clock, world.rng, names)
+    identity.renew()
+    # The cluster gets the present roots, and would refuse a certificate of a root that was removed.
+    office.on_trust.append(identity.renew)
+
+    secure = make_tls_handshaker(TlsContexts(identity, wall_clock=world.wall_clock), settings.trust_domain)
+    webhooks = Webhooks(
+        partial(proxy_settings, settings, office), world.work, lambda: Controllers.of(documents(), settings.revision)
+    )
+    api = ApiListener(webhooks.handle, world.timers, secure=secure)
+    async with trio.open_nursery() as webhook_nursery:
+        webhook_nursery.start_soon(identity.run)
+        webhook_nursery.start_soon(api.serve, listener)
+        place = cluster_of(settings)
+        if place is not None:
+            server = server_of(place, world)
+            bundles = WebhookCaBundleUpdater(
+                server, CONFIGURATION, lambda: authority.bundle.pem, UninjectedPods(server, at.namespace)
+            )
+            office.parts.health.webhooks = bundles.problem
+            webhook_nursery.start_soon(bundles.run)
+        webhook_nursery.start_soon(_keep_elsewhere, joined, world, lambda: authority.bundle.pem, at.namespace)
+
+
+def proxy_settings(settings: ControlSettings, office: Components) -> Sidecar | None:
+    """The settings of all proxies in pods; None if the control plane knows no image for them."""
+    if not settings.proxy_image:
+        return None
+    mesh = office.publisher.mesh
+    config = mesh.config if mesh is not None else MeshConfig()
+    return Sidecar(
+        settings.proxy_image,
+        f"https://{settings.webhook_service.host}:15012",
+        office.authority.pin,
+        revision=settings.revision,
+        metadata=config.defaultConfig.proxyMetadata,
+        merges_metrics=config.enablePrometheusMerge,
+        capture=settings.capture,
+        resources=parse_resources(settings.proxy_resources) if settings.proxy_resources else DEFAULT,
+        pull_secrets=settings.proxy_pull_secrets,
+    )
+
+
+async def _keep_elsewhere(
+    joined: RemoteClusters, world: ProcessDependencies, roots: Callable[[], str], namespace: str
+) -> None:
+    """The webhook configurations in clusters without their own control plane."""
+    known: dict[str, WebhookCaBundleUpdater] = {}
+    while True:
+        for name in known.keys() - joined.accesses.keys():
+            known.pop(name).server.close()
+        for name, access in joined.accesses.items():
+            if name not in known:
+                server = server_at(access, world)
+                known[name] = WebhookCaBundleUpdater(
+                    server, REMOTE, roots, UninjectedPods(server, namespace), asked_for=False
+                )
+            await known[name].look()
+        await trio.sleep(LOOK)

@@ -1,0 +1,121 @@
+"""How this user's proxies and scripts reach the control plane on this machine: a descriptor file and a Unix socket.
+
+Only this user can open the socket (0600) and its directory (0700), so no credential is necessary. The socket is for
+scripts and curl. meshd's own commands use the local descriptor, which works for any state directory.
+"""
+
+from __future__ import annotations
+
+import logging
+import socket
+from pathlib import Path
+
+import attrs
+
+from meshd.app.process.runtime import ProcessDependencies
+from meshd.control import discovery
+from meshd.control.api.listener import ApiListener
+from meshd.control.ca.authority import Authority
+from meshd.errors import ConfigError
+from meshd.net.abc import Connection
+from meshd.net.address import Address
+from meshd.net.http.handler import Handler
+from meshd.net.network import SocketListener, SocketNetwork
+from meshd.net.unix import listen_unix
+
+# The descriptor file by which this user's proxies find a control plane without a flag.
+
+log = logging.getLogger(__name__)
+
+ANYWHERE = frozenset({"", "0.0.0.0", "::"})  # noqa: S104 - to recognise it
+
+
+@attrs.define(eq=False)
+class ControlPlaneDescriptor:
+    """Created by the control plane's mode."""
+
+    authority: Authority
+    secret: str = attrs.field(repr=False)
+    api: Address
+    console: Address | None
+    state: Path
+    directory: Path
+    """The directory of descriptors."""
+    # The whole mutable state: the content of the file, and whether it exists.
+    _present: discovery.LocalDescriptor | None = attrs.field(default=None, init=False)
+
+    def put_up(self) -> None:
+        """Write the control plane's address and root certificates. Call it again after each change.
+
+        The control plane also works without this file, for example for a user without a home directory.
+        """
+        host = "127.0.0.1" if self.api.host in ANYWHERE else self.api.host
+        descriptor = discovery.describe(
+            f"https://{Address(host, self.api.port)}",
+            self.authority.trust_domain,
+            self.authority.bundle.pem,
+            self.secret,
+            console=str(self.console or ""),
+            state=str(self.state.absolute()),
+        )
+        try:
+            written = discovery.write(self.directory, descriptor)
+        except ConfigError as error:
+            log.warning(
+                "proxies on this machine cannot find this control plane: start them with --control %s, or set "
+                "XDG_RUNTIME_DIR to a directory that you can write",
+                descriptor.url,
+                extra={"reason": str(error)},
+            )
+            return
+        if written:
+            self._present = descriptor
+        elif self._present is None:
+            log.warning(
+                "proxies without --control use another control plane of yours, which started first; for this one, start "
+                "them with --control %s",
+                descriptor.url,
+            )
+
+    def take_down(self) -> None:
+        """Remove the descriptor, if it belongs to this control plane."""
+        if self._present is not None:
+            discovery.remove(self.directory, self._present)
+
+
+# The control plane's API for its own user: a Unix socket in the state directory.
+
+logger = logging.getLogger(__name__)
+
+SOCKET = "control.sock"
+
+
+async def serve_owner(world: ProcessDependencies, handler: Handler, state: Path) -> None:
+    """Serve the socket until cancelled, if the system supports it. The control plane also works without it.
+
+    Cancellation: the socket is closed and removed.
+    """
+    network = world.network
+    if not isinstance(network, SocketNetwork):
+        return
+    path = _place(state)
+    try:
+        sock = listen_unix(path, mode=0o600)
+    except ConfigError as error:
+        logger.info("there is no socket for the control plane's own user", extra={"error": str(error)})
+        return
+    address = Address(str(path), 0)
+
+    def adopt(accepted: socket.socket, _: object) -> Connection:
+        accepted.settimeout(0)
+        return network.hold(accepted, address)
+
+    try:
+        await ApiListener(handler, world.timers).serve(SocketListener(sock, address, adopt))
+    finally:
+        path.unlink(missing_ok=True)
+
+
+def _place(state: Path) -> Path:
+    """The absolute path, because it identifies the clients (``Caller.is_owner``)."""
+    return state.absolute() / SOCKET

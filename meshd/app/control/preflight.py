@@ -1,0 +1,213 @@
+"""Checks before a control plane starts: can it use its state directory, and does another control plane use the same directories?"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import logging
+import os
+import tempfile
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Final
+
+import attrs
+
+from meshd.app.control.kubernetes.store import is_kubernetes
+from meshd.app.control.settings import ControlSettings
+from meshd.app.control.stores import check_store, is_etcd
+from meshd.certs import files
+from meshd.control import discovery
+from meshd.errors import ConfigError, StartError
+
+logger = logging.getLogger(__name__)
+
+
+@contextlib.contextmanager
+def usable_directories(settings: ControlSettings, state: Path, *, reads_store: bool = True) -> Iterator[None]:
+    """Check the directories of a control plane, and mark them as used while it runs.
+
+    Args:
+        settings: The settings of the control plane.
+        state: Its state directory.
+        reads_store: Whether it reads the configuration from the store of the settings.
+
+    Raises:
+        StartError: this user cannot use them.
+    """
+    is_url = is_kubernetes(settings.store) or is_etcd(settings.store)
+    store = settings.store if reads_store and not is_url else None
+    if store is not None:
+        check_store(store)
+    try:
+        check_state_directory(state)
+    except ConfigError as error:
+        raise StartError(f"the state directory cannot be used (--state DIR selects another one): {error}") from error
+    if not settings.advertise_locally:
+        yield
+        return
+    # Other locks of the state directory itself are held only for moments, and would wait for this one.
+    locked = {state: state / IN_USE}
+    if store is not None and not store.samefile(state):
+        locked = {store: store, **locked}
+    use = DirectoryUse.begin(locked)
+    try:
+        warn_about_other(use, discovery.runtime_directory(os.environ))
+        yield
+    finally:
+        use.end()
+
+
+# The state directory.
+
+IN_USE: Final = "in-use.lock"
+"""The file that a running control plane locks in its state directory."""
+_TRIED: Final = 4096
+"""Bytes that are written to find a full disk."""
+
+
+def check_state_directory(state: Path) -> None:
+    """Create the state directory, and check that this user can read and write everything in it.
+
+    Raises:
+        ConfigError: the directory cannot be used.
+        StartError: one of its files cannot be used, or the disk accepts no data.
+    """
+    files.ensure_directory(state)
+    for path in _files_below(state):
+        if not os.access(path, os.R_OK):
+            try:
+                owner = files.user_name(path.stat().st_uid)
+            except FileNotFoundError:
+                # Another control plane with this directory has renamed its temporary file.
+                continue
+            user = files.user_name(os.geteuid())
+            raise StartError(
+                f"{path}: the user {user} cannot read this file of the state directory, because it belongs to {owner}; "
+                f"run `sudo chown -R {user} {state}`, run meshd as {owner}, or use another directory with --state DIR"
+            )
+    try:
+        with tempfile.TemporaryFile(dir=state) as file:
+            file.write(b"\0" * _TRIED)
+            file.flush()
+            os.fsync(file.fileno())
+    except OSError as error:
+        raise StartError(f"the state directory {state} cannot be written: {write_problem(error)}") from error
+
+
+def _files_below(directory: Path) -> Iterator[Path]:
+    def refuse(error: OSError) -> None:
+        # A directory that is gone was a temporary one of another control plane.
+        if not isinstance(error, FileNotFoundError):
+            raise StartError(f"{error.filename}: {files.permission_problem(Path(error.filename))}") from error
+
+    for folder, _, names in os.walk(directory, onerror=refuse):
+        yield from (Path(folder, name) for name in names)
+
+
+def write_problem(error: OSError) -> str:
+    """Why a disk does not accept data, and what to do."""
+    reason = (error.strerror or str(error)).lower()
+    match error.errno:
+        case errno.ENOSPC | errno.EDQUOT:
+            return f"{reason}; free some space, or use another directory with --state DIR"
+        case errno.EROFS:
+            return f"{reason}; use another directory with --state DIR"
+        case _:
+            return reason
+
+
+# Another control plane with the same directories.
+
+
+@attrs.frozen
+class DirectoryUse:
+    """Marks directories as used by this process until it ends. Create it with ``begin``."""
+
+    descriptors: tuple[int, ...]
+    others: tuple[tuple[Path, int], ...]
+    """The directories that another process uses, with its process ID (0: unknown)."""
+
+    @classmethod
+    def begin(cls, locked: Mapping[Path, Path]) -> DirectoryUse:
+        """Mark the directories, and find the processes that have marked them already.
+
+        Args:
+            locked: The file or directory to lock, by directory. A missing file is created.
+        """
+        descriptors: list[int] = []
+        others: list[tuple[Path, int]] = []
+        for directory, path in locked.items():
+            # Some file systems have no locks. Then nothing is found.
+            with contextlib.suppress(OSError):
+                create = 0 if path.is_dir() else os.O_CREAT
+                descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | create, 0o600)
+                descriptors.append(descriptor)
+                try:
+                    fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                except BlockingIOError:
+                    others.append((directory, lock_holder(descriptor)))
+        return cls(tuple(descriptors), tuple(others))
+
+    def end(self) -> None:
+        """Remove the marks."""
+        for descriptor in self.descriptors:
+            os.close(descriptor)
+
+
+def lock_holder(descriptor: int) -> int:
+    """The process that has locked an open file, 0 if it is unknown (Linux)."""
+    inode = str(os.fstat(descriptor).st_ino)
+    with contextlib.suppress(OSError, ValueError, IndexError):
+        for line in Path("/proc/locks").read_text(encoding="ascii").splitlines():
+            # 1: FLOCK  ADVISORY  WRITE 727 00:1c:1234 0 EOF
+            words = line.split()
+            if words[1] == "FLOCK" and words[5].rpartition(":")[2] == inode:
+                return max(0, int(words[4]))
+    return 0
+
+
+def warn_about_other(use: DirectoryUse, runtime: Path) -> None:
+    """Log that another control plane uses the same directories, and what to do."""
+    if not use.others:
+        return
+    process = next((pid for _, pid in use.others if pid), 0)
+    where = address_of(process, runtime)
+    logger.warning(
+        "another control plane already uses %s: %s. Stop one of them%s, because proxies without --control use only the "
+        "first one. For a second mesh, start this one with its own --store and --state",
+        " and ".join(str(directory) for directory, _ in use.others),
+        f"process {process}{f' at {where}' if where else ''}" if process else "a process of another container",
+        f" (kill {process})" if process else "",
+    )
+
+
+def address_of(process: int, runtime: Path) -> str:
+    """The address of a control plane on this machine, "" if it is unknown.
+
+    Args:
+        process: Its process ID.
+        runtime: The directory in which control planes of this user publish their address.
+    """
+    published = discovery.find(runtime)
+    if published is not None and published.pid == process:
+        return published.url
+    return ", ".join(f"port {port}" for port in listening_ports(process))
+
+
+def listening_ports(process: int) -> list[int]:
+    """The TCP ports at which a process of this user listens (Linux)."""
+    found: set[int] = set()
+    with contextlib.suppress(OSError):
+        sockets = {str(each.readlink()) for each in Path(f"/proc/{process}/fd").iterdir()}
+        for table in ("tcp", "tcp6"):
+            for line in Path(f"/proc/{process}/net/{table}").read_text(encoding="ascii").splitlines()[1:]:
+                words = line.split()
+                if words[3] == _LISTENING and f"socket:[{words[9]}]" in sockets:
+                    found.add(int(words[1].rpartition(":")[2], 16))
+    return sorted(found)
+
+
+_LISTENING: Final = "0A"
+"""The state of a listening socket in ``/proc/net/tcp``."""

@@ -1,0 +1,118 @@
+"""The settings of ``meshd control``. Pure values."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import attrs
+
+from meshd.app.settings import AcmeSettings, Listening, Logging, MeshFiles
+from meshd.config.kinds.problems import Level
+from meshd.control.ca.signing.vault import VaultAt
+from meshd.control.kubernetes.admission.service_name import ServiceAddress
+
+
+@attrs.frozen
+class CaFiles:
+    """The operator's CA: its certificate, its private key, and the certificates above it (None for a root).
+
+    All are PEM files.
+
+    ``revocations`` None means ``ca-crl.pem`` beside the certificate, if it exists.
+    """
+
+    certificate: Path
+    key: Path
+    chain: Path | None = None
+    revocations: Path | None = None
+    roots: Path | None = None
+    """Root certificates in a separate file, in addition to ``chain`` or instead of it."""
+    flags: str = "--ca-cert, --ca-key, --ca-chain"
+    """The flags that name the files, for messages."""
+
+    @classmethod
+    def inside(cls, directory: Path, revocations: Path | None = None) -> CaFiles:
+        """The files of Istio's Secret ``cacerts``, in either of its formats, mounted or copied to a directory."""
+        flags = f"--ca-dir {directory}"
+        if (directory / "tls.crt").exists():
+            return cls(directory / "tls.crt", directory / "tls.key", None, revocations, directory / "ca.crt", flags)
+        chain = directory / "cert-chain.pem"
+        return cls(
+            directory / "ca-cert.pem",
+            directory / "ca-key.pem",
+            chain if chain.exists() else None,
+            revocations,
+            directory / "root-cert.pem",
+            flags,
+        )
+
+
+@attrs.frozen
+class RegistryAt:
+    """An additional source of services: ``SCHEME://PLACE`` (``app/control/registries.py``)."""
+
+    scheme: str
+    place: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.scheme}://{self.place}"
+
+
+@attrs.frozen(kw_only=True)
+class ControlSettings:
+    """The settings.
+
+    ``state`` None means ``control`` in the user's state directory. ``ca`` None creates a root there.
+    """
+
+    store: Path
+    registries: tuple[RegistryAt, ...] = ()
+    cluster: str = ""
+    """The name of the control plane's own cluster in the mesh; "" for Istio's default name, if there is a cluster."""
+    mesh: MeshFiles = MeshFiles()
+    state: Path | None = None
+    state_key: Path | None = None
+    """The file with the encryption key of the shared state in the etcd of ``store``.
+
+    None: the state is only in the directory.
+    """
+    listen: Listening = Listening.default("", 15012)
+    console: Listening = Listening.default("127.0.0.1", 15014)
+    webhooks: Listening = Listening(None)
+    """The address for the admission webhooks of a cluster."""
+    webhook_service: ServiceAddress = ServiceAddress()
+    proxy_image: str = ""
+    """The container image of the sidecars that pods get; "": pods get no sidecar."""
+    proxy_resources: str = ""
+    """Their requests and limits as JSON; "" for the defaults."""
+    proxy_pull_secrets: tuple[str, ...] = ()
+    capture: str = "init"
+    """Who installs the rules of the capture in pods: ``init`` or ``node``."""
+    revision: str = "default"
+    """The revision of these sidecars."""
+    deploy_gateways: bool = True
+    """Whether the Gateways of a cluster get their own proxies. This also needs ``proxy_image``."""
+    private_console: bool = False
+    """Whether only operators can use the console."""
+    trust_domain: str = "cluster.local"
+    certificate_ttl: float = 24 * 3600.0
+    ca: CaFiles | None = None
+    vault: VaultAt | None = None
+    """The external CA that signs the mesh's CA, instead of ``ca``."""
+    node_ca: Path | None = None
+    """CAs whose certificates define the names of machines (PEM); None for none."""
+    node_kubernetes: Path | None = None
+    """A kubeconfig: the nodes of this cluster may join."""
+    node_accounts: tuple[str, ...] = ()
+    """Service accounts of that cluster, ``NAMESPACE/NAME``. Their pods are the node agents."""
+    endpoint_ids: tuple[tuple[str, str], ...] = ()
+    """Trust domains, and the SPIFFE IDs of the servers with their bundles."""
+    acme: AcmeSettings | None = None
+    """Orders the certificates of the mesh's gateways; None: their servers need certificates."""
+    advertise_locally: bool = True
+    logging: Logging = Logging(access_log="off")
+
+    @property
+    def without_certificate(self) -> Level | None:
+        """See ``Loader``."""
+        return Level.ERROR if self.acme is None else None

@@ -1,0 +1,219 @@
+"""Starts, watches and restarts the demo's processes, and finds free ports for them."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import random
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from types import TracebackType
+from typing import Self
+
+import attrs
+import trio
+
+from meshd.app.demo.plan import Member
+from meshd.app.process.children import die_with_parent, how_ended, wait_ended
+from meshd.app.settings import Listening
+from meshd.errors import StartError
+from meshd.net.address import Address
+
+# The demo's processes. They are started, restarted after a crash, and always stopped at the end.
+
+RESTART_DELAY = 1.0
+"""Seconds between a crash and a new start."""
+YOUNG = 3.0
+"""Seconds. A process that ends earlier has not really started."""
+MOST_FAILURES = 3
+"""Failed starts in a row before the demo gives up."""
+PATIENCE = 8.0
+"""Seconds between SIGTERM and SIGKILL; more than the proxies' drain timeout."""
+LAST_WORDS = 3
+"""Lines of a failed process's log to show."""
+
+Say = Callable[[str], None]
+
+
+@attrs.define(eq=False)
+class Children:
+    """The processes. ``run`` belongs in a nursery; ``stop_all`` ends them."""
+
+    environment: Mapping[str, str]
+    logs: Path
+    say: Say
+    # The whole mutable state: the running processes, and whether the demo is stopping.
+    _alive: dict[str, subprocess.Popen[bytes]] = attrs.field(factory=dict, init=False)
+    _stopping: bool = attrs.field(default=False, init=False)
+    _die: Callable[[], None] = attrs.field(factory=die_with_parent, init=False)
+
+    async def keep(self, member: Member) -> None:
+        """Run a process as long as the demo runs.
+
+        Raises:
+            StartError: it fails again and again.
+        """
+        failures = 0
+        while not self.stopping():
+            started = trio.current_time()
+            code = await self._run(member)
+            if self.stopping():
+                return
+            failures = failures + 1 if trio.current_time() - started < YOUNG else 0
+            if failures >= MOST_FAILURES:
+                raise StartError(
+                    f"{member.name} does not start ({how_ended(code)}): {self._last_words(member)}", exit_code=1
+                )
+            self.say(f"{member.name} ended ({how_ended(code)}); starting it again")
+            await trio.sleep(RESTART_DELAY)
+
+    async def _run(self, member: Member) -> int:
+        """Run a process once. Returns its exit code, negative for a signal."""
+        with self._log(member).open("ab") as log:
+            # trio.run_process does not work here: it forks in a worker thread, and the kernel treats the end of this
+            # thread as the end of the parent (see prctl(2), PR_SET_PDEATHSIG).
+            process = subprocess.Popen(  # noqa: ASYNC220, S603 - a few milliseconds; our own command line
+                [sys.executable, "-m", *member.command],
+                env=self.environment,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                # Ctrl-C in the terminal is for the demo, which then stops its processes in order.
+                start_new_session=True,
+                preexec_fn=self._die,  # noqa: PLW1509 - one system call, nothing that a thread could hold
+            )
+        self._alive[member.name] = process
+        return await wait_ended(process)
+
+    def signal(self, name: str, number: int) -> None:
+        """Send a signal to a running process."""
+        process = self._alive.get(name)
+        if process is not None and process.poll() is None:
+            process.send_signal(number)
+
+    def stopping(self) -> bool:
+        """Whether the demo is stopping."""
+        return self._stopping
+
+    def is_alive(self, name: str) -> bool:
+        """Whether there is a process with this name now."""
+        process = self._alive.get(name)
+        return process is not None and process.poll() is None
+
+    def pid(self, name: str) -> int:
+        """The process ID of the current process with this name."""
+        return self._alive[name].pid
+
+    async def stop_all(self) -> None:
+        """Ask all processes to stop, wait, and kill those that do not."""
+        self._stopping = True
+        for name in self._alive:
+            self.signal(name, signal.SIGTERM)
+        with trio.move_on_after(PATIENCE):
+            for process in self._alive.values():
+                await wait_ended(process)
+        self.kill_all()
+
+    def kill_all(self) -> None:
+        """Kill all remaining processes at once."""
+        self._stopping = True
+        for process in self._alive.values():
+            if process.poll() is None:
+                process.kill()
+                process.wait()
+
+    def _log(self, member: Member) -> Path:
+        return self.logs / f"{member.name}.log"
+
+    def _last_words(self, member: Member) -> str:
+        lines = self._log(member).read_text(encoding="utf-8", errors="replace").splitlines()
+        return " | ".join(lines[-LAST_WORDS:]) or f"its log is empty; see {self._log(member)}"
+
+
+# Finds free ports for processes that bind them shortly afterwards. Two demos never choose the same port.
+
+HOST = "127.0.0.1"
+RANGE = range(20_000, 32_000)
+"""Below the ports that Linux gives to outgoing connections (ip_local_port_range)."""
+DOORS = 200
+"""How many ports to try for the gateway."""
+
+
+@attrs.define(eq=False)
+class PortReservations:
+    """Reserves ports for this demo within the block.
+
+    A reservation is a name in Linux's abstract socket namespace. It needs no file and disappears with its process. On
+    other systems the ports are only checked.
+    """
+
+    _held: contextlib.ExitStack = attrs.field(factory=contextlib.ExitStack, init=False)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self._held.close()
+
+    def take(self, count: int, rng: random.Random) -> list[int]:
+        """Free ports, in any order.
+
+        Raises:
+            StartError: there are not enough.
+        """
+        found: list[int] = []
+        for port in rng.sample(RANGE, len(RANGE)):
+            if self._claim(port) and not _why_not(Address(HOST, port)):
+                found.append(port)
+            if len(found) == count:
+                return found
+        raise StartError(f"no {count} free ports on {HOST}", exit_code=1)
+
+    def door(self, listening: Listening) -> Address:
+        """The gateway's address: the requested one, or the first free one from the default.
+
+        Raises:
+            StartError: the requested one is not available.
+        """
+        wanted = listening.address
+        assert wanted is not None
+        host = wanted.host or HOST
+        if wanted.port == 0:
+            with socket.create_server((host, 0)) as free:
+                return Address(host, free.getsockname()[1])
+        tries = 1 if listening.asked else DOORS
+        why = ""
+        for port in range(wanted.port, min(wanted.port + tries, 65536)):
+            why = _why_not(Address(host, port)) or ("" if self._claim(port) else "another demo uses it")
+            if not why:
+                return Address(host, port)
+        raise StartError(f"--port {wanted}: {why}; use another port (0 selects a free one)")
+
+    def _claim(self, port: int) -> bool:
+        if sys.platform != "linux":
+            return True
+        claim = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        try:
+            claim.bind(f"\0meshd-demo-port-{port}")
+        except OSError:
+            claim.close()
+            return False
+        self._held.enter_context(claim)
+        return True
+
+
+def _why_not(address: Address) -> str:
+    """Why the port cannot be bound now, "" when it can."""
+    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
+    try:
+        # SO_REUSEADDR, as for our listeners: old closed connections do not block a port.
+        with socket.create_server((address.host, address.port), family=family):
+            return ""
+    except OSError as error:
+        return os.strerror(error.errno).lower() if error.errno else str(error)

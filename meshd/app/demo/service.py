@@ -1,0 +1,137 @@
+"""Runs one service of Bookinfo as its own process: ``python -m meshd.app.demo.service``.
+
+    python -m meshd.app.demo.service reviews --version v2 --listen 127.0.0.1:9080 --mesh 127.0.0.1:15001
+
+The process listens with plain HTTP on loopback, only for its sidecar. It sends its own requests to its sidecar's
+outbound port.
+"""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import secrets
+
+import attrs
+import trio
+
+from meshd.app.demo import bookinfo
+from meshd.app.demo.bookinfo import Answer, Call, Headers
+from meshd.app.demo.client import Client
+from meshd.app.process.runtime import ProcessDependencies, listen, run
+from meshd.app.settings import Listening, Logging
+from meshd.errors import ConnectionLost
+from meshd.net.abc import Connection, Listener
+from meshd.net.address import Address
+from meshd.net.http.abc import ServerStream
+from meshd.net.http.headers import Headers as HttpHeaders
+from meshd.net.http.headers import RequestHead, ResponseHead
+from meshd.net.http.server import Drain, Handler, serve_connection
+
+logger = logging.getLogger(__name__)
+
+MOST_BODY = 64 * 1024
+"""Maximum bytes of a form or of another service's response."""
+MOST_CONNECTIONS = 1024
+"""Maximum number of connections at the same time. More of them wait in the kernel's backlog."""
+PAST_WAITING = 30.0
+"""Seconds after which a call is cancelled, even if the application would wait longer."""
+
+
+@attrs.define(eq=False)
+class Service:
+    """One application with one listener, as a ``Program``."""
+
+    name: str
+    version: str
+    address: Address
+    mesh: Address
+    _drain: Drain = attrs.field(factory=Drain, init=False)
+
+    async def run(self, world: ProcessDependencies) -> None:
+        """Serve until cancelled."""
+        client = Client(world.network)
+
+        async def ask(authority: str, path: str, headers: Headers) -> Answer:
+            head = RequestHead(b"GET", path.encode(), authority.encode(), HttpHeaders.of(headers))
+            with trio.move_on_after(PAST_WAITING):
+                answer, body = await client.request(self.mesh, head, most=MOST_BODY)
+                return Answer(answer.status, body)
+            raise ConnectionLost(f"no response within {PAST_WAITING:.0f} seconds")
+
+        app = self._app(ask)
+
+        async def handle(stream: ServerStream) -> None:
+            await answer(stream, app)
+
+        listener = listen(world, Listening(self.address, asked=True), "listen")
+        assert listener is not None
+        logger.info("serving", extra={"service": self.name, "version": self.version, "address": listener.address})
+        try:
+            await self._serve(listener, handle, world)
+        finally:
+            listener.close()
+            client.close()
+
+    def _app(self, ask: bookinfo.Ask) -> bookinfo.App:
+        if self.name == "productpage":
+            return bookinfo.Shop(self.version, ask, secrets.token_bytes(32))
+        if self.name == "reviews":
+            return bookinfo.reviews(self.version, ask)
+        return {"details": bookinfo.details, "ratings": bookinfo.ratings}[self.name](self.version)
+
+    async def _serve(self, listener: Listener, handler: Handler, world: ProcessDependencies) -> None:
+        room = trio.Semaphore(MOST_CONNECTIONS)
+
+        async def one(connection: Connection) -> None:
+            try:
+                await serve_connection(connection, handler, timers=world.timers, drain=self._drain)
+            finally:
+                room.release()
+
+        # No client can make its connection's task fail. A bug in one ends the process.
+        async with trio.open_nursery() as connection_nursery:
+            while True:
+                await room.acquire()
+                connection_nursery.start_soon(one, await listener.accept())
+
+    async def drain(self) -> None:
+        """Idle connections are closed at once, others after their response."""
+        self._drain.begin()
+
+    def reload(self) -> None:
+        """There is no configuration to read again."""
+
+
+async def answer(stream: ServerStream, app: bookinfo.App) -> None:
+    """Handle one request: convert it to a ``Call``, and the ``Answer`` to a response."""
+    body = b""
+    while piece := await stream.body.receive():
+        body += piece
+        if len(body) > MOST_BODY:
+            await respond(stream, Answer.of_json({"error": "too long"}, 413))
+            return
+    request = stream.request
+    call = Call(request.method.decode("ascii"), request.path.decode("latin-1"), dict(request.headers.items()), body)
+    await respond(stream, await app(call))
+
+
+async def respond(stream: ServerStream, answer: Answer) -> None:
+    """Send a response."""
+    headers = HttpHeaders.of(((b"content-type", answer.content_type), *answer.headers))
+    await stream.respond(ResponseHead(answer.status, headers, length=len(answer.body)), answer.body, end=True)
+
+
+def main() -> None:
+    """Read the command line and run."""
+    parser = argparse.ArgumentParser(description="One of Bookinfo's applications.")
+    parser.add_argument("name", choices=("productpage", "details", "reviews", "ratings"))
+    parser.add_argument("--version", default="v1")
+    parser.add_argument("--listen", type=Address.parse, required=True)
+    parser.add_argument("--mesh", type=Address.parse, required=True)
+    flags = parser.parse_args()
+    run(Service(flags.name, flags.version, flags.listen, flags.mesh), Logging())
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,489 @@
+"""``meshd demo --check``: changes the running demo step by step, and checks each feature of the mesh with requests.
+
+Each step changes something and waits for the effect, up to a time limit. After the last step, the command removes its
+files from the store.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import re
+import shutil
+import signal
+import ssl
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+
+import attrs
+import trio
+
+from meshd.app.demo.client import Client
+from meshd.app.demo.page import Hop
+from meshd.app.demo.plan import HOST, Plan, Workload
+from meshd.app.demo.processes import Children, Say
+from meshd.app.process.runtime import ProcessDependencies, expected_error
+from meshd.errors import ConnectionLost, MeshdError
+from meshd.net.abc import Network
+from meshd.net.address import Address
+from meshd.net.http.headers import Headers, RequestHead
+from meshd.net.tls.connection import wrap_client
+
+# A client outside of the demo's mesh. It reads the page, the admin interfaces and the plain ports.
+
+MOST_BODY = 4 * 1024 * 1024
+"""Maximum bytes of a page or a configuration dump."""
+PATIENCE = 12.0
+"""Seconds for a page. A page that waits twice for reviews needs six."""
+
+_HOP = re.compile(
+    r"<strong>([\w-]+)</strong> <code>(v\d)</code></td><td>(?:<code title=\"SHA-256 (\w*)\">([^<]+)</code>|none: plain text)"
+)
+
+
+@attrs.frozen
+class Page:
+    """The parsed content of a page."""
+
+    status: int
+    text: str = attrs.field(repr=False)
+    seconds: float
+
+    @property
+    def whole(self) -> bool:
+        """Whether details and reviews are both there."""
+        return self.status == 200 and "Error fetching" not in self.text and 'id="reviews"' in self.text
+
+    @property
+    def reviews(self) -> str:
+        """The workload of the reviews: ``reviews-v2``; "" without reviews."""
+        found = re.search(r"served by <code>(reviews-v\d)</code>", self.text)
+        return found[1] if found else ""
+
+    @property
+    def stars(self) -> str:
+        """``none``, ``black``, ``red`` or ``unavailable``."""
+        if "Ratings service is currently unavailable" in self.text:
+            return "unavailable"
+        found = re.search(r'class="rating (black|red)"', self.text)
+        return found[1] if found else "none"
+
+    @property
+    def hops(self) -> tuple[Hop, ...]:
+        """The workloads that responded, with the certificates that they received."""
+        return tuple(
+            Hop(service, version, caller or "", certificate or "")
+            for service, version, certificate, caller in _HOP.findall(self.text)
+        )
+
+
+@attrs.frozen
+class Visitor:
+    """Sends requests. Errors are ``MeshdError``."""
+
+    plan: Plan
+    network: Network
+    client: Client
+
+    @classmethod
+    def make(cls, plan: Plan, world: ProcessDependencies) -> Visitor:
+        """A visitor that uses this network."""
+        return cls(plan, world.network, Client(world.network))
+
+    async def get(
+        self, address: Address, path: str, *, authority: str = "", headers: tuple[tuple[bytes, bytes], ...] = ()
+    ) -> tuple[int, str]:
+        """Status and body.
+
+        Raises:
+            MeshdError: there is no response.
+        """
+        head = RequestHead(b"GET", path.encode(), (authority or str(address)).encode(), Headers.of(headers))
+        with trio.move_on_after(PATIENCE):
+            answer, body = await self.client.request(address, head, most=MOST_BODY)
+            return answer.status, body.decode("utf-8", "replace")
+        raise ConnectionLost(f"no response from {address} within {PATIENCE:.0f} seconds")
+
+    async def page(self) -> Page:
+        """The product page."""
+        began = trio.current_time()
+        status, text = await self.get(self.plan.gateway, "/productpage")
+        return Page(status, text, trio.current_time() - began)
+
+    async def not_ready(self) -> list[str]:
+        """The proxies that are not ready yet."""
+        waiting = []
+        for name, address in self.plan.admins.items():
+            try:
+                status, _ = await self.get(address, "/ready")
+            except MeshdError:
+                status = 0
+            if status != 200:
+                waiting.append(name)
+        return waiting
+
+    async def ask_as(self, caller: Workload, authority: str, path: str) -> tuple[int, str]:
+        """The response that a workload would get from another one, through its own sidecar."""
+        return await self.get(Address(HOST, caller.outbound), path, authority=authority)
+
+    async def plain_text(self, workload: Workload) -> str:
+        """Connect to a sidecar's inbound port without TLS: "" when it rejects this, else its response."""
+        connection = await self.network.connect(Address(HOST, workload.inbound))
+        try:
+            with trio.move_on_after(PATIENCE):
+                await connection.send(b"GET /health HTTP/1.1\r\nhost: %b\r\n\r\n" % workload.service.encode())
+                return (await connection.receive()).decode("latin-1")
+        except MeshdError:
+            return ""
+        finally:
+            connection.close()
+        raise ConnectionLost("neither a response nor a rejection")
+
+    async def certificate(self, workload: Workload) -> str:
+        """SHA-256 of the certificate that a sidecar shows to new clients.
+
+        This client has no certificate, so the sidecar closes the connection. But it has already sent its own
+        certificate.
+        """
+        # This connection only reads the certificate and verifies nothing.
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+        context.set_alpn_protocols(["istio-http/1.1"])
+        shown = b""
+
+        def look(tls: ssl.SSLObject) -> str:
+            nonlocal shown
+            shown = tls.getpeercert(binary_form=True) or b""
+            return ""
+
+        connection = await self.network.connect(Address(HOST, workload.inbound))
+        try:
+            with trio.move_on_after(PATIENCE):
+                await wrap_client(connection, context, verify=look)
+                return hashlib.sha256(shown).hexdigest()
+        finally:
+            connection.close()
+        raise ConnectionLost(f"the TLS handshake with the sidecar of {workload.name} failed")
+
+
+# ``meshd demo --check``: tests the main functions of a mesh, and prints the results.
+
+HANDSHAKE_EVERY = 0.2
+"""Seconds between two checks of a certificate."""
+LIVE_WITHIN = 1.0
+"""Seconds from a new file in the store to its effect on an idle machine. A busy machine takes longer."""
+STOP_WITHIN = 60.0
+"""Time limit in seconds for most steps. It is far above what a step needs, because the machine may be busy."""
+ROTATION_WITHIN = 90.0
+"""Seconds. Certificates of the tour are valid for 40 s and are renewed after half of it."""
+TOUR_WITHIN = 300.0
+"""Time limit in seconds for all steps. They take half a minute on an idle machine."""
+LOOK_EVERY = 0.02
+PAGES_TO_TRUST = 8
+"""Number of correct pages in a row after which a change counts as complete."""
+PAGES_TO_COUNT = 120
+PAGES_AT_ONCE = 6
+FEWEST_PERCENT, MOST_PERCENT = 6, 36
+"""The allowed range around 20 of 120 random choices: four standard deviations in both directions."""
+LEAST_TRAFFIC = 40
+"""Minimum number of requests for the result "none failed"."""
+TRAFFIC_EVERY = 0.02
+"""Seconds between the requests that run during a step."""
+SLOW_TRAFFIC_EVERY = 0.15
+"""The same while the tour waits for the renewal of a certificate, which takes many seconds."""
+
+
+class FeatureCheckFailed(MeshdError):
+    """A step of the tour did not have the expected result."""
+
+
+@attrs.define
+class Traffic:
+    """Requests during a step: their number, and the failures."""
+
+    pause: float
+    """Seconds between two requests."""
+    asked: int = 0
+    failures: list[str] = attrs.field(factory=list)
+
+    def verdict(self) -> str:
+        """The result for the output.
+
+        Raises:
+            FeatureCheckFailed: a request failed.
+        """
+        if self.failures:
+            raise FeatureCheckFailed(
+                f"{len(self.failures)} of {self.asked} requests failed, the first: {self.failures[0]}"
+            )
+        return f"{self.asked} requests in the meantime, none failed"
+
+
+@attrs.frozen
+class Tour:
+    """The steps. Each one returns its result, or raises ``FeatureCheckFailed``."""
+
+    plan: Plan
+    children: Children
+    visitor: Visitor
+
+    def stops(self) -> tuple[tuple[str, Callable[[], Awaitable[str]]], ...]:
+        """Title and function of each step, in order."""
+        return (
+            ("mutual TLS on every hop", self.mutual_tls),
+            ("plain text is rejected", self.plain_text),
+            ("the versions take turns", self.turns),
+            ("a route changes", self.route),
+            ("a route by weight", self.weights),
+            ("an injected abort", self.abort),
+            ("an injected delay", self.delay),
+            ("a policy refuses", self.deny),
+            ("a sidecar is killed under traffic", self.sidecar),
+            ("the control plane is killed under traffic", self.control),
+            ("certificates are renewed under traffic", self.rotation),
+        )
+
+    async def mutual_tls(self) -> str:
+        page = await self._until(lambda page: len(page.hops) == 4, "a page of four hops")
+        for hop in page.hops:
+            if not (hop.caller and hop.certificate):
+                raise FeatureCheckFailed(f"{hop.service} was called without a certificate")
+        return "".join(
+            f"\n      {hop.service + '-' + hop.version:<15} saw {hop.caller}  {hop.certificate[:12]}"
+            for hop in page.hops
+        )
+
+    async def plain_text(self) -> str:
+        answer = await self.visitor.plain_text(self.plan.workload("ratings-v1"))
+        if answer:
+            raise FeatureCheckFailed(f"the sidecar of ratings responded: {answer.splitlines()[0]}")
+        return "the sidecar of ratings closed the connection"
+
+    async def turns(self) -> str:
+        seen: dict[str, int] = {}
+        with trio.move_on_after(STOP_WITHIN):
+            while len(seen) < 3:
+                page = await self.visitor.page()
+                seen[page.reviews] = seen.get(page.reviews, 0) + 1
+        if set(seen) != {"reviews-v1", "reviews-v2", "reviews-v3"}:
+            raise FeatureCheckFailed(f"only {sorted(seen)} answered")
+        return ", ".join(f"{name} {count}x" for name, count in sorted(seen.items()))
+
+    async def route(self) -> str:
+        with self._in_store("reviews-v3.yaml"):
+            took = await self._live(lambda page: page.reviews == "reviews-v3" and page.stars == "red")
+            return f"red stars for all users after {took}"
+
+    async def weights(self) -> str:
+        seen: Counter[str] = Counter()
+
+        async def look() -> None:
+            seen[(await self.visitor.page()).reviews] += 1
+
+        with self._in_store("reviews-80-20.yaml"):
+            await self._settled(lambda page: page.reviews in {"reviews-v1", "reviews-v2"}, "the weighted route")
+            for _ in range(PAGES_TO_COUNT // PAGES_AT_ONCE):
+                # The errors of one page are those of the stop.
+                async with trio.open_nursery() as pages_nursery:
+                    for _ in range(PAGES_AT_ONCE):
+                        pages_nursery.start_soon(look)
+        percent = round(100 * seen["reviews-v2"] / PAGES_TO_COUNT)
+        if set(seen) != {"reviews-v1", "reviews-v2"} or not FEWEST_PERCENT <= percent <= MOST_PERCENT:
+            raise FeatureCheckFailed(f"of {PAGES_TO_COUNT} pages: {dict(seen)}")
+        return f"{percent} % of {PAGES_TO_COUNT} pages come from version 2; the route sends it 20 %"
+
+    async def abort(self) -> str:
+        async with self._calm():
+            with self._in_store("ratings-abort.yaml"):
+                took = await self._live(lambda page: page.stars == "unavailable" and page.whole)
+                return f"reviews without ratings after {took}, the rest of the page complete"
+
+    async def delay(self) -> str:
+        async with self._calm():
+            with self._in_store("ratings-delay.yaml"):
+                page = await self._until(lambda page: page.seconds >= 1.5, "a slow page")
+                if page.stars != "red":
+                    raise FeatureCheckFailed(f"a slow page with stars: {page.stars}")
+                return f"the page took {page.seconds:.1f} s, and came with red stars"
+
+    async def deny(self) -> str:
+        shop, reviews = self.plan.workload("productpage-v1"), self.plan.workload("reviews-v3")
+
+        async def ask(caller: Workload) -> tuple[int, str]:
+            return await self.visitor.ask_as(caller, "ratings:9080", "/ratings/0")
+
+        async with self._calm():
+            # Only reviews calls ratings. Other policies in the store may refuse this request of productpage.
+            usual, _ = await ask(shop)
+            with self._in_store("ratings-deny.yaml"):
+                took = await self._live(lambda page: page.stars == "unavailable")
+                (other, _), (status, text) = await ask(shop), await ask(reviews)
+        if (other, status) != (usual, 403):
+            raise FeatureCheckFailed(f"productpage got {other} (expected {usual}), reviews {status} (expected 403)")
+        return f"after {took} reviews gets 403 {text.strip()!r}, productpage {other} as before"
+
+    async def sidecar(self) -> str:
+        name = "reviews-v2.sidecar"
+        async with self._traffic() as traffic:
+            dead = self.children.pid(name)
+            self.children.signal(name, signal.SIGKILL)
+            await self._back(name, dead)
+            await self._until(lambda page: page.reviews == "reviews-v2", "an answer of reviews-v2")
+        return f"SIGKILL to {dead}; reviews-v2 is back; {traffic.verdict()}"
+
+    async def control(self) -> str:
+        async with self._traffic() as traffic:
+            dead = self.children.pid("control")
+            self.children.signal("control", signal.SIGKILL)
+            await self._back("control", dead)
+            with self._in_store("reviews-v3.yaml"):
+                began = trio.current_time()
+                await self._settled(lambda page: page.reviews == "reviews-v3", "the change made after its return")
+                took = trio.current_time() - began
+        return f"SIGKILL to {dead}; a change was live {took:.1f} s after its return; {traffic.verdict()}"
+
+    async def rotation(self) -> str:
+        # New connections get the new certificate. Existing ones keep the old one.
+        shop = self.plan.workload("productpage-v1")
+        before = now = await self.visitor.certificate(shop)
+        async with self._traffic() as traffic:
+            traffic.pause = SLOW_TRAFFIC_EVERY
+            with trio.move_on_after(ROTATION_WITHIN):
+                while now == before:
+                    await trio.sleep(HANDSHAKE_EVERY)
+                    now = await self.visitor.certificate(shop)
+            traffic.pause, asked = TRAFFIC_EVERY, traffic.asked
+            while traffic.asked < asked + LEAST_TRAFFIC // 2:
+                await trio.sleep(TRAFFIC_EVERY)
+        if now == before:
+            raise FeatureCheckFailed(f"productpage still shows {before[:12]} after {ROTATION_WITHIN:.0f} s")
+        return f"productpage showed {before[:12]}, now {now[:12]}; {traffic.verdict()}"
+
+    @contextlib.contextmanager
+    def _in_store(self, name: str) -> Iterator[None]:
+        """Copies an example file into the store within the block."""
+        target = self.plan.store / name
+        shutil.copyfile(self.plan.examples / name, target)
+        try:
+            yield
+        finally:
+            target.unlink(missing_ok=True)
+
+    @contextlib.asynccontextmanager
+    async def _calm(self) -> AsyncIterator[None]:
+        """Wait until all pages come from version 3, without delays and errors, as a start for the next change."""
+        with self._in_store("reviews-v3.yaml"):
+            await self._settled(lambda page: page.stars == "red" and page.seconds < 1, "a quiet page with red stars")
+            yield
+
+    async def _until(self, seen: Callable[[Page], bool], what: str) -> Page:
+        with trio.move_on_after(STOP_WITHIN):
+            while True:
+                page = await self.visitor.page()
+                if seen(page):
+                    return page
+                await trio.sleep(LOOK_EVERY)
+        raise FeatureCheckFailed(f"{what} did not come within {STOP_WITHIN:.0f} s")
+
+    async def _settled(self, seen: Callable[[Page], bool], what: str) -> float:
+        """The time (trio's clock) of the first of several correct pages in a row."""
+        row, first = 0, 0.0
+        with trio.move_on_after(STOP_WITHIN):
+            while row < PAGES_TO_TRUST:
+                if seen(await self.visitor.page()):
+                    first = first if row else trio.current_time()
+                    row += 1
+                else:
+                    row = 0
+                    await trio.sleep(LOOK_EVERY)
+            return first
+        raise FeatureCheckFailed(f"{what} did not come within {STOP_WITHIN:.0f} s")
+
+    async def _live(self, seen: Callable[[Page], bool]) -> str:
+        """The time from now until every page is correct, as text."""
+        began = trio.current_time()
+        took = max(0.0, await self._settled(seen, "the change") - began)
+        if took > LIVE_WITHIN:
+            return f"{took:.1f} s (an idle machine needs less than {LIVE_WITHIN:.0f} s)"
+        return f"{took * 1000:.0f} ms"
+
+    async def _back(self, name: str, dead: int) -> None:
+        """Wait for the successor of a killed process."""
+        with trio.move_on_after(STOP_WITHIN):
+            while self.children.pid(name) == dead or not self.children.is_alive(name):
+                await trio.sleep(LOOK_EVERY)
+            return
+        raise FeatureCheckFailed(f"{name} was not started again")
+
+    @contextlib.asynccontextmanager
+    async def _traffic(self) -> AsyncIterator[Traffic]:
+        """Send regular requests for the page within the block. The record is complete afterwards."""
+        traffic = Traffic(TRAFFIC_EVERY)
+        # The loop raises only bugs.
+        async with trio.open_nursery() as traffic_nursery:
+            traffic_nursery.start_soon(self._ask_steadily, traffic)
+            yield traffic
+            while traffic.asked < LEAST_TRAFFIC:
+                await trio.sleep(LOOK_EVERY)
+            traffic_nursery.cancel_scope.cancel()
+
+    async def _ask_steadily(self, traffic: Traffic) -> None:
+        while True:
+            try:
+                page = await self.visitor.page()
+            except MeshdError as error:
+                traffic.failures.append(str(error))
+            else:
+                if not page.whole:
+                    traffic.failures.append(f"status {page.status}, the page is not complete")
+            traffic.asked += 1
+            await trio.sleep(traffic.pause)
+
+
+async def run_feature_checks(plan: Plan, children: Children, visitor: Visitor, say: Say, took: float) -> int:
+    """Run the tour.
+
+    Args:
+        plan: The processes.
+        children: The running processes. Some steps kill one.
+        visitor: Sends the requests.
+        say: Prints a line.
+        took: Seconds until the demo was ready.
+
+    Returns:
+        0 when all steps had the expected result, else 1.
+    """
+    began = trio.current_time()
+    say(f"ok    the first page, {took:.1f} s after the start")
+    failed = 0
+    done = 0
+    tour = Tour(plan, children, visitor)
+    stops = tour.stops()
+    with trio.move_on_after(TOUR_WITHIN - took):
+        for title, stop in stops:
+            saw, trouble = await _attempt(stop)
+            failed += bool(trouble)
+            say(f"FAIL  {title}: {trouble}" if trouble else f"ok    {title}: {saw}")
+            done += 1
+    if done < len(stops):
+        failed += 1
+        say(f"FAIL  {stops[done][0]}: the tour took longer than {TOUR_WITHIN:.0f} s")
+    say(
+        f"{'All steps passed' if not failed else f'{failed} steps failed'}, in {trio.current_time() - began + took:.0f} s."
+    )
+    return 1 if failed else 0
+
+
+async def _attempt(stop: Callable[[], Awaitable[str]]) -> tuple[str, str]:
+    """The result of a step, and its problem ("" without one)."""
+    try:
+        return await stop(), ""
+    except MeshdError as error:
+        return "", str(error)
+    except BaseExceptionGroup as group:
+        # A step with requests in the background fails inside a nursery.
+        expected = expected_error(group)
+        if expected is None:
+            raise
+        return "", str(expected)

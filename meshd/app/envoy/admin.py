@@ -1,0 +1,179 @@
+"""Requests to Envoy's admin interface, among them its ejected endpoints and whether it still has open requests."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from typing import Any, Final
+from urllib.parse import urlencode
+
+import trio
+
+from meshd.app.process.runtime import ProcessDependencies
+from meshd.errors import MeshdError
+from meshd.net.abc import Connection
+from meshd.net.address import Address
+from meshd.net.http.client import ClientResponse, HttpClient, Origin
+from meshd.net.network import SocketNetwork
+from meshd.net.unix import connect_unix
+from meshd.protocol.snapshot.cluster import OutlierDetection
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.upstream.endpoint import ConsecutiveErrors, Ejection
+
+# Requests to an Envoy's admin interface. Only this user can reach it.
+
+SECONDS = 1.0
+MIB = 1024 * 1024
+
+PATIENCE = 5 * SECONDS
+MOST_ANSWER = 256 * MIB
+"""Maximum bytes of a response. The metrics of ten thousand clusters have some 100 MB."""
+
+
+class EnvoyAdmin:
+    """The admin interface of an Envoy, at the path of a Unix socket. The creator closes it."""
+
+    def __init__(self, path: str, world: ProcessDependencies) -> None:
+        assert isinstance(world.network, SocketNetwork)
+        connect = partial(_connect, world.network, path)
+        self._client = HttpClient(world.network, world.resolver, world.timers, connect=connect)
+
+    def close(self) -> None:
+        """Close idle connections."""
+        self._client.close()
+
+    async def get(self, path: str, query: Mapping[str, str] | None = None) -> ClientResponse:
+        """Get a page.
+
+        Raises:
+            MeshdError: Envoy does not respond.
+        """
+        return await self._ask("GET", path, query or {})
+
+    async def post(self, path: str, query: Mapping[str, str] | None = None) -> bool:
+        """Send a command. Returns whether Envoy executed it.
+
+        It fails only when the Envoy has ended, or its successor is starting.
+        """
+        try:
+            return (await self._ask("POST", path, query or {})).status == 200
+        except MeshdError:
+            return False
+
+    async def stats(self, pattern: str) -> dict[str, int]:
+        """Counters and gauges whose names match. Empty if Envoy does not respond."""
+        try:
+            answer = await self.get("/stats", {"format": "json", "filter": pattern})
+            found: list[dict[str, Any]] = json.loads(answer.body)["stats"]
+        except (MeshdError, ValueError, KeyError):
+            return {}
+        return {each["name"]: each["value"] for each in found if "name" in each}
+
+    async def _ask(self, method: str, path: str, query: Mapping[str, str]) -> ClientResponse:
+        target = f"{path}?{urlencode(query)}" if query else path
+        return await self._client.request(method, f"http://envoy{target}", timeout=PATIENCE, max_body=MOST_ANSWER)
+
+
+async def _connect(network: SocketNetwork, path: str, _origin: Origin) -> Connection:
+    return await connect_unix(network, path)
+
+
+# The endpoints that an Envoy has ejected because of failures, for the control plane.
+
+EJECTIONS: Final = ";[.]outlier_detection[.]ejections_"
+EJECTION_STATISTICS: Final = f"{EJECTIONS}(active|enforced_consecutive_.*)$"
+_ROWS: Final = {
+    ConsecutiveErrors.SERVER: "consecutive_5xx",
+    ConsecutiveErrors.GATEWAY: "consecutive_gateway_errors",
+    ConsecutiveErrors.LOCAL: "consecutive_local_errors",
+}
+"""The fields of ``OutlierDetection`` with the duration of each ejection."""
+
+Tell = Callable[[str, str, Ejection | None], None]
+"""See ``ProxyDependencies.on_ejection``."""
+
+
+class EjectionReporter:
+    """Created by ``EnvoyDataPlane``, which calls it regularly."""
+
+    def __init__(self, admin: EnvoyAdmin, tell: Tell) -> None:
+        self._admin = admin
+        self._tell = tell
+        # The whole mutable state: the ejected endpoints, by cluster and address.
+        self._out: set[tuple[str, str]] = set()
+
+    async def look(self, snapshot: Snapshot) -> None:
+        """Report endpoints that were ejected or returned since the last check."""
+        detections = {each.name: each.outlier_detection for each in snapshot.clusters if each.outlier_detection}
+        stats = await self._admin.stats(EJECTION_STATISTICS) if detections else {}
+        if not self._out and not any(value for name, value in stats.items() if name.endswith("_active")):
+            # This is the usual case, and the page of all endpoints may be long.
+            return
+        found = {each for each in await self._ejected() if each[0] in detections}
+        for cluster, host in self._out - found:
+            self._tell(cluster, host, None)
+        for cluster, host in found - self._out:
+            self._tell(cluster, host, _ejection(cluster, detections[cluster], stats))
+        self._out = found
+
+    async def _ejected(self) -> list[tuple[str, str]]:
+        try:
+            answer = await self._admin.get("/clusters", {"format": "json"})
+            return [*_read(json.loads(answer.body))]
+        except (MeshdError, ValueError):
+            return []
+
+
+def _read(page: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    for cluster in page.get("cluster_statuses", ()):
+        for host in cluster.get("host_statuses", ()):
+            at = host.get("address", {}).get("socket_address", {})
+            if at and host.get("health_status", {}).get("failed_outlier_check"):
+                yield cluster["name"], str(Address(at["address"], at["port_value"]))
+
+
+def _ejection(cluster: str, detection: OutlierDetection, stats: Mapping[str, int]) -> Ejection:
+    """Envoy does not report the reason for one endpoint. This is the most likely one for its cluster."""
+    began = f"cluster.{cluster}{EJECTIONS.replace('[.]', '.')}enforced_"
+    row = max(ConsecutiveErrors, key=lambda each: stats.get(f"{began}{each}", 0))
+    return Ejection(row, getattr(detection, _ROWS[row]), trio.current_time() + detection.base_ejection_time)
+
+
+# Decides when a draining Envoy has finished.
+
+LOOK = 0.05 * SECONDS
+QUIET = 0.5 * SECONDS
+"""Seconds without a request.
+
+Connections that are still open then are idle, and clients only keep them for later use.
+"""
+
+TRAFFIC_STATISTICS: Final = r"^(listener|http)[.].*[.]downstream_(cx_active|rq_active|rq_total)$"
+_OWN: Final = re.compile(r"^(listener|http)[.]admin[.]")
+
+
+def busy(stats: Mapping[str, int]) -> tuple[int, int]:
+    """Active requests and TCP connections, and the number of all requests since the start."""
+    found = dict.fromkeys(("listener.cx_active", "http.cx_active", "http.rq_active", "http.rq_total"), 0)
+    for name, value in stats.items():
+        key = f"{name.partition('.')[0]}.{name.rpartition('downstream_')[2]}"
+        if key in found and not _OWN.match(name):
+            found[key] += value
+    opaque = max(0, found["listener.cx_active"] - found["http.cx_active"])
+    return found["http.rq_active"] + opaque, found["http.rq_total"]
+
+
+async def wait_idle(admin: EnvoyAdmin) -> None:
+    """Wait until there is no active request and no TCP connection for a short time."""
+    since, before = trio.current_time(), -1
+    while stats := await admin.stats(TRAFFIC_STATISTICS):
+        active, total = busy(stats)
+        if not any(value for name, value in stats.items() if name.endswith("cx_active") and not _OWN.match(name)):
+            return
+        if active or total != before:
+            since, before = trio.current_time(), total
+        elif trio.current_time() - since >= QUIET:
+            return
+        await trio.sleep(LOOK)

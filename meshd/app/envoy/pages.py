@@ -1,0 +1,254 @@
+"""Istio's metrics, calculated from Envoy's statistics, and the admin pages of a proxy with Envoy.
+
+Envoy counts by cluster, endpoint and result (``meshd/proxy/envoy/stats.py``). This module adds the
+difference since the last read to the proxy's own metrics, with all labels of Istio's metrics. They then appear on the
+proxy's page, and in the control plane's service graph.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import re
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from itertools import pairwise
+from typing import Final
+
+import attrs
+
+from meshd.app.envoy.admin import EnvoyAdmin
+from meshd.errors import MeshdError, ResponseFlag
+from meshd.exchange import ConnectionInfo, Exchange, namespace_of
+from meshd.net.address import Address
+from meshd.net.http.headers import RequestHead
+from meshd.protocol.messages.graph import TIMES
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.admin.server import STATS, Action, Page, Query, metrics_page
+from meshd.proxy.engine import Engine
+from meshd.proxy.envoy import stats
+from meshd.proxy.envoy.resources import EndpointIdentity
+from meshd.proxy.envoy.values import Json
+from meshd.telemetry.metrics.istio import RequestMetrics, TcpMetrics
+from meshd.telemetry.metrics.labels import Callers
+from meshd.telemetry.metrics.prometheus import MILLISECOND_BUCKETS, Registry
+
+# Istio's metrics for a proxy with an Envoy.
+
+logger = logging.getLogger(__name__)
+
+USUAL: Final = tuple(map(float, MILLISECOND_BUCKETS))
+BOUNDS: Final = {
+    stats.TIMES: tuple(sorted({*USUAL, *TIMES})),
+    stats.REQUEST_BYTES: USUAL,
+    stats.RESPONSE_BYTES: USUAL,
+}
+"""Our metrics for Envoy's histograms."""
+FILTER: Final = f"^{stats.PREFIX}[.]"
+_TAGS: Final = ",".join(f'{tag}="([^"]*)"' for tag in ("side", *stats.TAGS))
+_LINE: Final = re.compile(
+    rf'envoy_{stats.PREFIX}_([a-z_]+?)(_bucket|_sum|_count)?\{{{_TAGS}(?:,le="([^"]*)")?\}} (\S+)'
+)
+_NOWHERE: Final = Address("", 0)
+
+Series = tuple[str, ...]
+"""The values of Envoy's tags."""
+
+
+def bucket_settings() -> list[Json]:
+    """The tags for Envoy's bootstrap."""
+    return stats.buckets(BOUNDS)
+
+
+@attrs.define
+class Counted:
+    """Envoy's counts for one series, by the names in ``measures``."""
+
+    numbers: dict[str, float] = attrs.field(factory=dict)
+    """The sums of histograms."""
+    buckets: dict[str, list[int]] = attrs.field(factory=dict)
+    """The counts up to each bound, as in Prometheus."""
+
+
+def read(page: str) -> dict[Series, Counted]:
+    """Parse Envoy's page of metrics, but only the metrics for this module."""
+    found: dict[Series, Counted] = {}
+    for match in _LINE.finditer(page):
+        name, kind, *tags, _, number = match.groups()
+        counted = found.setdefault(tuple(tags), Counted())
+        if kind == "_bucket":
+            counted.buckets.setdefault(name, []).append(int(number))
+        elif kind != "_count":
+            counted.numbers[name] = float(number)
+    return found
+
+
+def counts_since(now: Counted, before: Counted) -> Counted:
+    """The difference to an earlier read. A restarted Envoy begins at zero."""
+    numbers = {name: value - before.numbers.get(name, 0.0) for name, value in now.numbers.items()}
+    buckets: dict[str, list[int]] = {}
+    for name, counts in now.buckets.items():
+        known = before.buckets.get(name, [0] * len(counts))
+        fresh = [count - old for count, old in zip(counts, known, strict=True)]
+        buckets[name] = [fresh[0], *(after - ahead for ahead, after in pairwise(fresh))]
+    return Counted(numbers, buckets)
+
+
+class EnvoyMetrics:
+    """Created by ``EnvoyDataPlane``. ``known`` has the workloads of the endpoints."""
+
+    def __init__(
+        self, registry: Registry, admin: EnvoyAdmin, known: Callable[[], Mapping[str, EndpointIdentity]]
+    ) -> None:
+        self._registry = registry
+        self._admin = admin
+        self._known = known
+        # The whole mutable state: the last counts of the current Envoy, and the metrics of the configuration.
+        self._before: dict[Series, Counted] = {}
+        self._snapshot: Snapshot | None = None
+        self._requests: RequestMetrics | None = None
+        self._connections: TcpMetrics | None = None
+        self._callers = Callers(())
+
+    def adopt(self, snapshot: Snapshot) -> None:
+        """Use this configuration from now on."""
+        self._snapshot = snapshot
+        self._requests = RequestMetrics(self._registry, snapshot.telemetry, snapshot.clusters)
+        self._connections = TcpMetrics(self._registry, snapshot.telemetry, snapshot.clusters, snapshot.endpoints)
+        self._callers = Callers(snapshot.endpoints)
+
+    def begin(self) -> None:
+        """A new Envoy has started, with all counts at zero."""
+        self._before = {}
+
+    async def look(self) -> None:
+        """Add the difference since the last read."""
+        try:
+            answer = await self._admin.get(STATS, {"filter": FILTER, "usedonly": ""})
+        except MeshdError:
+            return
+        before, known = self._before, self._known()
+        self._before = now = read(answer.body.decode("utf-8", "replace"))
+        for series, counted in now.items():
+            last = before.get(series, Counted())
+            if counted != last:
+                self._add(_exchange(series, known, self._callers), counts_since(counted, last))
+
+    def _add(self, exchange: Exchange, counted: Counted) -> None:
+        assert self._requests is not None
+        assert self._connections is not None
+        numbers = counted.numbers
+        if stats.CONNECTIONS in numbers:
+            series = self._connections.series(exchange)
+            for counter, name in (
+                (series.opened, stats.CONNECTIONS),
+                (series.closed, stats.CONNECTIONS),
+                (series.received, stats.RECEIVED),
+                (series.sent, stats.SENT),
+            ):
+                counter.value += numbers.get(name, 0.0)
+            return
+        labels = self._requests.labels(exchange)
+        total, *histograms = self._requests.families
+        total.labels(*labels).value += numbers.get(stats.REQUESTS, 0.0)  # type: ignore[union-attr]
+        for family, name in zip(histograms, BOUNDS, strict=True):
+            if name in counted.buckets:
+                family.labels(*labels).add(counted.buckets[name], numbers.get(name, 0.0))  # type: ignore[union-attr]
+
+
+def _exchange(series: Series, known: Mapping[str, EndpointIdentity], callers: Callers) -> Exchange:
+    """The labels that all requests of a series share."""
+    side, cluster, endpoint, code, flags, grpc, identity = series
+    principal = identity.removeprefix("spiffe://") if identity.startswith("spiffe://") else ""
+    direction = Direction.INBOUND if side == stats.SIDES[Direction.INBOUND] else Direction.OUTBOUND
+    info = ConnectionInfo(
+        direction, _NOWHERE, _NOWHERE, 0, principal, namespace_of(principal), tls=bool(principal), mtls=bool(principal)
+    )
+    who = known.get(endpoint)
+    return Exchange(
+        info,
+        RequestHead(b"GET", b"/"),
+        0.0,
+        cluster=cluster,
+        status=int(code) if code.isdigit() else 0,
+        flags=[*_flags(flags)],
+        grpc=grpc.isdigit(),
+        grpc_status=int(grpc) if grpc.isdigit() else -1,
+        upstream_peer=who.peer if who is not None else None,
+        upstream_mtls=who is not None and who.mutual,
+        downstream_peer=callers.find(principal, "") if principal else None,
+    )
+
+
+def _flags(text: str) -> Iterator[ResponseFlag]:
+    for each in text.split(","):
+        # Envoy has some values that meshd does not use.
+        with suppress(ValueError):
+            yield ResponseFlag(each)
+
+
+# The admin interface of a proxy with an Envoy: Envoy's pages, and the metrics of both.
+
+OTHERS = "^([^m]|m[^e]|me[^s])"
+"""Envoy's statistics that do not begin with ``stats_access_loggers.PREFIX``."""
+SLICE = 256 * 1024
+"""Bytes that are sent in one call."""
+
+
+class EnvoyAdminPages:
+    """Created by ``EnvoyDataPlane``."""
+
+    def __init__(self, engine: Engine, admin: EnvoyAdmin, counting: EnvoyMetrics) -> None:
+        self._engine = engine
+        self._admin = admin
+        self._counting = counting
+
+    def pages(self) -> dict[str, Action]:
+        """Admin pages that Envoy serves, not the supervisor."""
+        return {
+            STATS: Action(self.metrics),
+            "/clusters": Action(lambda query: self._page("/clusters", query)),
+            "/listeners": Action(lambda query: self._page("/listeners", query)),
+            "/config_dump": Action(self.config_dump),
+        }
+
+    async def metrics(self, _query: Query) -> Page:
+        """The metrics of both on one page. If Envoy does not respond, its part is missing."""
+        await self._counting.look()
+        own = metrics_page(self._engine.world.registry)
+        try:
+            # Metrics that only serve as input for Istio's metrics are removed.
+            theirs = (await self._admin.get(STATS, {"filter": OTHERS})).body
+        except MeshdError:
+            return own
+        assert not isinstance(own.body, bytes)
+        return Page(_joined(iter(own.body), theirs), content_type=own.content_type)
+
+    async def config_dump(self, query: Query) -> Page:
+        """Envoy's configuration, with the snapshot that it was translated from."""
+        page = await self._page("/config_dump", query)
+        live = self._engine.live
+        if page.status != 200 or live is None:
+            return page
+        from meshd.protocol.snapshot.codec import Codecs
+        from meshd.protocol.snapshot.root import Snapshot
+
+        assert isinstance(page.body, bytes)
+        plain = Codecs().of(Snapshot).write(live.snapshot)
+        dump = {"version": live.snapshot.version, "snapshot": plain, **json.loads(page.body)}
+        return Page(json.dumps(dump, indent=1).encode() + b"\n", content_type="application/json")
+
+    async def _page(self, path: str, query: Query) -> Page:
+        try:
+            answer = await self._admin.get(path, query)
+        except MeshdError as error:
+            return Page(f"Envoy does not respond: {error}\n".encode(), 503)
+        kind = answer.headers.get(b"content-type") or b"text/plain"
+        return Page(answer.body, answer.status, content_type=kind.decode("ascii", "replace"))
+
+
+def _joined(own: Iterator[bytes], theirs: bytes) -> Iterator[bytes]:
+    yield from own
+    for at in range(0, len(theirs), SLICE):
+        yield theirs[at : at + SLICE]

@@ -1,0 +1,74 @@
+"""Listener addresses that the supervisor binds for Envoy.
+
+The supervisor binds the addresses itself, so that a port that is in use is reported before Envoy gets the
+configuration, and no other program takes the port between two Envoys. The supervisor does not listen. With
+``SO_REUSEPORT`` the kernel gives every connection to Envoy.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+from typing import NoReturn
+
+import trio
+
+from meshd.net.abc import Connection
+from meshd.net.address import Address
+from meshd.net.handover import BoundSocket, TransferableResources
+from meshd.net.network import open_listener
+
+
+class HeldListener:
+    """A reserved address (``Listener``). Created by ``HeldNetwork``; the engine closes it."""
+
+    def __init__(self, bound: BoundSocket) -> None:
+        self.address = bound.address
+        self._sock = bound.sock
+
+    async def accept(self) -> Connection:
+        """See ``Listener``: Envoy accepts the connections."""
+        await trio.sleep_forever()
+
+    def close(self) -> None:
+        """See ``Listener``."""
+        self._sock.close()
+
+
+class HeldNetwork:
+    """A ``Network`` that only reserves addresses. ``estate``: the sockets for a successor."""
+
+    def __init__(self, estate: TransferableResources) -> None:
+        self._estate = estate
+
+    async def connect(self, address: Address, *, source: str = "") -> NoReturn:
+        """See ``Network``: this process forwards nothing."""
+        raise AssertionError(f"Envoy connects, its supervisor does not: {address}, {source}")
+
+    def listen(self, address: Address, *, backlog: int = 1024) -> HeldListener:  # noqa: ARG002
+        """See ``Network``."""
+        taken = self._estate.take(address)
+        if taken is not None and self._is_systemds(address):
+            taken.close()
+            raise OSError(
+                errno.EOPNOTSUPP, "systemd listens there, and Envoy cannot use its sockets; stop the socket unit"
+            )
+        # First bind without SO_REUSEPORT. Otherwise the kernel would not report that another program uses the address.
+        sock = taken or open_listener(address, None)
+        try:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            if sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
+                # A predecessor without an Envoy listens with this socket until it ends. Our socket must not listen.
+                listening, sock = sock, open_listener(address, None, reuse_port=True)
+                listening.close()
+            # Linux would let another program bind it, too, as long as nothing listens there.
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
+        except BaseException:
+            sock.close()
+            raise
+        bound = BoundSocket(Address(address.host, sock.getsockname()[1]), sock)
+        self._estate.use(bound, sock.close)
+        return HeldListener(bound)
+
+    def _is_systemds(self, address: Address) -> bool:
+        return any(each.lasting and each.address.port == address.port for each in self._estate.sockets)

@@ -1,0 +1,362 @@
+"""The supervisor of ``--envoy``: checks each configuration, translates it, and runs an Envoy that carries the proxy's traffic.
+
+``EnvoyDataPlane`` takes the place of an engine, like a ``WorkerSupervisor`` (``app/workers/supervisor.py``). The
+supervisor's own engine checks each configuration and holds its addresses, but serves no traffic. The supervisor
+translates each accepted configuration, and Envoy requests it in parts.
+
+::
+
+    EnvoyDataPlane
+    ├ XdsServer      answers Envoy's requests for configuration (xds.py)
+    ├ EnvoyManager   starts, configures and restarts Envoy (process.py)
+    └ _watch         translates again when certificates change without a new configuration
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import socket
+import sys
+import tempfile
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import attrs
+import trio
+
+from meshd.app.envoy.admin import EjectionReporter, EnvoyAdmin, wait_idle
+from meshd.app.envoy.pages import EnvoyAdminPages, EnvoyMetrics, bucket_settings
+from meshd.app.envoy.process import ENVOY_LEVELS, PREFIX, EnvoyManager, EnvoyProgram, command, find, remove, sweep
+from meshd.app.envoy.translation import SnapshotTranslator, bounds_of, secrets_for
+from meshd.app.process.resources import AUTO, workers_for
+from meshd.app.process.runtime import ProcessDependencies
+from meshd.app.proxy.sources.abc import Feed
+from meshd.app.settings import ProxySettings
+from meshd.certs import files
+from meshd.certs.spiffe.svid import Identity, IdentitySource, Secret
+from meshd.control.api.listener import ApiListener, ServingLimits
+from meshd.control.discovery import runtime_directory
+from meshd.errors import ConfigError, StartError
+from meshd.net.abc import Connection
+from meshd.net.address import Address
+from meshd.net.http.abc import ServerStream
+from meshd.net.http.limits import HttpLimits
+from meshd.net.network import SocketListener, SocketNetwork
+from meshd.net.unix import listen_unix
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.admin.server import Action, Page, Query
+from meshd.proxy.engine import Engine
+from meshd.proxy.envoy.bootstrap import bootstrap
+from meshd.proxy.envoy.context import EnvoySockets
+from meshd.proxy.envoy.resources import Resources
+from meshd.proxy.limits import Readiness
+
+if TYPE_CHECKING:
+    from meshd.protocol.messages.calls import ComparedNames, RecordedCalls
+
+# The supervisor of ``--envoy``: a proxy whose traffic an Envoy handles.
+
+logger = logging.getLogger(__name__)
+
+SECONDS = 1.0
+
+WATCH_INTERVAL = 1 * SECONDS
+"""Seconds between two checks for a new certificate."""
+COUNT_INTERVAL = 5 * SECONDS
+"""Seconds between two reads of Envoy's counters. Envoy updates its histograms at the same interval."""
+MOST_COUNTING = 20
+"""The pause after a read is at least this many times as long as the read."""
+SETTLING = 10 * SECONDS
+"""Seconds to wait until Envoy runs a new configuration."""
+MOST_CHORES: Final = 16
+"""Seconds between two checks whether Envoy has finished."""
+MANY: Final = 1_000_000
+"""Maximum open requests. Envoy has one for each resource."""
+
+
+@attrs.frozen(eq=False)
+class EnvoySupervisorSettings:
+    """Fixed settings of an ``EnvoyDataPlane``. ``identity`` and ``secrets`` are read again and again."""
+
+    program: EnvoyProgram
+    identity: IdentitySource
+    secrets: Mapping[str, Secret]
+    log: str
+    """See ``SnapshotTranslator``."""
+    log_level: str
+    threads: int = AUTO
+    """Number of worker threads. ``AUTO``: the first configuration sets it, at most ``most``."""
+    most: int = 1
+
+
+class EnvoyDataPlane:
+    """Created by a proxy with an Envoy. ``run`` belongs in the proxy's nursery (a ``DataPlane``)."""
+
+    def __init__(self, engine: Engine, world: ProcessDependencies, staffing: EnvoySupervisorSettings) -> None:
+        """``engine`` checks configurations and never runs."""
+        self._engine = engine
+        self._world = world
+        self._staffing = staffing
+        self._bounds = bounds_of(engine.world.limits, engine.world.http_limits)
+        # No other process can have created this directory before.
+        name = f"{PREFIX}{os.getpid()}-{world.rng.getrandbits(64):016x}"
+        self._places = EnvoySockets(str(_temporary() / name))
+        self._admin = EnvoyAdmin(self._places.admin, world)
+        self._translating = SnapshotTranslator(self._places, self._bounds, staffing.log)
+        self._keeper = EnvoyManager(self._admin, self._command, self._hear_refusal)
+        self._counting = EnvoyMetrics(engine.world.registry, self._admin, lambda: self._translating.known)
+        self._ejecting = EjectionReporter(self._admin, engine.world.on_ejection)
+        self._looking = EnvoyAdminPages(engine, self._admin, self._counting)
+        self._restarted = engine.world.registry.counter(
+            "meshd_envoy_restarted_total", "Envoy processes that ended unexpectedly and were replaced."
+        ).labels()
+        # The rest of the mutable state: the number of threads, once it is known; the current snapshot, and the identity
+        # for which it was translated; the log level; and the errors of Envoy, by kind of resource.
+        self.count = staffing.threads
+        self._snapshot: Snapshot | None = None
+        self._identity: Identity | None = None
+        self._level = staffing.log_level
+        self._refusals: dict[str, str] = {}
+        self._chores, self._waiting_chores = trio.open_memory_channel[tuple[str, Query]](MOST_CHORES)
+
+    # Configuration.
+
+    def pack(self, snapshot: Snapshot) -> Resources:
+        """Translate a snapshot for Envoy. Unsupported settings are rejected before anything changes.
+
+        Raises:
+            ConfigError: the snapshot has a security setting that Envoy does not support.
+        """
+        return self._translate(snapshot, self._planned(snapshot))
+
+    def adopt(self, snapshot: Snapshot, packed: Resources) -> None:
+        """Let Envoy run the snapshot that the engine has accepted."""
+        if self._planned(snapshot) != self._engine.addresses:
+            # A port 0 has become a real port.
+            packed = self._translate(snapshot, self._engine.addresses)
+        if self.count == AUTO:
+            self.count = workers_for(snapshot.concurrency, self._staffing.most)
+        self._want(snapshot, packed)
+
+    def _planned(self, snapshot: Snapshot) -> dict[str, Address]:
+        bindings = self._engine.world.bindings.plan(snapshot.listeners)
+        return {name: binding.address for name, binding in bindings.items()}
+
+    def _translate(self, snapshot: Snapshot, addresses: Mapping[str, Address]) -> Resources:
+        return self._translating.translate(snapshot, addresses, self._staffing.identity.current)
+
+    def _want(self, snapshot: Snapshot, resources: Resources) -> None:
+        self._snapshot, self._identity = snapshot, self._staffing.identity.current
+        self._counting.adopt(snapshot)
+        self._keeper.want(resources, secrets_for(snapshot, self._identity, self._staffing.secrets))
+
+    def _hear_refusal(self, kind: str, why: str) -> None:
+        before = self._refusals.pop(kind, "")
+        if why:
+            self._refusals[kind] = why
+        if why == before:
+            return
+        if why:
+            logger.error("Envoy rejects the new %s and keeps the old configuration: %s", kind, why)
+        self._engine.world.on_trouble("Envoy", kind, why)
+
+    async def wait_done(self) -> None:
+        """Wait until Envoy runs the current snapshot, but not longer than a limit."""
+        with trio.move_on_after(SETTLING):
+            await self._keeper.wait_done()
+
+    # Running.
+
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Run an Envoy until cancelled; then it ends, too.
+
+        Raises:
+            StartError: it cannot be started at all.
+        """
+        folder = Path(self._places.folder)
+        limits = ServingLimits(max_connections=MANY, max_anonymous=MANY, http=HttpLimits(stream_idle_timeout=0.0))
+        try:
+            sweep(folder.parent)
+            files.ensure_directory(folder)
+            listener = self._listen()
+        except ConfigError as error:
+            raise StartError(str(error)) from error
+        try:
+            # The end of an Envoy is handled. Every other failure in this nursery ends the proxy.
+            async with trio.open_nursery() as carrier_nursery:
+                carrier_nursery.start_soon(ApiListener(self._answer, self._world.timers, limits=limits).serve, listener)
+                carrier_nursery.start_soon(self._watch)
+                carrier_nursery.start_soon(self._do_chores)
+                carrier_nursery.start_soon(self._count)
+                carrier_nursery.start_soon(self._engine.certificate_check.run)
+                carrier_nursery.start_soon(self._keeper.run, self._restarted.inc)
+                task_status.started()
+        finally:
+            self._admin.close()
+            remove(folder)
+
+    def _listen(self) -> SocketListener[Connection]:
+        network = self._world.network
+        assert isinstance(network, SocketNetwork)
+        path = self._places.configuration
+
+        def adopt(accepted: socket.socket, _: object) -> Connection:
+            accepted.settimeout(0)
+            return network.hold(accepted, Address(path, 0))
+
+        return SocketListener(listen_unix(Path(path), mode=0o600), Address(path, 0), adopt)
+
+    async def _answer(self, stream: ServerStream) -> None:
+        await self._keeper.desk.handle(stream)
+
+    def _command(self) -> list[str]:
+        assert self._snapshot is not None
+        node = self._snapshot.telemetry.node
+        file = Path(self._places.folder) / "bootstrap.json"
+        made = bootstrap(self._world.hostname, node, self._places, self._bounds, bucket_settings())
+        files.write(file, json.dumps(made).encode())
+        self._counting.begin()
+        return command(self._staffing.program, str(file), workers=self.count, level=self._level)
+
+    async def _count(self) -> None:
+        while True:
+            began = trio.current_time()
+            await self._counting.look()
+            if self._snapshot is not None:
+                await self._ejecting.look(self._snapshot)
+            # A page with thousands of series takes some time, but it must not take all of ours.
+            await trio.sleep(max(COUNT_INTERVAL, MOST_COUNTING * (trio.current_time() - began)))
+
+    async def _watch(self) -> None:
+        while True:
+            await trio.sleep(WATCH_INTERVAL)
+            snapshot = self._snapshot
+            if snapshot is None or self._staffing.identity.current is self._identity:
+                continue
+            try:
+                # The secrets also contain the banned identities.
+                self._want(snapshot, self._translate(snapshot, self._engine.addresses))
+            except ConfigError as error:
+                logger.error("Envoy keeps its old certificate: %s", error)  # noqa: TRY400 - no bug
+                self._identity = self._staffing.identity.current
+
+    # Ending.
+
+    def expect_end(self) -> None:
+        """The proxy is about to stop: an Envoy that ends now is not replaced."""
+        self._keeper.ending = True
+
+    async def drain(self) -> None:
+        """Drain: report "not ready", accept nothing new, let requests finish, and close the rest at the deadline.
+
+        See ``Engine.drain``.
+        """
+        limits = self._engine.world.limits
+        await self._end(self._engine.drain, grace=limits.drain_grace)
+
+    async def hand_over(self) -> None:
+        """Drain while another process accepts in our place; see ``Engine.hand_over``."""
+        await self._end(self._engine.hand_over, grace=0.0)
+
+    async def _end(self, let_go: Callable[[], Awaitable[None]], *, grace: float) -> None:
+        self.expect_end()
+        # The supervisor's engine has no requests. It only closes its sockets.
+        async with trio.open_nursery() as drain_nursery:
+            drain_nursery.start_soon(let_go)
+            # From now on, Envoy tells clients in each response to connect again.
+            await self._admin.post("/drain_listeners", {"graceful": "", "skip_exit": ""})
+            await trio.sleep(grace)
+            await self._admin.post("/drain_listeners")
+            with trio.move_on_after(self._engine.world.limits.drain_timeout):
+                await wait_idle(self._admin)
+            await self._counting.look()
+        await self._keeper.end()
+
+    # Looking at it.
+
+    @property
+    def ready(self) -> Readiness:
+        """See ``Engine``."""
+        engine = self._engine
+        if engine.draining or engine.live is None:
+            return engine.ready
+        return Readiness(engine.missing_certificate or self._why_not_serving())
+
+    def _why_not_serving(self) -> str:
+        """An Envoy that rejected a configuration keeps the old one, if it has one."""
+        refused = (f"Envoy rejects the {kind}: {why}" for kind, why in self._refusals.items())
+        return self._keeper.waiting and next(refused, self._keeper.waiting)
+
+    def set_level(self, level: str) -> None:
+        """Set Envoy's log level."""
+        self._level = level
+        self._do_soon("/logging", {"level": ENVOY_LEVELS[level]})
+
+    def reopen_logs(self) -> None:
+        """See ``DataPlane``."""
+        self._do_soon("/reopen_logs", {})
+
+    def _do_soon(self, path: str, query: Query) -> None:
+        with suppress(trio.WouldBlock):
+            self._chores.send_nowait((path, query))
+
+    async def _do_chores(self) -> None:
+        async for path, query in self._waiting_chores:
+            await self._admin.post(path, query)
+
+    def count_calls(self, names: ComparedNames | None) -> None:
+        """See ``DataPlane``: Envoy does not report them."""
+
+    async def kinds_of_calls(self) -> tuple[RecordedCalls, ...]:
+        """See ``DataPlane``."""
+        await trio.lowlevel.checkpoint()
+        return ()
+
+    async def requests(self, query: Query) -> Page:
+        """See ``DataPlane``: Envoy does not record requests."""
+        del query
+        return Page(b'{"requests": []}\n', content_type="application/json")
+
+    def pages(self) -> dict[str, Action]:
+        """Admin pages that Envoy serves, not the supervisor."""
+        return {**self._looking.pages(), "/drain": Action(self.drain_page, changes=True)}
+
+    async def drain_page(self, _query: Query) -> Page:
+        """Drain, and respond when it has finished."""
+        await self.drain()
+        return Page(b"OK\n")
+
+
+def _temporary() -> Path:
+    try:
+        return Path(tempfile.gettempdir())
+    except FileNotFoundError:
+        # Containers may have a read-only file system. The directory for sockets is always writable.
+        return runtime_directory(os.environ)
+
+
+# Creates the Envoy of a proxy.
+
+OFF = "off"
+
+
+def create_envoy(
+    settings: ProxySettings, most: int, engine: Engine, world: ProcessDependencies, feed: Feed
+) -> EnvoyDataPlane:
+    """An Envoy that has not been started yet.
+
+    Raises:
+        StartError: there is no suitable Envoy.
+    """
+    if not sys.platform.startswith("linux"):
+        raise StartError("--envoy needs Linux, where a supervisor can hold a port for another process; omit the flag")
+    said = settings.logging
+    log = "" if said.access_log == OFF else said.access_log
+    staffing = EnvoySupervisorSettings(
+        find(settings.envoy), feed.identity, feed.secrets, log, said.level, settings.workers, most
+    )
+    return EnvoyDataPlane(engine, world, staffing)

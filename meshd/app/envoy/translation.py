@@ -1,0 +1,155 @@
+"""Translates a proxy's snapshot for its Envoy, with the certificates and limits of this process."""
+
+from __future__ import annotations
+
+import logging
+import os
+import socket
+from collections.abc import Callable, Mapping
+
+import attrs
+
+from meshd.certs.spiffe.svid import Identity, Secret
+from meshd.errors import ConfigError, IdentityError
+from meshd.net.address import Address, is_everywhere, is_ip_literal
+from meshd.net.http.limits import HttpLimits
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import Snapshot, Telemetry
+from meshd.proxy.config import with_shared_tcp_ports
+from meshd.proxy.envoy.context import EnvoyLimits, EnvoySockets, TranslationContext
+from meshd.proxy.envoy.logs import LogPlace, access_loggers
+from meshd.proxy.envoy.resources import EndpointIdentity, Key, Resource, Resources, Translator, answer, written
+from meshd.proxy.envoy.sans import AcceptedIdentities
+from meshd.proxy.envoy.stats import connection_logger, request_logger
+from meshd.proxy.envoy.tls import accepted_identities, names_of_mesh, secret, secrets_of
+from meshd.proxy.envoy.values import Json
+from meshd.proxy.limits import ProxyLimits
+from meshd.telemetry.logs.formatter import JSON_FORMAT, TEXT_FORMAT
+
+logger = logging.getLogger(__name__)
+
+
+def bounds_of(limits: ProxyLimits, http: HttpLimits) -> EnvoyLimits:
+    """The limits of a proxy that Envoy supports."""
+    return EnvoyLimits(
+        connections=limits.connections,
+        memory=limits.memory,
+        connection_age=limits.connection_age,
+        max_head=http.max_head,
+        max_headers=http.max_headers,
+        underscores=http.underscores,
+        header_timeout=http.header_timeout,
+        idle_timeout=http.idle_timeout,
+        stream_idle_timeout=http.stream_idle_timeout,
+        h2_max_streams=http.h2_max_streams,
+        sniff_timeout=limits.sniff_timeout,
+        server_first_timeout=limits.server_first_timeout,
+        handshake_timeout=limits.handshake_timeout,
+        connect=limits.connect,
+        refuse_misdirected=limits.refuse_misdirected,
+    )
+
+
+@attrs.define(eq=False)
+class SnapshotTranslator:
+    """Created by ``EnvoyDataPlane``.
+
+    ``log`` is the destination of the access log: ``-``, a file's path, or "" for none.
+    """
+
+    places: EnvoySockets
+    bounds: EnvoyLimits
+    log: str
+    # The whole mutable state: unchanged parts are reused, and each unsupported setting is reported once.
+    _translator: Translator = attrs.field(factory=Translator, init=False)
+    _peers: AcceptedIdentities = attrs.field(default=AcceptedIdentities(), init=False)
+    _left: set[str] = attrs.field(factory=set, init=False)
+
+    def translate(self, snapshot: Snapshot, addresses: Mapping[str, Address], identity: Identity | None) -> Resources:
+        """All resources that Envoy may request, except secrets.
+
+        Raises:
+            ConfigError: the snapshot has a security setting that Envoy does not support.
+        """
+        if self.bounds.connect:
+            snapshot = with_shared_tcp_ports(snapshot)
+        logs = access_loggers(snapshot.telemetry, LogPlace(self.log, TEXT_FORMAT, JSON_FORMAT), self._leave)
+        terms = TranslationContext(
+            places=self.places,
+            leave=self._leave,
+            tables={each.name: each for each in snapshot.route_tables},
+            listeners=snapshot.listeners,
+            clusters={each.name: each for each in snapshot.clusters},
+            request_logs=self._with_counters(snapshot.telemetry, logs, request_logger),
+            connection_logs=self._with_counters(snapshot.telemetry, logs, connection_logger),
+            bounds=self.bounds,
+            ipv6=_has_ipv6(),
+            node=snapshot.telemetry.node,
+            environment=os.environ,
+            peers=self._peers_of(identity),
+        )
+        bound = {name: (_literal(address.host), address.port) for name, address in addresses.items()}
+        return self._translator.translate(snapshot, bound, terms)
+
+    def _with_counters(
+        self, telemetry: Telemetry, logs: Mapping[Direction, list[Json]], count: Callable[[Direction], Json]
+    ) -> dict[Direction, list[Json]]:
+        """The parts for logs and metrics."""
+        counted = set(Direction) if telemetry.metrics else set()
+        if telemetry.measures is not None:
+            self._leave("changes of metric tags by a Telemetry, and single disabled metrics")
+            counted -= {Direction.INBOUND} if telemetry.measures.server.disabled else set()
+            counted -= {Direction.OUTBOUND, Direction.GATEWAY} if telemetry.measures.client.disabled else set()
+        return {each: [*logs.get(each, ()), *([count(each)] if each in counted else [])] for each in Direction}
+
+    @property
+    def known(self) -> Mapping[str, EndpointIdentity]:
+        """See ``Translator``."""
+        return self._translator.known
+
+    def _peers_of(self, identity: Identity | None) -> AcceptedIdentities:
+        """The same object as long as its content does not change, because other caches depend on it."""
+        found = accepted_identities(identity, refusing=True)
+        if found.serials:
+            self._leave("bans of single certificates of servers: you can ban their identities instead")
+        if found != self._peers:
+            self._peers = found
+        return self._peers
+
+    def _leave(self, what: str) -> None:
+        if what not in self._left:
+            self._left.add(what)
+            logger.info("Envoy does not support: %s", what)
+
+
+def secrets_for(snapshot: Snapshot, identity: Identity | None, held: Mapping[str, Secret]) -> dict[Key, Resource]:
+    """The secrets of a snapshot, if they are available."""
+    found: dict[Key, Resource] = {}
+    for name in secrets_of(snapshot):
+        try:
+            made = secret(name, identity, held, trust_domains=names_of_mesh(snapshot))
+        except (ConfigError, IdentityError) as error:
+            logger.warning("a secret is not valid: %s", error, extra={"secret": name})
+            made = None
+        # Envoy rejects a response without the secret. It waits for a missing one, but not for long.
+        if made is not None:
+            found["secrets", name] = answer("secrets", [written("secrets", made)])
+    return found
+
+
+def _has_ipv6() -> bool:
+    """The address for "all interfaces", detected as in ``open_listener``."""
+    if not socket.has_dualstack_ipv6():
+        return False
+    try:
+        with socket.socket(socket.AF_INET6) as probe:
+            probe.bind(("::", 0))
+    except OSError:
+        return False
+    return True
+
+
+def _literal(host: str) -> str:
+    if is_everywhere(host):
+        return host if host == "0.0.0.0" else ""  # noqa: S104 - to tell it apart
+    return host if is_ip_literal(host) else socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)[0][4][0]  # type: ignore[return-value]

@@ -1,0 +1,259 @@
+"""A program that takes over the sockets of a running process, and later hands them over to a new one.
+
+The program waits for a successor, sends it the sockets, and drains when the successor serves.
+
+::
+
+    sockets of systemd, or of the running process (--takeover)
+    └ the program starts with them, and accepts nothing yet
+      └ it is ready: accept; tell the old process to drain; tell systemd
+        └ a successor is ready: accept nothing new, let active requests finish, end
+
+The old process serves until the second step is complete. If this step fails, the old process simply continues.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import socket
+from collections.abc import Callable, MutableMapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Protocol
+
+import attrs
+import trio
+
+from meshd import __version__
+from meshd.app.hot_restart.protocol import (
+    GOING,
+    MEETING,
+    PROTOCOL,
+    READY,
+    RENAMED,
+    TAKE,
+    Greeting,
+    HandedOverResources,
+    ProcessIdentity,
+    create_handover_socket,
+)
+from meshd.app.process.runtime import ProcessDependencies, Program
+from meshd.app.process.systemd import Notifier, receive, tell_unclaimed
+from meshd.control import discovery
+from meshd.errors import ConfigError, ConnectionLost
+from meshd.net.handover import Channel, TransferableResources, send_sockets
+
+if TYPE_CHECKING:
+    from meshd.app.hot_restart.takeover import Takeover
+
+
+# The side of the running process in a takeover.
+
+logger = logging.getLogger(__name__)
+
+SECONDS = 1.0
+PATIENCE = 10 * SECONDS
+"""Seconds for a client to send its request."""
+
+
+class Handover:
+    """The sockets and files of this process for its successor. Created by ``RestartableProgram``, which runs it.
+
+    Attributes:
+        taken: A successor serves, and this process accepts nothing new.
+        renamed: The successor has another name in the mesh.
+    """
+
+    def __init__(
+        self, who: ProcessIdentity, estate: TransferableResources, node: Callable[[], str] = lambda: ""
+    ) -> None:
+        self.taken = trio.Event()
+        self.renamed = False
+        self._node = node
+        self._who = who
+        self._estate = estate
+        # The rest of the mutable state: whether a successor is starting.
+        self._successor = False
+
+    async def run(self, directory: Path) -> None:
+        """Accept successors until cancelled, or until one has taken over.
+
+        If the socket cannot be created, this is logged, and nothing else changes.
+        """
+        try:
+            path, sock = create_handover_socket(directory)
+        except (OSError, ConfigError) as error:
+            logger.info("no successor can take over from this process", extra={"reason": str(error)})
+            return
+        try:
+            # An error affects only one client.
+            async with trio.open_nursery() as visitors:
+                with trio.socket.from_stdlib_socket(sock) as place:
+                    while True:
+                        visitor, _ = await place.accept()
+                        visitors.start_soon(self._receive, Channel(socket.socket(fileno=visitor.detach())))
+        finally:
+            path.unlink(missing_ok=True)
+
+    async def _receive(self, channel: Channel) -> None:
+        try:
+            if channel.peer_user not in (None, os.geteuid()):
+                logger.warning("another user has requested this process's sockets", extra={"user": channel.peer_user})
+                return
+            wish = None
+            with trio.move_on_after(PATIENCE):
+                admin = str(self._estate.named.get("admin", ""))
+                pid, node = os.getpid(), self._node()
+                greeting = Greeting(
+                    self._who, PROTOCOL, __version__, pid, self._successor, admin, node, unregisters=True
+                )
+                await channel.send(greeting.write())
+                wish = await channel.receive()
+            if wish is not None and wish.data == TAKE and not self._successor:
+                await self._hand_over(channel)
+        except ConnectionLost as error:
+            logger.debug("a client has disconnected", extra={"reason": str(error)})
+        finally:
+            channel.close()
+
+    async def _hand_over(self, channel: Channel) -> None:
+        self._successor = True
+        logger.info("a successor is starting")
+        answer = None
+        with suppress(ConnectionLost):
+            locks = dict(self._estate.locks)
+            await send_sockets(channel, self._estate.sockets)
+            await channel.send(HandedOverResources(self._estate.named, tuple(locks)).write(), list(locks.values()))
+            answer = await channel.receive()
+        if answer is None or answer.data not in (READY, RENAMED):
+            self._successor = False
+            logger.warning("the successor did not start; this process continues")
+            return
+        self._estate.release()
+        self.renamed = answer.data == RENAMED
+        self.taken.set()
+        await channel.send(GOING)
+
+
+# A program that can replace a running one without a gap, and can be replaced itself.
+
+
+class DrainableProgram(Program, Protocol):
+    """A program that can end while another one serves in its place."""
+
+    async def hand_over(self, *, renamed: bool = False) -> None:
+        """Another process now serves with our name, or with a new name (``renamed``).
+
+        Let active requests finish. The program limits the time itself.
+        """
+        ...
+
+
+def handover_socket_directory(environ: MutableMapping[str, str]) -> Path:
+    """The directory with the sockets of this user's processes."""
+    return discovery.runtime_directory(environ) / MEETING
+
+
+@attrs.define(eq=False)
+class RestartableProgram:
+    """A ``Program`` around another one.
+
+    Args:
+        program: The program to run.
+        who: The name under which a successor finds it.
+        takeover: Whether to replace the running process with the same name.
+        former: Another name of the process to replace. It is used if no process has the name ``who``.
+        environ: The environment variables of systemd.
+        node: Returns the name of the proxy in `meshd proxy-status`, see ``node_name``.
+    """
+
+    program: DrainableProgram
+    who: ProcessIdentity
+    takeover: bool = False
+    former: ProcessIdentity | None = None
+    environ: MutableMapping[str, str] = attrs.field(factory=lambda: os.environ)
+    node: Callable[[ProcessDependencies], str] = lambda _: ""
+    _notifier: Notifier = attrs.field(init=False)
+    # The whole mutable state: whether we serve, and whether a successor does.
+    _ready: bool = attrs.field(default=False, init=False)
+    _succeeded: bool = attrs.field(default=False, init=False)
+
+    @_notifier.default
+    def _make_notifier(self) -> Notifier:
+        return Notifier.of(self.environ)
+
+    async def run(self, world: ProcessDependencies) -> None:
+        """See ``Program``. It also ends when a successor has taken over and no request is active any more."""
+        estate = world.estate
+        receive(estate, self.environ)
+        place = handover_socket_directory(self.environ)
+        claim = await self._claim(place, world) if self.takeover else None
+        ready = trio.Event()
+        offer = Handover(self.who, estate, partial(self.node, world))
+        try:
+            # The process ends with the program, also after a crash.
+            async with trio.open_nursery() as program_nursery:
+
+                async def run() -> None:
+                    await self.program.run(attrs.evolve(world, on_ready=ready.set))
+                    program_nursery.cancel_scope.cancel()
+
+                async def follow() -> None:
+                    await ready.wait()
+                    if estate.opening is not None:
+                        estate.opening.set()
+                    if claim is not None:
+                        self._notifier.following()
+                        await claim.finish(self.who)
+                        program_nursery.start_soon(offer.run, place)
+                    estate.forget()
+                    self._ready = True
+                    tell_unclaimed(estate)
+                    self._notifier.ready()
+                    world.on_ready()
+
+                program_nursery.start_soon(self._notifier.keep_alive)
+                program_nursery.start_soon(run)
+                program_nursery.start_soon(follow)
+                if claim is None:
+                    program_nursery.start_soon(offer.run, place)
+                await offer.taken.wait()
+                self._succeeded = True
+                await self.program.hand_over(renamed=offer.renamed)
+                program_nursery.cancel_scope.cancel()
+        finally:
+            if claim is not None:
+                claim.channel.close()
+
+    async def _claim(self, place: Path, world: ProcessDependencies) -> Takeover | None:
+        # Loaded only by processes that replace another one.
+        from meshd.app.hot_restart.takeover import find
+
+        claim = await find(place, self.who)
+        if claim is None and self.former is not None:
+            claim = await find(place, self.former)
+        if claim is None:
+            logger.info("there is no process to take over from: starting normally", extra={"as": str(self.who)})
+            return None
+        world.estate.opening = trio.Event()
+        try:
+            await claim.take(world.estate)
+        except BaseException:
+            claim.channel.close()
+            raise
+        return claim
+
+    async def drain(self) -> None:
+        """See ``Program``."""
+        self._notifier.stopping()
+        await (self.program.hand_over() if self._succeeded else self.program.drain())
+
+    def reload(self) -> None:
+        """See ``Program``."""
+        if self._ready:
+            self._notifier.reloading()
+        self.program.reload()
+        if self._ready:
+            self._notifier.ready()

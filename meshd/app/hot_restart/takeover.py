@@ -1,0 +1,123 @@
+"""The new process's part of a hot restart: finds the running process, takes its sockets, and tells it to drain."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+
+import attrs
+import trio
+
+from meshd import __version__
+from meshd.app.hot_restart.protocol import (
+    PROTOCOL,
+    READY,
+    RENAMED,
+    TAKE,
+    Greeting,
+    HandedOverResources,
+    ProcessIdentity,
+    connect_running_processes,
+)
+from meshd.errors import ConnectionLost, StartError
+from meshd.net.handover import Channel, Message, TransferableResources, receive_sockets
+
+logger = logging.getLogger(__name__)
+
+SECONDS = 1.0
+PATIENCE = 10 * SECONDS
+"""Seconds for each message of the old process."""
+
+
+@attrs.frozen(eq=False)
+class Takeover:
+    """The running process. The owner of this object closes its channel."""
+
+    greeting: Greeting
+    channel: Channel
+
+    async def take(self, estate: TransferableResources) -> None:
+        """Add the sockets and files of the old process to ours. It continues to serve.
+
+        Raises:
+            StartError: the old process did not send them.
+        """
+        try:
+            with trio.fail_after(PATIENCE):
+                await self.channel.send(TAKE)
+                sockets = await receive_sockets(self.channel)
+                estate.receive(sockets)
+                message = await self.channel.receive() or Message(b"")
+                belongings = HandedOverResources.read(message.data)
+                estate.receive((), dict(zip(belongings.locks, message.descriptors, strict=True)))
+        except (ConnectionLost, trio.TooSlowError, ValueError) as error:
+            raise StartError(
+                f"--takeover: process {self.greeting.pid} did not hand over its sockets: {error}"
+            ) from error
+        estate.addresses = belongings.addresses
+        logger.info("taking over", extra={"from": self.greeting.pid, "sockets": len(sockets)})
+
+    async def finish(self, who: ProcessIdentity) -> None:
+        """Tell the old process that we serve as ``who``, so that it drains.
+
+        It never fails, because the old process may have ended already.
+        """
+        try:
+            with trio.move_on_after(PATIENCE):
+                renamed = self.greeting.unregisters and self.greeting.who != who
+                await self.channel.send(RENAMED if renamed else READY)
+                await self.channel.receive()
+        except ConnectionLost as error:
+            logger.info("the old process has already ended", extra={"reason": str(error)})
+        else:
+            logger.info("took over", extra={"from": self.greeting.pid})
+
+
+async def find(directory: Path, who: ProcessIdentity) -> Takeover | None:
+    """The running process with the name ``who``; None when there is none.
+
+    Raises:
+        StartError: there are several, or it cannot hand over to this one.
+    """
+    claims: list[Takeover] = []
+    for sock in connect_running_processes(directory):
+        channel = Channel(sock)
+        greeting = await greeting_of(channel)
+        if greeting is not None and greeting.who == who:
+            claims.append(Takeover(greeting, channel))
+        else:
+            channel.close()
+    problem = _problem(claims, who)
+    if problem:
+        for claim in claims:
+            claim.channel.close()
+        raise StartError(f"--takeover: {problem}")
+    return claims[0] if claims else None
+
+
+async def greeting_of(channel: Channel) -> Greeting | None:
+    """Read the greeting of a process; None when it does not come in time."""
+    try:
+        with trio.move_on_after(PATIENCE):
+            message = await channel.receive()
+            return None if message is None else Greeting.read(message.data)
+    except ConnectionLost:
+        pass
+    return None
+
+
+def _problem(claims: list[Takeover], who: ProcessIdentity) -> str:
+    if not claims:
+        return ""
+    if len(claims) > 1:
+        pids = ", ".join(str(claim.greeting.pid) for claim in claims)
+        return f"several processes run as {who} ({pids}): stop all but one, or give each one its own name"
+    greeting = claims[0].greeting
+    if greeting.protocol != PROTOCOL:
+        return (
+            f"process {greeting.pid} is meshd {greeting.release}, which cannot hand over to {__version__}:"
+            " stop it, then start this one"
+        )
+    if greeting.successor:
+        return f"another process is already taking over from {greeting.pid}: wait until it has finished, or stop it"
+    return ""

@@ -1,0 +1,151 @@
+"""Access to a Kubernetes API server: its address and credentials from a kubeconfig file, and the client's settings.
+
+A kubeconfig file with unsupported settings is rejected: a program that creates credentials (``exec``), and a server
+without verification.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import attrs
+
+from meshd.app.pem import read_pem
+from meshd.certs.tls.contexts import Credential
+from meshd.config.yaml.parser import parse
+from meshd.errors import ConfigError
+from meshd.net.clients import Limits, Service, Trust
+
+# Reads the address of a Kubernetes API server and the credential for it from a kubeconfig file.
+
+REFUSED = {
+    "exec": "programs that create credentials are not supported: use a token or a tokenFile",
+    "auth-provider": "auth-providers are not supported: use a token or a tokenFile",
+    "username": "passwords are not supported: use a token or a tokenFile",
+    "insecure-skip-tls-verify": "the server must be verified: give its certificate-authority",
+    "proxy-url": "proxies are not supported: give an address that can be reached directly",
+    "as": "impersonation is not supported: use a token of the account itself",
+}
+FILES = ("tokenFile", "client-certificate", "client-key")
+"""Fields that a kubeconfig from another machine cannot have.
+
+They would send a file of this machine to a server of its choice.
+"""
+
+
+@attrs.frozen
+class KubeAccess:
+    """An API server and a credential for it.
+
+    Files are read when they are needed, because their content is renewed.
+    """
+
+    server: str
+    authority: str | Path | None = None
+    """PEM text or a file with it; None for the CAs of the operating system."""
+    token: str | Path = attrs.field(default="", repr=False)
+    """A bearer token, or a file that holds it; "" for none."""
+    certificate: str | Path = ""
+    key: str | Path = attrs.field(default="", repr=False)
+    name: str = attrs.field(default="", eq=False)
+    """The name of the cluster in the kubeconfig."""
+
+
+def read_kubeconfig(text: str, beside: Path | None) -> KubeAccess:
+    """The access that the current context defines.
+
+    Args:
+        text: The content of the file.
+        beside: The directory for relative paths. None for a text from another machine, which must not name files.
+
+    Raises:
+        ConfigError: it is not valid.
+    """
+    parsed = parse(text)
+    if parsed.mistakes or len(parsed.trees) != 1 or not isinstance(parsed.trees[0].value, dict):
+        raise ConfigError("is not a kubeconfig: expected one YAML document with clusters, users and contexts")
+    config: dict[str, Any] = parsed.trees[0].value
+    context = _named(config, "contexts", config.get("current-context"), "context")
+    cluster = _named(config, "clusters", context.get("cluster"), "cluster")
+    user = _named(config, "users", context.get("user"), "user")
+    for field, why in REFUSED.items():
+        if cluster.get(field) or user.get(field):
+            raise ConfigError(why, path=field)
+    for field in FILES if beside is None else ():
+        if user.get(field):
+            raise ConfigError("a kubeconfig of another cluster cannot name files: include their content", path=field)
+    beside = beside or Path("/")
+    server = cluster.get("server")
+    if not isinstance(server, str) or not server.startswith("https://"):
+        raise ConfigError("expected https://HOST:PORT", path="server")
+    return KubeAccess(
+        server.rstrip("/"),
+        _either(cluster, "certificate-authority", beside) or None,
+        _text(user, "token") or _path(user, "tokenFile", beside),
+        _either(user, "client-certificate", beside),
+        _either(user, "client-key", beside),
+        str(context.get("cluster") or ""),
+    )
+
+
+def _named(config: Mapping[str, Any], listed: str, name: object, within: str) -> dict[str, Any]:
+    """The entry with this name in one of the file's lists."""
+    for each in config.get(listed) or ():
+        if isinstance(each, dict) and each.get("name") == name and isinstance(each.get(within), dict):
+            found: dict[str, Any] = each[within]
+            return found
+    raise ConfigError(f"there is no {within} {name!r:.80}", path=listed)
+
+
+def _either(fields: Mapping[str, Any], name: str, beside: Path) -> str | Path:
+    """Text in base64 (``NAME-data``), or a file."""
+    data = _text(fields, f"{name}-data")
+    if not data:
+        return _path(fields, name, beside)
+    try:
+        return base64.b64decode(data, validate=True).decode("ascii", "replace")
+    except binascii.Error as error:
+        raise ConfigError("is not base64", path=f"{name}-data") from error
+
+
+def _path(fields: Mapping[str, Any], name: str, beside: Path) -> str | Path:
+    found = _text(fields, name)
+    return beside / found if found else ""
+
+
+def _text(fields: Mapping[str, Any], name: str) -> str:
+    found = fields.get(name, "")
+    if not isinstance(found, str):
+        raise ConfigError("expected text", path=name)
+    return found
+
+
+# The client for a Kubernetes API server.
+
+
+def api_server(access: KubeAccess, limits: Limits) -> Service:
+    """The API server, with the current content of the files, because tokens and certificates are renewed.
+
+    Raises:
+        ConfigError: a file cannot be read.
+    """
+    try:
+        token = access.token.read_text().strip() if isinstance(access.token, Path) else access.token
+    except OSError as error:
+        raise ConfigError(f"{access.token} cannot be read: {error.strerror}") from error
+    credential = Credential(_pem(access.certificate), _pem(access.key)) if access.certificate else None
+    return Service(
+        f"the API server at {access.server}",
+        access.server,
+        headers=(("authorization", f"Bearer {token}"),) if token else (),
+        trust=Trust(access.authority, credential=credential),
+        limits=limits,
+    )
+
+
+def _pem(found: str | Path) -> str:
+    return read_pem(found) if isinstance(found, Path) else found

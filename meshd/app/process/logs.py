@@ -1,0 +1,114 @@
+"""Log lines on standard error, as text or as JSON: one line for each event."""
+
+from __future__ import annotations
+
+import json
+import logging
+import sys
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from functools import partial
+from typing import TextIO
+
+from meshd.app.process.signals import RedirectedStreams, survive_log_rotation
+from meshd.app.settings import Logging
+
+_STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime"}
+
+
+def fields(record: logging.LogRecord) -> dict[str, object]:
+    """The fields from ``extra``."""
+    return {key: value for key, value in vars(record).items() if key not in _STANDARD}
+
+
+def when(record: logging.LogRecord) -> str:
+    """RFC 3339, UTC, milliseconds."""
+    return datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def one_line(text: str) -> str:
+    """A message may contain text of an untrusted client. Line breaks and control characters are made visible."""
+    if text.isprintable():
+        return text
+    return "".join(each if each.isprintable() else each.encode("unicode_escape").decode() for each in text)
+
+
+class TextFormatter(logging.Formatter):
+    """``2026-11-23T08:00:00.000Z INFO message key=value`` (values with spaces in quotes)."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        pairs = "".join(f" {key}={self._value(value)}" for key, value in fields(record).items())
+        line = f"{when(record)} {record.levelname} {one_line(record.getMessage())}{pairs}"
+        # Only a bug of meshd is logged with a traceback.
+        return f"{line}\n{self.formatException(record.exc_info)}" if record.exc_info else line
+
+    @staticmethod
+    def _value(value: object) -> str:
+        text = one_line(str(value))
+        return json.dumps(text, ensure_ascii=False) if not text or " " in text or '"' in text else text
+
+
+class JsonFormatter(logging.Formatter):
+    """One JSON object per line: ``time``, ``level``, ``logger``, ``message``, then the fields."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        entry: dict[str, object] = {
+            "time": when(record),
+            "level": record.levelname.lower(),
+            "logger": record.name,
+            "message": record.getMessage(),
+        }
+        entry |= {key: value for key, value in fields(record).items() if key not in entry}
+        if record.exc_info:
+            entry["traceback"] = self.formatException(record.exc_info)
+        return json.dumps(entry, default=str)
+
+
+class LogHandler(logging.StreamHandler[TextIO]):
+    """Writes to standard error.
+
+    If that is a file, and another process has replaced it, the next line goes to the new file. So the workers of a
+    proxy follow their supervisor, which gets SIGUSR1.
+    """
+
+    def __init__(self, stream: TextIO | None = None) -> None:
+        super().__init__(stream or sys.stderr)
+        self._files = RedirectedStreams.of_process(() if stream else (2,))
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """See ``logging.Handler``."""
+        self._files.follow()
+        super().emit(record)
+
+
+def set_up(settings: Logging, stream: TextIO | None = None, *, always: Mapping[str, object] | None = None) -> None:
+    """Write the program's log to ``stream`` (stderr). Every line gets the fields of ``always``."""
+    survive_log_rotation()
+    handler = LogHandler(stream)
+    handler.setFormatter(JsonFormatter() if settings.format == "json" else TextFormatter())
+    handler.addFilter(partial(_add, dict(always or {})))
+    _CONFIGURATION.clear()
+    root = logging.getLogger()
+    root.handlers[:] = [handler]
+    root.setLevel(logging.WARNING)
+    set_level(settings.level)
+
+
+def set_level(level: str) -> None:
+    """Set the log level of meshd."""
+    logging.getLogger("meshd").setLevel(level.upper())
+
+
+def tell_configuration(version: str) -> None:
+    """Add the version of the current configuration to every line from now on."""
+    # `meshd proxy-status` and `meshd history` show the same version.
+    _CONFIGURATION["configuration"] = version[:12]
+
+
+_CONFIGURATION: dict[str, object] = {}
+"""The fields that ``_add`` adds to every line. A process has one log and one configuration."""
+
+
+def _add(always: dict[str, object], record: logging.LogRecord) -> bool:
+    vars(record).update(_CONFIGURATION | always)
+    return True

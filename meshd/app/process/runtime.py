@@ -1,0 +1,341 @@
+"""Runs a program as a long-running process: signals, event loop, timers, shutdown, and the listeners of its own servers.
+
+Everything else depends on the tasks in the nursery of a process, so a crash in it ends the process. The program runs
+until the first SIGTERM or SIGINT. Then it drains, and is cancelled afterwards. A second signal ends the process at
+once. SIGHUP makes the program read its configuration again, and SIGUSR1 makes it open its log files again
+(``signals.py``).
+"""
+
+from __future__ import annotations
+
+import errno
+import gc
+import logging
+import os
+import random
+import socket
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Protocol, TypeVar
+
+import attrs
+import trio
+
+from meshd.app.process import logs
+from meshd.app.process.signals import (
+    Effect,
+    RedirectedStreams,
+    effect_of,
+    handle_faults_and_timers,
+    handled_signals,
+    name_of,
+)
+from meshd.app.settings import Listening, Logging
+from meshd.attrs_bytecode_cache import BYTECODE
+from meshd.errors import MeshdError, StartError
+from meshd.net.abc import Listener, Network, Resolver
+from meshd.net.address import Address
+from meshd.net.dns.resolver import SystemResolver
+from meshd.net.handover import TransferableResources
+from meshd.net.network import open_socket_network
+from meshd.net.timers import Timers
+
+if TYPE_CHECKING:
+    # Only a proxy with a control plane needs this.
+    from meshd.certs.x509.keygen import KeyMaker
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+GC_THRESHOLD = 20_000
+"""The number of young objects that starts a garbage collection.
+
+Reference counting frees nearly all garbage of a request, and fewer collections save 3 to 4 % of the time (measured).
+"""
+PORTS_TRIED = 200
+"""How many ports to try when a default one is in use."""
+DEFAULT_PORTS = frozenset({15000, 15001, 15006, 15012, 15014, 15021, 15053, 15090})
+"""The default ports of other programs.
+
+A control plane that starts after ten sidecars must find its port free.
+"""
+OFFSET_ADVICE = " (for ports that never change, set --port-offset 1000 or MESHD_SIDECAR_PORT_OFFSET=1000)"
+OFFSET_ADVICE_FLAGS = frozenset({"inbound", "outbound"})
+"""Applications and firewalls depend on these two ports of a sidecar."""
+
+
+class Work(Protocol):
+    """Runs slow functions without blocking the event loop."""
+
+    def __call__(self, function: Callable[[], T], /) -> Awaitable[T]: ...
+
+
+async def in_thread(function: Callable[[], T], /) -> T:
+    """Run a function in a thread."""
+    return await trio.to_thread.run_sync(function)
+
+
+def listens(address: Address) -> bool:
+    """See ``net/linux.py``. It is loaded only when needed."""
+    from meshd.net.linux import listens as ask
+
+    return ask(address)
+
+
+@attrs.frozen
+class ProcessDependencies:
+    """The environment of a program: network, names, time, random numbers, keys, threads.
+
+    A program gets these as values and never uses the system directly. ``key_maker`` None means that a child process
+    creates keys, so that this process does not have to load the library for it.
+    """
+
+    network: Network
+    timers: Timers
+    rng: random.Random
+    wall_clock: Callable[[], float]
+    resolver: Resolver = attrs.field(factory=SystemResolver)
+    key_maker: KeyMaker | None = None
+    hostname: str = attrs.field(factory=socket.gethostname)
+    work: Work = in_thread
+    estate: TransferableResources = attrs.field(factory=TransferableResources)
+    """The sockets from a predecessor, and those for a successor."""
+    on_ready: Callable[[], None] = lambda: None
+    """The program calls it when it can accept traffic."""
+    on_loaded: Callable[[], None] = lambda: None
+    """A proxy in a mesh calls it before it accepts traffic, when all modules are loaded."""
+    listens: Callable[[Address], bool] = lambda _address: False
+    """Whether a program certainly listens at an address of this machine."""
+
+
+class Program(Protocol):
+    """The program of a process."""
+
+    async def run(self, world: ProcessDependencies) -> None:
+        """Run until cancelled.
+
+        Raises:
+            StartError: it cannot start, or cannot continue.
+        """
+        ...
+
+    async def drain(self) -> None:
+        """Accept nothing new, and let active requests finish. The program limits the time itself."""
+        ...
+
+    def reload(self) -> None:
+        """Read the configuration from files again, soon. If it is not valid, nothing changes.
+
+        Also open the log files again.
+        """
+        ...
+
+
+def run(program: Program, logging_settings: Logging) -> None:
+    """Run a program as this process.
+
+    Raises:
+        StartError: it cannot start as configured, or cannot continue.
+        ConfigError: its configuration is not valid.
+    """
+    logs.set_up(logging_settings)
+    handle_faults_and_timers()
+    freeze_loaded_objects()
+    try:
+        trio.run(_main, program, clock=MonotonicClock())
+    except BaseExceptionGroup as group:
+        if group.split(KeyboardInterrupt)[1] is None:
+            # Ctrl-C before the signal handlers exist.
+            raise KeyboardInterrupt from None
+        expected = expected_error(group)
+        if expected is None:
+            raise
+        raise expected from None
+
+
+class MonotonicClock(trio.abc.Clock):
+    """The clock of the system for Trio. A proxy reads it several times for each request.
+
+    Trio's own clock adds a random offset in a Python function, which takes three times as long.
+    """
+
+    current_time = staticmethod(time.monotonic)  # noqa: TID251 - this is the source of trio.current_time()
+
+    def start_clock(self) -> None:
+        """The clock always runs."""
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        """Seconds until the deadline."""
+        return deadline - self.current_time()
+
+
+def freeze_loaded_objects() -> None:
+    """Exclude all loaded objects from garbage collection, because they stay until the process ends."""
+    gc.freeze()
+    gc.set_threshold(GC_THRESHOLD, 20, 20)
+    gc.enable()
+
+
+def _collect_loaded() -> None:
+    """Free the garbage of loading modules, also among the excluded objects.
+
+    In a proxy with a control plane this takes some 50 ms and saves 2 MB.
+    """
+    gc.unfreeze()
+    gc.collect()
+    gc.freeze()
+
+
+def expected_error(group: BaseExceptionGroup[BaseException]) -> MeshdError | None:
+    """The first single exception, if all exceptions of the group are errors that we raise on purpose."""
+    leaves: list[BaseException] = list(group.exceptions)
+    found: list[MeshdError] = []
+    while leaves:
+        leaf = leaves.pop(0)
+        if isinstance(leaf, BaseExceptionGroup):
+            leaves[:0] = leaf.exceptions
+        elif isinstance(leaf, MeshdError):
+            found.append(leaf)
+        else:
+            return None
+    return next((error for error in found if isinstance(error, StartError)), found[0])
+
+
+async def _main(program: Program) -> None:
+    stop = trio.Event()
+    async with open_dependencies() as world, trio.open_nursery() as process_nursery:
+
+        async def run() -> None:
+            # A program may also end by itself (`/quitquitquit`).
+            await program.run(world)
+            process_nursery.cancel_scope.cancel()
+
+        # Both tasks run as long as the process. A crash of either ends it.
+        await process_nursery.start(_watch_signals, program, stop)
+        process_nursery.start_soon(run)
+        await stop.wait()
+        await program.drain()
+        process_nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def open_dependencies() -> AsyncIterator[ProcessDependencies]:
+    """The real environment: the kernel's sockets, trio's clock, the system's random numbers."""
+    timers = Timers()
+    estate = TransferableResources()
+    async with open_socket_network(estate=estate) as network, trio.open_nursery() as ground_nursery:
+        # All other parts need the timers, so their crash ends the process.
+        ground_nursery.start_soon(timers.run)
+        # This is the only place that reads the system time. All other parts get it as an argument.
+        wall_clock = time.time  # noqa: TID251
+        try:
+            rng = random.Random(os.urandom(16))
+            yield ProcessDependencies(
+                network,
+                timers,
+                rng,
+                wall_clock,
+                estate=estate,
+                on_ready=BYTECODE.keep,
+                on_loaded=_collect_loaded,
+                listens=listens,
+            )
+        finally:
+            estate.close()
+        ground_nursery.cancel_scope.cancel()
+
+
+async def _watch_signals(
+    program: Program, stop: trio.Event, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+) -> None:
+    streams = RedirectedStreams.of_process()
+    with trio.open_signal_receiver(*handled_signals()) as signals:
+        task_status.started()
+        async for number in signals:
+            extra = {"signal": name_of(number)}
+            match effect_of(number):
+                case Effect.RELOAD:
+                    streams.reopen()
+                    logger.info("reading the configuration again", extra=extra)
+                    program.reload()
+                case Effect.REOPEN:
+                    streams.reopen()
+                    logger.info("opening the log files again", extra=extra)
+                    # A program opens its log files again when it reads its configuration again.
+                    program.reload()
+                case Effect.NONE:
+                    logger.warning("this signal has no effect", extra=extra)
+                case Effect.LIMIT if not stop.is_set():
+                    logger.error("stopping: the limit for processor time is reached (ulimit -t)", extra=extra)
+                    stop.set()
+                case Effect.STOP if not stop.is_set():
+                    logger.info("stopping", extra=extra)
+                    stop.set()
+                case Effect.STOP | Effect.END:
+                    # After a second signal, the process must not wait for anything.
+                    logger.warning("stopping at once", extra=extra)
+                    os._exit(128 + number)
+
+
+def listen(world: ProcessDependencies, listening: Listening, what: str) -> Listener | None:
+    """Bind a listener for one of our own servers, not for the traffic of the mesh.
+
+    Args:
+        world: The network, and the sockets from a predecessor.
+        listening: The address. If it is only a default, a socket of systemd, the address of a predecessor, or the
+            next free port may replace it.
+        what: The name of the flag, for messages: ``admin``.
+
+    Raises:
+        StartError: the requested address is not available (exit code 78).
+    """
+    address = listening.address
+    if address is None:
+        return None
+    assigned = world.estate.assigned.get(what)
+    if assigned is not None and not listening.asked:
+        listening, address = Listening(assigned, asked=True), assigned
+    own = {each.port for name, each in world.estate.named.items() if name != what}
+    candidates = _candidates(listening, address, world.estate.addresses.get(what), own)
+    for candidate in candidates:
+        try:
+            listener = world.network.listen(candidate)
+        except OSError as error:
+            if error.errno == errno.EADDRINUSE and candidate != candidates[-1]:
+                continue
+            raise StartError(f"--{what} {candidate}: {_why(error, fixed=listening.fixed)}") from error
+        if address.port not in (0, listener.address.port):
+            advice = OFFSET_ADVICE if what in OFFSET_ADVICE_FLAGS else ""
+            logger.warning("port %d is in use; %s listens at %s%s", address.port, what, listener.address, advice)
+        world.estate.named[what] = listener.address
+        return listener
+    raise AssertionError("the loop ends by return or raise")
+
+
+def _candidates(listening: Listening, address: Address, before: Address | None, own: Collection[int]) -> list[Address]:
+    """The addresses to try, in order.
+
+    ``own``: ports that this process uses at other addresses for other purposes.
+    """
+    if (listening.asked or listening.fixed) and address.port:
+        return [address]
+    tries = PORTS_TRIED if address.port else 1
+    ports = range(address.port, min(address.port + tries, 65536))
+    # The kernel would allow the same port twice in one process, on loopback and on all interfaces. Clients could not
+    # distinguish them.
+    avoided = DEFAULT_PORTS - {address.port} | set(own)
+    found = [Address(address.host, port) for port in ports if port not in avoided] or [address]
+    return found if before is None or before.host != address.host else [before, *found]
+
+
+def _why(error: OSError, *, fixed: bool) -> str:
+    reason = (error.strerror or str(error)).lower()
+    if error.errno == errno.EADDRINUSE and fixed:
+        return f"{reason}; each proxy on a machine needs its own --port-offset, for example 1000, 2000 or 3000"
+    if error.errno == errno.EADDRINUSE:
+        return f"{reason}; stop the program that listens there, or use another port (0 selects a free one)"
+    if error.errno == errno.EACCES:
+        return f"{reason}; ports below 1024 need root or CAP_NET_BIND_SERVICE"
+    return reason

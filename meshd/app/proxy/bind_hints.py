@@ -1,0 +1,73 @@
+"""The reasons why ``--bind SERVICE:PORT=ADDR`` has no effect, with the services or ports that exist. Pure.
+
+Only sidecars with such a mistake load this module.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from difflib import get_close_matches
+from typing import Final
+
+import attrs
+
+from meshd.app.proxy.binds import names_of_service
+from meshd.app.settings import ServiceBind
+from meshd.protocol.snapshot.cluster import Cluster
+from meshd.protocol.snapshot.root import Snapshot
+
+MOST_NAMED: Final = 10
+MOST_SIMILAR: Final = 3
+
+
+@attrs.frozen
+class BindMistake:
+    """Why a bind leads nowhere."""
+
+    bind: ServiceBind
+    ports: frozenset[int]
+    """The ports of its service; empty if the service does not exist."""
+    message: str
+
+
+def bind_mistakes(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> Iterator[BindMistake]:
+    """The mistake in each of these binds, which have no destination in the snapshot."""
+    own = snapshot.telemetry.node.namespace
+    ports: dict[str, set[int]] = {}
+    called: dict[str, set[int]] = {}
+    for cluster in snapshot.clusters:
+        if cluster.port and not cluster.subset and cluster.name.startswith("outbound|"):
+            ports.setdefault(_short_name(cluster, own), set()).add(cluster.port)
+            for name in names_of_service(cluster):
+                called.setdefault(name, set()).add(cluster.port)
+    for bind in binds:
+        wanted = bind.host.lower()
+        # db-0.db is one workload of a headless service.
+        there = called.get(wanted) or called.get(wanted.partition(".")[2]) if "." in wanted else called.get(wanted)
+        message = (
+            f"--bind {bind.host}:{bind.port}={bind.address}: {_reason(bind, there, ports)}; connections to it fail"
+        )
+        yield BindMistake(bind, frozenset(there or ()), message)
+
+
+def _reason(bind: ServiceBind, there: set[int] | None, services: dict[str, set[int]]) -> str:
+    if there:
+        have = ", ".join(map(str, sorted(there)))
+        return f"the service {bind.host} has no port {bind.port}, but the port{'s' * (len(there) > 1)} {have}"
+    unknown = f"the mesh has no service {bind.host}"
+    if not services:
+        return f"{unknown}, and no other service that this sidecar can call"
+    similar = get_close_matches(bind.host.lower(), services, n=MOST_SIMILAR)
+    if similar:
+        return f"{unknown}; similar names are {', '.join(similar)}"
+    more = ", ..." if len(services) > MOST_NAMED else ""
+    return f"{unknown}; the services are {', '.join(sorted(services)[:MOST_NAMED])}{more}"
+
+
+def _short_name(cluster: Cluster, own_namespace: str) -> str:
+    """The shortest name with which this sidecar can call a service."""
+    if not cluster.service_name or not cluster.service.startswith(f"{cluster.service_name}."):
+        return cluster.service
+    if cluster.service_namespace == own_namespace:
+        return cluster.service_name
+    return f"{cluster.service_name}.{cluster.service_namespace}"

@@ -1,0 +1,122 @@
+"""``--bind SERVICE:PORT=ADDR``: adds listeners on local ports, each for one service of the mesh. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+import attrs
+
+from meshd.app.settings import ServiceBind
+from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
+from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, HttpManager, Listener, TcpProxy
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.route import RouteTable, VirtualHost
+
+NOWHERE = "BlackHoleCluster"
+HTTP = FilterChainMatch(transport_protocol="raw_buffer", application_protocols=("http/1.1", "h2c"))
+
+
+def listener_name(bind: ServiceBind) -> str:
+    """The name of a listener, as in ``bind_reviews_9080``."""
+    return f"bind_{bind.host}_{bind.port}"
+
+
+def with_binds(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> Snapshot:
+    """The snapshot with a listener for each bind.
+
+    Requests for an unknown service get status 404, and the connection is closed.
+    """
+    binds = tuple(binds)
+    alone = {made.name: (made, group) for bind in binds for made, group in _workload(snapshot, bind)}
+    if alone:
+        clusters, groups = zip(*alone.values(), strict=True)
+        snapshot = attrs.evolve(snapshot, clusters=snapshot.clusters + clusters, endpoints=snapshot.endpoints + groups)
+    added = tuple(_listener(snapshot, bind) for bind in binds)
+    return attrs.evolve(snapshot, listeners=snapshot.listeners + added) if added else snapshot
+
+
+def without_destination(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> tuple[ServiceBind, ...]:
+    """The binds whose service does not exist, or does not have the port. ``snapshot`` has the listeners of all binds."""
+    nowhere = {
+        listener.name
+        for listener in snapshot.listeners
+        if all(chain.tcp is not None and chain.tcp.clusters == ((NOWHERE, 1),) for chain in listener.every_chain)
+    }
+    return tuple(bind for bind in binds if listener_name(bind) in nowhere)
+
+
+def _workload(snapshot: Snapshot, bind: ServiceBind) -> Iterator[tuple[Cluster, EndpointGroup]]:
+    """A cluster for one workload of a headless service, as in ``db-0.db``.
+
+    A TCP client cannot name a workload later.
+    """
+    workload, _, service = bind.host.lower().partition(".")
+    whole = _cluster(snapshot, attrs.evolve(bind, host=service)) if _cluster(snapshot, bind) is None else None
+    if whole is not None and whole.headless:
+        name = f"outbound|{whole.port}||{workload}.{whole.service}"
+        members = (each for group in snapshot.endpoints if group.cluster == whole.name for each in group.endpoints)
+        yield (
+            attrs.evolve(whole, name=name, service_name=f"{workload}.{whole.service_name}", headless=False),
+            EndpointGroup(name, tuple(each for each in members if each.hostname == workload)),
+        )
+
+
+def _listener(snapshot: Snapshot, bind: ServiceBind) -> Listener:
+    name = listener_name(bind)
+    cluster = _cluster(snapshot, bind)
+    http = _http_chain(snapshot, bind)
+    rest = _tcp_chain(snapshot, cluster, name)
+    if http is None or cluster is None or not cluster.client_protocol:
+        return Listener(name, bind.port, Direction.OUTBOUND, (http or rest,))
+    # The protocol is unknown, so it is detected from the first bytes.
+    return Listener(name, bind.port, Direction.OUTBOUND, (attrs.evolve(http, match=HTTP),), default_chain=rest)
+
+
+def _http_chain(snapshot: Snapshot, bind: ServiceBind) -> FilterChain | None:
+    for table in snapshot.route_tables:
+        host = _virtual_host(table, bind) if table.name == str(bind.port) else None
+        if host is not None:
+            manager = HttpManager(route_table=table.name, virtual_host=host.name)
+            return FilterChain(listener_name(bind), http=manager)
+    return None
+
+
+def _virtual_host(table: RouteTable, bind: ServiceBind) -> VirtualHost | None:
+    wanted = bind.host.lower()
+    return next((host for host in table.virtual_hosts if wanted in host.domains), None)
+
+
+def _cluster(snapshot: Snapshot, bind: ServiceBind) -> Cluster | None:
+    """The service's own cluster. A short name first means a service in the same namespace."""
+    wanted = bind.host.lower()
+    found = [
+        cluster
+        for cluster in snapshot.clusters
+        if cluster.port == bind.port
+        and not cluster.subset
+        and cluster.name.startswith("outbound|")
+        and wanted in names_of_service(cluster)
+    ]
+    own = snapshot.telemetry.node.namespace
+    return next((each for each in found if each.service_namespace == own), found[0] if found else None)
+
+
+def names_of_service(cluster: Cluster) -> tuple[str, ...]:
+    """The accepted names of a service, or of one of its workloads, whose cluster has the full name."""
+    short = cluster.service_name
+    return (cluster.service, short, f"{short}.{cluster.service_namespace}", cluster.name.rpartition("|")[2])
+
+
+def _tcp_chain(snapshot: Snapshot, cluster: Cluster | None, name: str) -> FilterChain:
+    leads_to = NOWHERE if cluster is None else cluster.name
+    return FilterChain(name, tcp=_rule_for(snapshot, leads_to) or TcpProxy(((leads_to, 1),)))
+
+
+def _rule_for(snapshot: Snapshot, cluster: str) -> TcpProxy | None:
+    """The destination of captured connections for a service, according to its ``tcp`` rules.
+
+    Their filter chain has the name of the cluster.
+    """
+    chains = (chain for listener in snapshot.listeners for chain in listener.every_chain if chain.name == cluster)
+    return next((chain.tcp for chain in chains if chain.tcp is not None), None)

@@ -1,0 +1,57 @@
+"""Counts the kinds of a proxy's calls as soon as the control plane wants them. Until then, it costs nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING
+
+from meshd.telemetry.observers import Observer, ObserverContext, Reader
+
+if TYPE_CHECKING:
+    from meshd.exchange import Exchange
+    from meshd.protocol.messages.calls import ComparedNames, RecordedCalls
+    from meshd.telemetry.calls.counter import CallCounter
+
+
+class OnDemandCallCounter:
+    """Created with the engine that handles the traffic, or before it.
+
+    Args:
+        wall_clock: Seconds since the epoch.
+    """
+
+    def __init__(self, wall_clock: Callable[[], float]) -> None:
+        self._wall_clock = wall_clock
+        # The whole mutable state: the counter, once the control plane wants the kinds of calls.
+        self._counter: CallCounter | None = None
+
+    @property
+    def observer(self) -> Observer:
+        """The observer for the engine, see ``ProxyDependencies``."""
+        return Observer("call-kinds", self._observe)
+
+    def want(self, names: ComparedNames | None) -> None:
+        """Begin to count. ``names``: what to record of requests; None to end."""
+        if self._counter is None:
+            if names is None:
+                return
+            # Other control planes do not want them, and a sidecar loads only what it uses.
+            from meshd.telemetry.calls.counter import CallCounter
+
+            self._counter = CallCounter(self._wall_clock)
+        self._counter.want(names)
+
+    def take(self) -> tuple[RecordedCalls, ...]:
+        """The calls since the last time."""
+        return self._counter.take() if self._counter is not None else ()
+
+    def _observe(self, context: ObserverContext) -> Reader:
+        counting: Reader | None = None
+
+        def observe(exchanges: Iterator[Exchange], now: float) -> None:
+            nonlocal counting
+            if self._counter is not None:
+                counting = counting or self._counter.observe(context)
+                counting.read(exchanges, now)
+
+        return Reader(observe)

@@ -1,0 +1,203 @@
+"""Orders the certificates of a gateway with configuration from files (``--acme``), and adds them to its snapshots."""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import attrs
+import trio
+
+from meshd import __version__
+from meshd.app.process.runtime import ProcessDependencies
+from meshd.app.proxy.sources.abc import Apply
+from meshd.app.settings import AcmeSettings, GatewaySettings
+from meshd.certs.acme.jws import ExternalAccount
+from meshd.certs.acme.messages import HTTP, TLS_ALPN
+from meshd.certs.acme.orders import Authority
+from meshd.certs.acme.renewer import AutomaticCertificates, CertificateMetrics, Customer
+from meshd.certs.acme.snapshot import hosts_without_certificate, serves_plain_http, with_additions
+from meshd.certs.acme.storage import StateFiles
+from meshd.certs.spiffe.svid import IdentitySource, Secret
+from meshd.errors import ConfigError
+from meshd.net.clients import ClientContext, Trust
+from meshd.protocol.snapshot.limits import Allowance, Ask, Lease
+from meshd.protocol.snapshot.root import ACME_CERTIFICATE, Snapshot
+from meshd.proxy.admin.server import Action, Page
+from meshd.telemetry.metrics.prometheus import Registry
+
+if TYPE_CHECKING:
+    from meshd.app.proxy.program import Proxy
+    from meshd.app.proxy.sources.files import StaticFeed
+
+logger = logging.getLogger(__name__)
+
+CERTIFICATES_PAGE = "/acme"
+"""The page of the admin interface with the state of each host."""
+
+
+def create_certificates(
+    settings: AcmeSettings, state: Path, world: ProcessDependencies, registry: Callable[[], Registry]
+) -> AutomaticCertificates:
+    """Create the automatic certificates of a process.
+
+    Args:
+        settings: The authority and the account.
+        state: The state directory of the process.
+        world: The process.
+        registry: Returns its metrics, which exist after the start.
+    """
+    context = ClientContext(world.network, world.resolver, world.timers, world.rng, world.wall_clock)
+    authority = Authority(settings.directory, context, Trust(roots=settings.roots), f"meshd/{__version__}")
+    external = ExternalAccount(settings.external_id, settings.external_key) if settings.external_id else None
+    files = StateFiles(state, settings.directory)
+    customer = Customer(settings.email, external)
+    return AutomaticCertificates(authority, files, customer, context, lambda: CertificateMetrics(registry()))
+
+
+@attrs.frozen(eq=False)
+class WithCertificates(Mapping[str, Secret]):
+    """The secrets of the configuration, and the automatic certificates."""
+
+    others: Mapping[str, Secret]
+    certificates: AutomaticCertificates
+
+    def __getitem__(self, name: str) -> Secret:
+        if not name.startswith(ACME_CERTIFICATE):
+            return self.others[name]
+        found = self.certificates.secret(name)
+        if found is None:
+            raise KeyError(name)
+        return found
+
+    def __iter__(self) -> Iterator[str]:
+        yield from self.others
+        yield from self.certificates.names()
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
+
+
+@attrs.define(eq=False)
+class SnapshotCertificates:
+    """Applies snapshots with the current certificates and challenges.
+
+    ``redirect``: whether port 80 may redirect to HTTPS. This is False after another program had the port.
+    """
+
+    certificates: AutomaticCertificates
+    apply_snapshot: Apply
+    settled: Callable[[], Awaitable[None]]
+    """Waits until all workers run the last snapshot."""
+    with_envoy: bool = False
+    """An Envoy handles the traffic. It cannot answer HTTP-01."""
+    # The rest of the mutable state: the last compiled snapshot.
+    _compiled: Snapshot | None = attrs.field(default=None, init=False)
+    _redirect: bool = attrs.field(default=True, init=False)
+
+    def apply(self, snapshot: Snapshot) -> None:
+        """Run a compiled snapshot from now on.
+
+        Raises:
+            ConfigError: it cannot run; the old one continues.
+        """
+        self.certificates.want(hosts_without_certificate(snapshot))
+        self._run(snapshot)
+        self._compiled = snapshot
+
+    def _run(self, snapshot: Snapshot) -> None:
+        try:
+            self._apply(snapshot, redirect=self._redirect)
+        except ConfigError as error:
+            if not self._redirect or not isinstance(error.__cause__, OSError):
+                raise
+            # Port 80 may belong to another program. The gateway then works without the redirect.
+            self._apply(snapshot, redirect=False)
+            self._redirect = False
+            logger.warning("port 80 does not redirect to HTTPS: %s", error)
+
+    def _apply(self, snapshot: Snapshot, *, redirect: bool) -> None:
+        whole = with_additions(snapshot, attrs.evolve(self.certificates.additions, redirect=redirect))
+        self.certificates.kinds = (TLS_ALPN, HTTP) if serves_plain_http(whole) and not self.with_envoy else (TLS_ALPN,)
+        self.apply_snapshot(whole)
+
+    async def publish(self) -> None:
+        """Apply the last snapshot again, with the changed certificates and challenges."""
+        if self._compiled is not None:
+            try:
+                self._run(self._compiled)
+            except ConfigError as error:
+                logger.error("the changed certificates are not in use yet: %s", error)  # noqa: TRY400 - no bug
+        await self.settled()
+
+
+def _page(certificates: AutomaticCertificates) -> Page:
+    return Page(json.dumps({"certificates": certificates.rows()}).encode(), content_type="application/json")
+
+
+def create_additions(
+    settings: GatewaySettings, state: Path, world: ProcessDependencies, proxy: Proxy
+) -> SnapshotCertificates:
+    """Create the automatic certificates of a gateway, and its page for `meshd cert list`."""
+    assert settings.acme is not None
+    certificates = create_certificates(settings.acme, state, world, proxy.registry)
+    proxy.pages = {**proxy.pages, CERTIFICATES_PAGE: Action(lambda _: _page(certificates))}
+    additions = SnapshotCertificates(certificates, proxy.apply, proxy.wait_settled, with_envoy=bool(settings.envoy))
+    certificates.publish = additions.publish
+    return additions
+
+
+@attrs.frozen(eq=False)
+class FeedWithCertificates:
+    """The snapshots from files, with automatic certificates (a ``Feed``)."""
+
+    files: StaticFeed
+    certificates: AutomaticCertificates
+    wait_ready: Callable[[], Awaitable[None]]
+    """Waits until the proxy accepts connections, which an authority needs."""
+
+    @property
+    def secrets(self) -> Mapping[str, Secret]:
+        """See ``Feed``."""
+        return WithCertificates(self.files.secrets, self.certificates)
+
+    @property
+    def identity(self) -> IdentitySource:
+        """See ``Feed``."""
+        return self.files.identity
+
+    def begin(self) -> None:
+        """See ``Feed``."""
+        self.files.begin()
+
+    async def run(self) -> None:
+        """See ``Feed``."""
+        # Both run until the proxy ends.
+        async with trio.open_nursery() as feed_nursery:
+            feed_nursery.start_soon(self.files.run)
+            await self.wait_ready()
+            await self.certificates.run()
+
+    def waiting_for(self) -> str:
+        """See ``Feed``."""
+        return self.files.waiting_for()
+
+    def reload(self) -> None:
+        """See ``Feed``. Failed orders are tried again."""
+        self.files.reload()
+        self.certificates.try_again()
+
+    async def leave(self) -> None:
+        """See ``Feed``."""
+        await self.files.leave()
+
+    def close(self) -> None:
+        """See ``Feed``."""
+        self.files.close()
+
+    async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:
+        """See ``Feed``."""
+        return await self.files.ask(allowance, asks)

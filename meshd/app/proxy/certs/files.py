@@ -1,0 +1,127 @@
+"""Certificates of gateways from files that a Gateway names.
+
+Every proxy loads this module, so it does not import the mesh model.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import attrs
+
+from meshd.app.pem import read_pem
+from meshd.certs.spiffe.svid import Secret
+from meshd.certs.storage import SecretMaterial
+from meshd.errors import IdentityError
+from meshd.protocol.snapshot.root import FILE_CERTIFICATE, FILE_LISTS, FILE_ROOT
+
+if TYPE_CHECKING:
+    from meshd.certs.tls.contexts import TlsContexts
+
+logger = logging.getLogger(__name__)
+
+
+Check = Callable[[SecretMaterial], str]
+"""Returns why certificates cannot be used, "" if they can."""
+
+
+@attrs.frozen
+class _ReadFiles:
+    stamp: tuple[tuple[int, int, int], ...]
+    """The time, size and number of each file."""
+    material: SecretMaterial
+
+
+@attrs.frozen(eq=False)
+class WithFiles(Mapping[str, Secret]):
+    """Adds the secrets that name files of this machine to others. Changed files are read again.
+
+    A certificate and its key are two files, and other programs replace them one after the other. As long as the new
+    files cannot be used together, the last valid ones continue.
+    """
+
+    others: Mapping[str, Secret]
+    check: Check = lambda _: ""
+    _read: dict[str, _ReadFiles] = attrs.field(factory=dict, init=False)
+    _waiting: set[str] = attrs.field(factory=set, init=False)
+    """The secrets whose new files cannot be used yet."""
+
+    def __getitem__(self, name: str) -> Secret:
+        if not name.startswith((FILE_CERTIFICATE, FILE_ROOT, FILE_LISTS)):
+            return self.others[name]
+        # Each handshake calls this, and ``Path`` would need more time than the system calls.
+        paths = name.partition(":")[2].split("~")
+        known = self._read.get(name)
+        try:
+            stamp = tuple(map(_stamp, paths))
+            if known is not None and known.stamp == stamp:
+                return known.material
+            material = _material(name, [read_pem(Path(path)) for path in paths])
+        except OSError as error:
+            if known is None:
+                raise KeyError(name) from error
+            self._keep(name, paths, f"{error.filename}: {(error.strerror or str(error)).lower()}")
+            return known.material
+        problem = self.check(material) if known is not None else ""
+        if known is not None and problem and not self.check(known.material):
+            self._keep(name, paths, problem)
+            material = known.material
+        elif name in self._waiting:
+            self._waiting.discard(name)
+            logger.info("the new certificate files are in use", extra={"files": _listed(paths)})
+        self._read[name] = _ReadFiles(stamp, material)
+        return material
+
+    def _keep(self, name: str, paths: list[str], problem: str) -> None:
+        """Log once that the last valid files continue."""
+        if name not in self._waiting:
+            self._waiting.add(name)
+            logger.warning(
+                "the new certificate files cannot be used, so the proxy continues with the previous ones until all files fit: %s",
+                problem,
+                extra={"files": _listed(paths)},
+            )
+
+    def __iter__(self) -> Iterator[str]:
+        return iter((*self.others, *self._read))
+
+    def __len__(self) -> int:
+        return len(self.others) + len(self._read)
+
+
+def _stamp(path: str) -> tuple[int, int, int]:
+    found = os.stat(path)  # noqa: PTH116 - see ``__getitem__``
+    return found.st_mtime_ns, found.st_size, found.st_ino
+
+
+def _listed(paths: list[str]) -> str:
+    return ",".join(paths)
+
+
+def problem_of(contexts: TlsContexts, material: SecretMaterial) -> str:
+    """Why the content of certificate files cannot be used, "" if it can."""
+    if material.certificate_pem or material.key_pem:
+        from meshd.certs.tls.contexts import Credential
+
+        return contexts.fault_of(Credential(material.certificate_pem, material.key_pem))
+    if material.ca_pem:
+        return contexts.fault_of_roots(material.ca_pem)
+    from meshd.certs.x509.crl import read_lists
+
+    try:
+        read_lists(material.crl_pem)
+    except IdentityError as error:
+        return str(error)
+    return "" if material.crl_pem else "the file is empty"
+
+
+def _material(name: str, texts: list[str]) -> SecretMaterial:
+    if name.startswith(FILE_CERTIFICATE):
+        return SecretMaterial(name, "", *texts)
+    if name.startswith(FILE_ROOT):
+        return SecretMaterial(name, "", ca_pem=texts[0])
+    return SecretMaterial(name, "", crl_pem=texts[0])

@@ -1,0 +1,58 @@
+"""The metric for the end of the certificates that a proxy serves to clients outside the mesh.
+
+Only proxies that serve such certificates load this module.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from meshd.certs.x509.parser import certificates_of
+from meshd.errors import IdentityError
+from meshd.protocol.snapshot.root import ACME_CERTIFICATE, ACME_CHALLENGE, FILE_CERTIFICATE
+from meshd.telemetry.metrics.prometheus import Registry
+
+
+class ServedCertificateMetrics:
+    """One series for each served certificate. Its value is read again for each page, so it follows renewed files."""
+
+    def __init__(self, registry: Registry, chain_of: Callable[[str], str]) -> None:
+        """``chain_of`` returns the PEM text for the name of a certificate, or ""."""
+        self._chain_of = chain_of
+        self._expiry = registry.gauge(
+            "meshd_served_certificate_expiry_timestamp_seconds",
+            "When a certificate for clients outside the mesh expires, in seconds since the epoch. 0 if it is missing.",
+            ("certificate",),
+        )
+
+    def adopt(self, names: Sequence[str]) -> None:
+        """The proxy now serves the certificates with these names (``Snapshot.served_certificates``)."""
+        # Only the authority sees the certificate of a challenge, and only for some seconds.
+        served = {shown_name(each): each for each in names if not each.startswith(ACME_CHALLENGE)}
+        self._expiry.forget(lambda labels: labels[0] not in served)
+        for shown, name in served.items():
+            self._expiry.labels(shown).follow(partial(self._read, name))
+
+    def _read(self, name: str) -> float:
+        return first_expiry(self._chain_of(name))
+
+
+def shown_name(name: str) -> str:
+    """The name for operators: the path of a file, ``NAMESPACE/NAME`` of a Secret, or the host of an ACME certificate."""
+    if name.startswith(FILE_CERTIFICATE):
+        return name.removeprefix(FILE_CERTIFICATE).partition("~")[0]
+    return name.removeprefix(ACME_CERTIFICATE).rpartition("://")[2]
+
+
+def first_expiry(chain: str) -> float:
+    """When the first certificate of a chain expires, in seconds since the epoch; 0 if there is none.
+
+    A root does not count, because clients use their own copy.
+    """
+    try:
+        found = [fields for _, fields in certificates_of(chain)]
+    except (IdentityError, ValueError):
+        return 0.0
+    below_root = [each for each in found if each.subject != each.issuer] or found
+    return min((each.not_after for each in below_root), default=0.0)

@@ -1,0 +1,77 @@
+"""Reports the certificates that a proxy serves from files of its machine to the control plane.
+
+Only proxies whose snapshot names such files load this module.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+
+import attrs
+import trio
+
+from meshd.protocol.messages.certs import (
+    CERTIFICATES_HEADER,
+    LONGEST_NAME,
+    LONGEST_PROBLEM,
+    MOST_CERTIFICATES,
+    MOST_CHAINS,
+    FileCertificate,
+    FileCertificates,
+)
+from meshd.protocol.messages.proxy import write
+from meshd.protocol.snapshot.listener import DownstreamTls
+from meshd.protocol.snapshot.root import FILE_CERTIFICATE, Snapshot
+from meshd.proxy.tls.abc import TlsSide
+
+AGAIN = 10.0
+"""Seconds after which the files are examined again. Polls may be more frequent."""
+
+
+@attrs.define(eq=False)
+class FileCertificateReport:
+    """The report of one proxy."""
+
+    _tls: TlsSide
+    # The whole mutable state: the last report, the snapshot to which it belongs, and its end (trio's clock).
+    _headers: tuple[tuple[bytes, bytes], ...] = attrs.field(default=(), init=False)
+    _of: Snapshot | None = attrs.field(default=None, init=False)
+    _until: float = attrs.field(default=0.0, init=False)
+
+    def headers(self, snapshot: Snapshot) -> tuple[tuple[bytes, bytes], ...]:
+        """The headers for a request to the control plane; empty if the snapshot names no such files."""
+        now = trio.current_time()
+        if snapshot is not self._of or now >= self._until:
+            found = file_certificates(snapshot, self._tls)
+            self._headers = ((CERTIFICATES_HEADER, write(found)),) if found.rows else ()
+            self._of, self._until = snapshot, now + AGAIN
+        return self._headers
+
+
+def file_certificates(snapshot: Snapshot, tls: TlsSide) -> FileCertificates:
+    """The certificates from files in the listeners of a snapshot."""
+    named = tuple(_named(snapshot))
+    rows, room = [], MOST_CHAINS
+    for name, settings in islice(named, MOST_CERTIFICATES):
+        chain = tls.chain(name)
+        if len(chain) > room:
+            chain = ""
+        room -= len(chain)
+        rows.append(FileCertificate(name, chain, _one_line(tls.examine(settings))))
+    return FileCertificates(tuple(rows), max(0, len(named) - MOST_CERTIFICATES))
+
+
+def _named(snapshot: Snapshot) -> Iterator[tuple[str, DownstreamTls]]:
+    """Each certificate once, with settings that have only this certificate."""
+    seen: set[str] = set()
+    for listener in snapshot.listeners:
+        for chain in listener.every_chain:
+            for name in () if chain.tls is None else (chain.tls.certificate, *chain.tls.certificates):
+                if name.startswith(FILE_CERTIFICATE) and len(name) <= LONGEST_NAME and name not in seen:
+                    seen.add(name)
+                    yield name, DownstreamTls(certificate=name, validation="")
+
+
+def _one_line(text: str) -> str:
+    return "".join(each if each.isprintable() else "?" for each in text[:LONGEST_PROBLEM])

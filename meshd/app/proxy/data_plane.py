@@ -1,0 +1,140 @@
+"""Selects what carries a proxy's traffic: its own engine, several workers, or an Envoy."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Protocol
+
+import trio
+
+from meshd.app.process.runtime import ProcessDependencies
+from meshd.app.settings import ProxySettings
+from meshd.net.abc import Network
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.admin.server import Action, Page, Query
+from meshd.proxy.engine import Engine
+from meshd.proxy.limits import Readiness
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from meshd.app.proxy.sources.abc import Feed
+    from meshd.protocol.messages.calls import ComparedNames, RecordedCalls
+
+
+class DataPlane(Protocol):
+    """The common interface of the processes that carry a proxy's traffic instead of its engine.
+
+    A data plane runs, drains and reports its readiness like an engine. The proxy's engine checks configurations.
+    """
+
+    @property
+    def count(self) -> int:
+        """The number of processes or threads for traffic; 0 while it is not known."""
+        ...
+
+    @property
+    def ready(self) -> Readiness:
+        """See ``Engine``."""
+        ...
+
+    def pack(self, snapshot: Snapshot) -> Any:
+        """Encode a snapshot.
+
+        Raises:
+            ConfigError: it cannot be encoded; nothing has changed.
+        """
+        ...
+
+    def adopt(self, snapshot: Snapshot, packed: Any) -> None:
+        """Run a snapshot that the engine has accepted."""
+        ...
+
+    async def wait_done(self) -> None:
+        """Wait until the last adopted snapshot runs, but not longer than a limit."""
+        ...
+
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Handle traffic until cancelled.
+
+        Raises:
+            StartError: it cannot start.
+        """
+        ...
+
+    def expect_end(self) -> None:
+        """The proxy is about to stop."""
+        ...
+
+    async def drain(self) -> None:
+        """See ``Engine``."""
+        ...
+
+    async def hand_over(self) -> None:
+        """See ``Engine``."""
+        ...
+
+    def set_level(self, level: str) -> None:
+        """Set the log level."""
+        ...
+
+    def reopen_logs(self) -> None:
+        """The log files were renamed: open them again."""
+        ...
+
+    def pages(self) -> dict[str, Action]:
+        """Admin pages that the data plane serves, not the engine."""
+        ...
+
+    def count_calls(self, names: ComparedNames | None) -> None:
+        """See ``Proxy``."""
+        ...
+
+    async def kinds_of_calls(self) -> Sequence[RecordedCalls]:
+        """See ``Proxy``."""
+        ...
+
+    async def requests(self, query: Query) -> Page:
+        """The recorded requests; see ``Admin.requests``."""
+        ...
+
+
+def network_of(settings: ProxySettings, world: ProcessDependencies) -> Network:
+    """The network on which a proxy listens for its data plane.
+
+    Raises:
+        StartError: this system does not support it.
+    """
+    if settings.envoy:
+        from meshd.app.envoy.ports import HeldNetwork
+
+        return HeldNetwork(world.estate)
+    from meshd.app.workers.supervisor import share
+
+    return share(world.estate, settings.workers)
+
+
+def create_data_plane(
+    settings: ProxySettings, engine: Engine, world: ProcessDependencies, feed: Feed, *, network: Network, most: int
+) -> DataPlane:
+    """The data plane of a proxy. It has not started yet.
+
+    Args:
+        settings: The proxy's settings.
+        engine: Checks configurations.
+        world: The environment of the process.
+        feed: Has the certificates.
+        network: The result of ``network_of``.
+        most: The maximum number of processes or threads.
+
+    Raises:
+        StartError: it is not available.
+    """
+    if settings.envoy:
+        from meshd.app.envoy.supervisor import create_envoy as hire_envoy
+
+        return hire_envoy(settings, most, engine, world, feed)
+    from meshd.app.workers.sockets import SharedNetwork
+    from meshd.app.workers.supervisor import create_workers as hire_workers
+
+    assert isinstance(network, SharedNetwork)
+    return hire_workers(settings, most, engine, network, feed)

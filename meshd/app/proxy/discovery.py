@@ -1,0 +1,205 @@
+"""Finds the control plane and the node agent of a proxy: from its flags, on this machine, or from its last run."""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from glob import escape
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar
+
+import attrs
+
+from meshd.app.process.runtime import ProcessDependencies
+from meshd.app.settings import ControlAccess, ProxySettings
+from meshd.app.state import AGENTS_SOCKET, CONTROL, JOINED, MACHINES_SOCKET, read_control, state_home
+from meshd.control import discovery
+from meshd.errors import IdentityError, StartError
+from meshd.net.address import is_loopback
+from meshd.net.network import SocketNetwork
+
+if TYPE_CHECKING:
+    from meshd.app.proxy.identity import NodeAgentIdentity
+    from meshd.proxy.agent.settings import NodeAgentSocket
+
+logger = logging.getLogger(__name__)
+
+S = TypeVar("S", bound=ProxySettings)
+
+
+def find_control(
+    access: ControlAccess, environ: Mapping[str, str], wall_clock: Callable[[], float]
+) -> ControlAccess | None:
+    """The control plane of the flags, or this user's own on this machine; None when there is neither.
+
+    Raises:
+        StartError: the given roots can never verify it.
+    """
+    if access.trust_bundle:
+        _check_roots(access.trust_bundle, wall_clock())
+    if access.url and (access.token or access.trust_bundle or access.ca_hash or access.identity):
+        return access
+    found = discovery.find(discovery.runtime_directory(environ))
+    if found is None or (access.url and not _is_same(access, ControlAccess(found.url))):
+        return access if access.url else None
+    logger.info("found a control plane on this machine", extra={"control": found.url})
+    return ControlAccess(found.url, found.secret, found.bundle)
+
+
+def find_local_token(access: ControlAccess, environ: Mapping[str, str]) -> str:
+    """The join token of this user's own control plane on this machine, if ``access`` means this one; else ""."""
+    found = discovery.find(discovery.runtime_directory(environ))
+    return found.secret if found is not None and _is_same(access, ControlAccess(found.url)) else ""
+
+
+def _is_same(named: ControlAccess, own: ControlAccess) -> bool:
+    """Whether the flags name this user's own control plane on this machine. It then needs no credential."""
+    one, other = named.addresses[0], own.addresses[0]
+    here = is_loopback(one.host) and is_loopback(other.host)
+    return len(named.addresses) == 1 and one.port == other.port and (here or one.host == other.host)
+
+
+def has_joined(environ: Mapping[str, str]) -> bool:
+    """Whether this user has run ``meshd join`` on this machine."""
+    try:
+        return (state_home(environ) / JOINED).is_dir()
+    except OSError:
+        # This user may not read the home directory, as with `setpriv` or `sudo -u`.
+        return False
+
+
+def with_joined(settings: S, environ: Mapping[str, str]) -> S:
+    """See ``identity_sources.with_joined``, which is loaded only on machines that have joined."""
+    if not has_joined(environ):
+        return settings
+    from meshd.app.proxy import identity
+
+    return identity.with_joined(settings, environ)
+
+
+def find_agent(environ: Mapping[str, str]) -> str:
+    """The socket of this machine's agent; "" when there is none.
+
+    ``SPIFFE_ENDPOINT_SOCKET`` has its address for every program (SPIFFE Workload Endpoint, section 4). TCP addresses
+    are not used, because they do not prove the identity of a client.
+    """
+    if said := environ.get("SPIFFE_ENDPOINT_SOCKET"):
+        from urllib.parse import urlsplit
+
+        parts = urlsplit(said)
+        return parts.path if parts.scheme == "unix" and not parts.netloc and parts.path.startswith("/") else ""
+    # Only this user and root can create a socket in these two places.
+    for path in (discovery.runtime_directory(environ) / AGENTS_SOCKET, MACHINES_SOCKET):
+        with suppress(OSError):  # This user may not open the directory.
+            if path.is_socket():
+                return str(path)
+    return ""
+
+
+def find_identity_agent(settings: ProxySettings, world: ProcessDependencies) -> NodeAgentSocket | None:
+    """This machine's agent, which may have an identity for a proxy without a token; None when there is none."""
+    path = "" if settings.control.token else find_agent(os.environ)
+    if not path or not isinstance(world.network, SocketNetwork):
+        return None
+    # Only for machines with an agent.
+    from meshd.net.unix import connect_unix
+    from meshd.proxy.agent.settings import NodeAgentSocket
+
+    named = bool(settings.workload.service_account)
+    return NodeAgentSocket(path, partial(connect_unix, world.network, path), world.timers, named=named)
+
+
+def find_agent_identity(
+    settings: ProxySettings, service_account: str, world: ProcessDependencies
+) -> NodeAgentIdentity | None:
+    """The source of an identity for a proxy with configuration from files; None when this machine has no agent."""
+    lender = find_identity_agent(settings, world)
+    if lender is None:
+        return None
+    from meshd.app.proxy.identity import NodeAgentIdentity
+
+    return NodeAgentIdentity(lender, settings.workload.namespace, service_account, world)
+
+
+def _check_roots(bundle: str, now: float) -> None:
+    try:
+        from meshd.certs.x509.parser import fault_of_roots
+
+        why = fault_of_roots(bundle, now)
+    except (IdentityError, ValueError) as error:
+        why = str(error)
+    if why:
+        raise StartError(f"--trust-bundle is not valid: {why}")
+
+
+def recall_control(state: Path) -> ControlAccess | None:
+    """The control plane of this proxy's last run.
+
+    A proxy does not leave its mesh when the control plane does not respond. Otherwise it would run without policies
+    and mutual TLS.
+
+    Raises:
+        StartError: there was one, but its address cannot be read.
+    """
+    access = read_control(state)
+    if access is not None:
+        logger.warning(
+            "no control plane on this machine; this proxy belongs to one and waits for it (to leave the mesh, remove the state)",
+            extra={"control": access.url, "state": str(state)},
+        )
+    return access
+
+
+def needs_local_token(settings: ProxySettings, access: ControlAccess, state: Path, world: ProcessDependencies) -> bool:
+    """Whether a proxy has no valid certificate, and only a control plane on this machine can issue one.
+
+    A proxy may have stopped before its first certificate, or for longer than its certificate was valid.
+    """
+    if not is_loopback(access.addresses[0].host) or find_identity_agent(settings, world) is not None:
+        return False
+    from meshd.app.proxy.identity import has_valid_identity
+
+    return not has_valid_identity(state, world.wall_clock())
+
+
+@attrs.frozen
+class JoinedState:
+    """The state directory of a proxy that has joined a mesh, and the URL of its control plane."""
+
+    state: Path
+    control: str
+
+
+def find_joined_state(state: Path, environ: Mapping[str, str]) -> JoinedState | None:
+    """The state of any proxy of this user that has joined a mesh; None without one.
+
+    A new sidecar on such a machine must not become a plain proxy, because the control plane may only be stopped.
+    """
+    places = [find_sibling_state(state)]
+    with suppress(OSError):
+        places += sorted(file.parent for file in state_home(environ).glob(f"*/*/{CONTROL}"))
+    for place in filter(None, places):
+        with suppress(StartError):
+            if (access := read_control(place)) is not None:
+                return JoinedState(place, access.url)
+    return None
+
+
+def find_sibling_state(state: Path) -> Path | None:
+    """The state of a similar proxy with another port that belongs to a control plane; None without one.
+
+    When a default port is in use, the proxy takes the next one, and the name of the state directory contains the
+    port. If it starts at another port while the control plane is not available, it must not become a plain proxy.
+    """
+    name, dot, port = state.name.rpartition(".")
+    if not (dot and port.isdigit()):
+        return None
+    try:
+        return next(
+            (each for each in sorted(state.parent.glob(f"{escape(name)}.*")) if (each / CONTROL).exists()), None
+        )
+    except OSError:
+        return None

@@ -1,0 +1,217 @@
+"""Identities that a proxy can start with: those that ``meshd join`` stored, and those of the node agent.
+
+Each stored identity has a directory in the format of a proxy's state directory, so that a proxy can start with its
+content. Afterwards the proxy renews its certificate itself.
+
+A proxy with configuration from files has no control plane. Only the node agent of its machine can provide its
+identity.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
+from typing import Any, NoReturn, TypeVar
+
+import attrs
+
+from meshd.app.process.runtime import ProcessDependencies
+from meshd.app.settings import ControlAccess, ProxySettings, SidecarSettings, Workload
+from meshd.app.state import JOINED, read_control, state_home
+from meshd.certs import files as certs_files
+from meshd.certs.spiffe.id import SpiffeId
+from meshd.certs.storage import IDENTITY, JOINED_WITH
+from meshd.certs.x509.keygen import ChildKeyMaker
+from meshd.control import discovery
+from meshd.errors import IdentityError, StartError
+from meshd.net.address import Address
+from meshd.proxy.agent.client import ControlPlaneConnectionStatus
+from meshd.proxy.agent.enrolment import IdentityHolder
+from meshd.proxy.agent.settings import AgentConfig, NodeAgentSocket
+from meshd.proxy.agent.settings import AgentDependencies as AgentWorld
+from meshd.proxy.agent.workload_api import WorkloadApiClient
+
+# The control plane and the identities that ``meshd join`` has stored for the proxies of this user.
+
+logger = logging.getLogger(__name__)
+
+S = TypeVar("S", bound=ProxySettings)
+
+
+@attrs.frozen
+class Joined:
+    """An identity of this machine, and its control plane."""
+
+    access: ControlAccess
+    spiffe: SpiffeId
+
+
+def directory_of(spiffe: SpiffeId, environ: Mapping[str, str]) -> Path:
+    """The directory of an identity. An identity with the same name from another mesh is replaced."""
+    return state_home(environ) / JOINED / f"{spiffe.namespace}.{spiffe.service_account}"
+
+
+def with_joined(settings: S, environ: Mapping[str, str]) -> S:
+    """A proxy's settings, completed with the data that ``meshd join`` has stored.
+
+    Flags for a control plane or files take precedence, and so does a control plane of this user on this machine.
+
+    Raises:
+        StartError: this machine has joined, but not with the identity that this proxy needs.
+    """
+    if settings.control.url or settings.config or discovery.find(discovery.runtime_directory(environ)) is not None:
+        return settings
+    known = tuple(_all(environ))
+    if not known:
+        return settings
+    found = _choose(known, settings.workload)
+    if found is None:
+        names = ", ".join(f"{each.spiffe.namespace}/{each.spiffe.service_account}" for each in known)
+        asked = settings.workload
+        account = asked.service_account or asked.service or "NAME"
+        raise StartError(
+            f"this machine has joined as {names}, not as {asked.namespace}/{account}: run `meshd token create --namespace "
+            f"{asked.namespace} --service-account {account}` on the control plane's machine, and here the `meshd join` that it prints"
+        )
+    account = found.spiffe.service_account
+    serves = isinstance(settings, SidecarSettings) and settings.upstream is not None and account != "default"
+    workload = attrs.evolve(
+        settings.workload,
+        namespace=found.spiffe.namespace,
+        service_account=account,
+        service=settings.workload.service or (account if serves else ""),
+    )
+    return attrs.evolve(settings, control=found.access, workload=workload)
+
+
+def _choose(known: tuple[Joined, ...], workload: Workload) -> Joined | None:
+    """The first identity of a proxy.
+
+    It is the one that its flags name, else the one with the name of its service, else the last one.
+    """
+    if workload.namespace != Workload().namespace:
+        known = tuple(each for each in known if each.spiffe.namespace == workload.namespace)
+    accounts = {each.spiffe.service_account: each for each in reversed(known)}
+    if workload.service_account:
+        return accounts.get(workload.service_account)
+    return accounts.get(workload.service) or next(iter(known), None)
+
+
+def _all(environ: Mapping[str, str]) -> Iterator[Joined]:
+    """All stored identities, the last one first."""
+    files = (state_home(environ) / JOINED).glob(f"*/{IDENTITY}")
+    for file in sorted(files, key=lambda each: -each.stat().st_mtime):
+        access, identity = read_control(file.parent), _read(file.parent)
+        if access is not None and identity is not None:
+            yield Joined(attrs.evolve(access, identity=file.parent), SpiffeId.parse(identity["spiffe_id"]))
+
+
+def seed_proxy_identity(access: ControlAccess, state: Path, now: float) -> None:
+    """Give a proxy its first identity, unless it already has a valid one of this control plane.
+
+    The certificate of ``meshd join`` is valid for one day, but other proxies of this user renew theirs. The newest
+    one is used.
+    """
+    assert access.identity is not None
+    first = _read(access.identity)
+    if first is None:
+        return
+    own, before = _read(state), read_control(state)
+    known = before is not None and before.url == access.url
+    if known and own is not None and _is_good(own, first, now):
+        return
+    others = (each for each in state.parent.glob("*") if each != state and _is_of(each, access))
+    found = {place: identity for place in (access.identity, *others) if (identity := _read(place)) is not None}
+    good = [place for place, identity in found.items() if _is_good(identity, first, now)]
+    if not good:
+        return
+    best = max(good, key=lambda place: float(found[place]["not_after"]))
+    certs_files.ensure_directory(state)
+    for name in (IDENTITY, JOINED_WITH):
+        if (data := certs_files.read(best / name)) is not None:
+            certs_files.write(state / name, data)
+
+
+def seed_for_control_flag(
+    access: ControlAccess, workload: Workload, state: Path, now: float, environ: Mapping[str, str]
+) -> None:
+    """Give the identity from ``meshd join`` to a proxy that has ``--control`` and no valid certificate.
+
+    The identity must have the proxy's name and one of the addresses of the flag. With another address, it can belong
+    to another mesh.
+    """
+    if has_valid_identity(state, now):
+        return
+    known = tuple(_all(environ))
+    for each in known:
+        named = (each.spiffe.namespace, each.spiffe.service_account) == (workload.namespace, workload.service_account)
+        if named and not set(each.access.addresses).isdisjoint(access.addresses):
+            seed_proxy_identity(attrs.evolve(access, identity=each.access.identity), state, now)
+            return
+    if known:
+        logger.warning(
+            "`meshd join` stored no identity for %s/%s at %s, only for %s; to use a stored identity, "
+            "remove --control or its variable, for example MESHD_SIDECAR_CONTROL",
+            workload.namespace,
+            workload.service_account,
+            access.url,
+            ", ".join(f"{each.spiffe.namespace}/{each.spiffe.service_account} at {each.access.url}" for each in known),
+        )
+
+
+def has_valid_identity(state: Path, now: float) -> bool:
+    """Whether a proxy has stored a certificate that has not expired."""
+    found = _read(state)
+    return found is not None and float(found["not_after"]) > now
+
+
+def _is_of(place: Path, access: ControlAccess) -> bool:
+    try:
+        known = read_control(place)
+    except StartError:
+        return False
+    return known is not None and known.url == access.url
+
+
+def _is_good(identity: Mapping[str, Any], like: Mapping[str, Any], now: float) -> bool:
+    return bool(identity["spiffe_id"] == like["spiffe_id"] and identity["not_after"] > now)
+
+
+def _read(place: Path) -> dict[str, Any] | None:
+    """The needed fields of a stored identity; None when there is none, or it cannot be read."""
+    try:
+        found = json.loads(certs_files.read(place / IDENTITY) or b"null")
+        SpiffeId.parse(found["spiffe_id"])
+        float(found["not_after"])
+    except (OSError, ValueError, TypeError, KeyError, RecursionError, IdentityError):
+        return None
+    return dict(found)
+
+
+# The identity of a proxy with configuration from files.
+
+
+@attrs.frozen(eq=False)
+class NodeAgentIdentity:
+    """Gets the identity for a proxy. Created by its role, run by its feed."""
+
+    lender: NodeAgentSocket
+    namespace: str
+    service_account: str
+    world: ProcessDependencies
+    identity: IdentityHolder = attrs.field(factory=IdentityHolder)
+
+    async def run(self, begun: Callable[[], None]) -> NoReturn:
+        """Get an identity, without a time limit, and renew it.
+
+        ``begun`` is called when the first one is available.
+        """
+        world = self.world
+        config = AgentConfig(Address("", 0), "", self.namespace, self.service_account)
+        outside = AgentWorld(world.network, world.resolver, world.rng, ChildKeyMaker(), world.wall_clock)
+        lending = WorkloadApiClient(self.lender, config, outside, self.identity)
+        await lending.begin(ControlPlaneConnectionStatus(config, outside))
+        begun()
+        await lending.run()

@@ -1,0 +1,116 @@
+"""Responds with 503 at the ports that a proxy has bound, but that its configuration does not use yet.
+
+A proxy binds some ports before it has a configuration. The kernel accepts connections there, and clients would wait
+without a limit. The first configuration usually arrives at once, so the connections first wait in the kernel for a
+short time, and then reach the engine as usual.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from meshd.exchange import REASON_HEADER
+from meshd.net.abc import Connection, Listener
+from meshd.net.address import Address
+from meshd.net.http.abc import ServerStream
+from meshd.net.http.handler import Drain
+from meshd.net.http.headers import Headers, ResponseHead
+from meshd.net.http.server import serve_connection
+from meshd.net.timers import Timers
+
+SECONDS: Final = 1.0
+WAIT: Final = 3 * SECONDS
+"""The time between the binding of a port and the first 503. A new sidecar joins its mesh in about one second."""
+CONNECTION_TIME: Final = 2 * SECONDS
+"""The longest life of a connection. Clients of other protocols may wait for the server to send first."""
+CONNECTIONS: Final = 100
+"""The maximum number of connections, as for the admin server."""
+FLAG: Final = "NC"
+
+
+class IdlePorts:
+    """Created by a proxy, which runs it as long as it gets configurations.
+
+    Args:
+        reserved: The bound listeners. The engine removes those that it uses.
+        reason: Returns the explanation for clients; "" for none.
+        timers: Enforces the timeouts of HTTP.
+        acceptors: Returns the listeners with which this process can accept the connections of a reserved one.
+    """
+
+    def __init__(
+        self,
+        reserved: Mapping[Address, Listener],
+        reason: Callable[[], str],
+        timers: Timers,
+        acceptors: Callable[[Listener], Sequence[Listener]] = lambda listener: (listener,),
+    ) -> None:
+        self._reserved = reserved
+        self._reason = reason
+        self._timers = timers
+        self._acceptors = acceptors
+        # All mutable state: the scope of the accepting tasks, when each port begins to respond, and the number of
+        # connections.
+        self._accepting = trio.CancelScope()
+        self._due: dict[Address, float] = {}
+        self._open = 0
+        self._stopped = False
+
+    def interrupt(self) -> None:
+        """Call this before the reserved listeners change, without a checkpoint in between."""
+        self._accepting.cancel()
+
+    def stop(self) -> None:
+        """Accept no more connections, because another process may own the ports now."""
+        self._stopped = True
+        self.interrupt()
+
+    async def run(self) -> None:
+        """Respond until ``stop``."""
+        # A connection handles its own errors. It continues while the listeners change.
+        async with trio.open_nursery() as connection_nursery:
+            while not self._stopped:
+                due = trio.current_time() + WAIT
+                self._due = {address: self._due.get(address, due) for address in self._reserved}
+                async with trio.open_nursery() as listener_nursery:
+                    self._accepting = listener_nursery.cancel_scope
+                    for address, reserved in self._reserved.items():
+                        for listener in self._acceptors(reserved):
+                            listener_nursery.start_soon(self._accept, listener, self._due[address], connection_nursery)
+                    await trio.sleep_forever()
+
+    async def _accept(self, listener: Listener, due: float, connection_nursery: trio.Nursery) -> None:
+        await trio.sleep_until(due)
+        with suppress(trio.ClosedResourceError):
+            while True:
+                # A waiting connection is accepted without a checkpoint, and may belong to the engine by now.
+                await trio.lowlevel.checkpoint()
+                connection = await listener.accept()
+                if self._open < CONNECTIONS:
+                    self._open += 1
+                    connection_nursery.start_soon(self._serve, connection)
+                else:
+                    connection.close()
+
+    async def _serve(self, connection: Connection) -> None:
+        # The client must send its next request on a new connection, which may reach the engine.
+        drain = Drain()
+        drain.announce()
+        try:
+            with trio.move_on_after(CONNECTION_TIME), suppress(OSError):
+                await serve_connection(connection, self._respond, timers=self._timers, accept_http_10=True, drain=drain)
+        finally:
+            connection.close()
+            self._open -= 1
+
+    async def _respond(self, stream: ServerStream) -> None:
+        reason = " ".join(self._reason().split())
+        body = f"{reason or 'Service Unavailable'}\n".encode()
+        header = (f"{FLAG}; {reason}" if reason else FLAG).encode("ascii", "replace")
+        headers = Headers.of([(b"content-type", b"text/plain; charset=utf-8"), (REASON_HEADER, header)])
+        head = ResponseHead(503, headers, length=len(body))
+        await stream.respond(head, b"" if stream.request.method == b"HEAD" else body, end=True)

@@ -1,0 +1,80 @@
+"""The kubelet's probes that the sidecar sends to the application, as read from ``--app-probes``.
+
+Injection changes their paths to ``/app-health/CONTAINER/KIND`` at the sidecar's health port. The flag
+``--app-probes`` has the original probes (``app/proxy/sidecar.py``). Source of the format and the paths:
+Istio's ``pkg/kube/inject/app_probe.go`` (``ISTIO_KUBE_APP_PROBERS``). Pure.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from typing import TYPE_CHECKING, Any, Final
+
+import attrs
+
+from meshd.errors import ConfigError
+
+if TYPE_CHECKING:
+    from meshd.protocol.snapshot.root import Probe
+
+PREFIX: Final = "/app-health/"
+HOOKS: Final = ("/prestopz", "/poststartz")
+"""The ends of the paths of lifecycle hooks. They have no time limit."""
+HEADERS: Final = (("User-Agent", "kube-probe/meshd"), ("Accept", "*/*"))
+"""The kubelet's default headers. Applications recognize probes by the first one."""
+MOST: Final = 300
+"""Maximum number of probes. A pod has a few containers, each with at most five."""
+
+
+@attrs.frozen
+class AppProbes:
+    """The probes by path."""
+
+    by_path: tuple[tuple[str, Probe], ...] = ()
+
+
+def parse(text: str) -> AppProbes:
+    """Parse ``{"/app-health/web/readyz": {"httpGet": {"port": 8080, "path": "/"}, "timeoutSeconds": 1}}``.
+
+    Raises:
+        ConfigError: it is not valid.
+    """
+    try:
+        found = json.loads(text)
+    except (ValueError, RecursionError) as error:
+        raise ConfigError(f"is not JSON: {error}") from error
+    if not isinstance(found, dict) or len(found) > MOST:
+        raise ConfigError(f"expected a JSON object with at most {MOST} probes, by their paths")
+    return AppProbes(tuple((path, _probe(path, value)) for path, value in sorted(found.items())))
+
+
+def _probe(path: str, value: Any) -> Probe:
+    # One-shot commands load this module for the settings. They do not need the snapshot's modules.
+    from meshd.protocol.snapshot.root import Probe
+
+    if not path.startswith(PREFIX) or not isinstance(value, dict):
+        raise ConfigError(f"expected a probe below {PREFIX}", path=path[:200])
+    timeout = value.get("timeoutSeconds") or 1
+    get, socket, grpc = (value.get(name) for name in ("httpGet", "tcpSocket", "grpc"))
+    asked: dict[str, Any] = next((each for each in (get, socket, grpc) if isinstance(each, dict)), {})
+    if not asked or not isinstance(timeout, int | float):
+        raise ConfigError("expected httpGet, tcpSocket or grpc, and timeoutSeconds", path=path[:200])
+    port, host = asked.get("port"), str(asked.get("host") or "")
+    if not isinstance(port, int) or not 0 < port < 65536:
+        raise ConfigError(f"{port!r} is not a port", path=path[:200])
+    if path.endswith(HOOKS):
+        timeout = math.inf
+    if asked is socket:
+        return Probe("tcp", host, port, timeout=float(timeout))
+    if asked is grpc:
+        return Probe("grpc", host, port, service=str(asked.get("service") or ""), timeout=float(timeout))
+    way = "https" if str(asked.get("scheme") or "").upper() == "HTTPS" else "http"
+    headers = tuple(
+        (str(each.get("name")), str(each.get("value") or ""))
+        for each in asked.get("httpHeaders") or ()
+        if isinstance(each, dict)
+    )
+    own = {name.lower() for name, _ in headers}
+    headers += tuple(each for each in HEADERS if each[0].lower() not in own)
+    return Probe(way, host, port, str(asked.get("path") or "/"), headers, timeout=float(timeout))

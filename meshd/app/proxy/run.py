@@ -1,0 +1,203 @@
+"""``meshd run``: a sidecar that starts the application beside it and stops with it.
+
+The application starts when the mesh is ready. To stop, the sidecar first signs off, so that callers avoid it. Then
+the application finishes its requests, while it can still use the mesh. The sidecar ends last. When the application
+ends by itself, the sidecar ends, too.
+
+Standard output belongs to the application. All output of meshd, with its access log, goes to standard error.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+
+import attrs
+import trio
+
+from meshd.app.process import runtime
+from meshd.app.process.children import die_with_parent, wait_ended
+from meshd.app.process.runtime import ProcessDependencies
+from meshd.app.proxy.sidecar import Sidecar, make
+from meshd.app.settings import SidecarSettings
+from meshd.errors import StartError
+from meshd.net.address import Address
+
+logger = logging.getLogger(__name__)
+
+SECONDS = 1.0
+NEWS = 1.5 * SECONDS
+"""Seconds until callers avoid this workload. A change reaches a thousand proxies within about one second."""
+COMING = 10 * SECONDS
+"""Seconds for an application to start listening, before a warning is logged."""
+STDOUT, STDERR = 1, 2
+"""File descriptors."""
+NOT_FOUND = 127
+"""The exit code of shells for this case."""
+SIGNALLED = 128
+OWN = "MESHD_"
+"""The prefix of the sidecar's own variables.
+
+The application does not get them, because they may contain join tokens.
+"""
+NEAR = ("localhost", "127.0.0.1", "::1")
+
+
+@attrs.define(eq=False)
+class ApplicationRunner:
+    """A ``Program`` with a sidecar and its application."""
+
+    sidecar: Sidecar
+    command: Sequence[str]
+    patience: float
+    """Seconds for the application to end after SIGTERM."""
+    environ: Mapping[str, str]
+    news: float = NEWS
+    """Seconds between signing off and the SIGTERM for the application."""
+    stdout: int | None = None
+    """The descriptor for the application's standard output; None: that of this process."""
+    code: int = SIGNALLED + signal.SIGTERM
+    """The exit code of the application, as a shell reports it. The default is for an application that never started."""
+    # The rest of the mutable state: the application's process, whether it has ended, and whether it should end.
+    _child: subprocess.Popen[bytes] | None = attrs.field(default=None, init=False)
+    _ended: trio.Event = attrs.field(factory=trio.Event, init=False)
+    _stopping: bool = attrs.field(default=False, init=False)
+
+    async def run(self, world: ProcessDependencies) -> None:
+        """See ``Program``. It ends when the application has ended."""
+        ready = trio.Event()
+
+        def on_ready() -> None:
+            ready.set()
+            world.on_ready()
+
+        try:
+            # When one of them ends, the other must end, too.
+            async with trio.open_nursery() as family_nursery:
+
+                async def serve() -> None:
+                    await self.sidecar.program.run(attrs.evolve(world, on_ready=on_ready))
+                    family_nursery.cancel_scope.cancel()
+
+                family_nursery.start_soon(serve)
+                await ready.wait()
+                if not self._stopping:
+                    self._child = self._start()
+                    family_nursery.start_soon(self._wonder)
+                    self.code = shell_exit_code(await wait_ended(self._child))
+                    self._ended.set()
+                if not self._stopping:
+                    logger.info("the application has ended", extra={"code": self.code})
+                    await self.sidecar.program.drain()
+                    family_nursery.cancel_scope.cancel()
+        finally:
+            if self._child is not None and self._child.poll() is None:
+                self._child.kill()
+                self._child.wait()
+
+    async def drain(self) -> None:
+        """See ``Program``."""
+        self._stopping = True
+        child = self._child
+        if child is not None and child.poll() is None:
+            await self.sidecar.proxy.leave()
+            # Ctrl-C in a terminal also reaches the application, and it ends at once.
+            with trio.move_on_after(self.news):
+                await self._ended.wait()
+            child.terminate()
+            with trio.move_on_after(self.patience):
+                await self._ended.wait()
+            if child.poll() is None:
+                logger.warning("the application does not end: it is killed", extra={"after": self.patience})
+                child.kill()
+        await self.sidecar.program.drain()
+
+    def reload(self) -> None:
+        """See ``Program``."""
+        self.sidecar.program.reload()
+
+    def _start(self) -> subprocess.Popen[bytes]:
+        logger.info("starting the application", extra={"command": self.command[0]})
+        outbound = self.sidecar.role.outbound
+        try:
+            # trio's function does not work here: see ``die_with_parent``.
+            return subprocess.Popen(  # noqa: S603 - the user's own command line
+                self.command,
+                env=environment(self.environ, outbound),
+                stdout=self.stdout,
+                preexec_fn=die_with_parent(signal.SIGTERM),  # noqa: PLW1509 - one system call
+            )
+        except OSError as error:
+            raise StartError(f"{self.command[0]} cannot be run: {error.strerror}", exit_code=NOT_FOUND - 1) from error
+
+    async def _wonder(self) -> None:
+        application = self.sidecar.role.application
+        if application is None:
+            return
+        await trio.sleep(COMING)
+        application.expected = False
+        if application.trouble:
+            logger.warning("the application runs, but %s: check the port of --upstream", application.trouble)
+
+
+def environment(inherited: Mapping[str, str], outbound: Address) -> dict[str, str]:
+    """The application's environment.
+
+    With its proxy variables, most HTTP clients reach the services of the mesh by name.
+    """
+    own = {name: value for name, value in inherited.items() if not name.startswith(OWN)}
+    if "http_proxy" in own or "HTTP_PROXY" in own:
+        return own
+    near = ",".join(dict.fromkeys(filter(None, (*own.get("no_proxy", own.get("NO_PROXY", "")).split(","), *NEAR))))
+    url = f"http://{outbound}"
+    return own | {"http_proxy": url, "HTTP_PROXY": url, "no_proxy": near, "NO_PROXY": near}
+
+
+def shell_exit_code(code: int) -> int:
+    """The exit code as shells report it: above 128 after a signal."""
+    return code if code >= 0 else SIGNALLED - code
+
+
+def run(settings: SidecarSettings, command: Sequence[str]) -> int:
+    """Run a sidecar and its application until one of them ends, or a signal stops both.
+
+    Returns:
+        The application's exit code.
+
+    Raises:
+        StartError: the program does not exist, or the sidecar cannot start.
+    """
+    if shutil.which(command[0]) is None:
+        mend = "; remove the quotes around the command, or use a shell: sh -c '...'" if " " in command[0] else ""
+        raise StartError(f"{command[0]}: there is no such program{mend}", exit_code=NOT_FOUND)
+    sidecar = make(settings)
+    if sidecar.role.application is not None:
+        sidecar.role.application.expected = True
+    with stdout_for_application() as stdout:
+        parent = ApplicationRunner(sidecar, command, settings.drain_timeout, os.environ, stdout=stdout)
+        runtime.run(parent, settings.logging)
+    return parent.code
+
+
+@contextmanager
+def stdout_for_application() -> Iterator[int]:
+    """Send the standard output of this process and of its workers to standard error.
+
+    Returns:
+        A descriptor of the real standard output.
+    """
+    sys.stdout.flush()
+    application = os.dup(STDOUT)
+    try:
+        os.dup2(STDERR, STDOUT)
+        yield application
+    finally:
+        sys.stdout.flush()
+        os.dup2(application, STDOUT)
+        os.close(application)

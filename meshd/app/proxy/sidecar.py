@@ -1,0 +1,473 @@
+"""``meshd sidecar``: the proxy beside one application. It also answers the kubelet's probes for the application."""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+import attrs
+
+from meshd import __version__
+from meshd.app.hot_restart.program import RestartableProgram
+from meshd.app.hot_restart.protocol import ProcessIdentity
+from meshd.app.limits import SIDECAR, Limits, with_settings
+from meshd.app.process import runtime
+from meshd.app.process.runtime import ProcessDependencies, listen
+from meshd.app.proxy import discovery
+from meshd.app.proxy.binds import listener_name, with_binds, without_destination
+from meshd.app.proxy.inbound import LOOPBACK, is_open, reserve_inbound_port
+from meshd.app.proxy.probes import AppProbes
+from meshd.app.proxy.program import Proxy
+from meshd.app.proxy.sources.abc import Feed, PlainFeed
+from meshd.app.proxy.sources.plain import INBOUND, OUTBOUND, VERSION, local_listener_name, plain_snapshot
+from meshd.app.proxy.warnings import exposure, loopback_warning, plain_proxy_warning, waiting_warning
+from meshd.app.settings import ControlAccess, Listening, ServiceBind, SidecarSettings
+from meshd.app.state import node_name, remember_control, state_home
+from meshd.errors import StartError
+from meshd.net.abc import Listener
+from meshd.net.address import Address, is_ip_literal, is_loopback
+from meshd.protocol.snapshot.cluster import Peer
+from meshd.protocol.snapshot.root import Probe, Snapshot
+from meshd.proxy.addresses import Binding, Bindings
+from meshd.proxy.admin.server import Action, Page, Query
+from meshd.proxy.upstream.inbound import CALLED_HOST, with_original_destinations, with_source_address
+
+if TYPE_CHECKING:
+    from meshd.app.proxy.dns import ServiceNames
+    from meshd.app.proxy.health import Application
+    from meshd.proxy.engine import Engine
+
+
+# Answers the kubelet's probes for the application, because injection has redirected them to the sidecar.
+
+
+def pages(probes: AppProbes, world: ProcessDependencies, pod_address: str = "") -> Mapping[str, Action]:
+    """The response of the health port: 200 if the application is healthy, else 500 and the reason.
+
+    ``pod_address``: the address that the kubelet would probe, if connections are captured.
+    """
+    return {path: Action(partial(_ask, probe, world, pod_address)) for path, probe in probes.by_path}
+
+
+async def _ask(probe: Probe, world: ProcessDependencies, pod_address: str, _query: Query) -> Page:
+    # Loaded only when there is a probe.
+    from meshd.proxy.health.probes import Prober
+    from meshd.proxy.upstream.inbound import capture_source
+
+    # With another source, the kernel would redirect the probe to this sidecar.
+    source = capture_source(pod_address) if pod_address and probe.host in {"", pod_address} else ""
+    application = Address(pod_address or "127.0.0.1", probe.port)
+    asker = Prober(application, world.network, world.resolver, world.timers, source, follows_redirects=True)
+    why = await asker.ask(probe)
+    return Page(f"{why}\n".encode(), 500) if why else Page(b"ok\n")
+
+
+# ``meshd sidecar``: the proxy beside one service.
+
+logger = logging.getLogger(__name__)
+
+ANYWHERE = frozenset({"", "0.0.0.0", "::"})  # noqa: S104 - to recognise it
+OTHER_CONTROL = Address("127.0.0.1", 15012)
+"""The default address of a control plane, which may belong to another user."""
+
+
+@attrs.define(eq=False)
+class SidecarRole:
+    """The specific part of a sidecar (a ``Role``)."""
+
+    settings: SidecarSettings
+    kind: str = "sidecar"
+    limits: Limits = SIDECAR
+    _inbound: Address | None = attrs.field(default=None, init=False)
+    _outbound: Address | None = attrs.field(default=None, init=False)
+    _taken_over: bool = attrs.field(default=False, init=False)
+    """See ``InboundPort``."""
+    _exposed: str = attrs.field(default="", init=False)
+    _warned_of_loopback: bool = attrs.field(default=False, init=False)
+    _mistaken_binds: Mapping[ServiceBind, frozenset[int]] = attrs.field(factory=dict, init=False)
+    """The binds without a destination, and the ports that their services have."""
+    _names: ServiceNames | None = attrs.field(init=False)
+    _application: Application | None = attrs.field(init=False)
+
+    @_names.default
+    def _make_names(self) -> ServiceNames | None:
+        if self.settings.dns is None:
+            return None
+        from meshd.app.proxy.dns import ServiceNames
+
+        return ServiceNames(self.settings.workload.namespace)
+
+    @_application.default
+    def _make_application(self) -> Application | None:
+        upstream = self.settings.upstream
+        if upstream is None:
+            return None
+        from meshd.app.proxy.health import Application
+
+        return Application(upstream, commands=self.settings.exec_probes)
+
+    @property
+    def outbound(self) -> Address:
+        """The address at which applications send their requests, once it is bound."""
+        assert self._outbound is not None
+        return self._outbound
+
+    @property
+    def application(self) -> Application | None:
+        """The application, None if this sidecar only sends requests."""
+        return self._application
+
+    def reserve(self, world: ProcessDependencies) -> tuple[Bindings, Mapping[Address, Listener]]:
+        """See ``Role``: the address must be known before the registration at the control plane."""
+        settings = self.settings
+        names: list[tuple[str, Binding]] = []
+        reserved: dict[Address, Listener] = {}
+
+        def bind(name: str, listening: Listening, flag: str) -> Address:
+            listener = listen(world, listening, flag)
+            assert listener is not None
+            names.append((name, Binding(listener.address)))
+            reserved[listener.address] = listener
+            if not is_loopback(listener.address.host):
+                logger.warning(
+                    "--%s %s can be reached from other machines: every client that can connect sends requests with the identity of this workload "
+                    "(use 127.0.0.1 for only this machine)",
+                    flag,
+                    listener.address,
+                )
+            return listener.address
+
+        self._outbound = bind(OUTBOUND, settings.outbound, "outbound")
+        if settings.upstream is not None or settings.captured:
+            port = reserve_inbound_port(settings, world)
+            names.append((INBOUND, Binding(port.address)))
+            reserved.update((each.address, each) for each in port.reserved)
+            self._inbound, self._taken_over = port.address, port.taken_over
+        for each in settings.binds:
+            bind(listener_name(each), Listening(each.address, asked=True), f"bind {each.host}:{each.port}=")
+        return Bindings(names=tuple(names)), reserved
+
+    def make_feed(self, world: ProcessDependencies, proxy: Proxy) -> Feed:
+        """See ``Role``: files, a control plane, or a snapshot that forwards everything."""
+        settings = self.settings
+        if settings.config:
+            return self._static_feed(world, proxy)
+        state = self._state(world)
+        access = discovery.find_control(settings.control, os.environ, world.wall_clock)
+        if access is None and not settings.plain:
+            access = discovery.recall_control(state)
+            if access is not None and discovery.needs_local_token(settings, access, state, world):
+                # Only the running control plane can give this proxy a certificate.
+                return self._joining_feed(world, proxy, None)
+        if access is None:
+            return self._joining_feed(world, proxy, self._plain_feed(state, world, proxy))
+        feed = self._control_feed(access, state, world, proxy)
+        world.on_loaded()
+        return feed
+
+    def _joining_feed(self, world: ProcessDependencies, proxy: Proxy, plain: PlainFeed | None) -> Feed:
+        from meshd.app.proxy.sources.late import JoiningFeed
+
+        def find() -> Feed | None:
+            access = discovery.find_control(ControlAccess(), os.environ, world.wall_clock)
+            if access is None and not self.settings.plain:
+                # The operator may have run `meshd join` in the meantime.
+                self.settings = discovery.with_joined(self.settings, os.environ)
+                access = self.settings.control if self.settings.control.url else None
+                if access is not None:
+                    logger.info("this machine has joined a mesh", extra={"control": access.url})
+                    if self._names is not None:
+                        self._names.namespace = self.settings.workload.namespace
+            return None if access is None else self._control_feed(access, self._state(world), world, proxy)
+
+        return JoiningFeed(find, plain)
+
+    def _plain_feed(self, state: Path, world: ProcessDependencies, proxy: Proxy) -> PlainFeed | None:
+        """Without a control plane, the sidecar forwards everything until there is one.
+
+        Without an application, or if this machine has joined a mesh before, it waits instead.
+        """
+        settings, inbound = self.settings, self._inbound
+        joined = None if settings.plain else discovery.find_joined_state(state, os.environ)
+        if joined is not None:
+            logger.warning("%s", waiting_warning(joined.control), extra={"state": str(joined.state)})
+            return None
+        if settings.upstream is None:
+            return None
+        assert inbound is not None
+        local = None if is_open(settings) else Address(LOOPBACK, inbound.port)
+        if local is not None and self._taken_over:
+            raise StartError(
+                "--takeover: the running process accepts requests from other machines without a mesh, and this one would not: "
+                "add --plain to continue this, or stop the running process first"
+            )
+        logger.warning("%s", plain_proxy_warning(local, other_control=world.listens(OTHER_CONTROL)))
+        snapshot = plain_snapshot(settings.upstream, self._peer(), settings.protocol, local=local)
+        return PlainFeed(snapshot, proxy.apply)
+
+    def _static_feed(self, world: ProcessDependencies, proxy: Proxy) -> Feed:
+        # Only sidecars with configuration from files need the libraries to read and compile it.
+        from meshd.app.proxy.certs.secrets import MeshSecrets
+        from meshd.app.proxy.sources.files import StaticFeed
+        from meshd.config.model.proxy import ProxyAttributes
+
+        workload = self.settings.workload
+        upstream = self.settings.upstream
+        scope = ProxyAttributes(
+            namespace=workload.namespace,
+            service_account=self._account(),
+            name=self._peer().workload,
+            labels=tuple(self._labels().items()),
+            app_ports=(upstream.port,) if upstream else (),
+            app_host=self._application_host(),
+            group=workload.group,
+        )
+        paths = tuple(str(path) for path in self.settings.config)
+        borrower = discovery.find_agent_identity(self.settings, self._account(), world)
+        given = (proxy.apply, world.wall_clock, MeshSecrets(scope))
+        return StaticFeed(paths, scope, *given, borrower=borrower, state=self._state(world)).speak_for(proxy)
+
+    def _control_feed(self, access: ControlAccess, state: Path, world: ProcessDependencies, proxy: Proxy) -> Feed:
+        # Only proxies with a control plane load an agent.
+        from meshd.app.proxy.sources import control
+        from meshd.protocol.messages.proxy import Registration
+
+        workload, upstream, inbound = self.settings.workload, self.settings.upstream, self._inbound
+        reached, said = Address("", 0), None
+        if inbound is not None:
+            said = self._reached(inbound)
+            reached = said or Address(control.own_address(access), inbound.port)
+        application = self._application
+        if application is not None and workload.group and world.estate.opening is None:
+            application.expect_probe()
+        registration = Registration(
+            service=workload.service,
+            labels=workload.labels,
+            address=reached.host,
+            inbound_port=reached.port,
+            app_port=upstream.port if upstream else 0,
+            app_host=self._application_host(),
+            protocol=self.settings.protocol,
+            release=__version__,
+            anywhere=inbound is not None and said is None,
+            group=workload.group,
+        )
+        place = control.Place(workload.namespace, self._account(), self.node(world), state, registration)
+        lender = discovery.find_identity_agent(self.settings, world)
+        feed = control.make(access, place, world, proxy.apply, proxy.wait_settled, lender=lender)
+        feed.speak_for(proxy)
+        if application is not None:
+            application.tell(feed.agent.set_health)
+
+        def on_joined() -> None:
+            # Without a certificate, a restart must not expect this control plane.
+            remember_control(state, access)
+            if inbound is not None:
+                proxy.open_port(inbound)
+
+        feed.agent.on_joined = on_joined
+        return feed
+
+    def node(self, world: ProcessDependencies) -> str:
+        """The name of this proxy in `meshd proxy-status`, without the namespace."""
+        workload, inbound, outbound = self.settings.workload, self._inbound, self._outbound
+        port = inbound.port if inbound else outbound.port if outbound else 0
+        return node_name(world.hostname, workload.service, dict(workload.labels).get("version", ""), port)
+
+    def _state(self, world: ProcessDependencies) -> Path:
+        """The directory for the configuration of the control plane."""
+        default = state_home(os.environ) / "sidecar" / f"{self.settings.workload.namespace}.{self.node(world)}"
+        return self.settings.state or default
+
+    def _reached(self, inbound: Address) -> Address | None:
+        """The sidecar's address for others, when flags define it."""
+        advertised = self.settings.advertise or Address("", 0)
+        host = advertised.host or ("" if inbound.host in ANYWHERE else inbound.host)
+        return Address(host, advertised.port or inbound.port) if host else None
+
+    def _application_host(self) -> str:
+        if self.settings.upstream is not None:
+            return self.settings.upstream.host
+        return CALLED_HOST if self.settings.captured else "127.0.0.1"
+
+    def _account(self) -> str:
+        workload = self.settings.workload
+        return workload.service_account or workload.service or "default"
+
+    def _labels(self) -> dict[str, str]:
+        workload = self.settings.workload
+        own = {"app": workload.service} if workload.service else {}
+        return own | dict(workload.labels)
+
+    def _peer(self) -> Peer:
+        labels = self._labels()
+        app, version = labels.get("app", ""), labels.get("version", "")
+        return Peer(
+            workload="-".join(part for part in (app, version) if part) or "sidecar",
+            namespace=self.settings.workload.namespace,
+            app=app,
+            version=version,
+            canonical_service=app,
+            canonical_revision=version or "latest",
+        )
+
+    def beside(self, world: ProcessDependencies, engine: Engine) -> tuple[Callable[[], Awaitable[None]], ...]:
+        """Tasks beside the engine, see ``Proxy.beside``: the DNS proxy, and the checks of the application."""
+        return (*self._watch_application(world, engine), *self._open_dns(world, engine))
+
+    def _watch_application(
+        self, world: ProcessDependencies, engine: Engine
+    ) -> tuple[Callable[[], Awaitable[None]], ...]:
+        application = self._application
+        if application is None:
+            return ()
+        well = engine.world.registry.gauge(
+            "meshd_application_healthy", "1 while the application listens at --upstream and its probe succeeds, else 0."
+        )
+        well.labels().follow(lambda: not application.trouble)
+
+        def current() -> Snapshot | None:
+            return engine.live.snapshot if engine.live is not None else None
+
+        return (partial(application.run, world, current),)
+
+    def pages(self) -> dict[str, Action]:
+        """The admin interface's page about the application, see ``Proxy.pages``."""
+        application = self._application
+        return {} if application is None else {"/application": Action(application.page)}
+
+    def _open_dns(self, world: ProcessDependencies, engine: Engine) -> tuple[Callable[[], Awaitable[None]], ...]:
+        if self.settings.dns is None:
+            return ()
+        # Loaded only when needed.
+        from meshd.app.proxy.dns import open_dns
+
+        assert self._names is not None
+        limits = with_settings(self.limits, self.settings.limits).dns
+        return open_dns(self.settings.dns, self._names, world, engine, limits)
+
+    def adapt(self, snapshot: Snapshot) -> Snapshot:
+        """See ``Role``: adds ``--bind`` and ``--dns``.
+
+        Without ``--upstream`` or ``--captured`` it accepts no incoming requests.
+        """
+        if self._names is not None:
+            snapshot = self._names.adapt(snapshot)
+        if self._application is not None:
+            self._application.look_again()
+        if self.settings.upstream is not None:
+            self._tell_exposure(snapshot, self.settings.upstream)
+            snapshot = self._with_source(snapshot, self.settings.upstream)
+        elif self.settings.captured:
+            snapshot = with_original_destinations(snapshot)
+        else:
+            kept = tuple(each for each in snapshot.listeners if each.name != INBOUND)
+            snapshot = attrs.evolve(snapshot, listeners=kept)
+        snapshot = with_binds(snapshot, self.settings.binds)
+        if self.settings.binds and snapshot.version != VERSION:
+            self._tell_bind_mistakes(snapshot)
+        return snapshot
+
+    def _with_source(self, snapshot: Snapshot, upstream: Address) -> Snapshot:
+        """Apply ``--upstream-source``. Without it, log once if the application may trust all callers."""
+        if self.settings.upstream_source:
+            return with_source_address(snapshot, self.settings.upstream_source)
+        if not self._warned_of_loopback and (warning := loopback_warning(snapshot, upstream, self.settings.protocol)):
+            self._warned_of_loopback = True
+            logger.warning("%s", warning)
+        return snapshot
+
+    def _tell_bind_mistakes(self, snapshot: Snapshot) -> None:
+        """Log each bind without a destination, and again when its service appears or gets other ports."""
+        before, mistakes = self._mistaken_binds, {}
+        if mistaken := without_destination(snapshot, self.settings.binds):
+            # Most binds are correct.
+            from meshd.app.proxy.bind_hints import bind_mistakes
+
+            for mistake in bind_mistakes(snapshot, mistaken):
+                mistakes[mistake.bind] = mistake.ports
+                if before.get(mistake.bind) != mistake.ports:
+                    logger.warning("%s", mistake.message)
+        for bind in before:
+            if bind not in mistakes:
+                logger.info("the service of --bind %s:%d exists now", bind.host, bind.port)
+        self._mistaken_binds = mistakes
+
+    def _tell_exposure(self, snapshot: Snapshot, upstream: Address) -> None:
+        """Log once when clients outside of the mesh can reach the application."""
+        assert self._inbound is not None
+        exposed = exposure(
+            snapshot, self._inbound, upstream, mesh=snapshot.version != VERSION and not self.settings.config
+        )
+        if exposed and exposed != self._exposed:
+            logger.warning("%s", exposed)
+        self._exposed = exposed
+
+    def describe(self, addresses: Mapping[str, Address]) -> dict[str, str]:
+        """See ``Role``."""
+        local = "" if self._inbound is None else local_listener_name(Address(LOOPBACK, self._inbound.port))
+        return {INBOUND if name == local else name: str(address) for name, address in addresses.items()}
+
+
+class Sidecar(NamedTuple):
+    """The program of a sidecar's process, and its parts."""
+
+    role: SidecarRole
+    proxy: Proxy
+    program: RestartableProgram
+
+
+def make(settings: SidecarSettings) -> Sidecar:
+    """A sidecar that is not running yet."""
+    if not settings.plain:
+        settings = discovery.with_joined(settings, os.environ)
+    role = SidecarRole(settings)
+
+    def of_application(world: ProcessDependencies) -> Mapping[str, Action]:
+        advertised = settings.advertise.host if settings.captured and settings.advertise else ""
+        found = pages(settings.app_probes, world, advertised if is_ip_literal(advertised) else "")
+        if settings.app_metrics is None:
+            return found
+        from meshd.app.proxy import health
+
+        return {**found, **health.pages(settings.app_metrics, settings.stats.address, world)}
+
+    proxy = Proxy(
+        settings,
+        role,
+        beside=role.beside,
+        pages=role.pages(),
+        health_pages=of_application,
+        istio_agent=settings.istio_agent,
+    )
+    if (application := role.application) is not None:
+        proxy.application_not_ready = lambda: application.not_ready
+    version = dict(settings.workload.labels).get("version", "")
+    program = RestartableProgram(
+        proxy,
+        sidecar_process_identity(settings, version),
+        takeover=settings.takeover,
+        former=sidecar_process_identity(settings, "") if version else None,
+        node=role.node,
+    )
+    return Sidecar(role, proxy, program)
+
+
+def run(settings: SidecarSettings) -> None:
+    """Run a sidecar until a signal stops it."""
+    runtime.run(make(settings).program, settings.logging)
+
+
+def sidecar_process_identity(settings: SidecarSettings, version: str) -> ProcessIdentity:
+    """The name under which a successor finds a sidecar.
+
+    Sidecars of the same service on one machine differ by their upstream. A sidecar with a version can also replace
+    the one without a version, so that operators can add the version before a canary release.
+    """
+    workload = settings.workload
+    upstream = str(settings.upstream) if settings.upstream is not None else ""
+    return ProcessIdentity("sidecar", workload.namespace, "-".join(filter(None, (workload.service, version, upstream))))

@@ -1,0 +1,1 @@
+"""The places from which a proxy gets its snapshots."""

@@ -1,0 +1,110 @@
+"""The interface of a proxy's snapshot sources, and the source with a fixed snapshot.
+
+A feed starts when the engine exists, and runs until cancelled. It also provides the proxy's identity for TLS, and the
+reason why it is not ready yet.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Protocol
+
+import attrs
+
+from meshd.certs.spiffe.svid import Identity, IdentitySource
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.root import Snapshot
+
+if TYPE_CHECKING:
+    from meshd.certs.spiffe.svid import Secret
+    from meshd.protocol.snapshot.limits import Allowance, Ask, Lease
+
+Apply = Callable[[Snapshot], None]
+"""Run a snapshot. Raises ConfigError when this fails; then nothing has changed."""
+
+
+class Feed(Protocol):
+    """A source of snapshots."""
+
+    @property
+    def identity(self) -> IdentitySource:
+        """The identity of the proxy."""
+        ...
+
+    @property
+    def secrets(self) -> Mapping[str, Secret]:
+        """The secrets that the current snapshot names."""
+        ...
+
+    def begin(self) -> None:
+        """Apply the configuration that is already available.
+
+        Raises:
+            StartError: it cannot run.
+        """
+        ...
+
+    async def run(self) -> None:
+        """Apply changes until cancelled."""
+        ...
+
+    def waiting_for(self) -> str:
+        """Why there is no configuration yet, "" when there is one."""
+        ...
+
+    def reload(self) -> None:
+        """Read the source again, soon."""
+        ...
+
+    async def leave(self) -> None:
+        """Sign off from the control plane. The time is limited."""
+        ...
+
+    def close(self) -> None:
+        """Release the resources of the feed. Idempotent."""
+        ...
+
+    async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:
+        """Counts for all proxies with the same configuration (a ``Pool``)."""
+        ...
+
+
+@attrs.define
+class NoIdentity:
+    """No identity (``IdentitySource``)."""
+
+    current: Identity | None = None
+
+
+@attrs.define(eq=False)
+class PlainFeed:
+    """A fixed snapshot."""
+
+    snapshot: Snapshot
+    apply: Apply
+    identity: IdentitySource = attrs.field(factory=NoIdentity)
+    secrets: Mapping[str, Secret] = attrs.field(factory=dict)
+
+    def begin(self) -> None:
+        """See ``Feed``."""
+        self.apply(self.snapshot)
+
+    async def run(self) -> None:
+        """See ``Feed``: there are no changes."""
+
+    def waiting_for(self) -> str:
+        """See ``Feed``."""
+        return ""
+
+    def reload(self) -> None:
+        """See ``Feed``."""
+
+    async def leave(self) -> None:
+        """See ``Feed``: no control plane knows this proxy."""
+
+    def close(self) -> None:
+        """See ``Feed``."""
+
+    async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:  # noqa: ARG002 - a pool's
+        """See ``Feed``."""
+        raise ConfigError("this proxy has no configuration")

@@ -1,0 +1,249 @@
+"""Compiles a proxy's snapshots from configuration files, without a control plane, and watches the files.
+
+Without a control plane there is no certificate. Filter chains that need it are removed: PERMISSIVE ports continue in
+plain text, STRICT ports accept nothing.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import math
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from random import Random
+from typing import TYPE_CHECKING
+
+import attrs
+import trio
+
+from meshd.analysis.analyzers.registry import analyze
+from meshd.app.findings import FindingLog
+from meshd.app.mesh_config import with_settings_of
+from meshd.app.proxy.certs.secrets import MeshSecrets
+from meshd.app.proxy.sources.abc import Apply, NoIdentity
+from meshd.app.settings import MeshFiles
+from meshd.certs.spiffe.id import SpiffeId
+from meshd.certs.spiffe.svid import IdentitySource
+from meshd.config.compiler.policies.selection import policies_in_other_namespaces
+from meshd.config.compiler.snapshot import ResultCache, compile_snapshot
+from meshd.config.documents.directory import DirectoryStore
+from meshd.config.documents.merge import EffectiveSourceSet, Merged, apply_source_set, combine
+from meshd.config.documents.version import Change
+from meshd.config.kinds.problems import Level
+from meshd.config.model.cache import IncrementalCache
+from meshd.config.model.findings import Finding
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.yaml.loader import Loader
+from meshd.control.quotas.counters import QUOTAS, SharedQuotas
+from meshd.control.sources.files import FileSource, Store, make_watcher
+from meshd.control.sources.merger import SourceMerger
+from meshd.control.sources.supervisor import Supervisor
+from meshd.errors import UNUSABLE, ConfigError, StartError
+from meshd.protocol.snapshot.limits import Allowance, Ask, Lease
+from meshd.protocol.snapshot.listener import FilterChain, Listener
+from meshd.protocol.snapshot.matches import WORKLOAD
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.admin.server import Action, Page, Query
+
+if TYPE_CHECKING:
+    from meshd.app.proxy.identity import NodeAgentIdentity
+    from meshd.app.proxy.program import Proxy
+
+
+# The usable part of a snapshot for a proxy without a certificate of the mesh.
+
+
+def without_identity(snapshot: Snapshot) -> Snapshot:
+    """The snapshot without filter chains that need the workload's own certificate."""
+    return attrs.evolve(snapshot, listeners=tuple(_without(listener) for listener in snapshot.listeners))
+
+
+def _without(listener: Listener) -> Listener:
+    kept = tuple(chain for chain in listener.chains if not _shows_own(chain))
+    return attrs.evolve(listener, chains=kept) if len(kept) < len(listener.chains) else listener
+
+
+def _shows_own(chain: FilterChain) -> bool:
+    return chain.tls is not None and chain.tls.certificate == WORKLOAD
+
+
+# Snapshots from files, without a control plane. This process reads, compiles and watches the files.
+
+logger = logging.getLogger(__name__)
+
+MOST_MISSED = 5
+"""Maximum number of policies in a log line."""
+
+
+@attrs.define(eq=False)
+class StaticFeed:
+    """Reads files and creates snapshots (a ``Feed``)."""
+
+    paths: tuple[str, ...]
+    scope: ProxyAttributes
+    apply: Apply
+    wall_clock: Callable[[], float]
+    secrets: MeshSecrets
+    mesh_files: MeshFiles = MeshFiles()
+    borrower: NodeAgentIdentity | None = None
+    """Gets the identity of the proxy; None: it has none, and does not support mutual TLS."""
+    state: Path | None = None
+    """The directory for the usage of quotas, so that it survives the process; None: nowhere."""
+    automatic_certificates: bool = False
+    """Whether servers need no certificate, because this process orders it."""
+    identity: IdentitySource = attrs.field(init=False)
+    _bank: SharedQuotas = attrs.field(init=False)
+    _findings: FindingLog = attrs.field(factory=FindingLog, init=False)
+    _begun: dict[str, EffectiveSourceSet] = attrs.field(factory=dict, init=False)
+    _kept: IncrementalCache = attrs.field(factory=IncrementalCache, init=False)
+    _memo: ResultCache = attrs.field(factory=ResultCache, init=False)
+    _version: str = attrs.field(default="", init=False)
+    _running: Merged = attrs.field(factory=Merged, init=False)
+    _analysed: tuple[Finding, ...] = attrs.field(default=(), init=False)
+    _missed: tuple[str, ...] = attrs.field(default=(), init=False)
+    _files: FileSource | None = attrs.field(default=None, init=False)
+    _ingest: SourceMerger | None = attrs.field(default=None, init=False)
+    _supervisor: Supervisor | None = attrs.field(default=None, init=False)
+    _found: tuple[Finding, ...] = attrs.field(default=(), init=False)
+    _refused: str = attrs.field(default="", init=False)
+    _troubles: dict[tuple[str, str], str] = attrs.field(factory=dict, init=False)
+
+    @identity.default
+    def _find_identity(self) -> IdentitySource:
+        return self.borrower.identity if self.borrower is not None else NoIdentity()
+
+    @_bank.default
+    def _open_bank(self) -> SharedQuotas:
+        return SharedQuotas(self.state / QUOTAS if self.state is not None else None, self.wall_clock)
+
+    def speak_for(self, proxy: Proxy) -> StaticFeed:
+        """Show the problems of the files at the proxy's page ``/findings``, for `meshd check`. Returns this feed."""
+        proxy.pages = {**proxy.pages, "/findings": Action(self._page)}
+        proxy.on_trouble = self._hear_trouble
+        return self
+
+    def _hear_trouble(self, resource: str, part: str, problem: str) -> None:
+        self._troubles.pop((resource, part), "")
+        if problem:
+            self._troubles[resource, part] = problem
+
+    def _page(self, _query: Query) -> Page:
+        """The findings in the format of `meshd analyze`."""
+        unread = self._supervisor.findings if self._supervisor is not None else ()
+        found = [each.to_json() for each in (*self._found, *unread) if each.level is not Level.INFO]
+        errors = [("", self._refused), *((resource, problem) for (resource, _), problem in self._troubles.items())]
+        found += [{"code": "", "level": "Error", "origin": origin, "message": text} for origin, text in errors if text]
+        return Page(json.dumps(found).encode(), content_type="application/json")
+
+    def begin(self) -> None:
+        """Read and apply the files. The proxy does not start with an invalid configuration.
+
+        Raises:
+            StartError: a resource is not valid (exit code 65), or the result cannot run.
+        """
+        found = self._store(lambda: math.inf).read()
+        self._begun = {found.name: apply_source_set({}, found)}
+        merged = combine(self._begun.values())
+        documents, findings = merged.documents, merged.findings
+        errors = [finding for finding in findings if finding.level is Level.ERROR]
+        self._findings.tell(findings)
+        if errors:
+            raise StartError(
+                f"{len(errors)} error{'s' if len(errors) > 1 else ''} in the configuration", exit_code=UNUSABLE
+            )
+        if not documents:
+            raise StartError(f"no configuration in {', '.join(self.paths)}", exit_code=UNUSABLE)
+        self._use(Merged(documents, findings), Change.CONTENT)
+
+    async def run(self) -> None:
+        """Watch the files. An invalid change is logged and has no effect."""
+        ingest = self._ingest = SourceMerger(self._changed, known=self._running, settled=self._begun)
+        self._files = FileSource(self._store(self.wall_clock), lambda: make_watcher(self.paths))
+        # Only this proxy reads the files, so the pauses between attempts need no random part.
+        supervisor = Supervisor((self._files,), ingest.accept, wall_clock=self.wall_clock, rng=Random(0))
+        self._supervisor = supervisor
+        # The supervisor handles errors of the files. Every other crash is a bug and ends the process.
+        async with trio.open_nursery() as feed_nursery:
+            feed_nursery.start_soon(ingest.run)
+            feed_nursery.start_soon(supervisor.run)
+            feed_nursery.start_soon(self._bank.run)
+            if self.borrower is not None:
+                feed_nursery.start_soon(self.borrower.run, self._use_identity)
+
+    def _use_identity(self) -> None:
+        """The proxy has got an identity.
+
+        It now runs filter chains that need a certificate, for the mesh of this identity.
+        """
+        assert self.identity.current is not None
+        domain = SpiffeId.parse(self.identity.current.spiffe_id).trust_domain
+        self.scope, self._version = attrs.evolve(self.scope, trust_domain=domain), ""
+        logger.info("mutual TLS is available from now on", extra={"trust_domain": domain})
+        self._changed(self._running, Change.CONTENT)
+
+    def _store(self, wall_clock: Callable[[], float]) -> Store:
+        loader = Loader(without_certificate=None if self.automatic_certificates else Level.ERROR)
+        return with_settings_of(DirectoryStore(self.paths, loader, wall_clock=wall_clock), self.mesh_files)
+
+    def _changed(self, merged: Merged, change: Change) -> None:
+        try:
+            self._use(merged, change)
+        except ConfigError as error:
+            if self._ingest is not None:
+                self._ingest.forget()
+            self._refused = f"the new configuration cannot run; the old one continues: {error}"
+            logger.error("%s", self._refused)  # noqa: TRY400 - no bug
+
+    def _use(self, merged: Merged, change: Change) -> None:
+        if change:
+            self._analysed = analyze(merged.documents)
+        self._found, self._refused = (*merged.findings, *self._analysed), ""
+        self._findings.tell(self._found)
+        if change is not Change.CONTENT:
+            return
+        before, mesh = self.secrets.mesh, Mesh.of(merged.documents, self._kept)
+        snapshot = compile_snapshot(mesh, self.scope, self._memo)
+        # A snapshot is prepared with its secrets. If it is rejected, the old secrets must return.
+        self.secrets.mesh = mesh
+        if snapshot.version != self._version:
+            try:
+                self.apply(without_identity(snapshot) if self.identity.current is None else snapshot)
+            except ConfigError:
+                self.secrets.mesh = before
+                raise
+            self._version = snapshot.version
+        self._running = merged
+        self._tell_missed(policies_in_other_namespaces(mesh, self.scope))
+
+    def _tell_missed(self, missed: tuple[str, ...]) -> None:
+        """Log policies in the files that are not for this proxy, because the operator may expect their protection."""
+        if missed and missed != self._missed:
+            more = f" and {len(missed) - MOST_MISSED} more" if len(missed) > MOST_MISSED else ""
+            logger.warning(
+                "not for this proxy, which is in namespace %s: %s%s; change --namespace or the namespace of the policy to use it",
+                self.scope.namespace,
+                ", ".join(missed[:MOST_MISSED]),
+                more,
+            )
+        self._missed = missed
+
+    def waiting_for(self) -> str:
+        """See ``Feed``."""
+        return ""
+
+    def reload(self) -> None:
+        """See ``Feed``."""
+        if self._files is not None:
+            self._files.look()
+
+    async def leave(self) -> None:
+        """See ``Feed``: no control plane knows this proxy."""
+
+    def close(self) -> None:
+        """See ``Feed``."""
+
+    async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:
+        """See ``Feed``: this proxy counts alone."""
+        return await self._bank.ask(allowance, asks)

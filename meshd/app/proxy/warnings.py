@@ -1,0 +1,114 @@
+"""The warnings of a sidecar about callers that can reach or use its application. Pure.
+
+An application that listened on loopback was not reachable from other machines. Its sidecar listens on all interfaces,
+and mutual TLS is PERMISSIVE unless a policy changes it, as in Istio. The sidecar must therefore warn the user.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from meshd.net.address import Address, is_loopback
+from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, ConnectionFacts, select_chain
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import Snapshot
+
+STRICT: Final = (
+    "{apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {name: default, namespace: istio-system}, "
+    "spec: {mtls: {mode: STRICT}}}"
+)
+"""The one line of YAML that accepts only clients of the mesh, for all services."""
+
+
+def exposure(snapshot: Snapshot, inbound: Address, upstream: Address, *, mesh: bool) -> str:
+    """A warning if clients outside of the mesh can reach the application, with the solution; "" otherwise.
+
+    Args:
+        snapshot: The snapshot of the sidecar.
+        inbound: The address of the sidecar.
+        upstream: The application.
+        mesh: Whether the sidecar has an identity, and therefore supports mutual TLS.
+    """
+    if is_loopback(inbound.host):
+        return ""
+    listener = next((each for each in snapshot.listeners if each.name == VIRTUAL_INBOUND), None)
+    plain = ConnectionFacts(upstream.port, application_protocols=("http/1.1",))
+    chain = select_chain(listener, plain) if listener is not None else None
+    if chain is None or chain.tls is not None:
+        return ""
+    who = f"every client that can connect to port {inbound.port} of this machine can use {upstream}, even without being part of the mesh"
+    if not mesh:
+        return f"{who}: to accept only clients on this machine, start with --inbound 127.0.0.1:{inbound.port}"
+    return f"{who} (mutual TLS is not STRICT): to accept only clients of the mesh, put this line into a .yaml file of the store, or give it to `meshd apply -f -`: {STRICT}"
+
+
+DATABASE_PORTS: Final = frozenset({25, 1433, 1521, 3306, 5432, 5672, 6379, 6432, 9042, 11211, 26257, 27017})
+"""The default ports of databases, brokers and mail servers. Their protocol is TCP, also when nobody declares it."""
+
+
+def loopback_warning(snapshot: Snapshot, upstream: Address, protocol: str) -> str:
+    """A warning if a TCP service sees all callers as its own machine; "" otherwise.
+
+    Args:
+        snapshot: The snapshot of the sidecar. A Service in it may declare the protocol.
+        upstream: The application.
+        protocol: The value of ``--protocol``.
+    """
+    if not is_loopback(upstream.host):
+        return ""
+    chains = [
+        chain
+        for listener in snapshot.listeners
+        if listener.direction is Direction.INBOUND
+        for chain in listener.chains
+        if chain.match.destination_port == (listener.default_destination_port or upstream.port)
+    ]
+    declared = protocol == "tcp" or (bool(chains) and all(chain.http is None for chain in chains))
+    likely = not protocol and upstream.port in DATABASE_PORTS and any(chain.tcp is not None for chain in chains)
+    if not (declared or likely):
+        return ""
+    seen, other = ("::1", "another address of this machine") if ":" in upstream.host else ("127.0.0.1", "127.0.0.6")
+    return (
+        f"the application at {upstream} sees every caller as {seen}, and many databases let this address log in without a password: "
+        f"set --upstream-source to {other}. If the application requires a password from {seen}, --upstream-source {seen} ends this warning"
+    )
+
+
+JOIN: Final = (
+    "to join a mesh, start `meshd control` as the same user, or run the `meshd join` command that `meshd token create` "
+    "prints on the machine of the control plane"
+)
+
+
+def plain_proxy_warning(local: Address | None, *, other_control: bool) -> str:
+    """A warning that a sidecar has no mesh, with the ways to join one.
+
+    Args:
+        local: The only address for incoming requests; None: the flags of the sidecar have opened the port.
+        other_control: Whether a program listens at the port of control planes, although this user has none.
+    """
+    parts = ["no control plane and no configuration: this is a plain proxy, without mutual TLS or policies"]
+    if local is not None:
+        parts.append(f"it accepts requests only from this machine, at {local}")
+    parts.append(JOIN)
+    if other_control:
+        parts.append(
+            "a program listens at port 15012 of this machine: if it is the control plane of another user, this user can create the token"
+        )
+    if local is not None:
+        parts.append("to accept requests from other machines without a mesh, start the sidecar with --plain")
+    return "; ".join(parts)
+
+
+def waiting_warning(control: str) -> str:
+    """A warning that a sidecar waits, because this machine has joined a mesh before. ``control``: its control plane."""
+    address = Address.parse(control.partition(",")[0].removeprefix("https://"))
+    mend = (
+        "start it with `meshd control`"
+        if is_loopback(address.host)
+        else "run `meshd token create` there, and here the `meshd join` command that it prints"
+    )
+    return (
+        f"this machine has joined a mesh before, so this sidecar waits for the control plane at {control}: {mend}; "
+        "to run without a mesh, start the sidecar with --plain"
+    )

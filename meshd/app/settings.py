@@ -1,0 +1,260 @@
+"""The settings of sidecars, gateways and the node agent. The command line or a test creates them. Pure."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import attrs
+
+from meshd.app.limits import Setting
+from meshd.app.proxy.probes import AppProbes
+from meshd.net.address import Address
+
+if TYPE_CHECKING:
+    from meshd.protocol.snapshot.root import Probe
+
+
+# The settings of the commands as values. ``cli`` or tests create them, and the modes read them.
+
+DRAIN_TIMEOUT = 5.0
+"""Seconds for active requests to finish (Istio's terminationDrainDuration)."""
+
+
+@attrs.frozen
+class Listening:
+    """An address to listen at.
+
+    ``address`` None: do not listen (``off``). ``asked``: the user gave the address, so a port that is in use is an
+    error. ``fixed``: the port is a default port plus ``--port-offset``, so a port that is in use is an error, too.
+    Otherwise the next free port is used.
+    """
+
+    address: Address | None
+    asked: bool = False
+    fixed: bool = False
+
+    @classmethod
+    def default(cls, host: str, port: int) -> Listening:
+        """A default address. Another port may replace it."""
+        return cls(Address(host, port))
+
+    def with_offset(self, offset: int) -> Listening:
+        """A default address with ``offset`` added to its port. An address from the user stays the same."""
+        if self.asked or self.address is None:
+            return self
+        return Listening(Address(self.address.host, self.address.port + offset), fixed=True)
+
+
+@attrs.frozen
+class Logging:
+    """``format`` is ``text`` or ``json``; ``level`` a name of ``logging``; ``access_log`` a path, ``-`` or ``off``."""
+
+    format: str = "text"
+    level: str = "info"
+    access_log: str = "-"
+
+
+@attrs.frozen
+class ControlAccess:
+    """The address of a proxy's control plane, and the proof of the proxy's identity.
+
+    ``url`` "" without a local control plane: there is none. ``token`` is a join token for the first certificate.
+    ``trust_bundle`` (PEM) or ``ca_hash`` (``sha256:`` of a root's public key) verify the control plane.
+    """
+
+    url: str = ""
+    """Several URLs are separated by commas, if a mesh has several control planes."""
+    token: str = attrs.field(default="", repr=False)
+    trust_bundle: str = ""
+    ca_hash: str = ""
+    identity: Path | None = None
+    """The directory of the first identity, created by ``meshd join``; None without one."""
+    token_file: Path | None = None
+    """The file of the token. Another program may renew it, so the proxy reads it again whenever it needs the token."""
+
+    @property
+    def addresses(self) -> tuple[Address, ...]:
+        """The addresses of the control planes.
+
+        Raises:
+            ConfigError: an address is not valid.
+        """
+        return tuple(Address.parse(each.removeprefix("https://")) for each in self.url.split(","))
+
+
+@attrs.frozen
+class Workload:
+    """The workload of a proxy. ``service_account`` "" means the service's name, or else ``default``."""
+
+    namespace: str = "default"
+    service_account: str = ""
+    service: str = ""
+    labels: tuple[tuple[str, str], ...] = ()
+    group: str = ""
+    """The WorkloadGroup in its namespace with more settings."""
+
+
+@attrs.frozen
+class ServiceBind:
+    """A local port for one service of the mesh: ``--bind reviews:9080=127.0.0.1:9080``."""
+
+    host: str
+    port: int
+    address: Address
+
+
+@attrs.frozen(kw_only=True)
+class ProxySettings:
+    """The common settings of sidecars and gateways."""
+
+    admin: Listening = Listening.default("127.0.0.1", 15000)
+    health: Listening = Listening.default("", 15021)
+    stats: Listening = Listening.default("", 15090)
+    logging: Logging = Logging()
+    drain_timeout: float = DRAIN_TIMEOUT
+    control: ControlAccess = ControlAccess()
+    workload: Workload = Workload()
+    config: tuple[Path, ...] = ()
+    state: Path | None = None
+    limits: tuple[Setting, ...] = ()
+    """The changed limits of ``--limit``. Others have the default of the role."""
+    adapters: Path | None = None
+    """The directory with this machine's Python files for policies; None: no such code runs."""
+    lists: Path | None = None
+    """The directory with this machine's list files; None: none are read."""
+    workers: int = 1
+    """Number of worker processes, or ``AUTO``. With more than one, the program itself is their supervisor."""
+    envoy: str = ""
+    """The Envoy for the traffic: its path, or its name on PATH; "" for none."""
+    redis_logins: Path | None = None
+    """The file with this machine's passwords for Redis servers."""
+    takeover: bool = False
+    """Replace the running process of the same proxy."""
+
+
+@attrs.frozen(kw_only=True)
+class SidecarSettings(ProxySettings):
+    """``upstream`` None: the sidecar accepts no incoming requests, unless all connections are ``captured``."""
+
+    upstream: Address | None = None
+    upstream_source: str = ""
+    """The IP address from which the sidecar connects to ``upstream``; "" lets the kernel choose it."""
+    captured: bool = False
+    """The kernel redirects connections for all ports of this machine to ``inbound``.
+
+    Each one continues to its original destination.
+    """
+    app_probes: AppProbes = AppProbes()
+    """The application's probes, which the sidecar sends for clients of the health port."""
+    app_metrics: Probe | None = None
+    """The application's metrics. The health port serves them together with the sidecar's."""
+    istio_agent: Listening = Listening(None)
+    """The address for the pages that scripts request from Istio's agent."""
+    inbound: Listening = Listening.default("", 15006)
+    """Without a mesh, a default address is open only on loopback."""
+    plain: bool = False
+    """Accept requests from other machines before the sidecar has joined a mesh."""
+    outbound: Listening = Listening.default("127.0.0.1", 15001)
+    protocol: str = ""
+    """The protocol of the application, as in the name of a Service's port; "" means detection."""
+    binds: tuple[ServiceBind, ...] = ()
+    advertise: Address | None = None
+    dns: Listening | None = None
+    """The address for DNS queries; None: no DNS proxy."""
+    exec_probes: bool = False
+    """Whether the mesh's configuration may run commands on this machine, to probe the application."""
+
+
+# Files with the settings of a mesh.
+
+
+def is_empty_directory(path: Path) -> bool:
+    """Whether a path of ``--config`` is a directory without files."""
+    return path.is_dir() and not any(path.iterdir())
+
+
+@attrs.frozen
+class MeshFiles:
+    """Files that replace the ConfigMap ``istio``: MeshConfig and MeshNetworks."""
+
+    mesh_config: Path | None = None
+    mesh_networks: Path | None = None
+
+    @property
+    def named(self) -> tuple[tuple[str, Path], ...]:
+        """The given files, by the ConfigMap's keys."""
+        both = (("mesh", self.mesh_config), ("meshNetworks", self.mesh_networks))
+        return tuple((name, file) for name, file in both if file is not None)
+
+
+# The settings of ``meshd agent``.
+
+
+@attrs.frozen
+class MachineCertificate:
+    """An existing certificate of this machine, with its chain and its private key.
+
+    The PEM files are read when they are needed.
+    """
+
+    certificate: Path
+    key: Path
+
+
+@attrs.frozen(kw_only=True)
+class AgentSettings:
+    """The settings of the agent.
+
+    An empty ``node`` means the name in the proof. ``socket`` and ``state`` None mean the default paths.
+    """
+
+    control: ControlAccess = ControlAccess()
+    node: str = ""
+    socket: Path | None = None
+    state: Path | None = None
+    certificate: MachineCertificate | None = None
+    kubernetes_token: Path | None = None
+    """The file with the service account token of the agent's pod."""
+    keep_keys: bool = False
+    """Also store the private keys of programs on disk."""
+    admin: Listening = Listening(None)
+    logging: Logging = Logging(access_log="off")
+
+
+# The settings that only ``meshd gateway`` has.
+
+
+@attrs.frozen
+class PortMap:
+    """The address to listen at for a port of a Gateway: ``--port 80=:8080``."""
+
+    port: int
+    address: Address
+
+
+LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
+
+
+@attrs.frozen
+class AcmeSettings:
+    """The authority for automatic certificates, and the operator's account there."""
+
+    email: str
+    directory: str = LETS_ENCRYPT
+    roots: Path | None = None
+    """The root certificates for connections to the authority; None for those of the system."""
+    external_id: str = ""
+    external_key: bytes = attrs.field(default=b"", repr=False)
+    """The name and the key of an existing account, if the authority needs one."""
+
+
+@attrs.frozen(kw_only=True)
+class GatewaySettings(ProxySettings):
+    """``ports`` maps ports of Gateways to addresses. Other ports are bound unchanged."""
+
+    ports: tuple[PortMap, ...] = ()
+    mesh: MeshFiles = MeshFiles()
+    """Used in addition to ``config``."""
+    acme: AcmeSettings | None = None
+    """Orders the certificates of servers that name none; None: they need one."""

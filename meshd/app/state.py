@@ -1,0 +1,95 @@
+"""The state directory of a proxy: its default path, and the address of the control plane that is saved there."""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from meshd.app.settings import ControlAccess
+from meshd.certs import files
+from meshd.errors import ConfigError, StartError
+
+# The default paths of meshd's files.
+
+AGENTS_SOCKET = "agent.sock"
+"""The name of the agent's directory in a user's runtime directory."""
+JOINED = "joined"
+"""The directory of ``meshd join`` in a user's state directory."""
+MACHINES_SOCKET = Path("/run/meshd-agent") / AGENTS_SOCKET
+"""The directory of the agent that serves all users.
+
+It is not inside of ``/run/meshd``, which others cannot open.
+"""
+
+
+def state_home(environ: Mapping[str, str]) -> Path:
+    """``$XDG_STATE_HOME/meshd``, else ``~/.local/state/meshd``; ``/var/lib/meshd`` for users without a home directory."""
+    if given := environ.get("XDG_STATE_HOME"):
+        return Path(given) / "meshd"
+    if home := environ.get("HOME"):
+        return Path(home) / ".local" / "state" / "meshd"
+    return Path("/var/lib/meshd")
+
+
+def agent_socket(runtime: Path, environ: Mapping[str, str], user: int) -> Path:
+    """The socket at which a node agent serves the programs of its machine.
+
+    The agent of root serves all users, so its directory is open to all. The agent of another user serves only the
+    programs of this user, in a private directory.
+    """
+    return MACHINES_SOCKET if user == 0 and not environ.get("MESHD_RUNTIME_DIR") else runtime / AGENTS_SOCKET
+
+
+def node_name(hostname: str, service: str, version: str, port: int) -> str:
+    """A directory name that distinguishes proxies with the same identity, and stays the same after a restart."""
+    parts = [part for part in (service, version) if part]
+    host = "".join(each if each.isalnum() or each in "-." else "-" for each in hostname).strip("-.")
+    return f"{'-'.join(parts) or 'sidecar'}.{host or 'localhost'}.{port}"
+
+
+# The proxy's control plane, stored in its state directory.
+
+logger = logging.getLogger(__name__)
+
+CONTROL = "control.json"
+
+
+def remember_control(state: Path, access: ControlAccess) -> None:
+    """Store the address of the control plane next to its configuration. The token is never stored."""
+    try:
+        files.write(state / CONTROL, json.dumps({"url": access.url, "bundle": access.trust_bundle}).encode())
+    except OSError as error:
+        logger.warning(
+            "the control plane's address cannot be stored; after a restart without it, the proxy would not connect again",
+            extra={"file": str(state / CONTROL), "error": error.strerror},
+        )
+
+
+def read_control(state: Path) -> ControlAccess | None:
+    """The content that ``remember_control`` has written; None without it.
+
+    Raises:
+        StartError: it cannot be read.
+    """
+    try:
+        if state.is_file():
+            raise StartError(f"{state} is a file, not a directory: give another state directory with --state DIR")
+        data = files.read(state / CONTROL)
+        return None if data is None else _access(json.loads(data))
+    except PermissionError as error:
+        problem = files.permission_problem(state / CONTROL)
+        raise StartError(f"the state directory of this proxy (--state) cannot be read: {problem}") from error
+    except (OSError, ValueError, TypeError, KeyError, RecursionError, ConfigError) as error:
+        raise StartError(
+            f"{state / CONTROL}: the control plane of this proxy is unreadable;"
+            f" give it with --control URL, or remove {state} to start again"
+        ) from error
+
+
+def _access(plain: Any) -> ControlAccess:
+    access = ControlAccess(str(plain["url"]), trust_bundle=str(plain["bundle"]))
+    assert access.addresses, "a text always has a first part"
+    return access

@@ -1,0 +1,324 @@
+"""Limits for all workers of a proxy together: counts in shared memory, and a share of the limit for each worker.
+
+Most limits apply to all workers together. Memory and the connections of one client are divided: the sum of the shares
+is the limit, and the first workers get the remainder. Every share is at least 1. Otherwise a worker would reject all
+clients that the kernel sends to it.
+
+Counts. Each worker has a row of numbers in the shared memory. Only this worker writes the row, and the others add the
+rows up. Envoy's threads share counters in the same way. The supervisor assigns a *slot* of the row to each counter,
+because the names change with the configuration. A row has clients' connections, and the active requests of clusters
+with circuit breakers. A worker writes its row once in each cycle of the event loop. If two workers accept something
+in the same millisecond, they can exceed a limit by this amount, like Envoy's threads.
+
+Rate limits. The levels of rate limits are notes in tables behind the rows, and are written with each request. Each
+worker has a table that only it writes, and the others read. The number of an item determines a few possible places
+for its note, so that reading takes the same time for any number of notes. When all places are in use, the oldest note
+is overwritten. The successor of a worker continues with its notes.
+
+A worker may read a note while another one writes it. Writing takes less than a microsecond, and the value is the
+level of a limit, which the next request corrects.
+"""
+
+from __future__ import annotations
+
+import mmap
+import os
+from collections.abc import Iterable, Mapping, Sequence
+from struct import Struct
+from typing import Final
+
+import attrs
+import trio
+
+from meshd.app.limits import Limits
+from meshd.filter_state import SILENT, Note
+from meshd.protocol.snapshot.cluster import THRESHOLDS, UNLIMITED, Cluster, ConnectionLimits
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.downstream.listeners import Acceptor
+from meshd.proxy.engine import Engine
+from meshd.proxy.upstream.breakers import Usage
+
+# Each worker's share of limits that the workers do not count together.
+
+LEAST_MEMORY: Final = 64 * 1024 * 1024
+"""Minimum bytes for each worker. It needs about 40 MB at the start."""
+
+
+@attrs.frozen
+class Place:
+    """The position of a worker, from 0, and the number of workers."""
+
+    index: int
+    count: int
+
+    def share(self, whole: int) -> int:
+        """The share of a limit; 0 (no limit, or nothing) stays 0."""
+        if not whole:
+            return 0
+        return max(1, whole // self.count + (self.index < whole % self.count))
+
+
+def limits_of(limits: Limits, place: Place, *, supervisor: int) -> Limits:
+    """A worker's limits.
+
+    Args:
+        limits: The proxy's limits.
+        place: The worker.
+        supervisor: Bytes of memory that the supervisor itself uses.
+    """
+    proxy = limits.proxy
+    memory = max(LEAST_MEMORY, place.share(max(1, proxy.memory - supervisor))) if proxy.memory else 0
+    shares = attrs.evolve(
+        proxy,
+        connections_per_source=place.share(proxy.connections_per_source),
+        memory=memory,
+    )
+    return Limits(limits.http, shares)
+
+
+# Notes of the workers in shared memory (``filter_state.py``).
+
+PLACES: Final = 16_384
+"""Notes per worker. Only written pages use memory."""
+CHOICES: Final = 4
+"""Possible places of an item."""
+
+_ENTRY: Final = Struct("5d")
+"""The number of the item, and the note."""
+TABLE: Final = (PLACES + CHOICES) * _ENTRY.size
+"""Bytes per worker."""
+
+
+class SharedNotes:
+    """A worker's view of all notes (``Notes``)."""
+
+    def __init__(self, memory: mmap.mmap, start: int, place: Place, *, ahead: float = 0.0) -> None:
+        """``start``: the beginning of the first worker's table. ``ahead``: see ``Notes``."""
+        self.ahead = ahead
+        self._memory = memory
+        tables = [start + index * TABLE for index in range(place.count)]
+        self._mine = tables.pop(place.index)
+        self._tables = (self._mine, *tables)
+
+    def read(self, thing: int) -> Sequence[Note]:
+        """See ``Notes``."""
+        memory, first = self._memory, thing % PLACES * _ENTRY.size
+        notes: list[Note] = []
+        for table in self._tables:
+            number, passed, level, counted, moment = _ENTRY.unpack_from(memory, table + first)
+            # Few items share their first place with others.
+            notes.append((passed, level, counted, moment) if number == thing else self._look(thing, table + first))
+        return notes
+
+    def _look(self, thing: int, at: int) -> Note:
+        for place in range(at, at + CHOICES * _ENTRY.size, _ENTRY.size):
+            number, passed, level, counted, moment = _ENTRY.unpack_from(self._memory, place)
+            if number == thing:
+                return passed, level, counted, moment
+            if not number:
+                # A note would be in the first free one of its places.
+                break
+        return SILENT
+
+    def write(self, thing: int, note: Note) -> None:
+        """See ``Notes``."""
+        at = self._mine + thing % PLACES * _ENTRY.size
+        if _ENTRY.unpack_from(self._memory, at)[0] != thing:
+            at = self._place_for(thing, at)
+        _ENTRY.pack_into(self._memory, at, thing, *note)
+
+    def _place_for(self, thing: int, at: int) -> int:
+        """The place of the item's own note, else a free one, else that of the oldest note."""
+        places = range(at, at + CHOICES * _ENTRY.size, _ENTRY.size)
+        taken = {place: _ENTRY.unpack_from(self._memory, place) for place in places}
+        return min(taken, key=lambda place: (taken[place][0] != thing, taken[place][0] != 0, taken[place][-1]))
+
+
+# The open connections and requests of each worker, in shared memory, so that limits apply to the whole proxy.
+
+SLOTS: Final = 8192
+"""Numbers per worker: 64 KB. Counters without a slot have a separate limit in each worker."""
+TOTAL: Final = 0
+"""The slot for all connections of clients."""
+NUMBER: Final = 8
+"""Bytes of a number."""
+BREAKERS: Final = THRESHOLDS
+"""The counters of a cluster, each with its own slot, in this order."""
+
+
+def limited(cluster: Cluster) -> bool:
+    """Whether the cluster has a circuit breaker."""
+    return bool(cluster.limits.breakers())
+
+
+class Slots:
+    """The assignment of slots, in the supervisor. The whole mutable state is the dict."""
+
+    def __init__(self) -> None:
+        self._taken: dict[str, int] = {}
+
+    def assign(self, snapshot: Snapshot) -> tuple[tuple[str, int], ...]:
+        """The slots of a snapshot's listeners and limited clusters (the first one of each).
+
+        Existing names keep their slots.
+        """
+        wanted = [f"listener {each.name}" for each in snapshot.listeners]
+        wanted += [f"cluster {each.name}" for each in snapshot.clusters if limited(each)]
+        kept = {name: self._taken[name] for name in wanted if name in self._taken}
+        used = set(kept.values())
+        free = (slot for slot in range(len(BREAKERS), SLOTS, len(BREAKERS)) if slot not in used)
+        for name in wanted:
+            if name not in kept:
+                slot = next(free, None)
+                if slot is None:
+                    break
+                kept[name] = slot
+        self._taken = kept
+        return tuple(kept.items())
+
+
+def make_memory(count: int) -> int:
+    """Create the memory for this number of workers. Returns its descriptor."""
+    if hasattr(os, "memfd_create"):
+        descriptor = os.memfd_create("meshd-ledger")
+    else:
+        # Builds of Python for old versions of glibc, such as those of conda, do not have this function.
+        import tempfile
+
+        with tempfile.TemporaryFile(prefix="meshd-ledger-") as file:
+            descriptor = os.dup(file.fileno())
+    os.ftruncate(descriptor, count * (SLOTS * NUMBER + TABLE))
+    return descriptor
+
+
+def clear(descriptor: int, place: Place) -> None:
+    """Clear the open connections and requests of an ended worker. Its rate limits stay."""
+    os.pwrite(descriptor, bytes(SLOTS * NUMBER), place.index * SLOTS * NUMBER)
+
+
+class SharedCounts(trio.abc.Instrument):
+    """A worker's view of the memory (``OtherWorkers``). Created by the worker, and used until it ends."""
+
+    def __init__(self, descriptor: int, place: Place, *, ahead: float = 0.0) -> None:
+        """Map the memory.
+
+        Args:
+            descriptor: See ``make_memory``. It is not needed afterwards.
+            place: The worker's position.
+            ahead: See ``Notes``.
+        """
+        memory = mmap.mmap(descriptor, place.count * (SLOTS * NUMBER + TABLE))
+        self.notes = SharedNotes(memory, place.count * SLOTS * NUMBER, place, ahead=ahead)
+        """See ``Processes``."""
+        numbers = memoryview(memory)[: place.count * SLOTS * NUMBER].cast("q")
+        rows = [numbers[index * SLOTS : (index + 1) * SLOTS] for index in range(place.count)]
+        self._mine = rows.pop(place.index)
+        self._others = rows
+        # The rest of the mutable state: the slots by name, and the counters to write into them.
+        self._slots: Mapping[str, int] = {}
+        self._engine: Engine | None = None
+        self._acceptors: tuple[tuple[int, Acceptor], ...] = ()
+        self._usages: tuple[tuple[int, Usage], ...] = ()
+
+    def elsewhere(self, slot: int) -> int:
+        """The sum of the other workers' numbers."""
+        return sum([row[slot] for row in self._others])
+
+    def connections(self, listener: str) -> int:
+        """See ``OtherWorkers``."""
+        slot = self._slots.get(f"listener {listener}") if listener else TOTAL
+        return self.elsewhere(slot) if slot is not None else 0
+
+    def adapt(self, snapshot: Snapshot, slots: Iterable[tuple[str, int]]) -> Snapshot:
+        """The snapshot with circuit breakers that include the other workers' requests."""
+        self._slots = dict(slots)
+        return attrs.evolve(snapshot, clusters=tuple(self._cluster(cluster) for cluster in snapshot.clusters))
+
+    def _cluster(self, cluster: Cluster) -> Cluster:
+        slot = self._slots.get(f"cluster {cluster.name}")
+        return cluster if slot is None else attrs.evolve(cluster, limits=CommonLimits(cluster.limits, self, slot))
+
+    def watch(self, engine: Engine) -> None:
+        """Write the counters of the engine's current listeners and clusters from now on."""
+        slots = self._slots
+        self._engine = engine
+        self._acceptors = tuple(
+            (slots[name], each) for each in engine.acceptors if (name := f"listener {each.name}") in slots
+        )
+        self._usages = tuple(
+            (slots[key], each.usage) for name, each in engine.upstreams.items() if (key := f"cluster {name}") in slots
+        )
+
+    def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - trio's form
+        """See ``trio.abc.Instrument``: the end of a cycle."""
+        mine = self._mine
+        if self._engine is not None:
+            mine[TOTAL] = self._engine.open_connections()
+        for slot, acceptor in self._acceptors:
+            mine[slot] = acceptor.open
+        for slot, usage in self._usages:
+            mine[slot] = usage.connections
+            mine[slot + 1] = usage.pending
+            mine[slot + 2] = usage.active
+            mine[slot + 3] = usage.retries
+
+    def after_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - trio's form
+        """See ``trio.abc.Instrument``: the other workers have continued while this process slept."""
+        for _, usage in self._usages:
+            usage.refresh()
+
+
+class CommonLimits(ConnectionLimits):
+    """Limits minus the current use of the other workers.
+
+    An upstream compares its own numbers with its cluster's limits. Here these limits are properties. A cluster
+    without limits has no extra cost, and the upstream does not have to know about workers. It only stores
+    ``max_requests``, because it needs this value for every request. The ledger updates it in each cycle.
+    """
+
+    __slots__ = ("_ledger", "_slot", "whole")
+
+    whole: ConnectionLimits
+    _ledger: SharedCounts
+    _slot: int
+
+    def __init__(self, whole: ConnectionLimits, ledger: SharedCounts, slot: int) -> None:
+        for field in attrs.fields(ConnectionLimits):
+            if field.name not in (*BREAKERS, "least_retries"):
+                object.__setattr__(self, field.name, getattr(whole, field.name))
+        object.__setattr__(self, "whole", whole)
+        object.__setattr__(self, "_ledger", ledger)
+        object.__setattr__(self, "_slot", slot)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, CommonLimits) and (other.whole, other._slot) == (self.whole, self._slot)
+
+    def __hash__(self) -> int:
+        return hash((self.whole, self._slot))
+
+    def _left(self, at: int, whole: int) -> int:
+        return whole if whole >= UNLIMITED else whole - self._ledger.elsewhere(self._slot + at)
+
+    @property
+    def max_connections(self) -> int:
+        return self._left(0, self.whole.max_connections)
+
+    @property
+    def max_pending_requests(self) -> int:
+        return self._left(1, self.whole.max_pending_requests)
+
+    @property
+    def max_requests(self) -> int:
+        return self._left(2, self.whole.max_requests)
+
+    @property
+    def max_retries(self) -> int:
+        return self._left(3, self.whole.max_retries)
+
+    @property
+    def least_retries(self) -> int:
+        """The budget for retries.
+
+        Each worker has a share for its own requests, but the minimum is shared by all workers.
+        """
+        return self._left(3, self.whole.least_retries)

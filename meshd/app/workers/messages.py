@@ -1,0 +1,301 @@
+"""The messages between the supervisor and its workers, and how the workers' recorded requests are merged. Pure.
+
+A message is a line of JSON, and for some types additional bytes. It uses a socket that only these two processes have
+(``net/handover.py``), so it may contain private keys. The supervisor parses a worker's messages as strictly as
+those of an untrusted client, because workers handle the traffic of such clients.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from functools import cache
+from typing import Any, Final
+from urllib.parse import parse_qsl, urlencode
+
+import attrs
+
+from meshd.certs.spiffe.svid import Identity
+from meshd.certs.storage import SecretMaterial
+from meshd.errors import ConfigError
+from meshd.net.address import Address
+from meshd.net.http.limits import HttpLimits
+from meshd.protocol.snapshot.codec import Codec, Codecs
+from meshd.protocol.snapshot.limits import Allowance, Ask, Lease
+from meshd.proxy.addresses import Bindings
+from meshd.proxy.limits import ProxyLimits
+from meshd.proxy.upstream.endpoint import ConsecutiveErrors
+
+# The messages between supervisor and workers.
+
+
+@attrs.frozen
+class Start:
+    """The first message to a worker, with its permanent settings. The ledger's memory comes as a descriptor."""
+
+    index: int
+    count: int
+    http_limits: HttpLimits
+    """The worker's share, from ``proxy_limits``."""
+    proxy_limits: ProxyLimits
+    bindings: Bindings
+    log_format: str
+    log_level: str
+    access_log: bool
+    redis_logins: str = ""
+    adapters: str = ""
+    lists: str = ""
+    counted: str = ""
+    """See ``CountCalls``."""
+    held: bool = False
+    """Accept nothing before ``Open``, because another process still serves in this proxy's place."""
+
+
+@attrs.frozen
+class Sockets:
+    """To a worker: its own listening sockets, which come as descriptors."""
+
+    addresses: tuple[Address, ...]
+
+
+@attrs.frozen
+class Credentials:
+    """To a worker: its identity from now on, and the secrets that the configuration names."""
+
+    identity: Identity | None
+    secrets: tuple[SecretMaterial, ...]
+
+
+@attrs.frozen
+class Parts:
+    """To a worker: parts of the configuration that it does not have yet, one per line (after the message)."""
+
+
+@attrs.frozen
+class Configuration:
+    """To a worker: run this configuration. The manifest follows the message, and its parts were sent before."""
+
+    version: str
+    """The version that users see.
+
+    The manifest has another version when the proxy has changed the configuration.
+    """
+    slots: tuple[tuple[str, int], ...] = ()
+    """The slots of the ledger."""
+
+
+@attrs.frozen
+class Confirm:
+    """To a worker: report when all earlier messages are processed."""
+
+    serial: int
+
+
+@attrs.frozen
+class AdminRequest:
+    """To a worker: return an admin page, or (``/stats``) report the counts and then respond."""
+
+    number: int
+    path: str
+    json: bool = False
+
+
+@attrs.frozen
+class Eject:
+    """To a worker: another worker has ejected an endpoint of a cluster."""
+
+    cluster: str
+    host: str
+    row: ConsecutiveErrors
+
+
+@attrs.frozen
+class Level:
+    """To a worker: set the log level."""
+
+    level: str
+
+
+@attrs.frozen
+class CountCalls:
+    """To a worker: count the kinds of calls from now on. ``names``: JSON of ``ComparedNames``, "" to end."""
+
+    names: str
+
+
+@attrs.frozen
+class Open:
+    """To a worker: accept connections from now on; see ``Start.held``."""
+
+
+@attrs.frozen
+class Ending:
+    """To a worker: the proxy is about to stop. If the supervisor ends now, end at once."""
+
+
+@attrs.frozen
+class DrainNow:
+    """To a worker: accept nothing new, let requests finish, and report the end.
+
+    ``succeeded``: another process accepts in our place, so there is no hurry (``Engine.hand_over``).
+    """
+
+    succeeded: bool = False
+
+
+@attrs.frozen
+class LeaseResponse:
+    """To a worker: the answer to ``LeaseRequest``. ``trouble`` is the reason when there are no leases."""
+
+    number: int
+    leases: tuple[Lease, ...] = ()
+    trouble: str = ""
+
+
+@attrs.frozen
+class LeaseRequest:
+    """From a worker: a request for its share of limits that all proxies count together."""
+
+    number: int
+    allowance: Allowance
+    asks: tuple[Ask, ...]
+
+
+@attrs.frozen
+class Done:
+    """From a worker: all messages before ``Confirm`` are processed.
+
+    ``waiting``: why it does not serve yet; ``refused``: why it rejects the configuration.
+    """
+
+    serial: int
+    waiting: str = ""
+    refused: str = ""
+
+
+@attrs.frozen
+class Page:
+    """From a worker: the response to a request. The content follows the message."""
+
+    number: int
+
+
+@attrs.frozen
+class Counts:
+    """From a worker: a report of counts (``telemetry/metrics/merge.py``). It follows the message."""
+
+
+@attrs.frozen
+class Lines:
+    """From a worker: complete lines of the access log. They follow the message."""
+
+
+@attrs.frozen
+class Ejected:
+    """From a worker: it has ejected an endpoint, and the others should do the same.
+
+    ``length``: the number of consecutive failures; ``seconds``: the duration.
+    """
+
+    cluster: str
+    host: str
+    row: ConsecutiveErrors
+    length: int
+    seconds: float
+
+
+@attrs.frozen
+class EjectionEnded:
+    """From a worker: an ejected endpoint was removed from its cluster."""
+
+    cluster: str
+    host: str
+
+
+@attrs.frozen
+class ResourceProblem:
+    """From a worker: see ``ProxyDependencies.on_trouble``."""
+
+    resource: str
+    part: str
+    problem: str
+
+
+@attrs.frozen
+class Drained:
+    """From a worker: no request is active any more."""
+
+
+Order = (
+    Start | Sockets | Credentials | Parts | Configuration | Confirm | AdminRequest | Eject | Level | Open | Ending | DrainNow
+    | LeaseResponse | CountCalls
+)  # fmt: skip
+Word = Done | Page | Counts | Lines | Ejected | EjectionEnded | ResourceProblem | Drained | LeaseRequest
+
+
+@cache
+def _codec(kind: Any) -> Codec:
+    """The converter. To create it takes as long as many messages, and it never changes."""
+    return Codecs().of(kind)
+
+
+def encode(message: Order | Word, behind: bytes = b"") -> bytes:
+    """The bytes of a message."""
+    kind = Word if isinstance(message, Word) else Order
+    return json.dumps(_codec(kind).write(message), separators=(",", ":")).encode() + b"\n" + behind
+
+
+def read_order(data: bytes) -> tuple[Order, bytes]:
+    """Parse a message to a worker, and its additional bytes.
+
+    Raises:
+        ConfigError: it is not valid.
+    """
+    found: tuple[Order, bytes] = _read(Order, data)
+    return found
+
+
+def read_word(data: bytes) -> tuple[Word, bytes]:
+    """Parse a message from a worker, as ``read_order``."""
+    found: tuple[Word, bytes] = _read(Word, data)
+    return found
+
+
+def _read(kind: Any, data: bytes) -> Any:
+    line, _, behind = data.partition(b"\n")
+    try:
+        plain = json.loads(line)
+    except (ValueError, RecursionError) as error:
+        raise ConfigError("not a message between supervisor and worker") from error
+    return _codec(kind).read(plain, "message"), behind
+
+
+# Merges the recorded requests of the workers into one page.
+
+PATH: Final = "/requests"
+CALLS: Final = "/calls"
+"""The path for the kinds of calls since the last request."""
+
+
+def recorder_path(query: Mapping[str, str]) -> str:
+    """The request to the workers: the path and the query."""
+    return f"{PATH}?{urlencode(query)}"
+
+
+def query_of(path: str) -> dict[str, str]:
+    """The query of a ``question``."""
+    return dict(parse_qsl(path.partition("?")[2]))
+
+
+def merge_recordings(answers: Iterable[bytes], limit: int) -> dict[str, Any]:
+    """One page with the records of all workers, newest first.
+
+    The field ``worker`` shows to which worker a ``number`` belongs.
+
+    Raises:
+        ValueError: a page is not JSON.
+    """
+    pages = [json.loads(answer) for answer in answers]
+    found = [{"worker": at, **record} for at, page in enumerate(pages, 1) for record in page["requests"]]
+    found.sort(key=lambda record: record["ended"], reverse=True)
+    return {"recorded": sum(page["recorded"] for page in pages), "requests": found[:limit]}

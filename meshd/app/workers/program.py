@@ -1,0 +1,384 @@
+"""The worker process: an engine that gets its sockets, certificates and configuration from the supervisor.
+
+The supervisor (``handle.py``) starts the worker with one end of a socket pair. All data comes over this
+socket: limits, listening sockets, certificates, configuration. The worker opens only files that a configuration
+names, and sends DNS queries only for DNS clusters.
+
+The worker ignores SIGTERM, SIGINT and SIGHUP, because a terminal and systemd send them to every process, and the
+supervisor handles them. When its supervisor has ended, the worker drains and ends by itself.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+import socket
+import sys
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from time import perf_counter
+
+import attrs
+import trio
+
+from meshd.app.limits import Limits
+from meshd.app.process import logs
+from meshd.app.process.runtime import MonotonicClock, ProcessDependencies, freeze_loaded_objects, open_dependencies
+from meshd.app.process.signals import leave_signals_to_parent
+from meshd.app.proxy.calls import OnDemandCallCounter
+from meshd.app.proxy.engine import EngineDependencies, make_engine
+from meshd.app.settings import Logging
+from meshd.app.workers import messages
+from meshd.app.workers.limits import Place, SharedCounts
+from meshd.app.workers.messages import Configuration, Order, Start, Word
+from meshd.app.workers.relay import SupervisorPool
+from meshd.certs.spiffe.svid import Identity
+from meshd.certs.storage import SecretMaterial
+from meshd.errors import ConfigError, ConnectionLost
+from meshd.net.abc import Connection, Listener, Network
+from meshd.net.address import Address, is_everywhere
+from meshd.net.handover import BoundSocket, Channel
+from meshd.protocol.snapshot import decoder, merkle
+from meshd.proxy.admin.server import Admin
+from meshd.proxy.upstream.endpoint import Ejection
+from meshd.telemetry.logs.writer import LogWriter
+from meshd.telemetry.metrics.merge import WorkerMetrics
+from meshd.telemetry.metrics.prometheus import Registry
+
+logger = logging.getLogger(__name__)
+
+REPORT_INTERVAL = 1.0
+"""Seconds between two reports of counts. A killed worker loses the counts of this time."""
+MOST_MESSAGE = 64 * 1024 * 1024
+"""Maximum bytes of one message from the supervisor: four times the largest part of a configuration."""
+
+MOST_EJECTIONS = 100
+"""Maximum number of ejections that wait to be sent to the other workers."""
+
+
+@attrs.define
+class CurrentIdentity:
+    """The current identity (``IdentitySource``)."""
+
+    current: Identity | None = None
+
+
+@attrs.frozen(eq=False)
+class GivenNetwork:
+    """A network that listens only with sockets from the supervisor (``Network``)."""
+
+    network: Network
+    given: set[Address]
+    """Addresses whose sockets were received, but not used yet."""
+
+    async def connect(self, address: Address, *, source: str = "") -> Connection:
+        """See ``Network``."""
+        return await self.network.connect(address, source=source)
+
+    def listen(self, address: Address, *, backlog: int = 1024) -> Listener:
+        """See ``Network``."""
+        if address not in self.given:
+            raise OSError(errno.EADDRNOTAVAIL, "the supervisor has sent no socket for it")
+        self.given.discard(address)
+        return self.network.listen(address, backlog=backlog)
+
+
+class SupervisorConnection:
+    """The connection to the supervisor, for several tasks."""
+
+    def __init__(self, channel: Channel) -> None:
+        self._channel = channel
+        self._speaking = trio.Lock()
+
+    async def say(self, word: Word, behind: bytes = b"") -> None:
+        """Send a message.
+
+        Raises:
+            ConnectionLost: the supervisor has ended.
+        """
+        async with self._speaking:
+            await self._channel.send(messages.encode(word, behind))
+
+
+@attrs.frozen
+class LineSink:
+    """Sends access log lines to the supervisor, which writes the file (a ``Sink``)."""
+
+    line: SupervisorConnection
+
+    async def write(self, data: bytes) -> None:
+        """See ``Sink``."""
+        try:
+            await self.line.say(messages.Lines(), data)
+        except ConnectionLost as error:
+            raise BrokenPipeError(errno.EPIPE, str(error)) from error
+
+    def reopen(self) -> None:
+        """See ``Sink``: the supervisor does this."""
+
+    def close(self) -> None:
+        """See ``Sink``."""
+
+
+class Worker:
+    """An engine, and the handling of messages. Created by ``_main``; the process ends with ``run``."""
+
+    def __init__(self, channel: Channel, world: ProcessDependencies, ledger: SharedCounts, start: Start) -> None:
+        self._channel = channel
+        self._line = SupervisorConnection(channel)
+        self._ledger = ledger
+        self._estate = world.estate
+        if start.held:
+            self._estate.opening = trio.Event()
+        self._given: set[Address] = set()
+        registry = Registry()
+        self._tally = WorkerMetrics(registry)
+        self._log = LogWriter(LineSink(self._line)) if start.access_log else None
+        # The rest of the mutable state: the identity and secrets, the received parts of the next configuration, the
+        # reason of a rejection, and whether the proxy is about to end.
+        self._who = CurrentIdentity()
+        self._secrets: dict[str, SecretMaterial] = {}
+        self._parts: dict[str, bytes] = {}
+        self._memo = decoder.DecodeMemo()
+        self._refused = ""
+        self._ending = False
+        self._ejections, self._told = trio.open_memory_channel[
+            messages.Ejected | messages.EjectionEnded | messages.ResourceProblem
+        ](MOST_EJECTIONS)
+        self._pool = SupervisorPool(self._line.say)
+        self._kinds = OnDemandCallCounter(world.wall_clock)
+        self._count_calls(start.counted)
+        fittings = EngineDependencies(
+            identity=self._who,
+            secrets=self._secrets,
+            registry=registry,
+            bindings=start.bindings,
+            limits=Limits(start.http_limits, start.proxy_limits),
+            log_writer=self._log,
+            redis_logins=start.redis_logins,
+            on_ejection=self._ejected,
+            on_trouble=self._troubled,
+            observers=(self._kinds.observer,),
+            others=ledger,
+            pool=self._pool,
+            adapters=start.adapters,
+            lists=start.lists,
+        )
+        self._engine = make_engine(world, GivenNetwork(world.network, self._given), fittings)
+        self._admin = Admin(
+            engine=self._engine,
+            identity=None,
+            wall_clock=world.wall_clock,
+            quit=lambda: None,
+            set_level=lambda _level: None,
+            ready=lambda: self._engine.ready.reason,
+        )
+
+    async def run(self) -> None:
+        """Serve until the supervisor has ended."""
+        # If one of traffic, log and counts fails, the process ends.
+        async with trio.open_nursery() as worker_nursery:
+            await worker_nursery.start(self._engine.run)
+            if self._log is not None:
+                worker_nursery.start_soon(self._log.run)
+            worker_nursery.start_soon(self._report_regularly)
+            worker_nursery.start_soon(self._share_ejections)
+            await self._obey(worker_nursery)
+            if not self._ending:
+                logger.warning("the supervisor has ended: draining")
+                await self._engine.drain()
+            worker_nursery.cancel_scope.cancel()
+
+    async def _obey(self, worker_nursery: trio.Nursery) -> None:
+        """Process messages in their order until the connection ends."""
+        while True:
+            try:
+                message = await self._channel.receive()
+                if message is None:
+                    return
+                order, behind = messages.read_order(message.data)
+                await self._do(order, behind, message.descriptors, worker_nursery)
+            except ConnectionLost:
+                return
+
+    async def _do(self, order: Order, behind: bytes, descriptors: Sequence[int], worker_nursery: trio.Nursery) -> None:
+        match order:
+            case messages.Sockets(addresses):
+                for address, descriptor in zip(addresses, descriptors, strict=True):
+                    self._estate.receive([BoundSocket(address, socket.socket(fileno=descriptor))])
+                    self._given.add(address)
+            case messages.Credentials(identity, secrets):
+                self._who.current = identity
+                # Both change in one step, so that no handshake sees only one of them.
+                self._secrets.clear()
+                self._secrets.update((secret.name, secret) for secret in secrets)
+                self._engine.world.tls.judge_again()
+            case messages.Parts():
+                self._parts.update((merkle.digest(part), part) for part in behind.split(b"\n"))
+            case messages.Configuration():
+                self._configure(order, behind)
+            case messages.Confirm(serial):
+                await self._line.say(messages.Done(serial, self._engine.ready.reason, self._refused))
+            case messages.AdminRequest(number, path, as_json):
+                await self._line.say(messages.Page(number), await self._page(path, as_json=as_json))
+            case messages.Eject(cluster, host, row):
+                upstream = self._engine.upstreams.get(cluster)
+                if upstream is not None and upstream.outliers is not None:
+                    upstream.outliers.eject(host, row)
+            case messages.LeaseResponse():
+                self._pool.hear(order)
+            case messages.Level(level):
+                logs.set_level(level)
+            case messages.CountCalls(names):
+                self._count_calls(names)
+            case messages.Open():
+                if self._estate.opening is not None:
+                    self._estate.opening.set()
+            case messages.Ending():
+                self._ending = True
+            case messages.DrainNow(succeeded):
+                worker_nursery.start_soon(self._drain, self._engine.hand_over if succeeded else self._engine.drain)
+            case Start():
+                raise ConfigError("a worker is started once")
+
+    def _count_calls(self, names: str) -> None:
+        if not names:
+            self._kinds.want(None)
+            return
+        # Only proxies with a control plane need this module.
+        from meshd.protocol.messages.calls import ComparedNames
+        from meshd.protocol.messages.proxy import read
+
+        self._kinds.want(read(ComparedNames, names.encode()))
+
+    def _configure(self, order: Configuration, manifest: bytes) -> None:
+        used: dict[str, bytes] = {}
+
+        def get_part(digest: str) -> bytes:
+            used[digest] = self._parts[digest]
+            return used[digest]
+
+        try:
+            snapshot = decoder.decode(manifest, get_part, self._memo)
+            snapshot = self._ledger.adapt(attrs.evolve(snapshot, version=order.version), order.slots)
+            prepared = self._engine.prepare(snapshot)
+            logs.tell_configuration(order.version)
+            self._engine.commit(prepared)
+            self._ledger.watch(self._engine)
+        except ConfigError as error:
+            self._refused = str(error)
+            return
+        self._refused = ""
+        # Decoded values are kept. Only the tree above them is decoded again next time.
+        self._parts = used
+        self._close_reserved_sockets()
+
+    def _close_reserved_sockets(self) -> None:
+        """Close each unused socket on loopback whose port is now open on all addresses.
+
+        A sidecar reserves its inbound port on loopback until it joins a mesh. The kernel prefers this socket for
+        clients on the same machine, so they would wait without end.
+        """
+        for address in self._engine.addresses.values():
+            local = Address("127.0.0.1", address.port)
+            if is_everywhere(address.host) and local in self._given:
+                self._given.discard(local)
+                while (sock := self._estate.take(local)) is not None:
+                    sock.close()
+
+    def _ejected(self, cluster: str, host: str, ejection: Ejection | None) -> None:
+        """Tell the other workers, unless so many endpoints fail at once that they notice it themselves."""
+        word: messages.Ejected | messages.EjectionEnded = messages.EjectionEnded(cluster, host)
+        if ejection is not None:
+            seconds = ejection.until - trio.current_time()
+            word = messages.Ejected(cluster, host, ejection.row, ejection.length, seconds)
+        with suppress(trio.WouldBlock):
+            self._ejections.send_nowait(word)
+
+    def _troubled(self, resource: str, part: str, problem: str) -> None:
+        with suppress(trio.WouldBlock):
+            self._ejections.send_nowait(messages.ResourceProblem(resource, part, problem))
+
+    async def _share_ejections(self) -> None:
+        try:
+            async for word in self._told:
+                await self._line.say(word)
+        except ConnectionLost:
+            return
+
+    async def _page(self, path: str, *, as_json: bool) -> bytes:
+        query = {"format": "json"} if as_json else {}
+        if path == "/clusters":
+            body = self._admin.clusters(query).body
+        elif path == "/listeners":
+            body = self._admin.listeners(query).body
+        elif path == messages.CALLS:
+            from meshd.telemetry.calls.file import write_calls
+
+            body = b"".join(write_calls(self._kinds.take()))
+        elif path.startswith(messages.PATH):
+            body = self._admin.requests(messages.query_of(path)).body
+        else:
+            await self._report()
+            body = b""
+        return body if isinstance(body, bytes) else b"".join(body)
+
+    async def _report_regularly(self) -> None:
+        """Report the counts. The supervisor also uses the reports to find workers that hang."""
+        try:
+            while True:
+                await trio.sleep(REPORT_INTERVAL)
+                await self._report()
+        except ConnectionLost:
+            return
+
+    async def _report(self) -> None:
+        said = False
+        for report in self._tally.reports():
+            if report:
+                await self._line.say(messages.Counts(), report)
+                said = True
+            else:
+                await trio.lowlevel.checkpoint()
+        if not said:
+            await self._line.say(messages.Counts())
+
+    async def _drain(self, drain: Callable[[], Awaitable[None]]) -> None:
+        await drain()
+        self._ending = True
+        try:
+            if self._log is not None:
+                await self._log.flush()
+            await self._report()
+            await self._line.say(messages.Drained())
+        except ConnectionLost:
+            return
+
+
+async def _main(sock: socket.socket) -> None:
+    channel = Channel(sock, most=MOST_MESSAGE)
+    first = await channel.receive()
+    if first is None:
+        return
+    start, _ = messages.read_order(first.data)
+    assert isinstance(start, Start)
+    logs.set_up(Logging(start.log_format, start.log_level), always={"worker": start.index + 1})
+    freeze_loaded_objects()
+    ahead = perf_counter() - trio.current_time()
+    ledger = SharedCounts(first.descriptors[0], Place(start.index, start.count), ahead=ahead)
+    os.close(first.descriptors[0])
+    trio.lowlevel.add_instrument(ledger)
+    async with open_dependencies() as world:
+        await Worker(channel, world, ledger, start).run()
+
+
+def main() -> None:
+    """Run a worker. The only argument is the descriptor of the socket to the supervisor."""
+    leave_signals_to_parent()
+    trio.run(_main, socket.socket(fileno=int(sys.argv[1])), clock=MonotonicClock())
+
+
+# A supervisor of an older release starts this module directly when it replaces a worker after an upgrade in place.
+if __name__ == "__main__":
+    main()

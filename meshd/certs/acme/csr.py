@@ -1,0 +1,119 @@
+"""Creates keys and certificate requests for hosts, checks issued certificates, and creates the certificate of a challenge."""
+
+from __future__ import annotations
+
+import datetime
+import hashlib
+from typing import Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ObjectIdentifier
+
+from meshd.certs.acme.problems import INVALID, AcmeError
+from meshd.certs.acme.records import IssuedCertificate
+from meshd.certs.acme.schedule import Lifetime, renewal_time
+from meshd.certs.jwt.signing import to_base64url
+from meshd.certs.tls.contexts import Credential
+from meshd.certs.tls.pinning import leaf_of
+from meshd.certs.x509.crypto import facts_of, key_to_pem, load_certificates, spki
+from meshd.errors import IdentityError
+
+PROOF: Final = ObjectIdentifier("1.3.6.1.5.5.7.1.31")
+"""The extension acmeIdentifier (RFC 8737, section 3)."""
+_OCTETS, _HASH_SIZE = 0x04, 32
+VALIDITY: Final = datetime.timedelta(days=7)
+"""The validity of a challenge's certificate. Authorities do not check it."""
+
+
+def create_key() -> str:
+    """Create the private key of a certificate (P-256), as PEM text."""
+    return key_to_pem(ec.generate_private_key(ec.SECP256R1()))
+
+
+def create_request(host: str, key_pem: str) -> str:
+    """Create the certificate request for a host, in the form of an ACME message."""
+    builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
+    builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(host)]), critical=False)
+    request = builder.sign(_read_key(key_pem), hashes.SHA256())
+    return to_base64url(request.public_bytes(serialization.Encoding.DER))
+
+
+def _read_key(pem: str) -> ec.EllipticCurvePrivateKey:
+    key = serialization.load_pem_private_key(pem.encode("ascii"), None)
+    assert isinstance(key, ec.EllipticCurvePrivateKey)
+    return key
+
+
+def check_issued(host: str, chain_pem: str, key_pem: str, now: float, draw: float) -> IssuedCertificate:
+    """Check a certificate of an authority, and plan its renewal.
+
+    Args:
+        host: The host of the order.
+        chain_pem: The certificate and its intermediates.
+        key_pem: The key of the request.
+        now: Seconds since the epoch.
+        draw: A random number in [0, 1].
+
+    Raises:
+        AcmeError: the certificate cannot replace the previous one.
+    """
+    try:
+        leaf = load_certificates(chain_pem)[0]
+        facts, covered = facts_of(leaf), leaf_of(chain_pem).covers(host)
+    except (IdentityError, ValueError) as error:
+        raise AcmeError(INVALID, f"the authority sent no readable certificate: {error}") from error
+    if spki(leaf) != _read_key(key_pem).public_key().public_bytes(
+        serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
+    ):
+        raise AcmeError(INVALID, "the certificate of the authority has another key than the request")
+    if not covered:
+        raise AcmeError(INVALID, f"the certificate of the authority is not valid for {host}")
+    if now >= facts.not_after:
+        raise AcmeError(
+            INVALID, "the certificate of the authority has already expired: check the clock of this machine"
+        )
+    lifetime = Lifetime(facts.not_before, facts.not_after)
+    return IssuedCertificate(
+        chain_pem=chain_pem,
+        key_pem=key_pem,
+        not_before=facts.not_before,
+        not_after=facts.not_after,
+        renew_at=renewal_time(lifetime, draw),
+        renewal_id=_renewal_id(leaf),
+    )
+
+
+def _renewal_id(leaf: x509.Certificate) -> str:
+    """Return the name of a certificate for the authority (RFC 9773, section 4.1); "" if it has none."""
+    try:
+        issuer = leaf.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier
+    except (x509.ExtensionNotFound, ValueError):
+        return ""
+    if issuer is None:
+        return ""
+    number = leaf.serial_number
+    # DER: the first bit is the sign, so some numbers begin with a zero byte.
+    return f"{to_base64url(issuer)}.{to_base64url(number.to_bytes(number.bit_length() // 8 + 1))}"
+
+
+def create_challenge_certificate(host: str, key_authorization: str, now: float) -> Credential:
+    """Create the self-signed certificate with the proof for TLS-ALPN-01 (RFC 8737, section 3)."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    proof = bytes((_OCTETS, _HASH_SIZE)) + hashlib.sha256(key_authorization.encode()).digest()
+    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "ACME challenge")])
+    begin = datetime.datetime.fromtimestamp(now, datetime.UTC)
+    certificate = (
+        x509.CertificateBuilder()
+        .subject_name(name)
+        .issuer_name(name)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(begin - VALIDITY)
+        .not_valid_after(begin + VALIDITY)
+        .add_extension(x509.SubjectAlternativeName([x509.DNSName(host)]), critical=False)
+        .add_extension(x509.UnrecognizedExtension(PROOF, proof), critical=True)
+        .sign(key, hashes.SHA256())
+    )
+    return Credential(certificate.public_bytes(serialization.Encoding.PEM).decode("ascii"), key_to_pem(key))

@@ -1,0 +1,490 @@
+"""Orders and renews the certificates of hosts, and keeps the current ones in memory.
+
+Theory of operation. ``want`` names the hosts. ``run`` looks at the record of each host and starts its next step when
+it is due: an order, or a request for the recommended time of the renewal. An order publishes the response to a
+challenge and waits until the authority has verified the host. The old certificate stays in use until the new one is
+complete. Each failure is stored with the time of the next attempt. A process that ends at any point continues from
+its files.
+
+If the disk is full, no new order begins, because a restarted process would order the same certificate again and reach
+the limits of the authority. A certificate that cannot be stored is used from memory, and stored later.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from functools import cached_property
+from typing import Final, Protocol
+
+import attrs
+import trio
+
+from meshd.certs.acme.csr import check_issued, create_challenge_certificate
+from meshd.certs.acme.jws import AccountKey, ExternalAccount
+from meshd.certs.acme.messages import HTTP, TLS_ALPN, read_renewal_window
+from meshd.certs.acme.orders import Account, Authority, OrderRequests, change_contact, checked_account, register
+from meshd.certs.acme.problems import CAUSES, NO_ACCOUNT, SERVER_ERROR, UNAUTHORIZED, AcmeError
+from meshd.certs.acme.records import (
+    BegunOrder,
+    CertificateRecord,
+    IssuedCertificate,
+    Proof,
+    Task,
+    after_start,
+    due,
+    with_failure,
+)
+from meshd.certs.acme.schedule import next_question, pause_after, recommended_time
+from meshd.certs.acme.snapshot import SnapshotAdditions, problem_of_host
+from meshd.certs.acme.storage import StateFiles
+from meshd.certs.spiffe.svid import utc_text
+from meshd.certs.storage import SecretMaterial
+from meshd.certs.tls.contexts import Credential
+from meshd.errors import ConfigError
+from meshd.net.clients import ClientContext
+from meshd.protocol.snapshot.root import ACME_CERTIFICATE, ACME_CHALLENGE
+from meshd.telemetry.metrics.prometheus import Registry
+
+logger = logging.getLogger(__name__)
+
+SECONDS: Final = 1.0
+LONGEST_SLEEP: Final = 3600 * SECONDS
+"""The clock may be set during a sleep. Look at it at least this often."""
+SAVE_AGAIN: Final = 300 * SECONDS
+"""The pause before a record is stored again after a failure."""
+FOLLOW: Final = 1 * SECONDS
+"""The pause between two readings of records that another process writes."""
+PARALLEL: Final = 4
+"""The maximum number of orders at the same time."""
+
+
+@attrs.frozen
+class Customer:
+    """The operator, as the authority knows it."""
+
+    contact: str
+    external: ExternalAccount | None = None
+
+
+class Turn(Protocol):
+    """The right to order certificates, if several processes share the state."""
+
+    interval: float
+    """Seconds after which it must be taken again."""
+    spreading: float
+    """Seconds until the gateways of the other processes also answer a new challenge."""
+
+    async def take(self) -> bool:
+        """Whether this process orders the certificates until the end of the interval."""
+        ...
+
+
+class CertificateMetrics:
+    """The metrics about automatic certificates."""
+
+    def __init__(self, registry: Registry) -> None:
+        self.orders = registry.counter(
+            "meshd_acme_orders_total", "Orders of certificates by their result: issued or failed.", ("result",)
+        )
+        self.expiry = registry.gauge(
+            "meshd_acme_certificate_expiry_timestamp_seconds",
+            "When the certificate of a host expires, in seconds since the epoch. 0 if there is none yet.",
+            ("host",),
+        )
+
+
+class AutomaticCertificates:
+    """The certificates of one process. ``run`` belongs in the nursery of the process.
+
+    Args:
+        authority: Sends the requests.
+        files: The state directory.
+        customer: The operator.
+        world: The clock and the random numbers.
+        make_metrics: Creates the metrics when they are first needed.
+    """
+
+    def __init__(
+        self,
+        authority: Authority,
+        files: StateFiles,
+        customer: Customer,
+        world: ClientContext,
+        make_metrics: Callable[[], CertificateMetrics],
+    ) -> None:
+        self._authority = authority
+        self._files = files
+        self._customer = customer
+        self._world = world
+        self._make_metrics = make_metrics
+        self.kinds: tuple[str, ...] = (TLS_ALPN, HTTP)
+        """The types of challenges that are possible with the current configuration."""
+        self.publish: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+        """Puts the current additions into force. The owner replaces it."""
+        self.turn: Turn | None = None
+        """Decides which one of several processes with the same state orders the certificates. None: there is one."""
+        # The rest of the mutable state: the hosts with their records, those with a problem, the certificates for
+        # challenges, the hosts with a running step, those whose record is not stored yet, and the account.
+        self._records: dict[str, CertificateRecord] = {}
+        self._impossible: dict[str, str] = {}
+        self._credentials: dict[str, tuple[Proof, Credential]] = {}
+        self._busy: set[str] = set()
+        self._unsaved: set[str] = set()
+        self._account: Account | None = None
+        self._refusal: AcmeError | None = None
+        """Why no account was created at ``_refused_at`` (trio's clock). The next attempt waits for a pause."""
+        self._refusals = 0
+        self._refused_at = 0.0
+        self._registering = trio.Lock()
+        self._places = trio.CapacityLimiter(PARALLEL)
+        self._woken = trio.Event()
+
+    @cached_property
+    def _metrics(self) -> CertificateMetrics:
+        return self._make_metrics()
+
+    # The interface to the configuration.
+
+    def want(self, hosts: Iterable[str]) -> None:
+        """Set the hosts that need certificates. Certificates of other hosts are not renewed any more."""
+        hosts = tuple(hosts)
+        impossible = {host: problem for host in hosts if (problem := problem_of_host(host))}
+        for host in sorted(impossible.keys() - self._impossible.keys()):
+            logger.warning("no certificate can be ordered for %s: %s", host, impossible[host])
+        self._impossible = impossible
+        known = self._records
+        self._records = {host: known.get(host) or self._read(host) for host in hosts if host not in impossible}
+        if known.keys() != self._records.keys():
+            self._metrics.expiry.clear()
+            for record in self._records.values():
+                self._count(record)
+            self._woken.set()
+
+    def _read(self, host: str) -> CertificateRecord:
+        try:
+            return after_start(self._files.read(host) or CertificateRecord(host))
+        except ConfigError as error:
+            logger.warning("the stored certificate of %s is not used: %s", host, error)
+            return CertificateRecord(host)
+
+    def try_again(self) -> None:
+        """Try failed orders again soon, because the operator may have corrected the cause."""
+        self._records = {host: after_start(record) for host, record in self._records.items()}
+        self._refusal = None
+        self._woken.set()
+
+    @property
+    def additions(self) -> SnapshotAdditions:
+        """The current state for the snapshot."""
+        records = [each for _, each in sorted(self._records.items())]
+        proofs = [(each.host, each.proof) for each in records if each.proof is not None]
+        return SnapshotAdditions(
+            certificates={
+                each.host: _version(each.certificate.chain_pem) for each in records if each.certificate is not None
+            },
+            tls_challenges={
+                host: _version(self._credential(host, proof).chain_pem)
+                for host, proof in proofs
+                if proof.kind == TLS_ALPN
+            },
+            http_challenges=tuple((proof.token, proof.key_authorization) for _, proof in proofs if proof.kind == HTTP),
+        )
+
+    def _credential(self, host: str, proof: Proof) -> Credential:
+        """The certificate for a challenge. It stays the same until the next challenge of the host."""
+        known = self._credentials.get(host)
+        if known is None or known[0] != proof:
+            found = create_challenge_certificate(host, proof.key_authorization, self._world.wall_clock())
+            known = self._credentials[host] = (proof, found)
+        return known[1]
+
+    def secret(self, name: str) -> SecretMaterial | None:
+        """The certificate with this name, None if there is none yet."""
+        host = name.removeprefix(ACME_CHALLENGE).removeprefix(ACME_CERTIFICATE)
+        record = self._records.get(host)
+        if record is None:
+            return None
+        if name.startswith(ACME_CHALLENGE):
+            found = None if record.proof is None else self._credential(host, record.proof)
+        else:
+            issued = record.certificate
+            found = None if issued is None else Credential(issued.chain_pem, issued.key_pem)
+        return (
+            None if found is None else SecretMaterial(name, _version(found.chain_pem), found.chain_pem, found.key_pem)
+        )
+
+    def names(self) -> Iterator[str]:
+        """The names of all certificates that exist now."""
+        for host, record in self._records.items():
+            if record.certificate is not None:
+                yield f"{ACME_CERTIFICATE}{host}"
+            if record.proof is not None and record.proof.kind == TLS_ALPN:
+                yield f"{ACME_CHALLENGE}{host}"
+
+    def rows(self) -> list[dict[str, str]]:
+        """One row for each host, for operators."""
+        rows = [{"host": host, "error": problem} for host, problem in self._impossible.items()]
+        for host, record in self._records.items():
+            certificate, failure = record.certificate, record.failure
+            row = {"host": host}
+            if certificate is not None:
+                at, task = due(record)
+                renewal = certificate.renew_at if task is Task.ASK else at
+                row |= {"expires": utc_text(certificate.not_after), "renewal": utc_text(renewal)}
+            if failure is not None:
+                row |= {"error": failure.detail, "cause": CAUSES.get(failure.kind, "")}
+                row |= {"failed": utc_text(failure.at), "next_attempt": utc_text(failure.next_at)}
+            elif host in self._busy and certificate is None:
+                row["state"] = "ordering"
+            rows.append(row)
+        return sorted(rows, key=lambda row: row["host"])
+
+    # Running.
+
+    async def run(self) -> None:
+        """Order and renew certificates until cancelled."""
+        try:
+            # The end of each step is recorded. Every other error is a bug and ends the process.
+            async with trio.open_nursery() as step_nursery:
+                while True:
+                    self._woken = trio.Event()
+                    if self.turn is not None and not await self.turn.take():
+                        await self._follow()
+                        continue
+                    self._save_again()
+                    now = self._world.wall_clock()
+                    wait = SAVE_AGAIN if self._unsaved else LONGEST_SLEEP
+                    if self.turn is not None:
+                        wait = min(wait, self.turn.interval)
+                    for host in self._records.keys() - self._busy:
+                        at, task = due(self._records[host])
+                        if at > now:
+                            wait = min(wait, at - now)
+                            continue
+                        self._busy.add(host)
+                        step_nursery.start_soon(self._step, host, task)
+                    with trio.move_on_after(wait):
+                        await self._woken.wait()
+        finally:
+            self._authority.close()
+
+    async def _follow(self) -> None:
+        """Use the records that another process has stored."""
+        self._account = None
+        changed = False
+        for host in tuple(self._records):
+            try:
+                stored = self._files.read(host) or CertificateRecord(host)
+            except ConfigError:
+                # The next reading may find a complete file.
+                continue
+            if stored != self._records[host]:
+                self._records[host], changed = stored, True
+                self._count(stored)
+        if changed:
+            await self.publish()
+        await trio.sleep(FOLLOW)
+
+    async def _step(self, host: str, task: Task) -> None:
+        try:
+            async with self._places:
+                record = self._records.get(host)
+                if record is None:
+                    # The host was removed from the configuration.
+                    return
+                await (self._ask(record) if task is Task.ASK else self._order(record))
+        finally:
+            self._busy.discard(host)
+            self._woken.set()
+
+    async def _order(self, record: CertificateRecord) -> None:
+        host, now = record.host, self._world.wall_clock
+        used: list[str] = []
+
+        def present() -> CertificateRecord:
+            # The host may be removed from the configuration during the order.
+            return self._records.get(host, record)
+
+        async def publish(proof: Proof) -> None:
+            used.append(proof.kind)
+            self._change(attrs.evolve(present(), proof=proof))
+            await self.publish()
+            if self.turn is not None:
+                await trio.sleep(self.turn.spreading)
+
+        def keep(begun: BegunOrder) -> None:
+            self._change(attrs.evolve(present(), order=begun))
+
+        old = record.certificate
+        try:
+            self._files.prepare()
+            self._files.write(record)
+            account = await self._find_account(record)
+            recommends = bool((await self._authority.directory()).renewal_info)
+            logger.info("ordering a certificate", extra={"host": host, "authority": self._authority.url})
+            requests = OrderRequests(self._authority, account, host, self._preferred(record), publish, keep)
+            chain, key = await requests.obtain(record.order, old.renewal_id if old is not None else "")
+            certificate = check_issued(host, chain, key, now(), self._world.rng.random())
+            if certificate.renewal_id and recommends:
+                certificate = attrs.evolve(certificate, ask_at=now())
+        except AcmeError as error:
+            self._fail(host, error, used[-1] if used and error.validation else "")
+        else:
+            self._succeed(host, certificate)
+        if host in self._records:
+            await self.publish()
+
+    def _preferred(self, record: CertificateRecord) -> tuple[str, ...]:
+        """The possible challenges. One that failed comes last."""
+        failed = record.failure.challenge if record.failure is not None else ""
+        return tuple(sorted(self.kinds, key=lambda kind: kind == failed))
+
+    def _succeed(self, host: str, certificate: IssuedCertificate) -> None:
+        self._metrics.orders.labels("issued").inc()
+        if host not in self._records:
+            return
+        self._change(CertificateRecord(host, certificate))
+        logger.info(
+            "received a certificate",
+            extra={"host": host, "expires": utc_text(certificate.not_after), "renewal": utc_text(certificate.renew_at)},
+        )
+
+    def _fail(self, host: str, error: AcmeError, challenge: str) -> None:
+        self._metrics.orders.labels("failed").inc()
+        record = self._records.get(host)
+        if record is None:
+            return
+        # The directory may name other URLs after an error of the authority.
+        self._authority.forget()
+        record = with_failure(record, error, self._world.wall_clock(), self._world.rng.random(), challenge)
+        self._change(record)
+        assert record.failure is not None
+        rest = record.certificate
+        logger.warning(
+            "no new certificate for %s: %s%s",
+            host,
+            error,
+            f"; {error.cause}" if error.cause else "",
+            extra={
+                "next_attempt": utc_text(record.failure.next_at),
+                **({"old_certificate_expires": utc_text(rest.not_after)} if rest is not None else {}),
+            },
+        )
+
+    async def _find_account(self, record: CertificateRecord) -> Account:
+        """Return the account of the operator. It is created before the first order."""
+        async with self._registering:
+            account = self._account
+            if account is None:
+                try:
+                    account = self._files.read_account()
+                except ConfigError as error:
+                    logger.warning("the stored account is not used: %s", error)
+            old = account
+            if account is not None and self._doubtful(account, record):
+                account = await checked_account(self._authority, account, self._customer.external)
+                if account is None:
+                    logger.warning("the authority no longer accepts the account, so a new one is created")
+            account = account or await self._register(old, record)
+            if old is None or account.url != old.url or account.key is not old.key:
+                self._files.write_account(account)
+                logger.info("created an account", extra={"authority": self._authority.url, "account": account.url})
+            if account.contact != self._customer.contact:
+                try:
+                    account = await change_contact(self._authority, account, self._customer.contact)
+                    self._files.write_account(account)
+                except AcmeError as error:
+                    # Certificates are more important than the address. The next order tries it again.
+                    logger.warning("the email address of the account is not changed: %s", error)
+            self._account = account
+            return account
+
+    def _doubtful(self, account: Account, record: CertificateRecord) -> bool:
+        """Whether the account may be the cause of the last failure, or its replacement has begun."""
+        if record.failure is not None and record.failure.kind in {NO_ACCOUNT, UNAUTHORIZED, SERVER_ERROR}:
+            return True
+        key = self._files.read_key()
+        return key is not None and key.public != account.key.public
+
+    async def _register(self, old: Account | None, record: CertificateRecord) -> Account:
+        """Create an account. After a failure, the orders of all hosts get the same error until the next attempt."""
+        now, customer = trio.current_time(), self._customer
+        if self._refusal is not None:
+            pause = pause_after(self._refusal, self._refusals, 0.0, record.rest(self._world.wall_clock()))
+            # A bit less than the shortest pause of an order, so that the order of a single host is not delayed.
+            if now < self._refused_at + 0.9 * pause:
+                raise self._refusal
+        # If the response is lost, the same key finds the account again. Another key would need another account, but an
+        # external account binding often works only once.
+        key = self._files.read_key()
+        if key is None or (old is not None and key.public == old.key.public):
+            key = AccountKey.create()
+            self._files.write_key(key)
+        try:
+            account = await register(self._authority, key, customer.contact, customer.external)
+        except AcmeError as error:
+            alike = self._refusal is not None and self._refusal.outage == error.outage
+            self._refusal, self._refused_at, self._refusals = error, now, self._refusals + 1 if alike else 1
+            if error.kind == UNAUTHORIZED:
+                # The key may belong to a deactivated account.
+                self._files.write_key(AccountKey.create())
+            raise
+        self._refusal = None
+        return account
+
+    async def _ask(self, record: CertificateRecord) -> None:
+        """Ask for the recommended time of the renewal (RFC 9773)."""
+        certificate = record.certificate
+        assert certificate is not None
+        planned, after = certificate.renew_at, 0.0
+        try:
+            url = (await self._authority.directory()).renewal_info
+            if url:
+                body, after = await self._authority.get(f"{url.rstrip('/')}/{certificate.renewal_id}")
+                window = read_renewal_window(body)
+                planned = recommended_time(window, certificate.lifetime, planned, self._world.rng.random())
+                if planned < certificate.renew_at:
+                    logger.info(
+                        "the authority recommends an earlier renewal",
+                        extra={"host": record.host, "renewal": utc_text(planned), "reason": window.explanation},
+                    )
+        except AcmeError as error:
+            logger.info("the recommended time of the renewal is unknown: %s", error, extra={"host": record.host})
+        again = self._world.wall_clock() + next_question(after)
+        if record.host in self._records:
+            certificate = attrs.evolve(certificate, renew_at=planned, ask_at=again)
+            self._change(attrs.evolve(record, certificate=certificate))
+
+    # Records.
+
+    def _change(self, record: CertificateRecord) -> None:
+        """Use a new record, and store it."""
+        if record.host not in self._records:
+            return
+        self._records[record.host] = record
+        self._count(record)
+        try:
+            self._files.write(record)
+        except AcmeError as error:
+            if record.host not in self._unsaved:
+                logger.warning("the state of %s is only in memory for now: %s", record.host, error)
+            self._unsaved.add(record.host)
+        else:
+            self._unsaved.discard(record.host)
+
+    def _save_again(self) -> None:
+        for host in tuple(self._unsaved):
+            if host in self._records:
+                self._change(self._records[host])
+            else:
+                self._unsaved.discard(host)
+
+    def _count(self, record: CertificateRecord) -> None:
+        found = record.certificate
+        self._metrics.expiry.labels(record.host).set(found.not_after if found is not None else 0)
+
+
+def _version(chain_pem: str) -> str:
+    return hashlib.sha256(chain_pem.encode()).hexdigest()

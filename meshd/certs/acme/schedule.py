@@ -1,0 +1,117 @@
+"""Decides when to renew a certificate, and when to try again after a failure. Pure.
+
+Source of the pauses: the integration guide and the rate limits of Let's Encrypt. They allow five failed validations of
+a host in an hour, and one more every 12 minutes. So the pauses grow quickly, and include a random part.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+import attrs
+
+from meshd.certs.acme.messages import RenewalWindow
+from meshd.certs.acme.problems import RATE_LIMITED, AcmeError
+
+SECONDS: Final = 1.0
+MINUTES: Final = 60 * SECONDS
+HOURS: Final = 60 * MINUTES
+DAYS: Final = 24 * HOURS
+
+RENEW_AFTER: Final = 2 / 3
+"""The fraction of a certificate's lifetime after which it is renewed, if the authority recommends no time."""
+JITTER: Final = 0.02
+"""The random part of this time, as a fraction of the lifetime. Gateways that started together then renew at different
+times."""
+
+REFUSED: Final = (1 * SECONDS, 5 * MINUTES, 15 * MINUTES, 30 * MINUTES, 1 * HOURS, 3 * HOURS, 6 * HOURS)
+"""The pauses after refusals of the authority. The first one is short, because the next attempt uses another type of
+challenge."""
+NOT_REACHED: Final = (5 * SECONDS, 15 * SECONDS, 1 * MINUTES, 5 * MINUTES, 15 * MINUTES, 30 * MINUTES)
+"""The pauses if the authority does not respond or has an error, or if the disk is full. Such attempts count for no rate limit."""
+LIMITED: Final = 1 * HOURS
+"""The pause after a rate limit without ``Retry-After``."""
+MOST_LIMITED: Final = 7 * DAYS
+"""The longest pause that an authority can request. The longest period of Let's Encrypt's limits is a week."""
+AFTER_START: Final = 12 * MINUTES
+"""The time since the last attempt after which a restarted gateway tries again at once. In this time, Let's Encrypt allows
+one more failure."""
+SHORTEST: Final = 10 * SECONDS
+SHORTEST_VALIDATING: Final = 1 * MINUTES
+"""The shortest pauses that the end of a certificate can cause. Failed validations count for a rate limit."""
+
+LAST_FRACTION: Final = 0.1
+"""The last fraction of a lifetime is reserved for retries, even if the authority recommends a renewal in it."""
+YOUNGEST: Final = 1 * DAYS
+YOUNGEST_FRACTION: Final = 0.1
+"""The age before which no certificate is renewed: a day, or this fraction of a shorter lifetime."""
+
+ASK_AGAIN: Final = 6 * HOURS
+"""The time between two requests for the recommended time, if the authority names no other."""
+LEAST_ASKING: Final = 1 * MINUTES
+MOST_ASKING: Final = 1 * DAYS
+"""The limits for such a time (RFC 9773, section 4.3.2)."""
+
+
+@attrs.frozen
+class Lifetime:
+    """The validity of a certificate. Seconds since the epoch."""
+
+    not_before: float
+    not_after: float
+
+
+def renewal_time(lifetime: Lifetime, draw: float) -> float:
+    """Return when to renew a certificate without a recommendation. ``draw`` is a random number in [0, 1]."""
+    length = lifetime.not_after - lifetime.not_before
+    return lifetime.not_before + length * (RENEW_AFTER - JITTER * draw)
+
+
+def recommended_time(window: RenewalWindow, lifetime: Lifetime, planned: float, draw: float) -> float:
+    """Return the time of the renewal that the authority recommends (RFC 9773, section 4.2).
+
+    Args:
+        window: The recommended window.
+        lifetime: The validity of the certificate.
+        planned: The time that was planned before. It stays if it is in the window.
+        draw: A random number in [0, 1], which chooses another time in the window.
+    """
+    length = lifetime.not_after - lifetime.not_before
+    latest = lifetime.not_after - length * LAST_FRACTION
+    if window.start <= planned <= window.end:
+        return min(planned, latest)
+    chosen = window.start + (window.end - window.start) * draw
+    if chosen >= lifetime.not_after:
+        return renewal_time(lifetime, draw)
+    # If an authority recommends an immediate renewal for every certificate, this limits the number of orders.
+    return max(min(chosen, latest), lifetime.not_before + min(YOUNGEST, length * YOUNGEST_FRACTION))
+
+
+def pause_after(error: AcmeError, failures: int, draw: float, rest: float = math.inf) -> float:
+    """Return the seconds until the next attempt.
+
+    A pause takes at most half of the time to the end of the certificate. After the end, the pauses grow again.
+
+    Args:
+        error: The reason of the last failure.
+        failures: The number of such failures (outages, or refusals) since the last success, at least 1.
+        draw: A random number in [0, 1].
+        rest: The seconds until the present certificate ends; negative after its end.
+    """
+    steps = NOT_REACHED if error.outage else REFUSED
+    limited = error.kind == RATE_LIMITED
+    asked = min(error.retry_after, MOST_LIMITED)
+    pause = max(steps[min(failures, len(steps)) - 1], asked or (LIMITED if limited else 0.0))
+    shortest = SHORTEST
+    if error.validation or limited:
+        shortest = SHORTEST_VALIDATING if rest > 0 else AFTER_START
+    # The random part only makes a pause longer, so that no request comes before the requested time.
+    pause = min(pause * (1 + 0.2 * draw), max(abs(rest) / 2, shortest))
+    # An authority knows the end of a rate limit, but only estimates the end of an outage.
+    return max(pause, asked) if limited or not 0 < rest <= asked else pause
+
+
+def next_question(retry_after: float) -> float:
+    """Return the seconds until the next request for the recommended time."""
+    return min(max(retry_after or ASK_AGAIN, LEAST_ASKING), MOST_ASKING)

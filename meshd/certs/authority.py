@@ -1,0 +1,288 @@
+"""The certificate authority: signs certificates for public keys from requests, and tests with a TLS handshake that peers accept them.
+
+Only the control plane uses this module, because it imports ``cryptography``.
+
+A certificate request (CSR) provides only a public key, and proves that the sender has the private key. Names, usages
+and times come from the caller, which knows the authenticated identity.
+
+Rules for an issued certificate (X.509-SVID; Istio's Citadel): exactly one URI SAN, critical because the subject is
+empty; not a CA; digitalSignature (and keyEncipherment for RSA); client and server authentication; subject and
+authority key IDs; a start time that is earlier by a twentieth of its lifetime, in case clocks differ; an end that is
+not later than the end of the CA certificates.
+
+When a mesh starts, it needs all certificates at the same time. Therefore the parts that are equal in all of them are
+created once, and new certificates are not parsed again.
+
+Peers may reject an authority for many reasons (short keys, old signature algorithms, limits for names or for the
+length of a path, ...), and TLS checks all of them. Therefore one handshake at the start tests the authority. An error
+there is better than an error at every handshake.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import ssl
+from collections.abc import Callable
+from functools import lru_cache
+
+import attrs
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+
+from meshd.certs.spiffe.svid import Identity, utc_text
+from meshd.certs.tls.contexts import mesh_context
+from meshd.certs.tls.peers import verify_spiffe
+from meshd.certs.x509.ca_keys import (
+    BACKDATE,
+    MAX_CSR,
+    ROOT_LIFETIME,
+    CaMaterial,
+    backdate,
+    check_request,
+    cross_sign_root,
+    load_certificate,
+    load_key,
+    make_root,
+    path_above,
+    public_der,
+    request_pin,
+    to_pem,
+)
+from meshd.certs.x509.crl import Revocations, list_blocks, read_lists
+from meshd.certs.x509.crypto import facts_of, load_certificates
+from meshd.certs.x509.encoder import LeafWriter
+from meshd.certs.x509.parser import CertificateFacts
+from meshd.certs.x509.roots import TrustBundle
+from meshd.certs.x509.roots import to_pem as pem_of
+from meshd.errors import IdentityError
+
+# The certificate authority. It signs the names that the control plane has decided, not the names in a request.
+
+__all__ = [
+    "BACKDATE",
+    "MAX_CSR",
+    "ROOT_LIFETIME",
+    "CaMaterial",
+    "CertificateAuthority",
+    "Issued",
+    "Lifetimes",
+    "Subject",
+    "check_request",
+    "make_root",
+    "request_pin",
+]
+
+SECONDS = 1.0
+HOURS = 3600 * SECONDS
+DAYS = 24 * HOURS
+
+
+@attrs.frozen
+class Lifetimes:
+    """The lifetimes of certificates. Source: Istio's DEFAULT_WORKLOAD_CERT_TTL and MAX_WORKLOAD_CERT_TTL."""
+
+    default: float = 24 * HOURS
+    most: float = 90 * DAYS
+    least: float = 1 * SECONDS
+
+
+@attrs.frozen
+class Subject:
+    """The names in a certificate. ``dns`` and ``ips`` come only from the control plane itself."""
+
+    spiffe_id: str
+    dns: tuple[str, ...] = ()
+    ips: tuple[str, ...] = ()
+
+
+@attrs.frozen
+class Issued:
+    """A new certificate."""
+
+    chain_pem: str
+    """The certificate, then the intermediates, without the root."""
+    facts: CertificateFacts
+
+
+class CertificateAuthority:
+    """Signs certificates with one CA certificate. Created by the owner of the key. It has no other state."""
+
+    def __init__(
+        self,
+        material: CaMaterial,
+        trust_domain: str,
+        wall_clock: Callable[[], float],
+        lifetimes: Lifetimes | None = None,
+        earlier: str = "",
+    ) -> None:
+        """Check the CA's files, and prepare to sign.
+
+        Args:
+            material: The CA's certificate, chain and key.
+            trust_domain: The trust domain of the mesh.
+            wall_clock: Seconds since the epoch.
+            lifetimes: The lifetimes of certificates.
+            earlier: Former signing roots (PEM). Their revocation lists are also valid.
+
+        Raises:
+            IdentityError: the key does not belong to the certificate, the certificate
+                does not belong to a CA, or the chain contains no root.
+        """
+        self._wall_clock = wall_clock
+        self._lifetimes = lifetimes or Lifetimes()
+        self._key = load_key(material.key_pem)
+        self._certificate, above = load_certificate(material, public_der(self._key))
+        roots, between = path_above(self._certificate, above)
+        self._intermediates = between
+        self._roots = roots[:1]
+        self._earlier = load_certificates(earlier) if earlier else []
+        self.bundle = TrustBundle.of(trust_domain, *[to_pem(root) for root in roots])
+        """The root above this CA."""
+        self.facts = facts_of(self._certificate)
+        self._least_end = self._check_times([self._certificate, *between, *roots[:1]])
+        sent = [] if self.facts.self_signed else [self._certificate, *between]
+        self._sent = "".join(to_pem(each) for each in sent)
+        self._leaves = LeafWriter(self._certificate, self._key)
+
+    def _check_times(self, path: list[x509.Certificate]) -> float:
+        """Check the validity, and return when the first certificate expires."""
+        end = min(each.not_valid_after_utc.timestamp() for each in path)
+        begin = max(each.not_valid_before_utc.timestamp() for each in path)
+        if begin > self._wall_clock():
+            raise IdentityError(
+                f"the CA's certificate, or one above it, is not valid before {utc_text(begin)}: check the clocks "
+                "of the machines"
+            )
+        if end <= self._wall_clock():
+            raise IdentityError("the CA's certificate, or one above it, has expired: replace it")
+        return end
+
+    def check_lists(self, pem: str) -> None:
+        """Check that this CA or one above it has signed the revocation lists, and that they do not revoke this CA.
+
+        Raises:
+            IdentityError: they cannot be used.
+        """
+        signers = [self._certificate, *self._intermediates, *self._roots]
+        for block in list_blocks(pem):
+            name = _signed_list(block, [*signers, *self._earlier])
+            if name:
+                raise IdentityError(f"the revocation list of {name!r} is signed neither by this CA nor by one above it")
+        # The CA's own chain must not be revoked, because all new certificates depend on it.
+        chain = [each.public_bytes(serialization.Encoding.DER) for each in signers]
+        Revocations(read_lists(pem), strict=False).check(chain, self._wall_clock())
+
+    def vouch_for(self, root: str) -> str:
+        """Cross-sign another root (PEM), for proxies that only trust this one. Return "" if this CA is not a root."""
+        return (
+            cross_sign_root(self._certificate, self._key, load_certificates(root)[0]) if self.facts.self_signed else ""
+        )
+
+    def signs_as(self, other: CertificateAuthority) -> bool:
+        """Whether another CA would sign with the same certificate and chain."""
+        return (self.facts, self.bundle, self._sent) == (other.facts, other.bundle, other._sent)
+
+    @property
+    def not_after(self) -> float:
+        """When the first CA certificate that the issued ones depend on expires."""
+        return self._least_end
+
+    def issue(self, csr_pem: str, subject: Subject, ttl: float = 0.0) -> Issued:
+        """Issue a certificate for the public key in a request.
+
+        Args:
+            csr_pem: The request. Only its key is used.
+            subject: The identity, which the caller has authenticated.
+            ttl: The requested lifetime in seconds; 0 is the default. The limits and the CA's own end apply.
+
+        Raises:
+            IdentityError: the request is rejected. The message contains the reason.
+        """
+        asked = check_request(csr_pem, subject.spiffe_id)
+        now = self._wall_clock()
+        life = min(self._lifetimes.most, max(self._lifetimes.least, ttl or self._lifetimes.default))
+        end = min(now + life, self._least_end)
+        if end <= now:
+            raise IdentityError("the CA's own certificate has expired: give the control plane a new one")
+        serial, begins, ends = x509.random_serial_number(), int(now - backdate(end - now)), int(end)
+        leaf = self._leaves.write(
+            asked.spki,
+            _names(subject),
+            asked.key_id,
+            serial,
+            (begins, ends),
+            rsa_key=isinstance(asked.public, rsa.RSAPublicKey),
+        )
+        facts = CertificateFacts(
+            subject.spiffe_id, float(begins), float(ends), f"{serial:x}", asked.pin, is_ca=False, self_signed=False
+        )
+        return Issued(pem_of(leaf) + self._sent, facts)
+
+
+def _signed_list(pem: str, signers: list[x509.Certificate]) -> str:
+    """Return the name of a revocation list's issuer if none of these certificates has signed it; otherwise ""."""
+    try:
+        found = x509.load_pem_x509_crl(pem.encode("ascii"))
+        signed = any(_has_signed(each, found) for each in signers)
+    except (ValueError, TypeError, UnsupportedAlgorithm) as error:
+        raise IdentityError(f"a revocation list cannot be read: {error}") from error
+    return "" if signed else found.issuer.rfc4514_string()
+
+
+def _has_signed(signer: x509.Certificate, found: x509.CertificateRevocationList) -> bool:
+    key = signer.public_key()
+    return isinstance(key, ec.EllipticCurvePublicKey | rsa.RSAPublicKey) and found.is_signature_valid(key)
+
+
+@lru_cache(maxsize=1024)
+def _names(subject: Subject) -> bytes:
+    """Return the encoded subject alternative names. Cached, because a service has many workloads with the same name."""
+    return x509.SubjectAlternativeName(
+        [
+            x509.UniformResourceIdentifier(subject.spiffe_id),
+            *[x509.DNSName(name) for name in subject.dns],
+            *[x509.IPAddress(ipaddress.ip_address(ip)) for ip in subject.ips],
+        ]
+    ).public_bytes()
+
+
+# Tests with a handshake whether the peers of a mesh would accept a certificate. Control plane only.
+
+_MOST_FLIGHTS = 8
+"""TLS 1.3 needs three."""
+
+
+def verify_mtls_handshake(identity: Identity, wall_clock: Callable[[], float]) -> None:
+    """Perform a mutual TLS handshake within this process, as proxies of the mesh do.
+
+    Raises:
+        IdentityError: the certificate would be rejected. The message contains the reason.
+    """
+    to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client_context = mesh_context(identity, server=False, wall_clock=wall_clock)
+    server_context = mesh_context(identity, server=True, wall_clock=wall_clock)
+    client = client_context.wrap_bio(to_client, to_server, server_side=False)
+    server = server_context.wrap_bio(to_server, to_client, server_side=True)
+    waiting = [client, server]
+    try:
+        for _ in range(_MOST_FLIGHTS):
+            waiting = [side for side in waiting if not _shakes_hands(side)]
+    except ssl.SSLCertVerificationError as error:
+        raise IdentityError(f"TLS rejects its certificates: {error.verify_message}") from error
+    except ssl.SSLError as error:
+        reason = (error.reason or str(error)).replace("_", " ").lower()
+        raise IdentityError(f"TLS rejects its certificates: {reason}") from error
+    for side, context in ((client, client_context), (server, server_context)):
+        if context.judge is not None:
+            context.judge(side)
+        verify_spiffe(ids=(identity.spiffe_id,))(side)
+
+
+def _shakes_hands(side: ssl.SSLObject) -> bool:
+    try:
+        side.do_handshake()
+    except ssl.SSLWantReadError:
+        return False
+    return True

@@ -1,0 +1,1 @@
+"""SPIFFE IDs, SVIDs, trust bundles and the proofs of machines."""

@@ -1,0 +1,290 @@
+"""The files that a proxy keeps on disk: its last valid identity, configuration and gateway secrets.
+
+A proxy uses them at its start if no control plane responds. All files are private (0700, 0600) and complete
+(``certs/files.py``). Unreadable or invalid files are ignored with one log line, because the proxy also works
+without them. A full disk never stops a proxy, and is only logged.
+
+Only one process may use a directory. A lock ensures this, and the system releases it when the process ends. During a
+hot restart, the new process shares the lock with the old one. Both may write until the old one has ended, and every
+file stays complete.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import hashlib
+import json
+import logging
+import math
+import os
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import Any, TypeVar
+
+import attrs
+
+from meshd.certs import files
+from meshd.certs.spiffe.svid import Identity
+from meshd.certs.x509.roots import split_pem
+from meshd.errors import ConfigError, IdentityError
+from meshd.net.handover import TransferableResources
+
+log = logging.getLogger(__name__)
+
+KIB = 1024
+MIB = 1024 * KIB
+IDENTITY = "identity.json"
+JOINED_WITH = "joined-with"
+"""The trust bundle that was configured when the identity was issued."""
+MAX_IDENTITY = 1 * MIB
+MAX_NAMES = 64 * KIB
+MAX_MANIFEST = 1 * MIB
+MAX_SECRETS = 16 * MIB
+MAX_PART = 16 * MIB
+"""The same limit as for reading a snapshot (``protocol/snapshot/decoder.py``)."""
+
+_DIGEST = re.compile(r"[0-9a-f]{64}")
+
+T = TypeVar("T")
+
+
+@attrs.frozen
+class SecretMaterial:
+    """A gateway's certificate in the form for a server.
+
+    PEM texts; ``ca_pem`` and ``crl_pem`` are for verifying clients, or "".
+    """
+
+    name: str
+    version: str
+    certificate_pem: str = ""
+    key_pem: str = attrs.field(default="", repr=False)
+    ca_pem: str = ""
+    crl_pem: str = ""
+
+
+class Keystore:
+    """A private directory. Created by ``Keystore.open``, and closed by the caller of that function."""
+
+    def __init__(self, directory: Path, lock: int, estate: TransferableResources) -> None:
+        self._directory = directory
+        self._estate = estate
+        self._parts = directory / "parts"
+        # All mutable state: the lock's descriptor (None: closed), the number of failed writes, and why writing fails now.
+        self._lock: int | None = lock
+        self.failures = 0
+        self.problem = ""
+
+    @classmethod
+    def open(cls, directory: Path, estate: TransferableResources | None = None) -> Keystore:
+        """Open and lock a directory. Create it if it does not exist.
+
+        Args:
+            directory: The directory.
+            estate: Contains the lock of a previous process, if there is one, and receives ours.
+
+        Raises:
+            ConfigError: it cannot be made private, or another process uses it.
+        """
+        files.ensure_directory(directory)
+        files.ensure_directory(directory / "parts")
+        estate = estate if estate is not None else TransferableResources()
+        name = _lock_name(directory)
+        lock = estate.take_lock(name)
+        if lock is None:
+            lock = _lock(directory)
+        estate.hold_lock(name, lock)
+        return cls(directory, lock, estate)
+
+    def close(self) -> None:
+        """Release the directory. Idempotent."""
+        if self._lock is not None:
+            self._estate.drop_lock(_lock_name(self._directory))
+            os.close(self._lock)
+            self._lock = None
+
+    def load_identity(self) -> Identity | None:
+        """Return the last stored identity, even if it has expired."""
+        return self._load(IDENTITY, MAX_IDENTITY, _read_identity)
+
+    def save_identity(self, identity: Identity) -> None:
+        """Store an identity: key, chain and roots in one file, so that they always match."""
+        # Leave out empty values, because an older release does not know every field.
+        plain = attrs.asdict(identity, filter=lambda field, value: value or field.default is attrs.NOTHING)
+        self._save(IDENTITY, json.dumps(plain).encode())
+
+    def joined_with(self, trust_bundle: str) -> bool:
+        """Return whether the identity was issued with this trust bundle.
+
+        The trusted roots may have changed since then.
+        """
+        return self._load(JOINED_WITH, 64, bytes.decode) == _digest(trust_bundle)
+
+    def save_joined_with(self, trust_bundle: str) -> None:
+        """Record the trust bundle with which the identity was issued."""
+        if not self.joined_with(trust_bundle):
+            self._save(JOINED_WITH, _digest(trust_bundle).encode())
+
+    def load_compared_names(self) -> bytes:
+        """Return what the control plane wants to know about calls; b"" for nothing."""
+        return self._load("compared-names.json", MAX_NAMES, lambda data: data) or b""
+
+    def save_compared_names(self, names: bytes) -> None:
+        """Store these names, so that a restarted proxy records its calls before a control plane responds."""
+        self._save("compared-names.json", names)
+
+    def load_manifest(self) -> bytes | None:
+        """Return the manifest of the last applied configuration."""
+        return self._load("manifest.json", MAX_MANIFEST, lambda data: data)
+
+    def save_manifest(self, manifest: bytes) -> None:
+        """Store a manifest, after its parts."""
+        self._save("manifest.json", manifest)
+
+    def load_part(self, digest: str) -> bytes | None:
+        """Return a part if its content matches its digest, otherwise None."""
+        if not _DIGEST.fullmatch(digest):
+            return None
+        try:
+            data = files.read(self._parts / digest, limit=MAX_PART)
+        except OSError:
+            return None
+        return data if data is not None and hashlib.sha256(data).hexdigest() == digest else None
+
+    def save_part(self, digest: str, data: bytes) -> None:
+        """Store a part without flushing it.
+
+        An incomplete part is detected by its digest when it is read, and by its size when it is stored again.
+        """
+        path = self._parts / digest
+        if not _DIGEST.fullmatch(digest):
+            return
+        with self._noting(digest):
+            if path.exists() and path.stat().st_size == len(data):
+                return
+            descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+            with os.fdopen(descriptor, "wb") as file:
+                file.write(data)
+
+    def prune_parts(self, keep: Iterable[str]) -> None:
+        """Delete all other parts."""
+        kept = set(keep)
+        with self._noting("parts"):
+            for entry in list(os.scandir(self._parts)):
+                if entry.name not in kept:
+                    with contextlib.suppress(FileNotFoundError):
+                        Path(entry.path).unlink()
+
+    def remove_parts(self, digests: Iterable[str]) -> None:
+        """Delete these parts."""
+        with self._noting("parts"):
+            for digest in digests:
+                files.remove(self._parts / digest)
+
+    def load_secrets(self) -> dict[str, SecretMaterial]:
+        """Gateway certificates by name."""
+        return self._load("secrets.json", MAX_SECRETS, _read_secrets) or {}
+
+    def save_secrets(self, secrets: Mapping[str, SecretMaterial]) -> None:
+        """Store exactly these gateway certificates."""
+        # Leave out empty values, because an older release does not know every field.
+        plain = [
+            attrs.asdict(each, filter=lambda field, value: value or field.default is attrs.NOTHING)
+            for each in secrets.values()
+        ]
+        self._save("secrets.json", json.dumps(plain).encode())
+
+    def _load(self, name: str, limit: int, read: Callable[[bytes], T]) -> T | None:
+        path = self._directory / name
+        try:
+            data = files.read(path, limit=limit)
+            return None if data is None else read(data)
+        except OSError as error:
+            log.warning("a stored file cannot be read and is ignored", extra={"file": str(path), "error": str(error)})
+        except (ValueError, TypeError, KeyError, RecursionError, IdentityError):
+            log.warning("a stored file is invalid and is ignored", extra={"file": str(path)})
+        return None
+
+    def _save(self, name: str, data: bytes) -> None:
+        with self._noting(name):
+            files.write(self._directory / name, data)
+
+    @contextlib.contextmanager
+    def _noting(self, name: str) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            self.failures += 1
+            # Log one line for all failed writes. A full disk may reject thousands of parts repeatedly.
+            if not self.problem:
+                log.warning(
+                    "the state directory cannot be written: after a restart without a control plane, the proxy "
+                    "would lack this data",
+                    extra={"directory": str(self._directory), "file": name, "error": error.strerror},
+                )
+            self.problem = f"{self._directory} cannot be written: {error.strerror}"
+        else:
+            # A small part may succeed although a larger one failed. These files are written last.
+            self.problem = "" if name.endswith(".json") else self.problem
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()
+
+
+def saved_identity(directory: Path) -> Identity | None:
+    """Return the identity in the directory of another process, which may be running; None if there is no readable one.
+
+    Raises:
+        OSError: there is no right to read it.
+    """
+    try:
+        data = files.read(directory / IDENTITY, limit=MAX_IDENTITY)
+        return None if data is None else _read_identity(data)
+    except (ValueError, TypeError, KeyError, RecursionError, IdentityError):
+        return None
+
+
+def _lock_name(directory: Path) -> str:
+    return str(directory.resolve() / "lock")
+
+
+def _lock(directory: Path) -> int:
+    try:
+        lock = os.open(directory / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    except OSError as error:
+        raise ConfigError(
+            f"the lock file cannot be opened: {error.strerror}", origin=str(directory / "lock")
+        ) from error
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as error:
+        os.close(lock)
+        raise ConfigError("another process uses this state directory", origin=str(directory)) from error
+    return lock
+
+
+def _read_identity(data: bytes) -> Identity:
+    plain = json.loads(data)
+    for name in ("not_before", "not_after"):
+        if type(plain[name]) is not float or not math.isfinite(plain[name]):
+            raise ValueError(name)
+    for name in ("spiffe_id", "chain_pem", "key_pem", "bundle_pem", "serial"):
+        if type(plain[name]) is not str:
+            raise ValueError(name)
+    for field in attrs.fields(Identity):
+        if field.default == "" and type(plain.get(field.name, "")) is not str:
+            raise ValueError(field.name)
+    split_pem(plain["chain_pem"])
+    split_pem(plain["bundle_pem"])
+    return Identity(**plain)
+
+
+def _read_secrets(data: bytes) -> dict[str, SecretMaterial]:
+    plain: list[dict[str, Any]] = json.loads(data)
+    secrets = [SecretMaterial(**each) for each in plain]
+    if not all(type(value) is str for secret in secrets for value in attrs.astuple(secret)):
+        raise ValueError("secrets")
+    return {secret.name: secret for secret in secrets}

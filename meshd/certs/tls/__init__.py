@@ -1,0 +1,1 @@
+"""TLS contexts, the checks of peers, and the reasons for failed handshakes."""

@@ -1,0 +1,405 @@
+"""Creates and caches SSL contexts from PEM text. A context is never changed while it is in use.
+
+Roots can be added to an existing context, but not removed. Therefore contexts are never changed. When the agent
+replaces the identity, the next caller gets new contexts. Connections with the old ones stay open until they end.
+
+The kinds:
+
+- *mesh server* and *mesh client*: the workload's own certificate, the mesh's
+  bundle, client certificates. Host names are not checked. Instead, a function of
+  ``certs/tls/peers.py`` checks the SPIFFE ID after the handshake; without it, every
+  member of the mesh would be accepted. No resumption, because it would skip this check.
+- *gateway server*: a certificate of the operator (``certs/tls/servers.py``).
+- *web client*: for servers outside the mesh, by host name.
+
+The given wall clock determines whether a certificate is valid, not OpenSSL, which only knows the machine's clock: a
+mesh on virtual time has its own clock. (With the system's roots OpenSSL decides, because these do not belong to a
+mesh.) The check is part of the context (``net/tls/context.py``), so that no caller can
+forget it.
+
+A private key reaches OpenSSL through memory (``memfd``), never through a disk.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import ssl
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+
+import attrs
+
+from meshd.certs.spiffe.svid import Identity, IdentitySource
+from meshd.certs.tls.peers import judge_times
+from meshd.certs.x509.parser import fault_of_leaf, fault_of_roots, leaf_first, read_certificate
+from meshd.errors import ConfigError, IdentityError
+from meshd.net.tls.context import VerifyingSslContext
+
+CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"
+"""TLS 1.2: only forward secrecy and AEAD, which are Istio's suites without RSA key exchange. TLS 1.3 has no others."""
+SECURITY_LEVEL = "@SECLEVEL=2"
+"""OpenSSL: no RSA or DH below 2,048 bits, no SHA-1 signatures."""
+MAX_KEPT = 256
+"""The number of cached contexts for credentials and host names. Beyond it, the oldest is removed and built again when
+necessary."""
+
+_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
+
+_NO_CHECK_TIME = 0x200000
+"""X509_V_FLAG_NO_CHECK_TIME. The module ``ssl`` has no name for it."""
+
+_VERSIONS = {
+    "": ssl.TLSVersion.TLSv1_2,
+    "TLSv1_2": ssl.TLSVersion.TLSv1_2,
+    "TLSv1_3": ssl.TLSVersion.TLSv1_3,
+}
+_OLD_VERSIONS = frozenset({"TLSv1_0", "TLSv1_1"})
+
+
+@attrs.frozen
+class Credential:
+    """A certificate chain (leaf first) and its key, as PEM text."""
+
+    chain_pem: str
+    key_pem: str = attrs.field(repr=False)
+
+
+@attrs.frozen
+class TlsSettings:
+    """The TLS settings that an operator may choose.
+
+    Versions are ``TLSv1_2`` or ``TLSv1_3``. ``cipher_suites`` are OpenSSL's names for TLS 1.2; an empty list means
+    ``CIPHERS``. ``ecdh_curves``: see ``certs/tls/curves.py``; an empty list means OpenSSL's default.
+    """
+
+    alpn: tuple[str, ...] = ()
+    minimum_version: str = "TLSv1_2"
+    maximum_version: str = "TLSv1_3"
+    cipher_suites: tuple[str, ...] = ()
+    ecdh_curves: tuple[str, ...] = ()
+
+
+class TlsContexts:
+    """Returns the context for each use. Created by the process, and used at every handshake.
+
+    Args:
+        source: The workload's identity, which the agent replaces. It may be empty if no
+            mesh context is needed.
+        wall_clock: Seconds since the epoch.
+    """
+
+    def __init__(self, source: IdentitySource, *, wall_clock: Callable[[], float]) -> None:
+        self._source = source
+        self.wall_clock = wall_clock
+        # All mutable state: the identity of the mesh contexts, these contexts, and the others in the order of their
+        # creation.
+        self._built_for: Identity | None = None
+        self._mesh: dict[tuple[object, ...], ssl.SSLContext] = {}
+        self._others: dict[tuple[object, ...], ssl.SSLContext] = {}
+
+    def identity(self) -> Identity:
+        """The present identity.
+
+        Raises:
+            IdentityError: there is none, or it has expired.
+        """
+        identity = self._source.current
+        if identity is None:
+            raise IdentityError("this proxy has not received a certificate from the control plane yet")
+        if self.wall_clock() >= identity.not_after:
+            ended = datetime.fromtimestamp(identity.not_after, UTC).strftime("%Y-%m-%d %H:%M:%S")
+            raise IdentityError(
+                f"this proxy's certificate expired at {ended} UTC and could not be renewed: "
+                "check that the control plane is reachable, and that the clocks are correct"
+            )
+        return identity
+
+    def fault_of(self, credential: Credential) -> str:
+        """Return why all peers would reject this certificate, "" if no reason is visible in it."""
+        try:
+            load_credential(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), credential)
+        except ConfigError as error:
+            return str(error)
+        return fault_of_leaf(credential.chain_pem, self.wall_clock())
+
+    def fault_of_roots(self, pem: str) -> str:
+        """Return why none of these roots can be used, "" if one can."""
+        try:
+            return fault_of_roots(pem, self.wall_clock(), pinned=True)
+        except (IdentityError, ValueError):
+            return "the trusted roots are not PEM certificates"
+
+    def mesh_server(
+        self,
+        *,
+        alpn: tuple[str, ...] = (),
+        require_client_certificate: bool = True,
+        minimum_version: str = "TLSv1_2",
+        maximum_version: str = "TLSv1_3",
+        cipher_suites: tuple[str, ...] = (),
+    ) -> ssl.SSLContext:
+        """Return a server context with the workload's own certificate, for clients of the mesh.
+
+        Raises:
+            IdentityError: there is no valid identity.
+            ConfigError: the versions or cipher suites cannot be used.
+        """
+        settings = TlsSettings(alpn, minimum_version, maximum_version, cipher_suites)
+        mode = ssl.CERT_REQUIRED if require_client_certificate else ssl.CERT_OPTIONAL
+        return self._of_identity(settings, server=True, mode=mode)
+
+    def mesh_client(self, *, alpn: tuple[str, ...] = (), minimum_version: str = "TLSv1_2") -> ssl.SSLContext:
+        """Return a client context with the workload's own certificate, for servers of the mesh.
+
+        Raises as ``mesh_server``.
+        """
+        return self._of_identity(TlsSettings(alpn, minimum_version), server=False, mode=ssl.CERT_REQUIRED)
+
+    def web_client(
+        self,
+        *,
+        alpn: tuple[str, ...] = (),
+        roots_pem: str | None = None,
+        credential: Credential | None = None,
+        verify_host: bool = True,
+        insecure_skip_verify: bool = False,
+        minimum_version: str = "TLSv1_2",
+        cipher_suites: tuple[str, ...] = (),
+        ecdh_curves: tuple[str, ...] = (),
+        crl_pem: str = "",
+    ) -> ssl.SSLContext:
+        """Return a client context for servers outside the mesh: SIMPLE, or MUTUAL with a credential.
+
+        ``roots_pem`` None trusts the system's roots. With ``verify_host`` the server's certificate must contain the
+        ``server_hostname`` of the handshake; otherwise the caller checks names afterwards (``certs/tls/peers.py``).
+        ``insecure_skip_verify`` accepts any server, if the operator has configured this. ``crl_pem`` are revocation
+        lists, "" for none.
+
+        Raises:
+            ConfigError: the credential or roots cannot be used.
+            IdentityError: the revocation lists cannot be used.
+        """
+        settings = TlsSettings(alpn, minimum_version, cipher_suites=cipher_suites, ecdh_curves=ecdh_curves)
+        key = ("client", credential, roots_pem, verify_host, insecure_skip_verify, settings, crl_pem)
+
+        def build() -> ssl.SSLContext:
+            context = new_context(settings, server=False)
+            context.check_hostname = verify_host and not insecure_skip_verify
+            context.verify_mode = ssl.CERT_NONE if insecure_skip_verify else ssl.CERT_REQUIRED
+            if roots_pem is not None:
+                load_roots(context, roots_pem, None if insecure_skip_verify else self.wall_clock)
+            elif not insecure_skip_verify:
+                context.load_default_certs(ssl.Purpose.SERVER_AUTH)
+            if crl_pem and not insecure_skip_verify:
+                from meshd.certs.x509.crl import Revocations, read_lists
+
+                context.judge = judge_times(self.wall_clock, Revocations(read_lists(crl_pem)))
+            if credential is not None:
+                load_credential(context, credential)
+            return context
+
+        return self.kept(key, build)
+
+    def _of_identity(self, settings: TlsSettings, *, server: bool, mode: ssl.VerifyMode) -> ssl.SSLContext:
+        identity = self.identity()
+        if identity is not self._built_for:
+            self._mesh, self._built_for = {}, identity
+        key = (settings, server, mode)
+        context = self._mesh.get(key)
+        if context is None:
+            context = mesh_context(identity, settings, server=server, mode=mode, wall_clock=self.wall_clock)
+            self._mesh[key] = context
+        return context
+
+    def kept(self, key: tuple[object, ...], build: Callable[[], ssl.SSLContext]) -> ssl.SSLContext:
+        """Return the cached context for this key, or create it with ``build``."""
+        context = self._others.get(key)
+        if context is None:
+            context = build()
+            while len(self._others) >= MAX_KEPT:
+                del self._others[next(iter(self._others))]
+            self._others[key] = context
+        return context
+
+
+def mesh_context(
+    identity: Identity,
+    settings: TlsSettings = TlsSettings(),
+    *,
+    server: bool,
+    mode: ssl.VerifyMode = ssl.CERT_REQUIRED,
+    wall_clock: Callable[[], float] | None = None,
+) -> VerifyingSslContext:
+    """Create a context for the mesh's mutual TLS. Without a wall clock, the machine's clock is used.
+
+    Raises:
+        IdentityError: the certificate, key or bundle cannot be used.
+        ConfigError: the settings cannot be used.
+    """
+    context = new_context(settings, server=server)
+    context.verify_mode = mode
+    forbid_resumption(context, server=server)
+    try:
+        load_roots(context, identity.bundle_pem + identity.foreign_pem, wall_clock)
+        if identity.crl_pem and wall_clock is not None:
+            # Only few meshes have revocation lists.
+            from meshd.certs.x509.crl import Revocations, read_lists
+
+            context.judge = judge_times(wall_clock, Revocations(read_lists(identity.crl_pem), strict=False))
+        if identity.foreign_pem or identity.banned:
+            from meshd.certs.spiffe.federation import judge_peers
+
+            context.judge = judge_peers(identity.bundle_pem, identity.foreign_pem, identity.banned, context.judge)
+        load_credential(context, Credential(identity.chain_pem, identity.key_pem))
+    except ConfigError as error:
+        raise IdentityError(f"the identity {identity.spiffe_id} cannot be used: {error}") from error
+    return context
+
+
+def new_context(settings: TlsSettings, *, server: bool) -> VerifyingSslContext:
+    """Create a context without roots and certificates.
+
+    ``check_hostname`` is off, because ``verify_mode`` can be set only then.
+    """
+    context = VerifyingSslContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION
+    # Only Envoy supports older versions. All other clients must still be able to connect.
+    least = "TLSv1_2" if settings.minimum_version in _OLD_VERSIONS else settings.minimum_version
+    context.minimum_version = _version(least)
+    if settings.maximum_version:
+        context.maximum_version = _version(settings.maximum_version)
+    if context.maximum_version < context.minimum_version and settings.maximum_version:
+        raise ConfigError("the maximum TLS version is lower than the minimum")
+    _set_ciphers(context, settings.cipher_suites)
+    if settings.ecdh_curves:
+        from meshd.certs.tls.curves import set_curves
+
+        set_curves(context, settings.ecdh_curves)
+    if settings.alpn:
+        context.set_alpn_protocols(list(settings.alpn))
+    return context
+
+
+def _version(name: str) -> ssl.TLSVersion:
+    version = _VERSIONS.get(name)
+    if version is None:
+        raise ConfigError(f"the TLS version {name!r} is not supported: use TLSv1_2 or TLSv1_3")
+    return version
+
+
+def _set_ciphers(context: ssl.SSLContext, suites: tuple[str, ...]) -> None:
+    """Set the cipher suites. Those of TLS 1.3 are fixed; their names in a list are accepted, as in Envoy."""
+    chosen = [suite for suite in suites if not suite.startswith("TLS_")]
+    for suite in chosen:
+        # Check each name separately, because OpenSSL ignores unknown names if it knows at least one.
+        try:
+            context.set_ciphers(suite)
+        except ssl.SSLError as error:
+            raise ConfigError(f"the cipher suite {suite!r} is unknown: use OpenSSL's names") from error
+    context.set_ciphers(":".join([*(chosen or [CIPHERS]), SECURITY_LEVEL]))
+
+
+def forbid_resumption(context: ssl.SSLContext, *, server: bool) -> None:
+    """Disable session resumption, because it would skip the check of the peer."""
+    context.options |= ssl.OP_NO_TICKET
+    if server:
+        context.num_tickets = 0
+
+
+def load_roots(context: VerifyingSslContext, pem: str, wall_clock: Callable[[], float] | None) -> None:
+    """Trust these roots. ``wall_clock`` determines their validity; without it, the machine's clock."""
+    if "-----BEGIN CERTIFICATE-----" not in pem:
+        raise ConfigError("there is no certificate among the trusted roots")
+    try:
+        context.load_verify_locations(cadata=pem if wall_clock is None else _without_expired(pem, wall_clock()))
+    except (ssl.SSLError, ValueError) as error:
+        raise ConfigError(f"the trusted roots are not PEM certificates: {_reason(error)}") from error
+    # Trust every given authority itself, even if another one has signed it: as in Envoy, Go and Python's own contexts.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    if wall_clock is not None:
+        context.verify_flags |= _NO_CHECK_TIME
+        context.judge = judge_times(wall_clock)
+
+
+def _without_expired(pem: str, now: float) -> str:
+    """Remove expired roots.
+
+    Without a time check, OpenSSL might choose the expired one of two roots with the same key.
+    """
+    blocks = _CERTIFICATE.findall(pem)
+    try:
+        current = [block for block in blocks if read_certificate(ssl.PEM_cert_to_DER_cert(block)).not_after > now]
+    except IdentityError as error:
+        raise ValueError(str(error)) from error
+    return "\n".join(current or blocks)
+
+
+def load_credential(context: ssl.SSLContext, credential: Credential) -> None:
+    """Use this certificate for the context.
+
+    Raises:
+        ConfigError: the chain or key cannot be used.
+    """
+    if "-----BEGIN CERTIFICATE-----" not in credential.chain_pem:
+        raise ConfigError("the certificate chain contains no PEM certificate")
+    if "PRIVATE KEY-----" not in credential.key_pem:
+        raise ConfigError("the private key is not a PEM key")
+    if "BEGIN ENCRYPTED" in credential.key_pem or "Proc-Type: 4,ENCRYPTED" in credential.key_pem:
+        raise ConfigError(
+            "the private key is encrypted: provide it without a passphrase, in a file that only you can read"
+        )
+    try:
+        chain = leaf_first(credential.chain_pem)
+    except (IdentityError, ValueError) as error:
+        raise ConfigError("the certificate chain cannot be read: expected PEM certificates") from error
+    with secret_file(f"{chain}\n{credential.key_pem}") as path:
+        try:
+            # Without a password, OpenSSL would ask for one on the terminal.
+            context.load_cert_chain(path, password="")
+        except (ssl.SSLError, ValueError) as error:
+            if getattr(error, "reason", "") == "KEY_VALUES_MISMATCH":
+                raise ConfigError(
+                    "the private key does not match the certificate: provide the key and the certificate of the "
+                    "same pair"
+                ) from error
+            raise ConfigError(f"the certificate and its key cannot be used together: {_reason(error)}") from error
+
+
+def _reason(error: ssl.SSLError | ValueError) -> str:
+    reason = error.reason if isinstance(error, ssl.SSLError) else str(error)
+    return (reason or "unreadable").replace("_", " ").lower()
+
+
+@contextlib.contextmanager
+def secret_file(text: str) -> Iterator[str]:
+    """A path from which OpenSSL can read ``text`` within the block."""
+    if hasattr(os, "memfd_create") and Path("/proc/self/fd").exists():
+        fd = os.memfd_create("meshd")
+        try:
+            _write_all(fd, text.encode())
+            yield f"/proc/self/fd/{fd}"
+        finally:
+            os.close(fd)
+        return
+    import tempfile
+
+    fd, path = tempfile.mkstemp(prefix="meshd-")  # created with mode 0600
+    try:
+        try:
+            _write_all(fd, text.encode())
+        finally:
+            os.close(fd)
+        yield path
+    finally:
+        Path(path).unlink()
+
+
+def _write_all(fd: int, data: bytes) -> None:
+    rest = memoryview(data)
+    while rest:
+        rest = rest[os.write(fd, rest) :]

@@ -1,0 +1,536 @@
+"""Explains why a TLS handshake failed or why a certificate is not trusted, and how to fix it. Pure.
+
+The real check happens at every handshake (``certs/tls/peers.py``, OpenSSL). This module has the same
+rules, with a message for each. ``tests/certs/tls/test_diagnosis.py`` ensures that both reject the same
+certificates.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+import attrs
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+
+from meshd.certs.spiffe.federation import read_banned, read_federated_roots
+from meshd.certs.spiffe.id import SCHEME, SpiffeId
+from meshd.certs.spiffe.svid import utc_text
+from meshd.certs.x509.crl import Revocations, read_lists
+from meshd.certs.x509.crypto import MAX_CHAIN, facts_of, is_ca, issued_by, load_certificates, load_der
+from meshd.certs.x509.inspection import PURPOSES, extension, key_text, span
+from meshd.errors import IdentityError
+from meshd.net.address import is_ip_literal
+
+# Explains why a certificate would be rejected, and how to fix it.
+
+LEAST_RSA = 2048
+MOST_NAMES = 3
+"""The number of trusted roots in one message. An operating system has about a hundred."""
+CLOCKS = "renew it. If it is new, compare the clock of this machine with the authority's"
+
+
+@attrs.frozen
+class Fault:
+    """One reason. In ``message``, "it" is the certificate."""
+
+    code: str
+    """A word for programs."""
+    message: str
+    mend: str
+
+
+@attrs.frozen
+class KnownAuthority:
+    """An authority from another known place. It helps to explain certificates from an unknown issuer."""
+
+    where: str
+    """Its place, for example "the control plane in /var/lib/meshd/control"."""
+    certificate: x509.Certificate
+
+
+@attrs.frozen(kw_only=True)
+class ExpectedCertificate:
+    """The requirements for a certificate."""
+
+    now: float
+    """Seconds since the epoch."""
+    roots: tuple[x509.Certificate, ...]
+    trust_domains: tuple[str, ...] = ()
+    """The certificate must belong to a workload of one of these; empty means any."""
+    spiffe_id: str = ""
+    host: str = ""
+    """The name of a web server. The certificate then need not belong to a workload."""
+    purpose: str = ""
+    """``server`` or ``client``; "" for either."""
+    revocations: str = attrs.field(default="", repr=False)
+    """The revocation lists, PEM."""
+    foreign: str = attrs.field(default="", repr=False)
+    """The roots of other trust domains, in the format for proxies."""
+    banned: str = ""
+    """The bans, in the format for proxies (``certs/spiffe/federation.py``)."""
+    known: tuple[KnownAuthority, ...] = ()
+
+
+def faults_of(chain: Sequence[x509.Certificate], expected: ExpectedCertificate) -> tuple[Fault, ...]:
+    """Return all faults of a chain (leaf first), the most important first; empty if it is accepted."""
+    expected = _of_its_domain(chain[0], expected)
+    path, root = path_of(chain, expected.roots)
+    found = [*_of_times(path, expected.now), *_of_strength(path)]
+    if root is None:
+        found.append(_of_signer(path[-1], expected))
+    found += _of_authorities(path)
+    found += _of_host(chain[0], expected.host) if expected.host else _of_identity(chain[0], expected)
+    found += _of_use(chain[0], expected.purpose)
+    if root is not None and expected.revocations:
+        found += _of_lists([*path, root], expected)
+    found += _of_bans(chain[0], expected.banned)
+    return tuple(found)
+
+
+def _of_its_domain(leaf: x509.Certificate, expected: ExpectedCertificate) -> ExpectedCertificate:
+    """If other trust domains are known, only their own roots may sign for them."""
+    others = {} if expected.host else read_federated_roots(expected.foreign)
+    domain = facts_of(leaf).spiffe_id.removeprefix(SCHEME).partition("/")[0]
+    if domain not in others:
+        return expected
+    domains = (*expected.trust_domains, domain) if expected.trust_domains else ()
+    return attrs.evolve(expected, roots=tuple(load_certificates(others[domain])), trust_domains=domains)
+
+
+def path_of(
+    chain: Sequence[x509.Certificate], roots: Sequence[x509.Certificate]
+) -> tuple[list[x509.Certificate], x509.Certificate | None]:
+    """Sort the chain from the leaf to the last issuer, and find the root that signed it, if there is one."""
+    path = [chain[0]]
+    while True:
+        root = next((each for each in roots if each == path[-1] or issued_by(path[-1], each)), None)
+        above = next((each for each in chain[1:] if each not in path and issued_by(path[-1], each)), None)
+        if root is not None or above is None or len(path) >= MAX_CHAIN:
+            return path, root
+        path.append(above)
+
+
+def _of_times(path: Sequence[x509.Certificate], now: float) -> Iterator[Fault]:
+    for at, each in enumerate(path):
+        begin, end = each.not_valid_before_utc.timestamp(), each.not_valid_after_utc.timestamp()
+        whose = "it" if at == 0 else f"the authority {_named(each)} above it"
+        if now > end:
+            yield Fault("expired", f"{whose} expired {span(now - end)} ago, at {utc_text(end)}", CLOCKS)
+        elif now < begin:
+            yield Fault(
+                "not-yet-valid",
+                f"{whose} is not valid before {utc_text(begin)}, which is {span(begin - now)} from now by this "
+                "machine's clock",
+                "correct the clock of this machine or of the authority: they differ",
+            )
+
+
+def _of_strength(path: Sequence[x509.Certificate]) -> Iterator[Fault]:
+    for at, each in enumerate(path):
+        whose = "its" if at == 0 else f"the authority {_named(each)}'s"
+        try:
+            key, signed = each.public_key(), each.signature_hash_algorithm
+        except (ValueError, UnsupportedAlgorithm):
+            key, signed = None, None
+        strong = isinstance(key, ec.EllipticCurvePublicKey) and key.key_size >= 256
+        strong = strong or (isinstance(key, rsa.RSAPublicKey) and key.key_size >= LEAST_RSA)
+        if not strong and key_text(each) not in ("Ed25519", "Ed448"):
+            yield Fault(
+                "weak-key",
+                f"{whose} key is too weak: {key_text(each)}",
+                "create a new one with P-256, or RSA with 2048 bits",
+            )
+        if isinstance(signed, hashes.SHA1 | hashes.MD5) and each.issuer != each.subject:
+            yield Fault(
+                "weak-signature",
+                f"{whose} signature uses {signed.name.upper()}, which can be forged",
+                "let the authority sign a new one with SHA-256",
+            )
+
+
+def _of_signer(top: x509.Certificate, expected: ExpectedCertificate) -> Fault:
+    """Return why no root has signed the last certificate of the chain."""
+    issuer = top.issuer.rfc4514_string() or "(no name)"
+    names = sorted(_named(each) for each in expected.roots)
+    more = [f"{len(names) - MOST_NAMES} more"] if len(names) > MOST_NAMES else []
+    trusted = " or ".join([*names[:MOST_NAMES], *more]) or "nobody"
+    if any(each.subject == top.issuer for each in expected.roots):
+        return Fault(
+            "other-root",
+            f"it was signed by {issuer!r}, but with another key than that of the trusted root with this name",
+            "the authority has a new key: give the new root to all clients that trust the old one",
+        )
+    if top.issuer == top.subject and issued_by(top, top):
+        what = "it is self-signed" if not is_ca(top) else f"it was signed below the root {issuer!r}"
+        return Fault(
+            "other-root", f"{what}, which is not trusted here (the trusted roots are {trusted})", _same_bundle()
+        )
+    seen = next((each for each in expected.known if issued_by(top, each.certificate)), None)
+    if seen is not None and path_of([seen.certificate], expected.roots)[1] is not None:
+        return Fault(
+            "missing-intermediate",
+            f"the certificate of the intermediate authority {issuer!r}, which signed it, is missing in the chain",
+            "add that certificate after the first one in the certificate file of the server",
+        )
+    if seen is not None:
+        return Fault(
+            "other-root",
+            f"it was signed by {issuer!r}, the authority of {seen.where}; the trusted roots here are {trusted}",
+            _same_bundle(),
+        )
+    return Fault(
+        "unknown-signer",
+        f"it was signed by {issuer!r}, which is neither trusted here (the trusted roots are {trusted}) nor part "
+        "of the chain",
+        "if that is an intermediate authority, add its certificate after the first one in the certificate file "
+        "of the server; "
+        f"otherwise {_same_bundle()}",
+    )
+
+
+def _same_bundle() -> str:
+    return "the two belong to different meshes: let both join the same mesh, or trust the other mesh's roots, too"
+
+
+def _of_authorities(path: Sequence[x509.Certificate]) -> Iterator[Fault]:
+    for each in path[1:]:
+        if not is_ca(each):
+            yield Fault(
+                "no-authority",
+                f"it was signed by {_named(each)}, which is not an authority",
+                "let an authority (CA:TRUE) sign it",
+            )
+
+
+def _of_identity(leaf: x509.Certificate, expected: ExpectedCertificate) -> Iterator[Fault]:
+    names = extension(leaf, x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
+    uris = names.get_values_for_type(x509.UniformResourceIdentifier)
+    anew = "get a certificate from the mesh's control plane (`meshd token create`), not from a web authority"
+    if not uris:
+        hosts = names.get_values_for_type(x509.DNSName)
+        web = f"; it belongs to a web server, {hosts[0]}" if hosts else ""
+        yield Fault("no-identity", f"it has no URI name, so it proves no identity in a mesh{web}", anew)
+        return
+    if len(uris) > 1:
+        yield Fault(
+            "several-identities",
+            f"it has {len(uris)} URI names ({', '.join(uris)}), but an identity has exactly one",
+            anew,
+        )
+        return
+    try:
+        identity = SpiffeId.parse(uris[0])
+    except IdentityError as error:
+        yield Fault("no-spiffe-id", str(error), "use an ID of the form spiffe://cluster.local/ns/default/sa/reviews")
+        return
+    if not identity.path:
+        yield Fault("no-identity", f"it names the trust domain {identity}, not a workload", anew)
+    elif expected.spiffe_id and expected.spiffe_id != str(identity):
+        yield Fault(
+            "other-identity",
+            f"it is for {identity}, expected {expected.spiffe_id}",
+            "check which program uses this address, and with which service account it was started",
+        )
+    elif not expected.spiffe_id and expected.trust_domains and identity.trust_domain not in expected.trust_domains:
+        yield Fault(
+            "other-trust-domain",
+            f"it is for {identity}, expected a workload of {' or '.join(expected.trust_domains)}",
+            "trust the other domain with its bundle (MeshConfig caCertificates with trustDomains), or, if it is "
+            "the former name of this mesh, "
+            "add it to trustDomainAliases",
+        )
+
+
+def _of_host(leaf: x509.Certificate, host: str) -> Iterator[Fault]:
+    names = extension(leaf, x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
+    shown = [each.lower() for each in names.get_values_for_type(x509.DNSName)]
+    shown += [str(each) for each in names.get_values_for_type(x509.IPAddress)]
+    wanted = host.lower().removesuffix(".")
+    wild = "" if is_ip_literal(wanted) else f"*.{wanted.partition('.')[2]}"
+    if wanted not in shown and wild not in shown:
+        listed = ", ".join(shown) or "no host"
+        yield Fault(
+            "other-name",
+            f"it is for {listed}, not for {wanted}",
+            "get a certificate with this name, or use a name that the certificate has",
+        )
+
+
+def _of_use(leaf: x509.Certificate, purpose: str) -> Iterator[Fault]:
+    if is_ca(leaf):
+        yield Fault(
+            "authority",
+            "it is the certificate of an authority, not of a workload or server",
+            "use a certificate that the authority has signed",
+        )
+        return
+    usage = extension(leaf, x509.KeyUsage)
+    if usage is not None and not usage.digital_signature:
+        yield Fault(
+            "wrong-use",
+            "its key must not be used for digital signatures",
+            "let the authority sign a new one with digitalSignature",
+        )
+    allowed = [PURPOSES.get(each, "") for each in extension(leaf, x509.ExtendedKeyUsage) or ()]
+    lacking = [each for each in ((purpose,) if purpose else ("server", "client")) if each not in allowed]
+    if allowed and lacking and "any" not in allowed:
+        yield Fault(
+            "wrong-use",
+            f"it must not be used as a {' or '.join(lacking)}",
+            "let the authority sign a new one with the extended key usage serverAuth and clientAuth: a workload "
+            "in a mesh needs both",
+        )
+
+
+def _of_lists(path: Sequence[x509.Certificate], expected: ExpectedCertificate) -> Iterator[Fault]:
+    encoded = [each.public_bytes(serialization.Encoding.DER) for each in path]
+    try:
+        Revocations(read_lists(expected.revocations), strict=False).check(encoded, expected.now)
+    except IdentityError as error:
+        why = str(error).partition("refused: ")[2] or str(error)
+        yield Fault(
+            "revoked", why, "the authority has revoked it: ask its operator for the reason, then get a new certificate"
+        )
+
+
+def _of_bans(leaf: x509.Certificate, banned: str) -> Iterator[Fault]:
+    names = extension(leaf, x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
+    uris = names.get_values_for_type(x509.UniformResourceIdentifier)
+    try:
+        read_banned(banned).check(uris, leaf.public_bytes(serialization.Encoding.DER))
+    except IdentityError:
+        yield Fault(
+            "banned",
+            "it is banned from the mesh",
+            "`meshd cert banned` shows the reason, and `meshd cert unban` removes the ban",
+        )
+
+
+def _named(certificate: x509.Certificate) -> str:
+    name = certificate.subject.rfc4514_string()
+    return repr(name) if name else f"({facts_of(certificate).pin[:19]})"
+
+
+# Explains at which step a TLS handshake failed, and why, from an ``Attempt`` and the two certificates.
+
+CONNECTION, TLS, SERVER, CLIENT, PROTOCOL = "connection", "TLS", "its certificate", "our certificate", "protocol"
+
+_ALERTS: Final[Mapping[int, tuple[str, str, str]]] = {
+    42: (
+        "bad-certificate",
+        "cannot use our certificate",
+        "print the certificate with `meshd cert show`, and look for unusual values",
+    ),
+    43: ("wrong-use", "does not accept this type of certificate", "print the allowed uses with `meshd cert show`"),
+    44: (
+        "revoked",
+        "reports that our certificate was revoked",
+        "ask the operator of the certificate authority for the reason, then get a new certificate",
+    ),
+    45: ("expired", "reports that our certificate has expired", "renew it, or compare the clocks of the two machines"),
+    46: ("bad-certificate", "does not accept our certificate", "find the reason in the server's log"),
+    48: (
+        "other-root",
+        "does not trust the authority that signed our certificate",
+        "give both sides the same trust bundle",
+    ),
+    49: ("denied", "has verified our identity, but denies access", "check the server's access policies and its log"),
+    51: (
+        "bad-certificate",
+        "reports that our key does not match our certificate",
+        "use the key and the certificate of the same pair",
+    ),
+    70: ("tls-version", "supports no TLS version that we support", "enable TLS 1.2 or 1.3 on the server"),
+    71: ("weak-key", "rejects our certificate or ciphers as too weak", "use P-256 or RSA with 2048 bits, and SHA-256"),
+    86: ("tls-version", "rejects our TLS version", "enable TLS 1.2 or 1.3 on the server"),
+    112: (
+        "sni",
+        "has no host with this name",
+        "choose another name with --sni, or add the host to the server's configuration",
+    ),
+    116: ("no-certificate", "requires a client certificate, and we sent none", "show one"),
+    120: ("alpn", "supports none of the protocols that we offered", "offer another protocol with --alpn"),
+}
+"""The meaning of the alert with which a server ends TLS (RFC 8446, section 6)."""
+
+_GREETINGS: Final = (
+    (b"HTTP/", "plain HTTP"),
+    (b"<", "plain HTTP"),
+    (b"SSH-", "SSH"),
+    (b"220 ", "SMTP or FTP"),
+    (b"-ERR", "Redis"),
+)
+
+
+@attrs.frozen(kw_only=True)
+class Attempt:
+    """The recorded events. Chains are DER, leaf first."""
+
+    unreachable: str = ""
+    """Why the connection failed."""
+    plain: bytes = b""
+    """The response, if it was not TLS."""
+    answered: bool = False
+    """Whether the server sent anything."""
+    finished: bool = False
+    version: str = ""
+    alpn: str = ""
+    chain: tuple[bytes, ...] = ()
+    asked: bool = False
+    """Whether the server requested a client certificate."""
+    alert: int | None = None
+    """The alert with which the server ended TLS (RFC 8446, section 6)."""
+    trouble: str = ""
+    """Why our side ended TLS."""
+    closed: bool = False
+    """Whether the server closed the connection before or soon after the end of the handshake."""
+
+
+@attrs.frozen
+class Step:
+    """One step that must succeed. ``well`` None: it was not reached."""
+
+    name: str
+    well: bool | None
+    text: str
+
+
+@attrs.frozen
+class Diagnosis:
+    """The result. Without a fault, the handshake succeeds."""
+
+    steps: tuple[Step, ...]
+    faults: tuple[Fault, ...]
+    """The fault that ended the handshake, then those that would end the next one."""
+
+
+def diagnose(
+    attempt: Attempt,
+    expected: ExpectedCertificate,
+    *,
+    ours: tuple[x509.Certificate, ...] = (),
+    alpn: tuple[str, ...] = (),
+) -> Diagnosis:
+    """Explain a handshake.
+
+    Args:
+        attempt: The recorded events.
+        expected: The requirements for the server's certificate.
+        ours: The chain that we sent, leaf first.
+        alpn: The protocols that we offered.
+    """
+    steps: list[Step] = []
+    faults: list[Fault] = []
+    for name, text, found in _judged(attempt, expected, ours, alpn):
+        steps.append(Step(name, not found, found[0].message if found else text))
+        faults += found
+    reached = {step.name for step in steps}
+    rest = [Step(name, None, "") for name in (CONNECTION, TLS, SERVER, CLIENT, PROTOCOL) if name not in reached]
+    return Diagnosis((*steps, *rest), tuple(faults))
+
+
+def _judged(
+    attempt: Attempt, expected: ExpectedCertificate, ours: tuple[x509.Certificate, ...], alpn: tuple[str, ...]
+) -> Iterator[tuple[str, str, tuple[Fault, ...]]]:
+    """Yield each reached step: its name, its result, and its faults."""
+    if attempt.unreachable:
+        mend = "check that the server is running, and that the port is correct"
+        yield CONNECTION, "", (Fault("unreachable", attempt.unreachable, mend),)
+        return
+    yield CONNECTION, "the server accepts connections", ()
+    if not attempt.chain:
+        yield TLS, "", (_of_tls(attempt),)
+        return
+    yield TLS, attempt.version or "begun", ()
+    try:
+        shown = tuple(load_der(each) for each in attempt.chain)
+    except IdentityError as error:
+        yield SERVER, "", (Fault("unreadable", str(error), "replace the server's certificate"),)
+        return
+    leaf = facts_of(shown[0])
+    yield SERVER, leaf.spiffe_id or shown[0].subject.rfc4514_string(), faults_of(shown, expected)
+    ended = _of_client(attempt, expected, ours, shown[0])
+    yield CLIENT, _standing(attempt, ours), (ended,) if ended else ()
+    if not ended:
+        text = attempt.alpn or (
+            "none: the server has chosen none of the offered protocols" if alpn else "no protocol was offered"
+        )
+        yield PROTOCOL, text, ()
+
+
+def _of_tls(attempt: Attempt) -> Fault:
+    """Return why the server sent no certificate."""
+    if attempt.plain:
+        what = next(
+            (name for start, name in _GREETINGS if attempt.plain.startswith(start)), "a protocol other than TLS"
+        )
+        return Fault(
+            "plain-text", f"the server uses {what} at this port", "connect without TLS, or use the port of its proxy"
+        )
+    if attempt.alert is not None:
+        return _of_alert(attempt.alert)
+    if attempt.trouble:
+        return Fault(
+            "tls", f"the server's response is not valid TLS: {attempt.trouble}", "check which program uses this port"
+        )
+    if attempt.closed:
+        return Fault(
+            "plain-text",
+            "the server closed the connection without a response. Either it uses plain text at this port, "
+            "or it does not support the requested name (SNI) or protocols (ALPN)",
+            "connect without TLS, or try --sni and --alpn",
+        )
+    return Fault(
+        "silent",
+        "the server does not respond to the TLS handshake",
+        "check that it uses TLS at this port, and read its log",
+    )
+
+
+def _of_alert(alert: int) -> Fault:
+    code, what, mend = _ALERTS.get(
+        alert, ("refused", f"ended TLS with the alert {alert}", "find the reason in the server's log")
+    )
+    return Fault(code, f"the server {what}", mend)
+
+
+def _of_client(
+    attempt: Attempt, expected: ExpectedCertificate, ours: tuple[x509.Certificate, ...], server: x509.Certificate
+) -> Fault | None:
+    """Return why the server rejects us."""
+    if attempt.finished and not attempt.closed and attempt.alert is None:
+        return None
+    if not ours and (attempt.asked or attempt.alert in (40, 116)):
+        return Fault(
+            "no-certificate",
+            "the server requires a client certificate (its mutual TLS is STRICT), and we sent none",
+            "send the request through a sidecar, or use a certificate with --state or --cert and --key",
+        )
+    # Assume that the server has the same requirements for our certificate.
+    domain = facts_of(server).spiffe_id.removeprefix("spiffe://").partition("/")[0]
+    rules = attrs.evolve(
+        expected, spiffe_id="", host="", purpose="client", trust_domains=(domain,) if domain else (), known=()
+    )
+    own = faults_of(ours, rules) if ours else ()
+    told = _of_alert(attempt.alert) if attempt.alert is not None else None
+    if own and (told is None or told.code not in {"other-root", "no-certificate", "alpn", "sni"}):
+        return Fault(own[0].code, f"the server rejects our certificate: {own[0].message}", own[0].mend)
+    if told is not None and told.code == "other-root":
+        issuer = ours[-1].issuer.rfc4514_string() if ours else ""
+        return Fault(told.code, f"{told.message}, {issuer!r}", told.mend)
+    return told or Fault(
+        "refused",
+        "the server closed the connection after it had received our certificate",
+        "find the reason in the server's log. The server may have another trust domain, or our certificate may "
+        "be revoked",
+    )
+
+
+def _standing(attempt: Attempt, ours: tuple[x509.Certificate, ...]) -> str:
+    if not attempt.asked:
+        return "not requested"
+    return f"{facts_of(ours[0]).spiffe_id} is accepted" if ours else "requested, but optional"

@@ -1,0 +1,185 @@
+"""Checks the names in a peer's certificate after a handshake. OpenSSL has already verified the chain.
+
+Each function here returns a ``Verify`` of ``meshd.net.tls.connection``. If a function gets an empty list of names, it
+allows no peer.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import ssl
+from collections.abc import Callable, Collection
+from typing import TYPE_CHECKING
+
+from meshd.certs.spiffe.id import SpiffeId, peer_spiffe_id
+from meshd.certs.x509.parser import CERT_SIGN, CRL_SIGN, DIGITAL_SIGNATURE, read_certificate
+from meshd.errors import IdentityError
+from meshd.net.tls.connection import Verify
+
+if TYPE_CHECKING:
+    # Only few proxies have revocation lists.
+    from meshd.certs.x509.crl import Revocations
+
+
+def verify_spiffe(
+    *, ids: Collection[str] = (), trust_domains: Collection[str] = (), optional: bool = False, machines: bool = False
+) -> Verify:
+    """Return a check that the peer has one of ``ids``, or, without them, is a workload of one of ``trust_domains``.
+
+    Args:
+        ids: SPIFFE IDs, compared exactly.
+        trust_domains: Names such as ``cluster.local``.
+        optional: Also accept a peer without a certificate, with the identity "".
+        machines: Also accept node agents, which are not workloads.
+    """
+    allowed = frozenset(ids)
+    domains = frozenset(trust_domains)
+
+    def verify(tls: ssl.SSLObject) -> str:
+        certificate = tls.getpeercert()
+        if optional and not certificate:
+            return ""
+        identity: SpiffeId = peer_spiffe_id(certificate)
+        _check_leaf(tls.getpeercert(binary_form=True) or b"")
+        name = str(identity)
+        if allowed:
+            if name not in allowed:
+                raise IdentityError(f"the peer is {name}, expected {_listed(allowed)}")
+        elif identity.trust_domain not in domains:
+            raise IdentityError(f"the peer is {name}, expected a workload of {_listed(domains)}")
+        elif identity.node and not machines:
+            raise IdentityError(f"the peer is {name}, a node agent, expected a workload")
+        return name
+
+    return verify
+
+
+def verify_names(names: Collection[str], *, optional: bool = False) -> Verify:
+    """Return a check that the peer's certificate has one of ``names`` (DNS, URI, email or IP).
+
+    Without names, any certificate is accepted.
+
+    This is for certificates from outside the mesh. They prove no identity in the mesh, so the peer's SPIFFE ID is "".
+    """
+    wanted = frozenset(names)
+
+    def verify(tls: ssl.SSLObject) -> str:
+        certificate = tls.getpeercert()
+        if not certificate:
+            if optional:
+                return ""
+            raise IdentityError("the peer sent no verified certificate")
+        shown: tuple[tuple[str, str], ...] = certificate.get("subjectAltName", ())  # type: ignore[assignment]
+        if wanted and not any(_carries(kind, value, wanted) for kind, value in shown):
+            raise IdentityError(f"the peer's certificate has none of the names {_listed(wanted)}")
+        return ""
+
+    return verify
+
+
+def verify_under(pattern: str) -> Verify:
+    """Return a check that the peer's certificate has a name that matches a host pattern (``*.example.com``).
+
+    It proves no identity.
+    """
+    end = pattern.lower().rstrip(".").removeprefix("*")
+
+    def verify(tls: ssl.SSLObject) -> str:
+        shown: tuple[tuple[str, str], ...] = (tls.getpeercert() or {}).get("subjectAltName", ())  # type: ignore[assignment]
+        if not any(kind == "DNS" and name.lower().endswith(end) for kind, name in shown):
+            raise IdentityError(f"the peer's certificate has no name that matches {pattern}")
+        return ""
+
+    return verify
+
+
+def judge_times(
+    wall_clock: Callable[[], float], revocations: Revocations | None = None
+) -> Callable[[ssl.SSLObject], None]:
+    """Return a check that every certificate of the peer's chain is valid now, and that every issuer is an authority.
+
+    If there are revocation lists, none of the certificates may be revoked.
+
+    OpenSSL's strict mode would also check the issuers, but it rejects authorities that other programs accept: for
+    example those without key usage, or with basic constraints that are not critical (as in Istio's own samples).
+
+    A peer without a certificate passes: OpenSSL decides whether a certificate is required.
+    """
+
+    def judge(tls: ssl.SSLObject) -> None:
+        leaf = tls.getpeercert(binary_form=True)
+        if leaf is None:
+            return
+        now = wall_clock()
+        # A resumed session has only the leaf. Its chain was checked some minutes before.
+        chain = [leaf] if tls.session_reused else verified_chain(tls)
+        for at, der in enumerate(chain):
+            fields = read_certificate(der)
+            if 0 < at < len(chain) - 1 and not fields.may_sign:
+                raise IdentityError("the peer's certificate is refused: its issuer is not an authority")
+            if now > fields.not_after:
+                raise IdentityError("the peer's certificate is refused: certificate has expired")
+            if now < fields.not_before:
+                raise IdentityError(
+                    "the peer's certificate is refused: certificate is not yet valid: check the clocks of the machines"
+                )
+        if revocations is not None:
+            revocations.check(chain, now)
+
+    return judge
+
+
+def verified_chain(tls: ssl.SSLObject) -> list[bytes]:
+    """Return the peer's chain as OpenSSL has verified it, leaf first, root last, in DER.
+
+    Raises:
+        IdentityError: there is none.
+    """
+    chain: list[bytes] = []
+    if hasattr(tls, "get_verified_chain"):  # Python 3.13
+        chain = tls.get_verified_chain()
+    else:
+        inner = tls._sslobj  # type: ignore[attr-defined]
+        chain = [ssl.PEM_cert_to_DER_cert(link.public_bytes()) for link in inner.get_verified_chain() or ()]
+    if not chain:
+        raise IdentityError("the peer's certificate chain was not verified")
+    return chain
+
+
+def _check_leaf(der: bytes) -> None:
+    """Check X509-SVID, sections 4.1 and 4.3: the certificate of a workload must not sign others."""
+    fields = read_certificate(der)
+    usage = fields.key_usage
+    if fields.is_ca or (usage is not None and usage & (CERT_SIGN | CRL_SIGN)):
+        raise IdentityError("the peer's certificate belongs to an authority, not to a workload")
+    if usage is None or not usage & DIGITAL_SIGNATURE:
+        raise IdentityError("the peer's certificate must not be used for digital signatures")
+
+
+def _carries(kind: str, shown: str, wanted: frozenset[str]) -> bool:
+    if kind == "IP Address":
+        # Python returns IPv6 addresses in an unusual form. Compare the octets (RFC 9525, section 6.4).
+        octets = _octets(shown)
+        return octets is not None and octets in map(_octets, wanted)
+    if kind != "DNS":
+        return shown in wanted
+    return any(_dns_matches(shown.lower(), name.lower().removesuffix(".")) for name in wanted)
+
+
+def _octets(address: str) -> bytes | None:
+    """Return the octets of an IP address, None if the text is something else."""
+    try:
+        return ipaddress.ip_address(address.strip().partition("%")[0]).packed
+    except ValueError:
+        return None
+
+
+def _dns_matches(shown: str, wanted: str) -> bool:
+    """Compare DNS names. RFC 6125, section 6.4.3: an asterisk stands for one whole label."""
+    if shown.startswith("*.") and "." in shown[2:]:
+        return wanted.partition(".")[2] == shown[2:]
+    return shown == wanted
+
+
+def _listed(names: frozenset[str]) -> str:
+    return " or ".join(sorted(names)) or "no peer (the list is empty)"

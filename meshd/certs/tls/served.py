@@ -1,0 +1,336 @@
+"""Decides whether clients accept the certificate that a gateway serves, and finds the problems of the certificate. Pure.
+
+``meshd analyze``, the status of the control plane and its console use the same functions. The time is an argument, and
+messages contain only absolute times, so an unchanged certificate always has the same message.
+
+This module loads ``cryptography``, so a sidecar must not import it.
+"""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Iterable, Iterator, Sequence
+from enum import StrEnum
+from functools import lru_cache
+from typing import Final
+
+import attrs
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import serialization
+from cryptography.x509.oid import NameOID
+
+from meshd.certs.spiffe.svid import utc_text
+from meshd.certs.tls.diagnosis import path_of
+from meshd.certs.x509.crypto import is_ca, load_certificates, spki
+from meshd.certs.x509.inspection import extension
+from meshd.errors import IdentityError
+
+DAY: Final = 86400.0
+SOON: Final = 14 * DAY
+"""Certificates of 90 days are usually renewed 30 days before their end. After 16 more days, the renewal has failed."""
+MISSED_RENEWAL: Final = 0.2
+"""Programs renew a certificate when a third of its lifetime is left. With less than this part, the renewal has failed."""
+
+MOST_NAMED: Final = 5
+"""Names of a certificate in one message."""
+
+PUBLIC_AUTHORITIES: Final = "2.23.140.1."
+"""Policies of the CA/Browser Forum. Only intermediate authorities issue such certificates, never a root (Baseline
+Requirements, section 6.1.7)."""
+
+
+class CertificateFault(StrEnum):
+    """The kinds of problems."""
+
+    UNREADABLE = "unreadable"
+    EXPIRED = "expired"
+    NOT_YET_VALID = "not-yet-valid"
+    OTHER_KEY = "other-key"
+    OTHER_HOST = "other-host"
+    INCOMPLETE_CHAIN = "incomplete-chain"
+    EXPIRES_SOON = "expires-soon"
+
+
+REFUSED: Final = frozenset(
+    {
+        CertificateFault.UNREADABLE,
+        CertificateFault.EXPIRED,
+        CertificateFault.NOT_YET_VALID,
+        CertificateFault.OTHER_KEY,
+    }
+)
+"""With these problems, no client can connect."""
+
+
+@attrs.frozen
+class CertificateProblem:
+    """One problem. In ``message``, "it" is the certificate."""
+
+    fault: CertificateFault
+    message: str
+    fix: str
+
+    def about(self, certificate: str) -> str:
+        """Return the message with a name for the certificate, for example "its certificate has expired"."""
+        return f"{certificate}{self.message[2:]}" if self.message.startswith("it ") else self.message
+
+    @property
+    def fatal(self) -> bool:
+        """Whether every client that verifies certificates fails."""
+        return self.fault in REFUSED
+
+
+@attrs.frozen(kw_only=True)
+class ServedCertificate:
+    """A certificate in the form in which a server has it."""
+
+    chain: str
+    """The certificate and its intermediate authorities, PEM."""
+    key: str = attrs.field(default="", repr=False)
+    """The private key, PEM. If it is "", the key is not checked."""
+    hosts: tuple[str, ...] = ()
+    """The hosts of the server, as a Gateway has them: ``shop.example.com``, ``*.example.com``, ``*``,
+    ``namespace/host``."""
+    others: tuple[str, ...] = ()
+    """Other chains of the same server (PEM). Clients get them for the hosts for which they are valid."""
+    known: tuple[str, ...] = ()
+    """Authorities from elsewhere (PEM), for example from other Secrets. They show that an intermediate is missing."""
+    renewed: bool = False
+    """Whether a program renews the certificate, so that a short remaining time is normal."""
+
+
+def problems_of_certificate(served: ServedCertificate, now: float | None) -> tuple[CertificateProblem, ...]:
+    """Return all problems of a certificate, the most important first; empty if clients accept it.
+
+    Args:
+        served: The certificate, and what the server uses it for.
+        now: Seconds since the epoch. With None, the times are not checked.
+    """
+    try:
+        lifetimes, lasting = _examine(served)
+    except IdentityError as error:
+        return (CertificateProblem(CertificateFault.UNREADABLE, str(error), "replace it with a PEM certificate"),)
+    found = [problem for each in lifetimes if now is not None for problem in each.problems(now)]
+    return tuple(sorted((*found, *lasting), key=lambda each: list(CertificateFault).index(each.fault)))
+
+
+@lru_cache(maxsize=256)
+def problems_of_authorities(bundle: str, now: float | None) -> tuple[CertificateProblem, ...]:
+    """Return the problems of CA certificates that verify the other side; empty if at least one can be used for long.
+
+    Args:
+        bundle: The CA certificates, PEM.
+        now: Seconds since the epoch. With None, the times are not checked.
+    """
+    try:
+        roots = _load(bundle)
+    except IdentityError as error:
+        return (CertificateProblem(CertificateFault.UNREADABLE, str(error), "replace it with PEM certificates"),)
+    if now is None:
+        return ()
+    last = max(roots, key=lambda each: each.not_valid_after_utc)
+    return tuple(_Lifetime.of(last, "it" if len(roots) == 1 else "its last CA certificate").problems(now))
+
+
+def expiry_of(chain: str) -> float:
+    """Return when the first certificate of a served chain expires, in seconds since the epoch.
+
+    Raises:
+        IdentityError: the chain cannot be read.
+    """
+    return min(each.not_valid_after_utc.timestamp() for each in _chain(chain))
+
+
+def _load(pem: str) -> list[x509.Certificate]:
+    with warnings.catch_warnings():
+        # The library warns of certificates that its later releases will reject.
+        warnings.simplefilter("ignore")
+        return load_certificates(pem)
+
+
+def _chain(pem: str) -> list[x509.Certificate]:
+    """Return the certificates that a client uses: the leaf first, then each issuer.
+
+    A server may have them in another order.
+    """
+    found = _load(pem)
+    signers = {id(each) for each in found if any(each is not one and each.subject == one.issuer for one in found)}
+    leaf = next((each for each in found if id(each) not in signers), found[0])
+    rest = [each for each in found if each is not leaf]
+    return path_of([leaf, *rest], ())[0]
+
+
+@attrs.frozen
+class _Lifetime:
+    """When one certificate of a chain is valid. ``soon``: the remaining seconds below which it expires soon."""
+
+    whose: str
+    begin: float
+    end: float
+    soon: float = SOON
+
+    @classmethod
+    def of(cls, certificate: x509.Certificate, whose: str, *, renewed: bool = False) -> _Lifetime:
+        begin, end = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
+        return cls(whose, begin, end, min(SOON, (end - begin) * MISSED_RENEWAL) if renewed else SOON)
+
+    def problems(self, now: float) -> Iterator[CertificateProblem]:
+        if now > self.end:
+            yield CertificateProblem(
+                CertificateFault.EXPIRED, f"{self.whose} has expired (at {utc_text(self.end)})", "renew it"
+            )
+        elif now < self.begin:
+            yield CertificateProblem(
+                CertificateFault.NOT_YET_VALID,
+                f"{self.whose} is not valid yet (only from {utc_text(self.begin)})",
+                "correct the clock of this machine or of the CA, or use the previous certificate until then",
+            )
+        elif self.end - now < self.soon:
+            yield CertificateProblem(
+                CertificateFault.EXPIRES_SOON,
+                f"{self.whose} expires soon (at {utc_text(self.end)})",
+                "renew it before then",
+            )
+
+
+@lru_cache(maxsize=1024)
+def _examine(served: ServedCertificate) -> tuple[tuple[_Lifetime, ...], tuple[CertificateProblem, ...]]:
+    """Return the validity of each certificate, and the problems that do not depend on the time.
+
+    Signatures are slow to verify, and the same certificates are checked after each change of the configuration.
+    """
+    chain = _chain(served.chain)
+    lifetimes = [_Lifetime.of(chain[0], "it", renewed=served.renewed)]
+    # Clients use their own copy of a root.
+    above = (each for each in chain[1:] if each.subject != each.issuer)
+    lifetimes += [_Lifetime.of(each, f"the intermediate CA {_name(each)} above it") for each in above]
+    lasting = (
+        *_of_key(chain[0], served.key),
+        *_of_hosts(_names(chain[0]), served),
+        *_of_chain(chain, served.known),
+    )
+    return tuple(lifetimes), lasting
+
+
+def _of_key(leaf: x509.Certificate, pem: str) -> Iterator[CertificateProblem]:
+    if not pem:
+        return
+    fix = "use the key with which the certificate was requested, or request a new certificate"
+    try:
+        public = _public_half(pem)
+    except IdentityError as error:
+        yield CertificateProblem(CertificateFault.OTHER_KEY, str(error), fix)
+        return
+    if public != spki(leaf):
+        yield CertificateProblem(CertificateFault.OTHER_KEY, "its private key belongs to another certificate", fix)
+
+
+def _public_half(pem: str) -> bytes:
+    try:
+        key = serialization.load_pem_private_key(pem.encode("ascii", "replace"), None)
+    except TypeError as error:
+        raise IdentityError("its private key is encrypted, and gateways have no passphrase") from error
+    except (ValueError, UnsupportedAlgorithm) as error:
+        raise IdentityError("its private key cannot be read") from error
+    return key.public_key().public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+
+
+def _names(leaf: x509.Certificate) -> tuple[str, ...]:
+    """Return the DNS names and addresses for which a certificate is valid, in lower case.
+
+    Without a subjectAltName, some clients, such as curl, accept the common name.
+    """
+    names = extension(leaf, x509.SubjectAlternativeName)
+    if names is None:
+        common = leaf.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+        return tuple(str(each.value).lower() for each in common)
+    hosts = [each.lower().removesuffix(".") for each in names.get_values_for_type(x509.DNSName)]
+    return (*hosts, *(str(each) for each in names.get_values_for_type(x509.IPAddress)))
+
+
+def _of_hosts(names: Sequence[str], served: ServedCertificate) -> Iterator[CertificateProblem]:
+    every = [*names, *(name for chain in served.others for name in _names_of_other(chain))]
+    hosts = dict.fromkeys(host.rpartition("/")[2].lower().removesuffix(".") for host in served.hosts)
+    missing = [host for host in hosts if not covers(every, host)]
+    if not missing:
+        return
+    more = f" and {len(names) - MOST_NAMED} more" if len(names) > MOST_NAMED else ""
+    valid = f"is valid for {', '.join(names[:MOST_NAMED])}{more}, but" if names else "has no host name: it is"
+    yield CertificateProblem(
+        CertificateFault.OTHER_HOST,
+        f"it {valid} not valid for {', '.join(missing)}",
+        "request a certificate with these names (subjectAltName), or correct the hosts of the server",
+    )
+
+
+def _names_of_other(chain: str) -> tuple[str, ...]:
+    try:
+        return _names(_chain(chain)[0])
+    except IdentityError:
+        return ()
+
+
+def covers(names: Iterable[str], host: str) -> bool:
+    """Return whether a certificate with these names is valid for a host of a Gateway.
+
+    For a wildcard host, a name for one of its hosts is enough, because clients may use only that one.
+    """
+    if host == "*":
+        return True
+    if host.startswith("*."):
+        return any(name.endswith(host[1:]) for name in names)
+    return any(name == host or (name[:2] == "*." and name[2:] == host.partition(".")[2]) for name in names)
+
+
+def _of_chain(chain: Sequence[x509.Certificate], known: Iterable[str]) -> Iterator[CertificateProblem]:
+    """Find a chain that ends below an intermediate authority.
+
+    A chain without its root is normal, and a root may sign servers itself. So there must be a sign that the issuer is
+    not a root.
+    """
+    top = chain[-1]
+    if top.issuer == top.subject:
+        return
+    issuers = [each for text in known for each in _load_or_none(text) if each.subject == top.issuer and is_ca(each)]
+    if any(each.subject == each.issuer for each in issuers):
+        return
+    if issuers or _names_another_issuer(top) or (len(chain) == 1 and _is_below_intermediate(top)):
+        yield CertificateProblem(
+            CertificateFault.INCOMPLETE_CHAIN,
+            f"the certificate of the intermediate CA {_issuer(top)}, which signed it, is missing in the chain",
+            "append the certificate of that CA to the server's certificate",
+        )
+
+
+@lru_cache(maxsize=256)
+def _load_or_none(pem: str) -> tuple[x509.Certificate, ...]:
+    try:
+        return tuple(_load(pem))
+    except IdentityError:
+        return ()
+
+
+def _names_another_issuer(certificate: x509.Certificate) -> bool:
+    """Whether a certificate says that another authority signed its issuer (RFC 5280, section 4.2.1.1)."""
+    above = extension(certificate, x509.AuthorityKeyIdentifier)
+    names = above.authority_cert_issuer if above is not None else None
+    return any(isinstance(each, x509.DirectoryName) and each.value != certificate.issuer for each in names or ())
+
+
+def _is_below_intermediate(leaf: x509.Certificate) -> bool:
+    if any(each.policy_identifier.dotted_string.startswith(PUBLIC_AUTHORITIES) for each in _policies(leaf)):
+        return True
+    return "intermediate" in leaf.issuer.rfc4514_string().lower()
+
+
+def _policies(leaf: x509.Certificate) -> Iterable[x509.PolicyInformation]:
+    return extension(leaf, x509.CertificatePolicies) or ()
+
+
+def _name(certificate: x509.Certificate) -> str:
+    return repr(certificate.subject.rfc4514_string() or "(no name)")
+
+
+def _issuer(certificate: x509.Certificate) -> str:
+    return repr(certificate.issuer.rfc4514_string() or "(no name)")

@@ -1,0 +1,115 @@
+"""SSL contexts of servers: gateways with configured credentials, and sidecars with mutual TLS.
+
+Clients may resume a session if no client certificate was requested.
+"""
+
+from __future__ import annotations
+
+import ssl
+
+from meshd.certs.tls.contexts import (
+    Credential,
+    TlsContexts,
+    TlsSettings,
+    forbid_resumption,
+    load_credential,
+    load_roots,
+    mesh_context,
+    new_context,
+)
+from meshd.certs.tls.peers import judge_times
+from meshd.errors import ConfigError, IdentityError
+from meshd.net.tls.context import VerifyingSslContext
+
+
+def gateway_server(
+    contexts: TlsContexts,
+    *credentials: Credential,
+    alpn: tuple[str, ...] = (),
+    client_roots_pem: str = "",
+    require_client_certificate: bool = False,
+    revocations_pem: str = "",
+    anyone: bool = False,
+    minimum_version: str = "TLSv1_2",
+    maximum_version: str = "TLSv1_3",
+    cipher_suites: tuple[str, ...] = (),
+    ecdh_curves: tuple[str, ...] = (),
+) -> ssl.SSLContext:
+    """Return a server context with credentials, one for each type of key.
+
+    Without client roots the mode is SIMPLE, with them OPTIONAL_MUTUAL or, if a certificate is required, MUTUAL.
+    ``revocations_pem`` rejects revoked certificates. With ``anyone`` any client certificate is accepted, and the
+    context is for one handshake.
+
+    Raises:
+        ConfigError: a credential, roots, lists, versions or suites cannot be used.
+    """
+    if require_client_certificate and not client_roots_pem and not anyone:
+        raise ConfigError("client certificates are required, but there are no roots to verify them")
+    settings = TlsSettings(alpn, minimum_version, maximum_version, cipher_suites, ecdh_curves)
+
+    def build() -> ssl.SSLContext:
+        context = new_context(settings, server=True)
+        for credential in credentials:
+            load_credential(context, credential)
+        if client_roots_pem:
+            load_roots(context, client_roots_pem, contexts.wall_clock)
+        if client_roots_pem or anyone:
+            context.verify_mode = ssl.CERT_REQUIRED if require_client_certificate else ssl.CERT_OPTIONAL
+            forbid_resumption(context, server=True)
+        return _judging(context, contexts, revocations_pem, anyone=anyone)
+
+    if anyone:
+        return build()
+    key = ("server", credentials, client_roots_pem, require_client_certificate, revocations_pem, settings)
+    return contexts.kept(key, build)
+
+
+def mesh_server(
+    contexts: TlsContexts,
+    settings: TlsSettings,
+    *,
+    require_client_certificate: bool,
+    revocations_pem: str,
+    anyone: bool,
+) -> ssl.SSLContext:
+    """Return the context of ``TlsContexts.mesh_server`` with the additional settings of ``gateway_server``.
+
+    Raises as both.
+    """
+    identity = contexts.identity()
+    mode = ssl.CERT_REQUIRED if require_client_certificate else ssl.CERT_OPTIONAL
+
+    def build() -> ssl.SSLContext:
+        context = mesh_context(identity, settings, server=True, mode=mode, wall_clock=contexts.wall_clock)
+        return _judging(context, contexts, revocations_pem, anyone=anyone)
+
+    return build() if anyone else contexts.kept(("mesh server", identity, mode, revocations_pem, settings), build)
+
+
+def _judging(
+    context: VerifyingSslContext, contexts: TlsContexts, revocations_pem: str, *, anyone: bool
+) -> VerifyingSslContext:
+    before = context.judge
+    if anyone:
+        from meshd.certs.tls.untrusted import trust_anyone
+
+        context.judge, context.recognise = None, before
+        trust_anyone(context)
+    elif revocations_pem:
+        from meshd.certs.x509.crl import Revocations, read_lists
+
+        try:
+            lists = Revocations(read_lists(revocations_pem))
+        except IdentityError as error:
+            raise ConfigError(f"the revocation lists for clients cannot be used: {error}") from error
+        listed = judge_times(contexts.wall_clock, lists)
+
+        def judge(tls: ssl.SSLObject) -> None:
+            # The mesh's own checks also apply.
+            if before is not None:
+                before(tls)
+            listed(tls)
+
+        context.judge = judge
+    return context

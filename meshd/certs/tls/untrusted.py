@@ -1,0 +1,73 @@
+"""TLS servers that request a client certificate and accept it from any issuer.
+
+OpenSSL can only request a certificate together with verifying it, and it ends the handshake if the verification
+fails. Therefore the client's certificate is added to the trusted authorities of the context, before OpenSSL verifies
+it. A certificate that the roots have signed has a longer chain and can be recognized by that. The client still proves
+that it has the certificate's private key.
+
+A context with an added certificate may only be used for one handshake. Otherwise the certificate of one client could
+sign certificates for others. ``_msg_callback`` (Python 3.8 and later) passes on the client's certificate. If the
+callback were not called, unknown clients would be rejected.
+
+Certificates that the roots have signed, but not for clients, are rejected nevertheless.
+"""
+
+from __future__ import annotations
+
+import base64
+import ssl
+from typing import Any, Final
+
+from meshd.certs.tls.contexts import secret_file
+from meshd.certs.tls.peers import verified_chain
+
+_HANDSHAKE: Final = 22
+_CERTIFICATE: Final = 11
+"""The content type of a record, and the message with the certificates (RFC 8446, section 4.4.2)."""
+_NO_CHECK_TIME: Final = 0x200000
+"""X509_V_FLAG_NO_CHECK_TIME. The module ``ssl`` has no name for it."""
+_NO_COMPRESSED_CERTIFICATES: Final = 1 << 33
+"""SSL_OP_NO_RX_CERTIFICATE_COMPRESSION of OpenSSL 3.2. A compressed certificate (RFC 8879) could not be read here."""
+_AS_CLIENT: Final = bytes.fromhex("300c300a06082b06010505070302")
+"""OpenSSL stores this after a trusted certificate. It allows the use for clients, whatever the certificate contains."""
+
+
+def trust_anyone(context: ssl.SSLContext) -> None:
+    """Accept any certificate of the next client. ``context`` must verify clients, and is used for one handshake."""
+
+    def look(_tls: object, direction: str, *record: Any) -> None:
+        version, content, message, data = record
+        if direction == "read" and (content, message) == (_HANDSHAKE, _CERTIFICATE):
+            shown = _first(data, skip_context=version == ssl.TLSVersion.TLSv1_3)
+            if shown:
+                _add(context, shown)
+
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | _NO_CHECK_TIME
+    context.options |= _NO_COMPRESSED_CERTIFICATES
+    inner: Any = context
+    inner._msg_callback = look
+
+
+def _first(message: bytes, *, skip_context: bool) -> bytes:
+    """Return the client's own certificate in a Certificate message, b"" if there is none."""
+    at = 4  # type and length
+    if skip_context:
+        at += 1 + message[at]
+    at += 3  # the length of the list
+    length = int.from_bytes(message[at : at + 3])
+    return message[at + 3 : at + 3 + length]
+
+
+def _add(context: ssl.SSLContext, der: bytes) -> None:
+    text = base64.encodebytes(der + _AS_CLIENT).decode()
+    with secret_file(f"-----BEGIN TRUSTED CERTIFICATE-----\n{text}-----END TRUSTED CERTIFICATE-----\n") as path:
+        try:
+            context.load_verify_locations(cafile=path)
+        except ssl.SSLError:
+            # The data is not a certificate. OpenSSL reports this itself.
+            return
+
+
+def is_client_chain_verified(tls: ssl.SSLObject) -> bool:
+    """Whether the roots have signed the client's certificate, after a finished handshake."""
+    return tls.getpeercert(binary_form=True) is not None and len(verified_chain(tls)) > 1

@@ -1,0 +1,208 @@
+"""Builds the responses of the Workload API and of SDS from the credentials that the node agent holds. Pure.
+
+The names are SPIRE's: ``default`` is the caller's first certificate, ``ROOTCA`` the roots of its trust domain,
+``ALL`` those of every trust domain. A SPIFFE ID is the certificate with this ID, and ``spiffe://example.org`` the
+roots of that trust domain. A request without names gets all secrets, each by its ID.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+import attrs
+
+from meshd.certs.spiffe.id import SCHEME
+from meshd.certs.spiffe.svid import Identity
+from meshd.certs.workload_api.identities import Entry, JwtIdentity, KeyringSnapshot
+from meshd.certs.workload_api.messages import SECRETS, WORKLOAD
+from meshd.certs.x509.roots import TrustBundle, der, split_pem
+
+# Builds the Workload API's responses, from a keyring and the entries of a caller.
+
+_BLOCK = re.compile(r"-----BEGIN [A-Z0-9 ]+-----(.+?)-----END", re.DOTALL)
+
+
+@attrs.frozen
+class Issued:
+    """An identity that a caller may have."""
+
+    entry: Entry
+    identity: Identity
+
+
+def issued(held: KeyringSnapshot, entries: Sequence[Entry]) -> tuple[Issued, ...]:
+    """Return the caller's entries that have a certificate; the first is the default."""
+    return tuple(
+        Issued(entry, held.identities[entry.name]) for entry in with_own_hints(entries) if entry.name in held.identities
+    )
+
+
+def with_own_hints(entries: Iterable[Entry]) -> list[Entry]:
+    """Leave out entries with the same hint as an earlier one.
+
+    A hint must identify one identity (section 5.2.1).
+    """
+    found: list[Entry] = []
+    hints: set[str] = set()
+    for entry in entries:
+        if entry.hint not in hints:
+            found.append(entry)
+        if entry.hint:
+            hints.add(entry.hint)
+    return found
+
+
+def x509_svids(held: KeyringSnapshot, found: Sequence[Issued]) -> bytes:
+    """Return an ``X509SVIDResponse``."""
+    own = held.bundles.get(held.trust_domain)
+    answer = WORKLOAD.X509SVIDResponse(crl=_lists(held))
+    for each in found:
+        identity = each.identity
+        answer.svids.add(
+            spiffe_id=identity.spiffe_id,
+            x509_svid=_ders(split_pem(identity.chain_pem)),
+            x509_svid_key=_blocks(identity.key_pem)[0],
+            bundle=_ders(own.roots if own is not None else split_pem(identity.bundle_pem)),
+            hint=each.entry.hint,
+        )
+    for name, bundle in held.bundles.items():
+        if name != held.trust_domain:
+            answer.federated_bundles[SCHEME + name] = _ders(bundle.roots)
+    return _written(answer)
+
+
+def x509_bundles(held: KeyringSnapshot, _: Sequence[Issued]) -> bytes:
+    """Return an ``X509BundlesResponse``."""
+    answer = WORKLOAD.X509BundlesResponse(crl=_lists(held))
+    for name, bundle in held.bundles.items():
+        answer.bundles[SCHEME + name] = _ders(bundle.roots)
+    return _written(answer)
+
+
+def jwt_bundles(held: KeyringSnapshot, _: Sequence[Issued]) -> bytes:
+    """Return a ``JWTBundlesResponse``."""
+    answer = WORKLOAD.JWTBundlesResponse()
+    for name, keys in held.jwks.items():
+        answer.bundles[SCHEME + name] = keys.encode()
+    return _written(answer)
+
+
+def jwt_svids(tokens: Iterable[tuple[Entry, JwtIdentity]]) -> bytes:
+    """Return a ``JWTSVIDResponse``."""
+    answer = WORKLOAD.JWTSVIDResponse()
+    for entry, token in tokens:
+        answer.svids.add(spiffe_id=token.spiffe_id, svid=token.token, hint=entry.hint)
+    return _written(answer)
+
+
+def _lists(held: KeyringSnapshot) -> list[bytes]:
+    """Return the revocation lists of all trust domains. Clients find the right one by its issuer."""
+    return [each for bundle in held.bundles.values() for each in _blocks(bundle.revocations)]
+
+
+def _blocks(pem: str) -> list[bytes]:
+    return [base64.b64decode("".join(block.split())) for block in _BLOCK.findall(pem)]
+
+
+def _ders(certificates: Iterable[str]) -> bytes:
+    return b"".join(map(der, certificates))
+
+
+def _written(answer: Any) -> bytes:
+    """Serialize a response deterministically, because the order of maps is not defined."""
+    return bytes(answer.SerializeToString(deterministic=True))
+
+
+# The secrets for Envoy, by the names that it requests.
+
+DEFAULT, ROOTS, ALL_ROOTS = "default", "ROOTCA", "ALL"
+
+PLAIN = "disable_spiffe_cert_validation"
+"""Envoy requests plain roots with this field in its node metadata (SPIRE)."""
+
+_TLS = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3"
+SECRET = f"{_TLS}.Secret"
+
+Found = Mapping[str, bytes]
+"""The ``Secret`` messages by requested name."""
+
+
+@attrs.frozen
+class SecretRequest:
+    """The secrets that an Envoy requests."""
+
+    names: tuple[str, ...] = ()
+    plain_roots: bool = False
+    """Whether to send the roots as a plain list, without Envoy's SPIFFE validator, which accepts each root only for its
+    own trust domain."""
+
+
+def parse_discovery_request(request: Any) -> SecretRequest:
+    """Return the content of a ``DiscoveryRequest``."""
+    # The operator [] would add the field.
+    said = request.node.metadata.fields.get(PLAIN)
+    plain = said is not None and (said.bool_value or said.string_value.lower() in ("true", "t", "1"))
+    return SecretRequest(tuple(sorted({name for name in request.resource_names if name})), plain)
+
+
+def secrets_for(wish: SecretRequest, held: KeyringSnapshot, found: Sequence[Issued]) -> Found:
+    """Return the requested secrets that the caller may have. Some of the requested names may be missing."""
+    certificates = {each.identity.spiffe_id: each for each in reversed(found)}
+    roots: dict[str, Sequence[str]] = {SCHEME + name: (name,) for name in held.bundles}
+    names = wish.names or (*certificates, *roots)
+    if found:
+        certificates.setdefault(DEFAULT, found[0])
+    roots[ROOTS] = (held.trust_domain,)
+    if not wish.plain_roots:
+        # Without the validator, any authority could issue certificates for any trust domain.
+        roots[ALL_ROOTS] = sorted(held.bundles)
+    secrets: dict[str, bytes] = {}
+    for name in names:
+        if name in certificates:
+            secrets[name] = _certificate(name, certificates[name])
+        elif name in roots and all(each in held.bundles for each in roots[name]):
+            secrets[name] = _roots(name, [held.bundles[each] for each in roots[name]], plain=wish.plain_roots)
+    return secrets
+
+
+def refused(wish: SecretRequest, found: Found, entries: Iterable[Entry]) -> list[str]:
+    """Return the requested names that the caller will never get.
+
+    They do not include certificates that will arrive later.
+    """
+    coming = {DEFAULT, ROOTS, *(entry.spiffe_id for entry in entries)}
+    return [name for name in wish.names if name not in found and name not in coming]
+
+
+def answer(found: Found, *, version: str = "", nonce: str = "") -> bytes:
+    """Return a ``DiscoveryResponse``."""
+    response = SECRETS.DiscoveryResponse(version_info=version, type_url=SECRET, nonce=nonce)
+    for secret in found.values():
+        response.resources.add(type_url=SECRET, value=secret)
+    return bytes(response.SerializeToString())
+
+
+def _certificate(name: str, issued: Issued) -> bytes:
+    secret = SECRETS.Secret(name=name)
+    secret.tls_certificate.certificate_chain.inline_bytes = issued.identity.chain_pem.encode()
+    secret.tls_certificate.private_key.inline_bytes = issued.identity.key_pem.encode()
+    return bytes(secret.SerializeToString())
+
+
+def _roots(name: str, bundles: Sequence[TrustBundle], *, plain: bool) -> bytes:
+    secret = SECRETS.Secret(name=name)
+    context = secret.validation_context
+    if plain:
+        context.trusted_ca.inline_bytes = "".join(bundle.pem for bundle in bundles).encode()
+        return bytes(secret.SerializeToString())
+    validator = SECRETS.SpiffeValidator()
+    for bundle in bundles:
+        domain = validator.trust_domains.add(name=bundle.trust_domain)
+        domain.trust_bundle.inline_bytes = bundle.pem.encode()
+    context.custom_validator_config.name = "envoy.tls.cert_validator.spiffe"
+    context.custom_validator_config.typed_config.type_url = f"{_TLS}.SPIFFECertValidatorConfig"
+    context.custom_validator_config.typed_config.value = validator.SerializeToString()
+    return bytes(secret.SerializeToString())

@@ -1,0 +1,67 @@
+"""The attributes of a calling process, and which workload entries match them. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import attrs
+
+from meshd.protocol.messages.node import Entry, Selectors
+
+# The properties of a calling process.
+
+
+@attrs.frozen
+class Caller:
+    """A process, as the kernel reports it. None means unknown, and matches no selector."""
+
+    pid: int
+    uid: int
+    gid: int
+    groups: frozenset[int] | None = None
+    """Its supplementary groups."""
+    path: str | None = None
+    """The path of its program, as the agent sees the same file. In a container the path may be different."""
+    units: frozenset[str] | None = None
+    """Its systemd unit (``reviews.service``) and the slices above it; empty if it belongs to none."""
+    # The following fields are only filled if a selector needs them.
+    user: str | None = None
+    group_names: frozenset[str] = frozenset()
+    sha256: str | None = None
+    """The hash of its program, hexadecimal."""
+
+
+# Compares a caller with the selectors of the entries.
+
+
+def entries_for(caller: Caller, entries: Iterable[Entry]) -> tuple[Entry, ...]:
+    """Return the entries that match a caller, in their order."""
+    return tuple(entry for entry in entries if fulfils(caller, entry.selectors))
+
+
+def fulfils(caller: Caller, wanted: Selectors) -> bool:
+    """Whether a caller matches the selectors. Unknown properties match nothing."""
+    return bool(wanted) and _is(caller, wanted) and (not wanted.sha256 or caller.sha256 in wanted.sha256)
+
+
+def asks_for_hash(caller: Caller, entries: Iterable[Entry]) -> bool:
+    """Whether the result depends on the hash of the caller's program."""
+    return any(entry.selectors.sha256 and _is(caller, entry.selectors) for entry in entries)
+
+
+def asks_for_names(entries: Iterable[Entry]) -> bool:
+    """Whether selectors contain names of users or groups."""
+    return any(entry.selectors.users or entry.selectors.groups for entry in entries)
+
+
+def _is(caller: Caller, wanted: Selectors) -> bool:
+    """Compare everything except the hash."""
+    groups = (caller.groups or frozenset()) | {caller.gid}
+    return (
+        (not wanted.uids or caller.uid in wanted.uids)
+        and (not wanted.gids or not groups.isdisjoint(wanted.gids))
+        and (not wanted.users or caller.user in wanted.users)
+        and (not wanted.groups or not caller.group_names.isdisjoint(wanted.groups))
+        and (not wanted.paths or caller.path in wanted.paths)
+        and (not wanted.units or not (caller.units or frozenset()).isdisjoint(wanted.units))
+    )

@@ -1,0 +1,208 @@
+"""The Unix socket of the node agent: accepts connections, limits them and serves the gRPC services.
+
+``open_socket`` creates the listener, and ``WorkloadApiServer.serve`` serves its connections.
+"""
+
+from __future__ import annotations
+
+import logging
+import socket
+from collections import Counter
+from collections.abc import Callable
+from pathlib import Path
+from typing import NoReturn
+
+import attrs
+import trio
+
+from meshd.certs.workload_api.attestation import (
+    AttestedCaller,
+    Peer,
+    Process,
+    Programs,
+    Recognition,
+    UnknownCaller,
+    Work,
+    in_threads,
+)
+from meshd.certs.workload_api.identities import Keyring
+from meshd.certs.workload_api.services import SecretDiscovery, WorkloadApi
+from meshd.errors import ConfigError, IdentityError
+from meshd.net.abc import Connection
+from meshd.net.address import Address
+from meshd.net.grpc.calls import GrpcServer, ServerCall
+from meshd.net.grpc.wire import Code
+from meshd.net.http.abc import ServerStream
+from meshd.net.http.limits import HttpLimits
+from meshd.net.http.server import serve_connection
+from meshd.net.log_limit import LogLimit
+from meshd.net.network import SocketListener, SocketNetwork
+from meshd.net.timers import Timers
+from meshd.net.unix import listen_unix
+
+log = logging.getLogger(__name__)
+
+KIB = 1024
+SECONDS = 1.0
+EVERYBODY = 0o666
+"""Every user may connect. The process determines the identities that it gets."""
+
+
+@attrs.frozen
+class ServerLimits:
+    """Limits for callers."""
+
+    max_connections: int = 4_000
+    """Each connection needs two descriptors. Further connections are closed immediately."""
+    max_of_user: int = 1_000
+    """Connections of one user, so that no user can block the others."""
+    max_calls_of_user: int = 4_000
+    """Open streams of one user. A library has about three, an Envoy one for each secret."""
+    max_message: int = 64 * KIB
+    """Bytes of a request. A token to verify has at most 16 KiB."""
+    http: HttpLimits = attrs.field(
+        factory=lambda: HttpLimits(
+            header_timeout=10 * SECONDS,
+            # Streams wait for the next renewal, and the caller sends nothing until then.
+            stream_idle_timeout=0.0,
+            send_timeout=60 * SECONDS,
+            hostless=True,
+            h2_max_streams=32,
+        )
+    )
+
+
+@attrs.frozen(eq=False)
+class Arrival:
+    """An accepted connection. ``peer`` None: the process cannot be identified, and ``why`` contains the reason."""
+
+    connection: Connection
+    peer: Peer | None
+    uid: int = -1
+    why: str = ""
+
+    def close(self) -> None:
+        """Close both."""
+        self.connection.close()
+        if self.peer is not None:
+            self.peer.close()
+
+
+def open_socket(network: SocketNetwork, path: Path, *, mode: int = EVERYBODY) -> SocketListener[Arrival]:
+    """Listen at a path, whose directory must exist.
+
+    Raises:
+        ConfigError: this is not possible.
+    """
+    if not hasattr(socket, "SO_PEERCRED"):
+        raise ConfigError(
+            "the node agent needs Linux to identify the processes that connect to its socket", origin=str(path)
+        )
+    address = Address(str(path), 0)
+
+    def adopt(sock: socket.socket, _: object) -> Arrival:
+        sock.settimeout(0)
+        try:
+            peer = Peer.of(sock)
+        except IdentityError as error:
+            return Arrival(network.hold(sock, address), None, why=str(error))
+        return Arrival(network.hold(sock, address), peer, peer.uid)
+
+    return SocketListener(listen_unix(path, mode=mode), address, adopt)
+
+
+class WorkloadApiServer:
+    """Serves the Workload API and SDS. Created by the agent's mode."""
+
+    def __init__(
+        self,
+        keyring: Keyring,
+        timers: Timers,
+        wall_clock: Callable[[], float],
+        *,
+        limits: ServerLimits | None = None,
+        work: Work | None = None,
+    ) -> None:
+        """Connect the parts.
+
+        Args:
+            keyring: The keys and certificates.
+            timers: For idle timeouts.
+            wall_clock: Seconds since the epoch.
+            limits: Limits.
+            work: Identifies callers; None uses threads.
+        """
+        self._timers = timers
+        self._limits = limits or ServerLimits()
+        self._recognition = Recognition(Programs(wall_clock))
+        self._work = work or in_threads()
+        self._log_limit = LogLimit(timers)
+        self._services = (WorkloadApi(keyring, wall_clock), SecretDiscovery(keyring, self._log_limit))
+        # All mutable state: open connections and calls by user.
+        self._open: Counter[int] = Counter()
+        self._calls: Counter[int] = Counter()
+
+    @property
+    def connections(self) -> int:
+        """The number of open connections."""
+        return self._open.total()
+
+    async def serve(self, listener: SocketListener[Arrival]) -> NoReturn:
+        """Accept connections until cancelled. An error in one connection does not affect others.
+
+        Cancellation: closes the listener and every connection.
+        """
+        limits = self._limits
+        try:
+            # The task of a connection handles all errors that its peer can cause. Any other error is a bug, and ends
+            # the agent.
+            async with trio.open_nursery() as connections:
+                while True:
+                    arrival = await listener.accept()
+                    if self.connections >= limits.max_connections or self._open[arrival.uid] >= limits.max_of_user:
+                        arrival.close()
+                        self._log_limit.log(
+                            log,
+                            logging.WARNING,
+                            "there are too many connections to the agent's socket",
+                            extra={"uid": arrival.uid},
+                        )
+                        continue
+                    # Count here, because several connections may be accepted before the first task runs.
+                    self._open[arrival.uid] += 1
+                    connections.start_soon(self._serve_one, arrival)
+        finally:
+            listener.close()
+
+    async def _serve_one(self, arrival: Arrival) -> None:
+        try:
+            peer = arrival.peer
+            guest: AttestedCaller = (
+                UnknownCaller(arrival.why)
+                if peer is None
+                else Process(peer, self._recognition, self._work, self._log_limit)
+            )
+            await self.serve_guest(arrival.connection, guest, arrival.uid)
+        finally:
+            self._open[arrival.uid] -= 1
+            arrival.close()
+
+    async def serve_guest(self, connection: Connection, guest: AttestedCaller, uid: int = -1) -> None:
+        """Serve one connection to its end."""
+        methods = {path: method for service in self._services for path, method in service.methods(guest).items()}
+        server = GrpcServer(methods, most=self._limits.max_message, on_bug=self._on_bug)
+
+        async def handle(stream: ServerStream) -> None:
+            if self._calls[uid] >= self._limits.max_calls_of_user:
+                await ServerCall(stream, 0).end(Code.RESOURCE_EXHAUSTED, f"the user {uid} has too many open calls")
+                return
+            self._calls[uid] += 1
+            try:
+                await server.handle(stream)
+            finally:
+                self._calls[uid] -= 1
+
+        await serve_connection(connection, handle, timers=self._timers, limits=self._limits.http, on_bug=self._on_bug)
+
+    def _on_bug(self, error: BaseException) -> None:
+        self._log_limit.log(log, logging.ERROR, "a bug in meshd", error=error)

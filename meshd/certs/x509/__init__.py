@@ -1,0 +1,1 @@
+"""Creates and reads keys, certificates and revocation lists."""

@@ -1,0 +1,324 @@
+"""The certificate and key of a certificate authority, new root certificates, and the check of certificate signing requests (CSRs). Pure.
+
+Only the control plane uses this module.
+
+A CSR is read several times: before its token is marked as used, at that moment, and when the certificate is signed.
+The result is cached for a short time, so that the signature is verified only once.
+"""
+
+from __future__ import annotations
+
+import datetime
+from functools import lru_cache
+
+import attrs
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
+from cryptography.x509.oid import NameOID
+
+from meshd.certs.x509.crypto import facts_of, is_ca, key_to_pem, load_certificates, pin_of, spki, verify_path
+from meshd.errors import IdentityError
+
+# Checks certificate requests. Control plane only.
+
+KIB = 1024
+MAX_CSR = 16 * KIB
+"""A P-256 request has 0.5 KiB, an RSA-8192 one 3 KiB."""
+_UNREADABLE = "the certificate request cannot be read: expected a PEM-encoded PKCS#10 request"
+
+
+@attrs.frozen
+class CheckedRequest:
+    """A valid request: the key that has signed it, and the requested properties."""
+
+    public: ec.EllipticCurvePublicKey | rsa.RSAPublicKey
+    pin: str
+    """``sha256:…`` of the key."""
+    ca: bool
+    uris: tuple[str, ...]
+    spki: bytes = attrs.field(repr=False)
+    """The key in the encoding of certificates."""
+
+    @property
+    def key_id(self) -> bytes:
+        """The subject key identifier.
+
+        Any digest of the key is allowed (RFC 5280, section 4.2.1.2), and this one already exists.
+        """
+        return bytes.fromhex(self.pin[7:47])
+
+
+def check_request(csr_pem: str, spiffe_id: str) -> CheckedRequest:
+    """Reject an invalid request, or one for another identity.
+
+    Requested DNS names and addresses are ignored. A request for a CA certificate or another SPIFFE ID is rejected,
+    because its sender is faulty or hostile.
+
+    Raises:
+        IdentityError: the reason, in one line.
+    """
+    asked = _read(_bounded(csr_pem))
+    if asked.ca:
+        raise IdentityError("the certificate request is for a CA certificate, which is not allowed")
+    if asked.uris and asked.uris != (spiffe_id,):
+        raise IdentityError(f"the certificate request is for another identity than its sender's, which is {spiffe_id}")
+    return asked
+
+
+def request_pin(csr_pem: str) -> str:
+    """Return the pin of a request's public key. A join token is valid for one pin.
+
+    Raises:
+        IdentityError: the request cannot be read, or its signature is invalid.
+    """
+    return _read(_bounded(csr_pem)).pin
+
+
+def check_key(public: object) -> ec.EllipticCurvePublicKey | rsa.RSAPublicKey:
+    """Reject a key that is too weak, or that some peers do not support.
+
+    Raises:
+        IdentityError: the message contains the allowed keys.
+    """
+    if isinstance(public, ec.EllipticCurvePublicKey) and isinstance(public.curve, ec.SECP256R1 | ec.SECP384R1):
+        return public
+    if isinstance(public, rsa.RSAPublicKey):
+        if 2048 <= public.key_size <= 8192 and public.public_numbers().e >= 65537:
+            return public
+        raise IdentityError(f"an RSA key with {public.key_size} bits is not allowed: use 2048 to 8192 bits, or P-256")
+    raise IdentityError("this type of key is not allowed: use P-256, P-384 or RSA with at least 2048 bits")
+
+
+def _bounded(csr_pem: str) -> str:
+    if len(csr_pem) > MAX_CSR:
+        raise IdentityError(f"the certificate request has {len(csr_pem)} bytes; the limit is {MAX_CSR}")
+    return csr_pem
+
+
+@lru_cache(maxsize=16)
+def _read(csr_pem: str) -> CheckedRequest:
+    try:
+        request = x509.load_pem_x509_csr(csr_pem.encode("ascii"))
+        public = request.public_key()
+        sound = request.is_signature_valid
+        weak = isinstance(request.signature_hash_algorithm, hashes.SHA1 | hashes.MD5)
+        ca, uris = _wishes(request)
+    except (ValueError, UnsupportedAlgorithm, x509.DuplicateExtension) as error:
+        raise IdentityError(_UNREADABLE) from error
+    key = check_key(public)
+    if not sound or weak:
+        raise IdentityError("the signature of the certificate request does not match its key")
+    spki = key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+    return CheckedRequest(key, pin_of(spki), ca, tuple(uris), spki)
+
+
+def _wishes(request: x509.CertificateSigningRequest) -> tuple[bool, list[str]]:
+    """Return whether the request is for a CA certificate, and the requested URIs."""
+    ca, uris = False, []
+    for extension in request.extensions:
+        value = extension.value
+        if isinstance(value, x509.BasicConstraints):
+            ca = ca or value.ca
+        elif isinstance(value, x509.KeyUsage):
+            ca = ca or value.key_cert_sign or value.crl_sign
+        elif isinstance(value, x509.SubjectAlternativeName):
+            uris += value.get_values_for_type(x509.UniformResourceIdentifier)
+    return ca, uris
+
+
+# The files of a CA: its certificate, its key, and the certificates above it. Control plane only.
+
+MINUTES = 60.0
+DAYS = 24 * 60 * MINUTES
+
+BACKDATE = 2 * MINUTES
+"""The shortest time. Source: Istio's NotBefore - 2 min."""
+MOST_BACKDATE = 120 * MINUTES
+BACKDATE_SHARE = 1 / 20
+"""A fraction of a certificate's lifetime. A certificate for one day is also accepted by machines whose clocks are an
+hour late, for example because of a wrong time zone. Source: Let's Encrypt sets the start of certificates back by an
+hour."""
+ROOT_LIFETIME = 3650 * DAYS
+"""Source: Istio's CITADEL_SELF_SIGNED_CA_CERT_TTL."""
+
+
+@attrs.frozen
+class CaMaterial:
+    """A CA certificate with its key, and the certificates above it."""
+
+    certificate_pem: str
+    key_pem: str = attrs.field(repr=False)
+    chain_pem: str = ""
+    """Intermediates above it, and roots, in any order; empty if it is itself a root."""
+
+
+def backdate(life: float) -> float:
+    """Return how many seconds before now a certificate becomes valid."""
+    return min(MOST_BACKDATE, max(BACKDATE, life * BACKDATE_SHARE))
+
+
+def make_root(trust_domain: str, now: float, *, lifetime: float = ROOT_LIFETIME) -> CaMaterial:
+    """Create a new self-signed P-256 root."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    public = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+    # The roots of one mesh need different names, because the issuer is found by its name.
+    name = x509.Name(
+        [
+            x509.NameAttribute(NameOID.ORGANIZATION_NAME, trust_domain[:64]),
+            x509.NameAttribute(NameOID.COMMON_NAME, f"meshd root {public.digest.hex()[:12]}"),
+        ]
+    )
+    certificate = (
+        x509.CertificateBuilder()
+        .subject_name(name)
+        .issuer_name(name)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(at_second(now - backdate(lifetime)))
+        .not_valid_after(at_second(now + lifetime))
+        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        .add_extension(usage(signs=True), critical=True)
+        .add_extension(public, critical=False)
+        .sign(key, hashes.SHA256())
+    )
+    return CaMaterial(to_pem(certificate), key_to_pem(key))
+
+
+def cross_sign_root(signer: x509.Certificate, key: CertificateIssuerPrivateKeyTypes, root: x509.Certificate) -> str:
+    """Cross-sign another root. Peers that trust this root then accept the other one (RFC 4210, section 4.4).
+
+    The new certificate has the properties of the other root, including its restrictions, and expires with the first
+    of the two.
+    """
+    builder = (
+        x509.CertificateBuilder()
+        .subject_name(root.subject)
+        .issuer_name(signer.subject)
+        .public_key(root.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(max(root.not_valid_before_utc, signer.not_valid_before_utc))
+        .not_valid_after(min(root.not_valid_after_utc, signer.not_valid_after_utc))
+    )
+    replaced = (x509.AuthorityKeyIdentifier, x509.SubjectKeyIdentifier)
+    for each in root.extensions:
+        if not isinstance(each.value, replaced):
+            builder = builder.add_extension(each.value, each.critical)
+    issuer_id = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id(signer))
+    builder = builder.add_extension(key_id(root), critical=False).add_extension(issuer_id, critical=False)
+    return to_pem(builder.sign(key, hash_for(key)))
+
+
+def load_key(pem: str) -> CertificateIssuerPrivateKeyTypes:
+    """Read the key of a CA.
+
+    Raises:
+        IdentityError: it cannot be used.
+    """
+    try:
+        key = serialization.load_pem_private_key(pem.encode(), None)
+    except TypeError as error:
+        raise IdentityError(
+            "the CA's key is encrypted: provide it without a passphrase, in a file that only you can read"
+        ) from error
+    except (ValueError, UnsupportedAlgorithm) as error:
+        raise IdentityError("the CA's key cannot be read: expected a PEM-encoded private key") from error
+    check_key(key.public_key())
+    assert isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey)
+    return key
+
+
+def load_certificate(material: CaMaterial, public: bytes) -> tuple[x509.Certificate, list[x509.Certificate]]:
+    """Find the certificate of the key among the given ones. Return it and the others.
+
+    Raises:
+        IdentityError: there is none that may sign.
+    """
+    given = load_certificates(material.certificate_pem)
+    above = given + (load_certificates(material.chain_pem) if material.chain_pem.strip() else [])
+    certificate = next((item for item in given if spki(item) == public), None)
+    if certificate is None:
+        raise IdentityError(
+            "the CA's key does not match its certificate: provide the key and the certificate of the same pair"
+        )
+    if not is_ca(certificate):
+        raise IdentityError(
+            "the CA's certificate must not sign other certificates, because it lacks CA:TRUE or keyCertSign"
+        )
+    return certificate, [item for item in above if item != certificate]
+
+
+def path_above(
+    certificate: x509.Certificate, above: list[x509.Certificate]
+) -> tuple[list[x509.Certificate], list[x509.Certificate]]:
+    """Sort the certificates above a CA into roots (its own first) and intermediates (from the CA upwards).
+
+    Raises:
+        IdentityError: a certificate between the CA and its root is missing.
+    """
+    if facts_of(certificate).self_signed:
+        return [certificate], []
+    roots = [item for item in above if facts_of(item).self_signed]
+    others = [item for item in above if item not in roots]
+    chain: list[x509.Certificate] = []
+    at = certificate
+    while following := next((item for item in others if item.subject == at.issuer and item not in chain), None):
+        chain.append(following)
+        at = following
+    if not roots:
+        raise IdentityError(
+            "the CA's certificate is not a root, and no root was provided: add its chain, including the root"
+        )
+    try:
+        root = verify_path([certificate, *chain], roots)
+    except IdentityError as error:
+        raise IdentityError(
+            f"the CA's chain is incomplete: {at.subject.rfc4514_string()!r} was signed by "
+            f"{at.issuer.rfc4514_string()!r}, whose certificate is missing or does not belong to a CA"
+        ) from error
+    return [root, *[item for item in roots if item != root]], chain
+
+
+def public_der(key: CertificateIssuerPrivateKeyTypes) -> bytes:
+    """Return the public key in the encoding of certificates."""
+    return key.public_key().public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+
+
+def key_id(certificate: x509.Certificate) -> x509.SubjectKeyIdentifier:
+    """Return the ID by which issued certificates refer to the key."""
+    try:
+        return certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
+    except x509.ExtensionNotFound:
+        return x509.SubjectKeyIdentifier.from_public_key(certificate.public_key())
+
+
+def usage(*, signs: bool, encipher: bool = False) -> x509.KeyUsage:
+    """Return the allowed uses of a key: signing for a CA, handshakes for others."""
+    return x509.KeyUsage(
+        digital_signature=not signs,
+        content_commitment=False,
+        key_encipherment=encipher,
+        data_encipherment=False,
+        key_agreement=False,
+        key_cert_sign=signs,
+        crl_sign=signs,
+        encipher_only=False,
+        decipher_only=False,
+    )
+
+
+def hash_for(key: CertificateIssuerPrivateKeyTypes) -> hashes.SHA256 | hashes.SHA384:
+    """Return the hash algorithm for a key."""
+    return hashes.SHA384() if isinstance(key, ec.EllipticCurvePrivateKey) and key.key_size == 384 else hashes.SHA256()
+
+
+def at_second(seconds: float) -> datetime.datetime:
+    """Return a time in whole seconds, as in certificates."""
+    return datetime.datetime.fromtimestamp(int(seconds), tz=datetime.UTC)
+
+
+def to_pem(certificate: x509.Certificate) -> str:
+    """Return a certificate as PEM text."""
+    return certificate.public_bytes(serialization.Encoding.PEM).decode("ascii")

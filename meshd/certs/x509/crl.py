@@ -1,0 +1,140 @@
+"""Reads certificate revocation lists (CRLs), and finds revoked certificates. Pure.
+
+OpenSSL could check revocation lists, but it only uses the machine's clock, and as soon as one authority has a list,
+it rejects all certificates of authorities without one. The signature of a list is not checked here, because the list
+and the roots come from the same source, and the control plane has verified the mesh's lists
+(``certs/authority.py``).
+
+Source: RFC 5280, section 5.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import re
+from collections.abc import Sequence
+from functools import lru_cache
+
+import attrs
+
+from meshd.certs.spiffe.svid import utc_text
+from meshd.certs.x509.parser import (
+    GENERALIZED_TIME,
+    INTEGER,
+    SEQUENCE,
+    UTC_TIME,
+    expect,
+    items,
+    read_certificate,
+    read_time,
+)
+from meshd.errors import IdentityError
+
+MAX_PEM = 4 * 1024 * 1024
+"""Characters of all lists together: about 80,000 certificates."""
+
+_BEGIN = "-----BEGIN X509 CRL-----"
+_BLOCK = re.compile(rf"{_BEGIN}([A-Za-z0-9+/=\s]+)-----END X509 CRL-----")
+_OF_ANOTHER = bytes([0x06, 0x03, 0x55, 0x1D, 0x1D])
+"""The extension ``certificateIssuer`` of an entry (2.5.29.29). It means that the list contains certificates of other
+issuers."""
+
+
+@attrs.frozen
+class RevocationList:
+    """The list of one authority."""
+
+    issuer: bytes
+    """The authority's name, as it is encoded in the certificates that it signs."""
+    serials: frozenset[bytes] = attrs.field(repr=False)
+    next_update: float = float("inf")
+    """When a newer list should exist (seconds since the epoch)."""
+
+
+@attrs.frozen
+class Revocations:
+    """The lists for checking the certificates of peers.
+
+    ``strict`` applies to an operator's own lists, as in Envoy: every authority in the peer's chain must have a list,
+    and the list must not be outdated. The mesh's own lists only revoke the certificates that they contain, at any
+    age. An outdated list must not end every connection of a mesh.
+    """
+
+    lists: tuple[RevocationList, ...]
+    strict: bool = True
+
+    def check(self, chain: Sequence[bytes], now: float) -> None:
+        """Check a verified chain: DER, leaf first, the trusted root last.
+
+        Raises:
+            IdentityError: one of its certificates is revoked, or a required list is missing or outdated.
+        """
+        fields = [read_certificate(der) for der in chain]
+        # A list cannot revoke the trusted root itself. A single certificate is checked with its issuer's list.
+        for at, each in enumerate(fields[:-1] or fields):
+            signer = fields[at + 1].subject if at + 1 < len(fields) else each.issuer
+            known = [one for one in self.lists if one.issuer in (each.issuer, signer)]
+            if any(each.serial in one.serials for one in known):
+                which = "certificate" if at == 0 else "the certificate of an authority above it"
+                raise IdentityError(f"the peer's certificate is refused: {which} has been revoked")
+            if self.strict:
+                _must_tell(known, now)
+
+
+def _must_tell(lists: Sequence[RevocationList], now: float) -> None:
+    if not lists:
+        raise IdentityError(
+            "the peer's certificate is refused: there is no revocation list of the authority that signed it. "
+            "Add the lists of all authorities up to the root"
+        )
+    newest = max(one.next_update for one in lists)
+    if now > newest:
+        raise IdentityError(
+            f"the peer's certificate is refused: the revocation list is outdated since {utc_text(newest)}"
+        )
+
+
+def list_blocks(pem: str) -> list[str]:
+    """Return the lists of a PEM text without the text around them."""
+    return [match[0] for match in _BLOCK.finditer(pem)]
+
+
+@lru_cache(maxsize=16)
+def read_lists(pem: str) -> tuple[RevocationList, ...]:
+    """Return every list of a PEM text. Cached, because every new context uses the same text.
+
+    Raises:
+        IdentityError: there is none, one cannot be read, or the text is too long.
+    """
+    if len(pem) > MAX_PEM:
+        raise IdentityError(f"the revocation lists have {len(pem)} characters; the limit is {MAX_PEM}")
+    blocks = _BLOCK.findall(pem)
+    if not blocks or len(blocks) != pem.count(_BEGIN):
+        raise IdentityError("there is no revocation list in PEM format: expected BEGIN X509 CRL and END X509 CRL lines")
+    try:
+        return tuple(_read(base64.b64decode("".join(block.split()), validate=True)) for block in blocks)
+    except (binascii.Error, IndexError, ValueError) as error:
+        raise IdentityError("a revocation list cannot be read") from error
+
+
+def _read(der: bytes) -> RevocationList:
+    fields = items(expect(items(expect(items(der)[0], SEQUENCE))[0], SEQUENCE))
+    # version (optional), signature, issuer, this update, next update (optional), certificates (optional), ...
+    at = 1 if fields[0][0] == INTEGER else 0
+    issuer = expect(fields[at + 1], SEQUENCE)
+    rest = fields[at + 3 :]
+    next_update = float("inf")
+    if rest and rest[0][0] in (UTC_TIME, GENERALIZED_TIME):
+        next_update = read_time(*rest.pop(0))
+    entries = items(rest[0][1]) if rest and rest[0][0] == SEQUENCE else []
+    serials = set()
+    for entry in entries:
+        body = expect(entry, SEQUENCE)
+        if _OF_ANOTHER in body:
+            raise ValueError("an indirect list")
+        # The serial number is first; its length fits in one byte (RFC 5280, section 4.1.2.2).
+        if body[0] != INTEGER or body[1] & 0x80:
+            raise ValueError("no serial number")
+        serials.add(body[2 : 2 + body[1]])
+    return RevocationList(issuer, frozenset(serials), next_update)

@@ -1,0 +1,262 @@
+"""Keys, requests and chains with ``cryptography``: for the control plane, tests and the child process for keys.
+
+A sidecar never imports this module, because the library needs 9 MB. Instead it runs ``python -m
+meshd.certs.x509.crypto`` for a short time (``certs/x509/keygen.py``). This process reads
+requests from stdin and writes responses to stdout, one line of JSON each.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import json
+import signal
+import sys
+import warnings
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING, Any
+
+import attrs
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
+
+from meshd.certs.x509.parser import CertificateFacts, KeyAndRequest
+from meshd.certs.x509.roots import split_pem
+from meshd.errors import IdentityError
+
+if TYPE_CHECKING:
+    # The child process runs this module and must not wait for the import of trio.
+    from meshd.certs.x509.keygen import Keys
+
+MAX_CHAIN = 8
+"""The highest number of certificates in a chain, including the leaf (x509pop of SPIRE: 4 intermediates; plug-in CAs add
+some)."""
+MAX_QUESTION = 1024 * 1024
+
+
+def make_key_and_request() -> KeyAndRequest:
+    """Create a new P-256 key and a request without names. The issuer decides the identity."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    request = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
+    return KeyAndRequest(key_to_pem(key), request.public_bytes(serialization.Encoding.PEM).decode("ascii"))
+
+
+def key_to_pem(key: CertificateIssuerPrivateKeyTypes) -> str:
+    """Return a private key as unencrypted PKCS#8."""
+    data = key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+    return data.decode("ascii")
+
+
+def load_certificates(pem: str) -> list[x509.Certificate]:
+    """Return every certificate of a PEM text.
+
+    Raises:
+        IdentityError: there is none, or one cannot be parsed.
+    """
+    try:
+        return [x509.load_pem_x509_certificate(block.encode("ascii")) for block in split_pem(pem)]
+    except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion) as error:
+        raise IdentityError(f"a certificate cannot be read: {error}") from error
+
+
+def load_der(data: bytes) -> x509.Certificate:
+    """Parse a certificate from outside, and check that its names, key and extensions are readable.
+
+    Raises:
+        IdentityError: it is invalid, or has unknown parts.
+    """
+    with warnings.catch_warnings():
+        # Old authorities may have serial numbers that are not allowed any more. Users need no warning about that.
+        warnings.simplefilter("ignore")
+        try:
+            found = x509.load_der_x509_certificate(data)
+        except (ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion) as error:
+            raise IdentityError(
+                "a certificate cannot be read: it is incomplete, or the data is something else"
+            ) from error
+        try:
+            # The library parses these parts only on access. An error must occur here, not later.
+            facts_of(found)
+            _ = found.subject.rfc4514_string(), found.issuer.rfc4514_string(), found.extensions
+        except (ValueError, TypeError, UnsupportedAlgorithm, x509.DuplicateExtension) as error:
+            raise IdentityError(f"a certificate has a part that cannot be read: {error}") from error
+    return found
+
+
+def pin_of(public_der: bytes) -> str:
+    """Return the pin of a SubjectPublicKeyInfo."""
+    return "sha256:" + hashlib.sha256(public_der).hexdigest()
+
+
+def spki(certificate: x509.Certificate | x509.CertificateSigningRequest) -> bytes:
+    """Return the DER SubjectPublicKeyInfo of a certificate or request."""
+    return certificate.public_key().public_bytes(
+        serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
+    )
+
+
+def facts_of(certificate: x509.Certificate) -> CertificateFacts:
+    """Return the facts about a certificate."""
+    return CertificateFacts(
+        spiffe_id=_only_uri(certificate),
+        not_before=certificate.not_valid_before_utc.timestamp(),
+        not_after=certificate.not_valid_after_utc.timestamp(),
+        serial=format(certificate.serial_number, "x"),
+        pin=pin_of(spki(certificate)),
+        is_ca=is_ca(certificate),
+        self_signed=certificate.subject == certificate.issuer and issued_by(certificate, certificate),
+    )
+
+
+def is_ca(certificate: x509.Certificate) -> bool:
+    """Whether it may sign certificates.
+
+    The basic constraints must contain CA, and the key usage (if any) keyCertSign.
+    """
+    try:
+        basic = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
+        if not basic.ca:
+            return False
+        usage = certificate.extensions.get_extension_for_class(x509.KeyUsage).value
+    except x509.ExtensionNotFound as missing:
+        return missing.oid == x509.KeyUsage.oid
+    except ValueError:
+        return False
+    return usage.key_cert_sign
+
+
+def describe(pem: str) -> tuple[CertificateFacts, ...]:
+    """Return the facts about every certificate in a PEM text."""
+    try:
+        return tuple(facts_of(certificate) for certificate in load_certificates(pem))
+    except (ValueError, UnsupportedAlgorithm) as error:
+        raise IdentityError(f"a certificate cannot be read: {error}") from error
+
+
+def accept(key_pem: str, chain_pem: str, bundle_pem: str) -> CertificateFacts:
+    """Check an issued chain before its use.
+
+    The leaf must be for our key, and the chain must lead to a root of the bundle.
+
+    Returns:
+        The leaf's facts. The caller must check its times and identity.
+
+    Raises:
+        IdentityError: the key is different, or no trusted root has signed the chain.
+    """
+    chain = load_certificates(chain_pem)
+    if len(chain) > MAX_CHAIN:
+        raise IdentityError(f"the chain has {len(chain)} certificates; the limit is {MAX_CHAIN}")
+    try:
+        key = serialization.load_pem_private_key(key_pem.encode("ascii"), None)
+    except (ValueError, TypeError, UnsupportedAlgorithm) as error:
+        raise IdentityError("the private key cannot be read") from error
+    ours = key.public_key().public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+    leaf = chain[0]
+    if spki(leaf) != ours:
+        raise IdentityError("the certificate does not belong to the key in the request")
+    if is_ca(leaf):
+        raise IdentityError("the certificate belongs to a CA, not to a workload")
+    verify_path(chain, load_certificates(bundle_pem))
+    return facts_of(leaf)
+
+
+def verify_path(chain: list[x509.Certificate], roots: list[x509.Certificate]) -> x509.Certificate:
+    """Follow the signatures from a leaf to a root, through the other certificates of the chain in order.
+
+    Returns:
+        The root.
+
+    Raises:
+        IdentityError: a certificate is missing, or a signature is invalid.
+    """
+    at = chain[0]
+    for following in [*chain[1:], None]:
+        for root in roots:
+            if at == root or (is_ca(root) and issued_by(at, root)):
+                return root
+        if following is None or not is_ca(following) or not issued_by(at, following):
+            break
+        at = following
+    raise IdentityError("the certificate was not signed below a root that is trusted here: it belongs to another CA")
+
+
+def issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
+    """Return whether this authority has signed that certificate."""
+    try:
+        certificate.verify_directly_issued_by(issuer)
+    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+        return False
+    return True
+
+
+def _only_uri(certificate: x509.Certificate) -> str:
+    try:
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (x509.ExtensionNotFound, ValueError):
+        return ""
+    uris = names.get_values_for_type(x509.UniformResourceIdentifier)
+    return uris[0] if len(uris) == 1 else ""
+
+
+class LocalKeyMaker:
+    """A ``KeyMaker`` within this process: for the control plane, and for tests on virtual time.
+
+    It is its own session.
+    """
+
+    @contextlib.asynccontextmanager
+    async def session(self) -> AsyncIterator[Keys]:
+        """See ``KeyMaker.session``."""
+        yield self
+
+    async def make(self) -> KeyAndRequest:
+        """See ``Keys.make``."""
+        return make_key_and_request()
+
+    async def describe(self, pem: str) -> tuple[CertificateFacts, ...]:
+        """See ``Keys.describe``."""
+        return describe(pem)
+
+    async def accept(self, key_pem: str, chain_pem: str, bundle_pem: str) -> CertificateFacts:
+        """See ``Keys.accept``."""
+        return accept(key_pem, chain_pem, bundle_pem)
+
+
+def answer(question: dict[str, Any]) -> dict[str, Any]:
+    """Respond to one request of the parent process."""
+    try:
+        match question:
+            case {"do": "make"}:
+                return attrs.asdict(make_key_and_request())
+            case {"do": "describe", "pem": str(pem)}:
+                return {"facts": [attrs.asdict(fact) for fact in describe(pem)]}
+            case {"do": "accept", "key": str(key), "chain": str(chain), "bundle": str(bundle)}:
+                return {"facts": [attrs.asdict(accept(key, chain, bundle))]}
+    except IdentityError as error:
+        return {"refused": str(error)}
+    return {"refused": "the child process for keys does not know this request"}
+
+
+def main() -> int:
+    """Respond to requests until the input ends."""
+    # Some tools send it to all processes of a service, so that they open their log files again. This one has none.
+    signal.signal(signal.SIGUSR1, lambda _number, _frame: None)
+    while line := sys.stdin.buffer.readline(MAX_QUESTION):
+        try:
+            question = json.loads(line)
+        except ValueError:
+            question = {}
+        reply = answer(question if isinstance(question, dict) else {})
+        sys.stdout.write(json.dumps(reply) + "\n")
+        sys.stdout.flush()
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

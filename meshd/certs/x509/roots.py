@@ -1,0 +1,146 @@
+"""The trust bundle: every root certificate that a mesh trusts. Pure.
+
+Roots are compared by their DER bytes, so white space and comments in PEM files have no effect. The order stays the
+same (the signing root first), and duplicates are removed. A bundle does not change: adding a root creates a new one.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import hashlib
+import hmac
+import re
+from collections.abc import Iterable
+
+import attrs
+
+from meshd.certs.x509.parser import CertificateFacts
+from meshd.errors import IdentityError
+
+MAX_ROOTS = 32
+"""The highest number of roots in a bundle. A rotation needs two, and a federation some more."""
+MAX_PEM = 256 * 1024
+"""The highest number of bytes in a PEM text."""
+
+_BLOCK = re.compile(r"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]+)-----END CERTIFICATE-----")
+_PIN = re.compile(r"sha256:[0-9a-f]{64}")
+
+
+def split_pem(text: str) -> tuple[str, ...]:
+    """Split a PEM text into certificates, each in canonical form.
+
+    Raises:
+        IdentityError: there is no certificate, one is invalid, or the text is too large.
+    """
+    if len(text) > MAX_PEM:
+        raise IdentityError(f"the PEM text has {len(text)} bytes; the limit is {MAX_PEM}")
+    blocks = _BLOCK.findall(text)
+    if not blocks or len(blocks) != text.count("-----BEGIN CERTIFICATE-----"):
+        raise IdentityError("no certificate found: expected PEM text with BEGIN CERTIFICATE and END CERTIFICATE lines")
+    try:
+        return tuple(to_pem(base64.b64decode("".join(block.split()), validate=True)) for block in blocks)
+    except binascii.Error as error:
+        raise IdentityError("a certificate is damaged: its base64 text cannot be decoded") from error
+
+
+def der(pem: str) -> bytes:
+    """Return the DER bytes of one certificate from ``split_pem``."""
+    return base64.b64decode("".join(pem.splitlines()[1:-1]))
+
+
+def to_pem(data: bytes, label: str = "CERTIFICATE") -> str:
+    """Return DER bytes as PEM text in canonical form."""
+    text = base64.b64encode(data).decode("ascii")
+    lines = [text[at : at + 64] for at in range(0, len(text), 64)]
+    return "\n".join([f"-----BEGIN {label}-----", *lines, f"-----END {label}-----", ""])
+
+
+@attrs.frozen
+class TrustBundle:
+    """The roots of one trust domain, each as canonical PEM, without duplicates."""
+
+    trust_domain: str
+    roots: tuple[str, ...]
+    revocations: str = attrs.field(default="", repr=False)
+    """The revocation lists of the authorities below these roots, PEM."""
+    foreign: str = attrs.field(default="", repr=False)
+    banned: str = attrs.field(default="", repr=False)
+    """The roots of other trust domains, and the bans: texts of ``certs/spiffe/federation.py``."""
+
+    @classmethod
+    def of(cls, trust_domain: str, *texts: str) -> TrustBundle:
+        """Create a bundle from PEM texts with one or more certificates each. Duplicates are removed.
+
+        Raises:
+            IdentityError: a text is not PEM, or there are too many roots.
+        """
+        roots = tuple(dict.fromkeys(root for text in texts for root in split_pem(text)))
+        if len(roots) > MAX_ROOTS:
+            raise IdentityError(f"there are {len(roots)} roots; the limit is {MAX_ROOTS}")
+        return cls(trust_domain, roots)
+
+    def merge(self, other: TrustBundle) -> TrustBundle:
+        """Return the roots of both bundles, this one's first."""
+        return TrustBundle.of(self.trust_domain, self.pem, other.pem)
+
+    @property
+    def alone(self) -> TrustBundle:
+        """The roots without all later additions, for proxies of the first release."""
+        return TrustBundle(self.trust_domain, self.roots)
+
+    @property
+    def pem(self) -> str:
+        """All roots, concatenated."""
+        return "".join(self.roots)
+
+    @property
+    def version(self) -> str:
+        """A digest that is equal for equal sets of roots in any order, with the same additional texts."""
+        digest = hashlib.sha256(self.trust_domain.encode())
+        for root in sorted(self.roots):
+            digest.update(b"\0" + root.encode("ascii"))
+        for mark, text in ((b"\1", self.revocations), (b"\2", self.foreign), (b"\3", self.banned)):
+            if text:
+                digest.update(mark + text.encode())
+        return digest.hexdigest()
+
+
+def check_pin_format(pin: str) -> str:
+    """Return a pin in lower case.
+
+    Raises:
+        IdentityError: it is not ``sha256:`` and 64 hexadecimal digits.
+    """
+    lower = pin.strip().lower()
+    if not _PIN.fullmatch(lower):
+        raise IdentityError(f"{pin!r} is not a valid CA hash: expected sha256: and 64 hexadecimal digits")
+    return lower
+
+
+def pinned_roots(bundle: TrustBundle, facts: Iterable[CertificateFacts], pin: str) -> TrustBundle:
+    """Return only the root that matches a pin, from a response of an unverified server.
+
+    Other roots in the same response are ignored. They arrive again in the first response over a verified connection.
+
+    Args:
+        bundle: The roots in the response.
+        facts: The facts of each root, in the same order.
+        pin: ``sha256:…``, as the operator configured it.
+
+    Raises:
+        IdentityError: no root of the bundle has this public key.
+    """
+    wanted = check_pin_format(pin)
+    kept = [
+        root
+        for root, fact in zip(bundle.roots, facts, strict=True)
+        if fact.is_ca and hmac.compare_digest(fact.pin, wanted)
+    ]
+    if not kept:
+        raise IdentityError(
+            f"the control plane's CA does not match the CA hash {wanted[:19]}…: "
+            "either the address belongs to the control plane of another mesh, or the connection is intercepted. "
+            "Compare the hash with the ca_hash that the control plane logs when it starts"
+        )
+    return attrs.evolve(bundle, roots=tuple(kept))

@@ -1,0 +1,142 @@
+"""``meshd agent``."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated, NamedTuple
+
+import typer
+
+from meshd.app.settings import AgentSettings, Listening, MachineCertificate
+from meshd.cli.options import parsers, shared
+from meshd.cli.options.shared import grouped
+
+
+class Joining(NamedTuple):
+    """How the machine joins the mesh, and how it proves its identity the first time."""
+
+    control: shared.ControlOption = ""
+    token: Annotated[
+        str,
+        typer.Option(
+            "--token", metavar="TOKEN", help="Join token for this machine (`meshd token create --node NAME`)."
+        ),
+    ] = ""
+    token_file: shared.TokenFileOption = None
+    trust_bundle: shared.TrustBundleOption = None
+    ca_hash: shared.CaHashOption = ""
+    node: Annotated[
+        str,
+        typer.Option(
+            "--node",
+            metavar="NAME",
+            help="The name of this machine in the mesh.",
+            show_default="the name in the token or certificate",
+        ),
+    ] = ""
+    certificate: Annotated[
+        Path | None,
+        typer.Option(
+            "--certificate",
+            metavar="FILE",
+            help="Join with this existing certificate of the machine and its chain (PEM); needs --key.",
+        ),
+    ] = None
+    key: Annotated[
+        Path | None, typer.Option("--key", metavar="FILE", help="The private key of --certificate (PEM).")
+    ] = None
+    kubernetes_token: Annotated[
+        Path | None,
+        typer.Option(
+            "--kubernetes-token",
+            metavar="FILE",
+            help="Join as the Kubernetes node of this pod. The file holds a projected service account token for the audience meshd.",
+        ),
+    ] = None
+
+    def proof(self) -> MachineCertificate | None:
+        """The proof that the flags select. At most one is allowed."""
+        ways = {
+            "--token": self.token or self.token_file,
+            "--certificate": self.certificate,
+            "--kubernetes-token": self.kubernetes_token,
+        }
+        given = [flag for flag, value in ways.items() if value]
+        if len(given) > 1:
+            raise typer.BadParameter(f"give {' or '.join(given)}, not both", param_hint=given[-1])
+        if (self.certificate is None) != (self.key is None):
+            raise typer.BadParameter("give --certificate and --key together", param_hint="--key")
+        return None if self.certificate is None or self.key is None else MachineCertificate(self.certificate, self.key)
+
+
+class Keeping(NamedTuple):
+    """Files and addresses of the agent on this machine."""
+
+    socket: Annotated[
+        Path | None,
+        typer.Option(
+            "--socket",
+            metavar="PATH",
+            help="The Unix socket where programs get their identities.",
+            show_default="/run/meshd-agent/agent.sock for root, else agent.sock in the user's runtime directory",
+        ),
+    ] = None
+    state: Annotated[
+        Path | None,
+        typer.Option(
+            "--state",
+            metavar="DIR",
+            readable=False,
+            help="The directory for this machine's own certificate.",
+            show_default="~/.local/state/meshd/agent",
+        ),
+    ] = None
+    keep_keys: Annotated[
+        bool,
+        typer.Option(
+            "--keep-keys",
+            help="Also store the private keys of the programs there. After a restart, the agent can then serve them without a control plane.",
+        ),
+    ] = False
+    admin: Annotated[
+        Listening | None,
+        typer.Option(
+            "--admin",
+            parser=parsers.listening_or_off,
+            metavar="ADDR",
+            help="Serve the status of the agent here: /ready, /entries, /stats/prometheus.",
+            show_default="off",
+        ),
+    ] = None
+
+
+@grouped
+def agent(
+    *,
+    joining: Joining,
+    keeping: Keeping,
+    log_format: shared.LogFormatOption = "text",
+    log_level: shared.LogLevelOption = "info",
+) -> None:
+    """Run the node agent. It gives each program on this machine the identity that a WorkloadIdentity defines.
+
+    Example: meshd agent --control https://mesh:15012 --ca-hash sha256:... --token-file token
+    """
+    certificate = joining.proof()
+    access = shared.control_access(
+        joining.control, joining.token, joining.token_file, joining.trust_bundle, joining.ca_hash
+    )
+    settings = AgentSettings(
+        control=access,
+        node=joining.node,
+        socket=keeping.socket,
+        state=keeping.state,
+        certificate=certificate,
+        kubernetes_token=joining.kubernetes_token,
+        keep_keys=keeping.keep_keys,
+        admin=keeping.admin or Listening(None),
+        logging=shared.logging_of(log_format, log_level),
+    )
+    from meshd.app.agent.program import run
+
+    run(settings)

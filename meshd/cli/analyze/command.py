@@ -1,0 +1,279 @@
+"""``meshd analyze``."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, NamedTuple
+
+import typer
+
+from meshd.cli.options.parsers import chosen
+from meshd.cli.options.shared import FilesOption, grouped
+from meshd.cli.output import coloured, emit, emit_data
+from meshd.errors import UNUSABLE, ConfigError
+
+if TYPE_CHECKING:
+    from meshd.analysis.analyzers.suppression import Suppression
+    from meshd.cli.analyze.runner import Report, Request
+    from meshd.config.model.findings import Finding
+
+PROBLEMS_FOUND = 1
+FORMATS = ("table", "log", "json", "yaml")
+LEVELS = ("Info", "Warning", "Error")
+
+
+def format_of(text: str) -> str:
+    """Parse the name of an output format."""
+    return chosen(text, FORMATS)
+
+
+def level_of(text: str) -> str:
+    """Parse the name of a level, in upper or lower case."""
+    return chosen(text.capitalize(), LEVELS)
+
+
+def suppression_of(text: str) -> Suppression:
+    """Parse ``CODE=KIND NAMESPACE/NAME``."""
+    from meshd.analysis.analyzers.suppression import Suppression
+
+    try:
+        return Suppression.parse(text)
+    except ConfigError as error:
+        raise typer.BadParameter(error.message) from error
+
+
+def analyzer_of(text: str) -> str:
+    """Check the name of an analyzer."""
+    from meshd.cli.analyze.runner import analyzer_named
+
+    name = analyzer_named(text)
+    if name is None:
+        raise typer.BadParameter(f"there is no analyzer {text!r}; --list-analyzers prints the names")
+    return name
+
+
+class Shown(NamedTuple):
+    """Which findings are shown, and which of them make the command fail."""
+
+    output: Annotated[
+        str,
+        typer.Option(
+            "--output", "-o", parser=format_of, metavar="table|log|json|yaml", help="The format of the output."
+        ),
+    ] = "table"
+    failure_threshold: Annotated[
+        str,
+        typer.Option(
+            "--failure-threshold",
+            parser=level_of,
+            metavar="|".join(LEVELS),
+            help="Fail if there is a finding of this level or a higher one.",
+        ),
+    ] = "Error"
+    output_threshold: Annotated[
+        str,
+        typer.Option(
+            "--output-threshold",
+            parser=level_of,
+            metavar="|".join(LEVELS),
+            help="Show findings of this level and higher ones.",
+        ),
+    ] = "Info"
+
+
+class Analysed(NamedTuple):
+    """The configuration to analyze, and the rules."""
+
+    suppress: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--suppress",
+            "-S",
+            parser=suppression_of,
+            metavar="CODE=RESOURCE",
+            help="Hide these findings, as in 'IST0118=Service default/*' (repeatable). The annotation galley.istio.io/analyze-suppress "
+            "of a resource does the same.",
+        ),
+    ] = None
+    namespace: Annotated[
+        str,
+        typer.Option(
+            "--namespace",
+            "-n",
+            metavar="NAME",
+            help="The namespace of resources that do not name one. Only findings of this namespace are shown.",
+            show_default="default, with the findings of all namespaces",
+        ),
+    ] = ""
+    all_namespaces: Annotated[
+        bool,
+        typer.Option("--all-namespaces", "-A", help="Show the findings of all namespaces, even with --namespace."),
+    ] = False
+    mesh_config: Annotated[
+        Path | None,
+        typer.Option(
+            "--mesh-config", metavar="FILE", help="A file with a MeshConfig, or with the ConfigMap that holds it."
+        ),
+    ] = None
+    mesh_networks: Annotated[
+        Path | None,
+        typer.Option(
+            "--mesh-networks", metavar="FILE", help="A file with MeshNetworks, or with the ConfigMap that holds them."
+        ),
+    ] = None
+    recursive: Annotated[
+        bool,
+        typer.Option("--recursive/--no-recursive", "-R", help="Also read subdirectories."),
+    ] = True
+    ignore_unknown: Annotated[
+        bool,
+        typer.Option("--ignore-unknown", help="Do not report files and YAML documents that are not configuration."),
+    ] = False
+    analyzer: Annotated[
+        list[str] | None,
+        typer.Option("--analyzer", parser=analyzer_of, metavar="NAME", help="Run only this analyzer (repeatable)."),
+    ] = None
+
+    def request(self, paths: list[Path] | None) -> Request:
+        """The options of ``Rules``, and which control plane to ask."""
+        from meshd.cli.analyze.runner import Request
+
+        return Request(
+            paths=tuple(paths or ()),
+            mesh_config=self.mesh_config,
+            mesh_networks=self.mesh_networks,
+            namespace=self.namespace,
+            everywhere=self.all_namespaces,
+            suppress=tuple(self.suppress or ()),  # type: ignore[arg-type]
+            analyzers=tuple(self.analyzer or ()),
+            recursive=self.recursive,
+            ignore_unknown=self.ignore_unknown,
+        )
+
+
+@grouped
+def analyze(
+    *,
+    paths: Annotated[
+        list[Path] | None,
+        typer.Argument(metavar="PATH...", help="Files and directories of YAML; `-` is standard input."),
+    ] = None,
+    file: FilesOption = None,
+    control: Annotated[
+        str,
+        typer.Option(
+            "--control",
+            metavar="URL",
+            help="Show the findings of a running control plane: https://HOST:15012, or its console at http://HOST:15014.",
+            show_default="without PATH, your control plane on this machine, else the one of the last `meshd login`",
+        ),
+    ] = "",
+    shown: Shown,
+    analysed: Analysed,
+    list_analyzers: Annotated[
+        bool, typer.Option("--list-analyzers", "-L", help="List the analyzers and what they check, then exit.")
+    ] = False,
+) -> None:
+    """Validate and analyze configuration files, without a running mesh.
+
+    It uses the finding codes of Istio and some of its own. Without PATH it shows the findings of a running control
+    plane.
+
+    Exit code 1: there are findings of the failure threshold; 65: a file cannot be read; 69: the control plane does
+    not respond.
+    """
+    if list_analyzers:
+        _list(shown.output)
+        return
+    paths = [*(file or ()), *(paths or ())]
+    if paths and control:
+        raise typer.BadParameter("give PATH or --control, not both", param_hint="--control")
+    request = analysed.request(paths)
+    report, where = _of_files(request) if paths else _of_control_plane(control, request)
+    _print(report, where, [each for each in report.findings if _reaches(each, shown.output_threshold)], shown.output)
+    if report.unreadable:
+        raise typer.Exit(UNUSABLE)
+    if any(_reaches(each, shown.failure_threshold) for each in report.findings):
+        raise typer.Exit(PROBLEMS_FOUND)
+
+
+def _of_files(request: Request) -> tuple[Report, str]:
+    """The findings for files, and a description of what was analyzed."""
+    from datetime import UTC, datetime
+
+    from meshd.cli.analyze.runner import analyse, documents_of, fetch_registered_services
+
+    beside = fetch_registered_services(request.paths)
+    report = analyse(request, datetime.now(UTC), beside)
+    services = sum(document.kind == "Service" for document in beside)
+    where = f" and {services} registered with the control plane that serves them" if services else ""
+    return report, documents_of(report) + where
+
+
+def _of_control_plane(control: str, request: Request) -> tuple[Report, str]:
+    """The findings of a running control plane, like ``_of_files``. "" selects the control plane of this user."""
+    from meshd.cli.clients.control import belongs_to_systemd, has_default_control_plane, resolve_control_plane
+    from meshd.cli.options import parsers
+
+    if not control and not has_default_control_plane():
+        absent = (
+            "To see the findings of the control plane that systemd runs, write `sudo` before this command."
+            if belongs_to_systemd()
+            else "(No control plane of yours runs on this machine, and you have not used `meshd login`.)"
+        )
+        raise typer.BadParameter(
+            f"give files or directories to analyze; `-` is standard input. {absent}", param_hint="PATH..."
+        )
+    for_files = {
+        "--mesh-config": request.mesh_config,
+        "--mesh-networks": request.mesh_networks,
+        "--analyzer": request.analyzers,
+        "--ignore-unknown": request.ignore_unknown,
+        "--no-recursive": not request.recursive,
+    }
+    for flag, given in for_files.items():
+        if given:
+            raise typer.BadParameter(
+                "needs PATH: a control plane has analyzed its configuration already", param_hint=flag
+            )
+    from meshd.cli.analyze.runner import OTHERWISE, findings_of
+
+    service = resolve_control_plane(parsers.asked_control(control), otherwise=OTHERWISE)
+    return findings_of(service, request), f"the configuration of {service.name}"
+
+
+def _reaches(finding: Finding, threshold: str) -> bool:
+    return LEVELS.index(finding.level.value) >= LEVELS.index(threshold)
+
+
+def _list(output: str) -> None:
+    from meshd.cli.analyze.runner import catalog
+
+    rows = [
+        {"name": analysis.name, "codes": list(analysis.codes), "checks_that": analysis.about} for analysis in catalog()
+    ]
+    if output in {"table", "log"}:
+        people = [{**row, "codes": " ".join(row["codes"])} for row in rows]
+        emit("table", ("name", "codes", "checks_that"), people, empty="there are none")
+    else:
+        emit_data(output, rows)
+
+
+def _print(report: Report, where: str, shown: list[Finding], output: str) -> None:
+    from meshd.cli.analyze.report import Style, lines, log_lines, summary
+
+    match output:
+        case "table":
+            from meshd.analysis.analyzers.help import FINDING_HELP
+
+            width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 0
+            for line in lines(shown, FINDING_HELP, Style(coloured(sys.stdout), width)):
+                print(line)
+            print(summary(shown, where, report.suppressed))
+        case "log":
+            for line in log_lines(shown):
+                print(line)
+        case _:
+            emit_data(output, [finding.to_json() for finding in shown])

@@ -1,0 +1,317 @@
+"""``meshd analyze``: finds mistakes in configuration files, or gets the findings of a running control plane."""
+
+from __future__ import annotations
+
+import json
+import logging
+import re
+from collections.abc import Iterable, Mapping
+from datetime import datetime
+from pathlib import Path
+from types import MappingProxyType
+from typing import Any, Final
+
+import attrs
+
+from meshd.analysis.analyzers.cert_files import read_certificates_and_keys
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext
+from meshd.analysis.analyzers.registry import ANALYZERS, ON_REQUEST, run
+from meshd.analysis.analyzers.suppression import Suppression, is_suppressed_by_annotation, suppressions_from_annotations
+from meshd.cli.clients import control
+from meshd.cli.files.config import Loaded, load
+from meshd.cli.files.input import STDIN, standard_input
+from meshd.cli.files.lists import findings_of_lists
+from meshd.config.kinds.fields import DEFAULT_NAMESPACE
+from meshd.config.kinds.problems import SYNTAX_ERROR, Level
+from meshd.config.kinds.registry import KINDS
+from meshd.config.model.findings import CANNOT_BE_READ, Finding
+from meshd.config.yaml.document import Document, Origin
+from meshd.control.sources.sidecars.workloads import (
+    Workload,
+    documents,
+    drop_redeclared_services,
+    is_user_actionable,
+    join_groups,
+)
+from meshd.errors import MeshdError
+from meshd.net.clients import Service
+from meshd.protocol.messages.proxy import Registration, read
+
+# ``meshd analyze``: reads files and creates a report. Only the reading has side effects.
+
+VALIDATION: Final = "schema.ValidationAnalyzer."
+"""The prefix of Istio's names for the validation of a kind."""
+
+ISTIOCTLS: Final = {
+    "annotations.AlphaAnalyzer": "maturity.AlphaAnalyzer",
+    "applicationUID.Analyzer": "deployment.ApplicationUIDAnalyzer",
+    "auth.AuthorizationPoliciesAnalyzer": "authz.AuthorizationPoliciesAnalyzer",
+    "deployment.MultiServiceAnalyzer": "deployment.ServiceAssociationAnalyzer",
+    "deprecation.DeprecationAnalyzer": "deprecation.FieldAnalyzer",
+    "destinationrule.SubsetSelectPodAnalyzer": "destinationrule.PodNotSelectedAnalyzer",
+    "meshnetworks.MeshNetworksAnalyzer": "multicluster.MeshNetworksAnalyzer",
+    "serviceentry.Analyzer": "serviceentry.ProtocolAddressesAnalyzer",
+    "sidecar.DefaultSelectorAnalyzer": "sidecar.SelectorAnalyzer",
+}
+"""Analyzers for which istioctl has another name."""
+
+
+@attrs.frozen
+class Request:
+    """What to analyze, and which findings to return.
+
+    ``namespace``: the namespace of resources that do not name one. Unless ``everywhere`` is set, only findings of
+    this namespace are returned. "" is the default namespace, with all findings. ``analyzers``: the names of the
+    analyzers to run, () for the default ones.
+    """
+
+    paths: tuple[Path, ...] = ()
+    mesh_config: Path | None = None
+    mesh_networks: Path | None = None
+    namespace: str = ""
+    everywhere: bool = False
+    suppress: tuple[Suppression, ...] = ()
+    analyzers: tuple[str, ...] = ()
+    recursive: bool = True
+    ignore_unknown: bool = False
+
+
+@attrs.frozen
+class Report:
+    """The findings. ``unreadable``: a part of the input could not be read."""
+
+    findings: tuple[Finding, ...]
+    documents: int
+    files: int
+    suppressed: int = 0
+    unreadable: bool = False
+
+
+def analyse(request: Request, now: datetime | None = None, beside: tuple[Document, ...] = ()) -> Report:
+    """Read, validate and analyze.
+
+    Args:
+        request: What to analyze.
+        now: The current time, to find expired certificates.
+        beside: The services that proxies have registered at the control plane of these files.
+    """
+    stdin = standard_input() if STDIN in (str(path) for path in request.paths) else None
+    loaded = load(
+        request.paths,
+        request.mesh_config,
+        request.mesh_networks,
+        stdin,
+        namespace=request.namespace or DEFAULT_NAMESPACE,
+        recursive=request.recursive,
+    )
+    documents = join_groups(drop_redeclared_services((*loaded.documents, *beside))) if beside else loaded.documents
+    facts = AnalyzerContext.of(
+        documents, refused=loaded.refused, unusable=loaded.unusable, now=now, read_file=read_certificates_and_keys
+    )
+    facts = attrs.evolve(facts, expected=loaded.expected)
+    lists = findings_of_lists(loaded.documents)
+    found = [*_of_reading(loaded, request), *lists, *filter(is_user_actionable, run(facts, _chosen(request.analyzers)))]
+    by_annotation = suppressions_from_annotations((*loaded.documents, *loaded.refused))
+    heard, suppressed = select_findings(found, request, by_annotation)
+    return Report(
+        heard,
+        len(loaded.documents) + len(loaded.refused) + len(loaded.unusable),
+        loaded.files,
+        suppressed,
+        any(is_unreadable(finding) for finding in _of_reading(loaded, request)),
+    )
+
+
+def select_findings(
+    found: Iterable[Finding], request: Request, by_annotation: Mapping[str, frozenset[str]] = MappingProxyType({})
+) -> tuple[tuple[Finding, ...], int]:
+    """The findings that the request selects, in order, and the number of suppressed ones."""
+    shown = _shown(sorted(found, key=lambda finding: finding.sort_key), request)
+    heard = tuple(
+        finding
+        for finding in shown
+        if not is_suppressed_by_annotation(finding, by_annotation)
+        and not any(each.covers(finding) for each in request.suppress)
+    )
+    return heard, len(shown) - len(heard)
+
+
+def is_unreadable(finding: Finding) -> bool:
+    """Whether a finding says that a part of the input could not be read."""
+    return finding.code in {SYNTAX_ERROR, CANNOT_BE_READ}
+
+
+def _of_reading(loaded: Loaded, request: Request) -> tuple[Finding, ...]:
+    """The findings from reading and validating each resource alone."""
+    findings: Iterable[Finding] = loaded.findings
+    if request.ignore_unknown:
+        findings = (each for each in findings if each.code != SYNTAX_ERROR and each.resource)
+    if request.analyzers:
+        kinds = {name.removeprefix(VALIDATION) for name in request.analyzers if name.startswith(VALIDATION)}
+        findings = (each for each in findings if is_unreadable(each) or each.resource.partition(" ")[0] in kinds)
+    return tuple(findings)
+
+
+def _chosen(names: tuple[str, ...]) -> tuple[Analyzer, ...]:
+    if not names:
+        return ANALYZERS
+    return tuple(analysis for analysis in (*ANALYZERS, *ON_REQUEST) if analysis.name in names)
+
+
+def _shown(findings: list[Finding], request: Request) -> list[Finding]:
+    """Remove findings of other namespaces, if a namespace was named. Findings without a namespace stay."""
+    if not request.namespace or request.everywhere:
+        return findings
+    return [each for each in findings if _namespace(each.resource) in {"", request.namespace}]
+
+
+def _namespace(resource: str) -> str:
+    name = resource.partition(" ")[2]
+    return name.partition("/")[0] if "/" in name else ""
+
+
+def catalog() -> tuple[Analyzer, ...]:
+    """All analyzers that a user can select: those of Istio and meshd, and the validation of each kind."""
+    analyses = [*ANALYZERS, *ON_REQUEST]
+    known = {analysis.name for analysis in analyses}
+    validations = [
+        Analyzer(f"{VALIDATION}{name}", f"each {name} follows the rules of its kind", ("IST0106", "IST0133"), _none)
+        # Istio's Gateway and the Gateway of the Gateway API have the same name.
+        for name in dict.fromkeys(kind.name for kind in KINDS)
+        if f"{VALIDATION}{name}" not in known
+    ]
+    return tuple(sorted((*analyses, *validations), key=lambda analysis: analysis.name))
+
+
+def analyzer_named(name: str) -> str | None:
+    """The name of an analyzer. istioctl's name is also accepted. None if there is no such analyzer."""
+    own = ISTIOCTLS.get(name, name)
+    return own if own in {analysis.name for analysis in catalog()} else None
+
+
+def _none(_: AnalyzerContext) -> tuple[Finding, ...]:
+    """The validation runs while the files are read."""
+    return ()
+
+
+def documents_of(report: Report) -> str:
+    """``14 documents of 3 files``."""
+    documents = f"{report.documents} document{'' if report.documents == 1 else 's'}"
+    return f"{documents} of {report.files} file{'' if report.files == 1 else 's'}"
+
+
+# Requests of ``meshd analyze`` to a running control plane: its findings, and the registered services.
+
+logger = logging.getLogger(__name__)
+
+OTHERWISE = "analyze its files with `meshd analyze PATH`"
+"""The advice if no control plane can give the findings."""
+
+QUICK = attrs.evolve(control.LIMITS, answer=5.0, total=5.0)
+"""Seconds to wait. Files can be analyzed without this response."""
+
+_PLACE = re.compile(r"(.*?)(?::([1-9]\d{0,8}))?(?::([1-9]\d{0,8}))?", re.DOTALL)
+
+
+@attrs.frozen
+class Row:
+    """A finding in the form of ``Finding.to_json``."""
+
+    code: str
+    level: Level
+    message: str
+    origin: str = ""
+    reference: str = ""
+    documentation_url: str = attrs.field(default="", alias="documentationUrl")
+
+
+@attrs.frozen
+class RemoteFinding(Finding):
+    """A finding of another program. It may have codes that this release does not know."""
+
+    documentation_url: str = ""
+
+    def to_json(self) -> dict[str, str]:
+        """See ``Finding``."""
+        return {**super().to_json(), "documentationUrl": self.documentation_url}
+
+
+@attrs.frozen
+class Registered:
+    """One element of ``proxy_agent_messages.RegistrationsResponse``. The protocol's own code parses the content."""
+
+    namespace: str
+    service_account: str
+    node: str
+    registration: dict[str, Any]
+    home: str = ""
+
+    @property
+    def workload(self) -> Workload:
+        """The registration in the form of the control plane.
+
+        Raises:
+            ConfigError: it is not valid.
+        """
+        said = read(Registration, json.dumps(self.registration).encode(), lenient=True)
+        return Workload(self.namespace, self.service_account, self.node, said, self.home)
+
+
+@attrs.frozen
+class Registrations:
+    """``proxy_agent_messages.RegistrationsResponse``."""
+
+    store: str = ""
+    workloads: tuple[Registered, ...] = ()
+
+
+def fetch_registered_services(paths: Iterable[Path]) -> tuple[Document, ...]:
+    """The services that proxies have registered, if these paths are the store of this user's running control plane.
+
+    Without them, the analysis would report each registered service without a resource as unknown. If the control
+    plane does not respond, or is too old for this request, the result is empty.
+    """
+    found = control.find_own()
+    if found is None:
+        return ()
+    try:
+        (answer,) = control.ask(control.api(found, QUICK), Registrations, "registrations")
+        store = Path(answer.store)
+        if answer.store and any(store.resolve().is_relative_to(path.resolve()) for path in paths):
+            return documents(each.workload for each in answer.workloads)
+    except MeshdError as error:
+        logger.debug("the control plane does not return the registered services", extra={"error": str(error)})
+    return ()
+
+
+def findings_of(service: Service, request: Request) -> Report:
+    """The findings of a control plane about its own configuration.
+
+    Args:
+        service: The control plane.
+        request: Which findings to return. Settings for reading files are ignored.
+
+    Raises:
+        StartError: the control plane does not return them (exit code 69).
+    """
+    (rows,) = control.ask(service, tuple[Row, ...], "findings", otherwise=OTHERWISE)
+    found = [finding_of(row) for row in rows]
+    heard, suppressed = select_findings(found, request)
+    return Report(
+        heard, documents=0, files=0, suppressed=suppressed, unreadable=any(is_unreadable(each) for each in found)
+    )
+
+
+def finding_of(row: Row) -> RemoteFinding:
+    """Convert a finding to this program's type."""
+    return RemoteFinding(
+        row.code, row.level, row.message, row.origin, _origin(row.reference), "", row.documentation_url
+    )
+
+
+def _origin(reference: str) -> Origin:
+    """Parse ``file.yaml:9:7``, as ``Origin`` writes it."""
+    place = _PLACE.fullmatch(reference)
+    assert place is not None
+    file, line, column = place.groups()
+    return Origin(file, int(line or 0), int(column or 0))

@@ -1,0 +1,44 @@
+"""``meshd bug-report``."""
+
+from __future__ import annotations
+
+import sys
+import time
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from meshd.cli.options import shared
+from meshd.cli.output import OutputOption, emit
+
+
+def bug_report(
+    file: Annotated[
+        Path | None,
+        typer.Option(
+            "--file", "-f", metavar="FILE", help="The archive to write.", show_default="meshd-bug-report-TIME.tar.gz"
+        ),
+    ] = None,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="List the contents, but write no file.", show_default=False)
+    ] = False,
+    control: shared.AskedControlOption = "",
+    output: OutputOption = "table",
+) -> None:
+    """Collect the information that a maintainer needs to find a bug, in one archive.
+
+    It contains versions and platform, the control plane's proxies and findings, and for each of your proxies on this
+    machine its configuration, endpoints, metrics and last log lines. Keys, tokens, passwords and credentials are
+    replaced by ***. Check the archive before you share it: it shows names, addresses and the paths of logged
+    requests.
+    """
+    from meshd.cli.bug_report.archive import gather, listing, write
+
+    now = time.time()  # noqa: TID251 - a one-shot command is its own composition root
+    found = gather(control)
+    if not dry_run:
+        path = file or Path(f"meshd-bug-report-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime(now))}.tar.gz")
+        write(found, path, now)
+        print(f"meshd: written to {path}, with this content:", file=sys.stderr)
+    emit(output, ("file", "bytes", "missing"), list(listing(found)), empty="")

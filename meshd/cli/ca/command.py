@@ -1,0 +1,98 @@
+"""``meshd ca``: shows and rotates the root certificates of the mesh."""
+
+from __future__ import annotations
+
+import sys
+from datetime import UTC, datetime
+from typing import Annotated, Any
+
+import typer
+
+from meshd.cli.join.command import StateOption
+from meshd.cli.options.parsers import chosen
+from meshd.cli.output import OutputOption, columns_of_terminal, emit_data, table
+
+app = typer.Typer(
+    no_args_is_help=True, rich_markup_mode=None, help="Show and rotate the certificate authority of the mesh."
+)
+
+STEPS = ("prepare", "activate", "forget")
+
+
+def step(text: str) -> str:
+    """Parse the name of a step."""
+    return chosen(text, STEPS)
+
+
+@app.command("show")
+def show(
+    pem: Annotated[
+        bool, typer.Option("--pem", help="Print all trusted root certificates as PEM instead, for --trust-bundle.")
+    ] = False,
+    state: StateOption = None,
+    output: OutputOption = "table",
+) -> None:
+    """Show the CA, the trusted root certificates, and when they expire."""
+    from meshd.cli.ca import rotation
+
+    if pem:
+        print(rotation.bundle(state), end="")
+        return
+    found = rotation.show(state)
+    if output != "table":
+        emit_data(output, found)
+        return
+    print("\n".join(f"{name}: {text}" for name, text in _said(found) if text))
+    rows = [row | {name: when(row[name]) for name in ("not_after", "in_use_until")} for row in found["roots"]]
+    print()
+    print(table(("state", "not_after", "in_use_until", "hash"), rows, columns_of_terminal()))
+
+
+def _said(found: dict[str, Any]) -> list[tuple[str, str]]:
+    what = {"own": "meshd's own root", "files": "your own CA"}.get(found["source"], found["source"])
+    return [
+        ("signs", f"{what}, in {found['origin']}, until {when(found['not_after'])}"),
+        ("control planes", str(found["running"] or "none runs")),
+        ("problem", found["problem"]),
+        ("these proxies do not trust the next root yet", found["lacking"]),
+    ]
+
+
+@app.command("rotate")
+def rotate(
+    what: Annotated[
+        str | None, typer.Argument(parser=step, metavar="[prepare|activate|forget]", help="The step to take now.")
+    ] = None,
+    everything: Annotated[
+        bool,
+        typer.Option(
+            "--all",
+            envvar="MESHD_CA_ROTATE_ALL",
+            help="Let the control plane take all steps, each one as soon as it is safe.",
+        ),
+    ] = False,
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force", help="Take the step even if some proxies lose their connections and must join the mesh again."
+        ),
+    ] = False,
+    state: StateOption = None,
+) -> None:
+    """Replace the root certificate without an interruption.
+
+    prepare: create a new root and make all proxies trust it. activate: sign with the new root. forget: stop trusting
+    the old root.
+
+    Example: meshd ca rotate --all
+    """
+    if (what is None) != everything:
+        raise typer.BadParameter(f"give one of {', '.join(STEPS)}, or --all for all of them", param_hint="STEP")
+    from meshd.cli.ca import rotation
+
+    print(f"meshd: {rotation.rotate(state, what or 'all', force=force)}", file=sys.stderr)
+
+
+def when(timestamp: float) -> str:
+    """Format seconds since the epoch for people."""
+    return datetime.fromtimestamp(timestamp, UTC).strftime("%Y-%m-%d %H:%M:%SZ") if timestamp else ""

@@ -1,0 +1,407 @@
+"""``meshd capture``: redirects the connections of all programs on this machine to the sidecar (Linux, root)."""
+
+from __future__ import annotations
+
+import gc
+import os
+import sys
+from typing import TYPE_CHECKING, Annotated, NamedTuple
+
+import typer
+
+from meshd.cli.options import parsers, shared
+from meshd.cli.options.shared import grouped
+from meshd.errors import ConfigError
+
+if TYPE_CHECKING:
+    from meshd.proxy.capture.iptables import CaptureConfig
+
+app = typer.Typer(
+    no_args_is_help=True,
+    rich_markup_mode=None,
+    help="Redirect connections to the sidecar with kernel rules (Linux, as root).",
+)
+
+EVERY = "*"
+
+
+def port_list(text: str) -> tuple[int, ...]:
+    """Parse ports, as in ``80,443``."""
+    found = []
+    for part in names(text):
+        if not (part.isascii() and part.isdigit() and 0 < int(part) < 65536):
+            raise typer.BadParameter(f"{part!r} is not a port: expected numbers separated by commas, as in 80,443")
+        found.append(int(part))
+    return tuple(found)
+
+
+def ports_or_all(text: str) -> tuple[int, ...] | None:
+    """Parse ``*`` (None) or ports, as in ``80,443``."""
+    return None if text.strip() == EVERY else port_list(text)
+
+
+def names(text: str) -> tuple[str, ...]:
+    """Parse names, as in ``a,b``. They become parts of kernel rules."""
+    found = tuple(part.strip() for part in text.split(",") if part.strip())
+    for name in found:
+        if name.startswith("-") or any(each.isspace() or not each.isprintable() or each in "\"'\\!" for each in name):
+            raise typer.BadParameter(f"{name!r} contains characters that a kernel rule cannot have")
+    return found
+
+
+def names_or_all(text: str) -> tuple[str, ...] | None:
+    """Parse ``*`` (None) or names, as in ``a,b``."""
+    return None if text.strip() == EVERY else names(text)
+
+
+def mode(text: str) -> str:
+    """Parse ``REDIRECT`` or ``TPROXY``."""
+    return parsers.chosen(text.upper(), ("REDIRECT", "TPROXY"))
+
+
+OWN_PORTS = "15020,15021,15090"
+PORT = {"min": 1, "max": 65535, "metavar": "PORT"}
+
+
+class Taken(NamedTuple):
+    """Which connections are redirected to the sidecar."""
+
+    inbound_ports: Annotated[
+        str,
+        typer.Option(
+            "--inbound-ports",
+            "-b",
+            metavar="PORTS|*",
+            help="Capture incoming connections to these ports; * for all, '' for none.",
+        ),
+    ] = EVERY
+    exclude_inbound_ports: Annotated[
+        str,
+        typer.Option(
+            "--exclude-inbound-ports",
+            "-d",
+            metavar="PORTS",
+            help="Do not capture incoming connections to these ports. Only with --inbound-ports '*'.",
+        ),
+    ] = OWN_PORTS
+    outbound_ranges: Annotated[
+        str,
+        typer.Option(
+            "--outbound-ranges",
+            "-i",
+            metavar="CIDRS|*",
+            help="Capture outgoing connections to these addresses; * for all.",
+        ),
+    ] = EVERY
+    exclude_outbound_ranges: Annotated[
+        str,
+        typer.Option(
+            "--exclude-outbound-ranges",
+            "-x",
+            metavar="CIDRS",
+            help="Do not capture outgoing connections to these addresses.",
+        ),
+    ] = ""
+    outbound_ports: Annotated[
+        str,
+        typer.Option(
+            "--outbound-ports",
+            "-q",
+            metavar="PORTS",
+            help="Always capture outgoing connections to these ports, for any address.",
+        ),
+    ] = ""
+    exclude_outbound_ports: Annotated[
+        str,
+        typer.Option(
+            "--exclude-outbound-ports",
+            "-o",
+            metavar="PORTS",
+            help="Do not capture outgoing connections to these ports.",
+        ),
+    ] = ""
+
+
+class Proxy(NamedTuple):
+    """The user and the ports of the sidecar."""
+
+    proxy_uid: Annotated[
+        str,
+        typer.Option(
+            "--proxy-uid",
+            "-u",
+            metavar="USERS",
+            help="The users that the sidecar runs as. Their connections are never captured.",
+        ),
+    ] = "1337"
+    proxy_gid: Annotated[
+        str,
+        typer.Option(
+            "--proxy-gid",
+            "-g",
+            metavar="GROUPS",
+            help="The groups that the sidecar runs as. Their connections are never captured.",
+            show_default="the same as --proxy-uid",
+        ),
+    ] = ""
+    outbound_port: Annotated[
+        int,
+        typer.Option("--outbound-port", "-p", help="The port where the sidecar accepts outgoing connections.", **PORT),
+    ] = 15001
+    inbound_port: Annotated[
+        int,
+        typer.Option("--inbound-port", "-z", help="The port where the sidecar accepts incoming connections.", **PORT),
+    ] = 15006
+    tunnel_port: Annotated[
+        int, typer.Option("--tunnel-port", "-e", help="The port for tunnels (HBONE). It is never captured.", **PORT)
+    ] = 15008
+
+
+class Names(NamedTuple):
+    """Capture of DNS queries."""
+
+    dns: Annotated[
+        bool, typer.Option("--dns", help="Also redirect DNS queries to the sidecar (`meshd sidecar --dns`).")
+    ] = False
+    dns_port: Annotated[
+        int, typer.Option("--dns-port", help="The port where the sidecar answers DNS queries.", **PORT)
+    ] = 15053
+    dns_servers: Annotated[
+        str,
+        typer.Option(
+            "--dns-servers",
+            metavar="ADDRESSES|*",
+            help="Capture only the queries to these name servers; * for all name servers.",
+            show_default="the name servers of /etc/resolv.conf",
+        ),
+    ] = ""
+
+
+class Spared(NamedTuple):
+    """Programs and network interfaces with other rules."""
+
+    groups: Annotated[
+        str, typer.Option("--groups", metavar="GROUPS|*", help="Capture only programs of these groups; * for all.")
+    ] = EVERY
+    exclude_groups: Annotated[
+        str, typer.Option("--exclude-groups", metavar="GROUPS", help="Do not capture programs of these groups.")
+    ] = ""
+    exclude_interfaces: Annotated[
+        str,
+        typer.Option(
+            "--exclude-interfaces",
+            "-c",
+            metavar="NAMES",
+            help="Do not capture connections of these network interfaces.",
+        ),
+    ] = ""
+    reroute_interfaces: Annotated[
+        str,
+        typer.Option(
+            "--reroute-interfaces",
+            "-k",
+            metavar="NAMES",
+            help="Network interfaces of virtual machines on this machine. Their outgoing connections are captured like those of this machine.",
+        ),
+    ] = ""
+
+
+class Packets(NamedTuple):
+    """Details of the kernel rules."""
+
+    inbound_mode: Annotated[
+        str,
+        typer.Option(
+            "--inbound-mode",
+            "-m",
+            parser=mode,
+            metavar="REDIRECT|TPROXY",
+            help="How the kernel redirects incoming connections.",
+        ),
+    ] = "REDIRECT"
+    tproxy_mark: Annotated[int, typer.Option("--tproxy-mark", "-t", help="The packet mark for TPROXY.", min=1)] = 1337
+    tproxy_route_table: Annotated[
+        int, typer.Option("--tproxy-route-table", "-r", help="The routing table for TPROXY.", min=1, max=252)
+    ] = 133
+    loopback: Annotated[
+        str,
+        typer.Option(
+            "--loopback", metavar="CIDR", help="IPv4 addresses that only this machine uses. They are never captured."
+        ),
+    ] = "127.0.0.1/32"
+    drop_invalid: Annotated[
+        bool,
+        typer.Option(
+            "--drop-invalid",
+            help="Drop packets that belong to no known connection. Otherwise the kernel answers them with a reset.",
+        ),
+    ] = False
+
+
+@app.command("install")
+@grouped
+def install(
+    *,
+    taken: Taken,
+    proxy: Proxy,
+    questions: Names,
+    spared: Spared,
+    packets: Packets,
+    ipv6: Annotated[
+        bool | None,
+        typer.Option("--ipv6/--no-ipv6", help="IPv6 too.", show_default="on, if this machine has an IPv6 address"),
+    ] = None,
+    dry_run: Annotated[
+        bool,
+        typer.Option(
+            "--dry-run", "-n", help="Print the rules for iptables-restore, but do not install them. This needs no root."
+        ),
+    ] = False,
+) -> None:
+    """Install kernel rules that redirect connections to the sidecar. Earlier rules are replaced.
+
+    The rules stay when the sidecar stops. Connections then fail, so that none of them bypasses the mesh. The sidecar
+    must run as the user of --proxy-uid.
+
+    Example: sudo meshd capture install --dns --exclude-outbound-ports 22
+    """
+    from meshd.cli.capture.kernel import Machine, describe, has_ipv6, install_in_pod
+    from meshd.cli.capture.kernel import install as put_in_place
+
+    config = config_of(taken, proxy, questions, spared, packets, ipv6=has_ipv6() if ipv6 is None else ipv6)
+    if dry_run:
+        sys.stdout.write(describe(config))
+        return
+    is_pod = ipv6 is None and "KUBERNETES_SERVICE_HOST" in os.environ
+    again = (install_in_pod if is_pod else put_in_place)(config, Machine())
+    print(f"meshd: connections are captured{' (earlier rules are replaced)' if again else ''}", file=sys.stderr)
+
+
+def config_of(
+    taken: Taken, proxy: Proxy, questions: Names, spared: Spared, packets: Packets, *, ipv6: bool
+) -> CaptureConfig:
+    """The settings of all flags, checked."""
+    from meshd.proxy.capture.iptables import CaptureConfig, Mode
+
+    inbound, outbound = ports_or_all(taken.inbound_ports), names_or_all(taken.outbound_ranges)
+    if inbound is not None and taken.exclude_inbound_ports not in {"", OWN_PORTS}:
+        raise typer.BadParameter("needs --inbound-ports '*'", param_hint="--exclude-inbound-ports")
+    servers = servers_of(questions)
+    return CaptureConfig(
+        outbound_port=proxy.outbound_port,
+        inbound_port=proxy.inbound_port,
+        tunnel_port=proxy.tunnel_port,
+        dns_port=questions.dns_port,
+        uids=names(proxy.proxy_uid),
+        gids=names(proxy.proxy_gid) or names(proxy.proxy_uid),
+        mode=Mode(packets.inbound_mode),
+        mark=packets.tproxy_mark,
+        route_table=packets.tproxy_route_table,
+        all_inbound=inbound is None,
+        inbound_ports=inbound or (),
+        excluded_inbound_ports=port_list(taken.exclude_inbound_ports),
+        all_outbound=outbound is None,
+        outbound_ranges=outbound or (),
+        excluded_outbound_ranges=names(taken.exclude_outbound_ranges),
+        outbound_ports=port_list(taken.outbound_ports),
+        excluded_outbound_ports=port_list(taken.exclude_outbound_ports),
+        groups=names_or_all(spared.groups),
+        excluded_groups=names(spared.exclude_groups),
+        excluded_interfaces=names(spared.exclude_interfaces),
+        rerouted_interfaces=names(spared.reroute_interfaces),
+        dns=questions.dns,
+        all_dns=questions.dns and servers is None,
+        dns_servers=servers or (),
+        drop_invalid=packets.drop_invalid,
+        ipv6=ipv6,
+        loopback=packets.loopback,
+    )
+
+
+def servers_of(questions: Names) -> tuple[str, ...] | None:
+    """The name servers whose queries are captured; None means all."""
+    from meshd.cli.capture.kernel import name_servers
+
+    said = names_or_all(questions.dns_servers)
+    if not questions.dns:
+        return ()
+    if said is None:
+        return None
+    found = said or name_servers()
+    if not found:
+        raise typer.BadParameter("/etc/resolv.conf has no name server: give --dns-servers", param_hint="--dns")
+    return found
+
+
+@app.command("node")
+def node(log_format: shared.LogFormatOption = "text", log_level: shared.LogLevelOption = "info") -> None:
+    """Install the rules in the pods of this Kubernetes node.
+
+    Each pod with a sidecar asks for its rules, and needs no rights. The Helm chart runs this command on each node, in a privileged container that sees the processes of the node.
+
+    Example: meshd capture node
+    """
+    from meshd.app.process import logs
+    from meshd.app.settings import Logging
+    from meshd.cli.capture.node import run
+
+    logs.set_up(Logging(log_format, log_level))
+    gc.enable()
+    run(pod_config)
+
+
+def pod_config(flags: list[str]) -> CaptureConfig:
+    """The settings for the flags that injection writes into a pod. Every pod can send flags, so no others are accepted.
+
+    Raises:
+        ConfigError: a flag is unknown or not valid.
+    """
+    words = [word for word in flags if word != "--dns"]
+    values = dict(zip(words[::2], words[1::2], strict=False))
+    if unknown := values.keys() - {"-u", "-g", "-b", "-d", "-i", "-x", "-q", "-o", "-c", "-k"}:
+        raise ConfigError(f"the flag {min(unknown)[:40]!r} is unknown: upgrade the DaemonSet meshd-node")
+    if len(words) % 2:
+        raise ConfigError(f"the flag {words[-1][:40]!r} has no value")
+    selection = zip(("-b", "-d", "-i", "-x", "-q", "-o"), Taken(), strict=True)
+    try:
+        return config_of(
+            Taken(*(values.get(flag, default) for flag, default in selection)),
+            Proxy(values.get("-u", Proxy().proxy_uid), values.get("-g", "")),
+            # The name servers of the node are not those of the pod.
+            Names(dns="--dns" in flags, dns_servers=EVERY),
+            Spared(exclude_interfaces=values.get("-c", ""), reroute_interfaces=values.get("-k", "")),
+            Packets(),
+            ipv6=False,
+        )
+    except typer.BadParameter as error:
+        raise ConfigError(error.message) from error
+
+
+@app.command("wait")
+def wait(
+    node_capture: Annotated[  # noqa: ARG001 - the node reads it from the command line
+        str, typer.Option("--node-capture", metavar="JSON", help="The list of flags for `meshd capture install`.")
+    ],
+) -> None:
+    """Wait until the node has installed the rules of this pod.
+
+    The init container istio-validation runs this command.
+
+    Example: meshd capture wait '--node-capture=["-u","1337"]'
+    """
+    from meshd.cli.capture.status import wait_captured
+
+    wait_captured()
+
+
+@app.command("remove")
+def remove() -> None:
+    """Remove the rules. Connections then go directly to their destinations."""
+    from meshd.cli.capture.kernel import Machine
+    from meshd.cli.capture.kernel import remove as take_away
+
+    found = take_away(Machine())
+    print(
+        "meshd: connections are no longer captured" if found else "meshd: there were no rules to remove",
+        file=sys.stderr,
+    )

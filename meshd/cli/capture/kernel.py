@@ -1,0 +1,285 @@
+"""``meshd capture``: installs, replaces and removes kernel rules with the system's own programs.
+
+The rules stay when a proxy ends. Connections then fail, so that none of them bypasses the mesh.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final, Protocol
+
+import attrs
+
+from meshd.errors import StartError
+from meshd.proxy.capture.iptables import (
+    CaptureConfig,
+    Mode,
+    Note,
+    Rules,
+    SavedRules,
+    find_added_rules,
+    parse,
+    plan,
+    render_rule_replacement,
+)
+
+logger = logging.getLogger(__name__)
+
+RUN: Final = Path("/run/meshd")
+"""The directory for notes about the installed rules. After a restart of the machine they are not needed."""
+PROGRAMS: Final = "/usr/local/sbin:/usr/sbin:/sbin"
+"""Directories of these programs. PATH is not used."""
+LOCK_WAIT: Final = "30"
+"""Seconds to wait for other programs that change rules. Istio waits for the same time."""
+TIMEOUT: Final = 60.0
+IPV6_ADDRESSES: Final = Path("/proc/thread-self/net/if_inet6")
+NOTHING: Final = Rules(())
+FAMILIES: Final = ("ipv4", "ipv6")
+_ADDRESS_ON: Final = ("-6", "addr", "replace", "::6/128", "dev", "lo")
+_ADDRESS_OFF: Final = ("-6", "addr", "del", "::6/128", "dev", "lo")
+_COMMANDS: Final = {"ipv4": "iptables", "ipv6": "ip6tables"}
+
+
+class Run(Protocol):
+    """Runs a program of the system."""
+
+    def __call__(self, command: Sequence[str], given: str = "") -> str:
+        """The output of the program.
+
+        Raises:
+            StartError: the program does not exist, or failed.
+        """
+        ...
+
+
+def run_program(command: Sequence[str], given: str = "") -> str:
+    """See ``Run``."""
+    path = shutil.which(command[0], path=f"{os.environ.get('PATH', '')}:{PROGRAMS}")
+    if path is None:
+        package = "iproute2" if command[0] == "ip" else "iptables"
+        raise StartError(f"{command[0]} is not installed: install {package} (`apt-get install {package}`)")
+    try:
+        done = subprocess.run(  # noqa: S603 - a fixed program; no shell
+            [path, *command[1:]], input=given, capture_output=True, text=True, timeout=TIMEOUT, check=False
+        )
+    except subprocess.TimeoutExpired as error:
+        raise StartError(f"{command[0]} did not end within {TIMEOUT:g} s") from error
+    if done.returncode:
+        why = " ".join(done.stderr.split()) or f"exit code {done.returncode}"
+        raise StartError(f"{' '.join(command)}: {why}")
+    return done.stdout
+
+
+@attrs.frozen
+class Machine:
+    """The machine where the rules are installed. Tests use their own."""
+
+    run: Run = run_program
+    notes: Path | None = RUN
+    """None: the rules are never replaced or removed, so they need no notes."""
+    platform: str = sys.platform
+    user: int = attrs.field(factory=lambda: os.geteuid() if hasattr(os, "geteuid") else -1)
+
+    def check(self) -> None:
+        """Check the requirements first.
+
+        Raises:
+            StartError: this is not Linux, or the user is not root.
+        """
+        if self.platform != "linux":
+            raise StartError("capture works only on Linux: use --bind, HTTP_PROXY or the outbound port instead")
+        if self.user != 0:
+            raise StartError("capture changes kernel rules, and this needs root: run it with sudo")
+
+    @property
+    def note(self) -> Path | None:
+        """The file with the notes for this process's network namespace."""
+        if self.notes is None:
+            return None
+        with contextlib.suppress(OSError):
+            return self.notes / f"capture-{Path('/proc/self/ns/net').stat().st_ino}.json"
+        return self.notes / "capture.json"
+
+
+Noted = Mapping[str, Note]
+"""The notes of an installation, by address family."""
+
+
+def describe(config: CaptureConfig) -> str:
+    """The input of ``iptables-restore`` for these rules.
+
+    Raises:
+        ConfigError: the configuration is not valid.
+    """
+    parts = []
+    for family, text in zip(FAMILIES, plan(config).texts, strict=True):
+        if text:
+            parts.append(f"# {_restore(family)}\n{text}")
+    if config.mode is Mode.TPROXY:
+        parts += [f"# {' '.join(command)}\n" for command in _routes(config.mark, config.route_table, ipv6=config.ipv6)]
+    return "".join(parts)
+
+
+def _restore(family: str) -> str:
+    return f"{_COMMANDS[family]}-restore --noflush"
+
+
+def install(config: CaptureConfig, machine: Machine) -> bool:
+    """Install the rules, and replace existing ones.
+
+    Returns:
+        Whether there were rules before.
+
+    Raises:
+        ConfigError: the configuration is not valid.
+        StartError: the machine does not support it, TPROXY is requested, or a program failed. In this case the kernel
+            has either the old or the new rules of each table, never a mixture.
+    """
+    wanted = plan(config)
+    if config.mode is Mode.TPROXY:
+        raise StartError("sidecars support only the mode REDIRECT: --inbound-mode TPROXY needs --dry-run")
+    machine.check()
+    noted = _read(machine)
+    families = [("ipv4", wanted.ipv4)]
+    before = {"ipv4": _saved("ipv4", machine), "ipv6": _saved_if_there("ipv6", machine)}
+    if config.ipv6 or (before["ipv6"] is not None and before["ipv6"].captures):
+        families.append(("ipv6", wanted.ipv6))
+    rules: dict[str, Note] = {}
+    if config.ipv6:
+        # Incoming connections continue from this address (proxy/passthrough.py). IPv4 has all of
+        # 127.0.0.0/8 for this purpose.
+        machine.run(("ip", *_ADDRESS_ON))
+    for family, mine in families:
+        was = before[family] or _saved(family, machine)
+        note = noted.get(family, {})
+        _change(family, render_rule_replacement(was, note, mine), machine)
+        rules[family] = find_added_rules(was, note, _saved(family, machine))
+    _write(rules, machine)
+    return any(each is not None and each.captures for each in before.values())
+
+
+def install_in_pod(config: CaptureConfig, machine: Machine) -> bool:
+    """As ``install``, with IPv6 if the pod has any such address.
+
+    Pods on one bridge reach each other at their link-local addresses, also in a cluster without IPv6. The kernel of
+    such a cluster may lack the tables for IPv6, which gives a warning.
+    """
+    scopes = ipv6_scopes()
+    try:
+        return install(attrs.evolve(config, ipv6=bool(scopes)), machine)
+    except StartError as error:
+        if scopes != {"link"}:
+            raise
+        replaced = install(attrs.evolve(config, ipv6=False), machine)
+        logger.warning("connections to the link-local IPv6 address of a pod are not captured: %s", error)
+        return replaced
+
+
+def remove(machine: Machine) -> bool:
+    """Remove all rules of meshd.
+
+    Returns:
+        Whether there were any.
+
+    Raises:
+        StartError: the machine does not support it, or a program failed.
+    """
+    machine.check()
+    noted = _read(machine)
+    found = False
+    for family in FAMILIES:
+        saved = _saved(family, machine) if family == "ipv4" else _saved_if_there(family, machine)
+        text = render_rule_replacement(saved, noted.get(family, {}), NOTHING) if saved is not None else ""
+        if text:
+            found = True
+            _change(family, text, machine)
+    with contextlib.suppress(StartError):  # The rule may not exist.
+        machine.run(("ip", *_ADDRESS_OFF))
+    if note := machine.note:
+        note.unlink(missing_ok=True)
+    return found
+
+
+def _change(family: str, text: str, machine: Machine) -> None:
+    if text:
+        machine.run((f"{_COMMANDS[family]}-restore", "-w", LOCK_WAIT, "--noflush"), text)
+
+
+def _saved(family: str, machine: Machine) -> SavedRules:
+    return parse(machine.run((f"{_COMMANDS[family]}-save",)))
+
+
+def _saved_if_there(family: str, machine: Machine) -> SavedRules | None:
+    """None where the machine has no such tables, and therefore no rules of meshd."""
+    try:
+        return _saved(family, machine)
+    except StartError:
+        return None
+
+
+def _routes(mark: int, table: int, *, ipv6: bool) -> list[tuple[str, ...]]:
+    """For TPROXY: the kernel delivers marked packets to this machine, for any destination."""
+    commands: list[tuple[str, ...]] = []
+    for family in ("-4", "-6") if ipv6 else ("-4",):
+        commands.append(("ip", family, "rule", "add", "fwmark", str(mark), "lookup", str(table)))
+        commands.append(("ip", family, "route", "replace", "local", "default", "dev", "lo", "table", str(table)))
+    return commands
+
+
+def _read(machine: Machine) -> Noted:
+    if machine.note is None:
+        return {}
+    try:
+        data = json.loads(machine.note.read_text(encoding="utf-8"))
+        return {
+            str(family): {str(table): tuple(map(str, lines)) for table, lines in tables.items()}
+            for family, tables in data["rules"].items()
+        }
+    except (OSError, ValueError, KeyError, TypeError, AttributeError):
+        # Without notes, the rules that lead to meshd's chains are still known.
+        return {}
+
+
+def _write(noted: Noted, machine: Machine) -> None:
+    if machine.note is None:
+        return
+    content = json.dumps({"rules": noted}, indent=1, default=list)
+    try:
+        machine.note.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
+        machine.note.write_text(content, encoding="utf-8")
+    except OSError as error:
+        raise StartError(
+            f"the rules are installed, but the notes about them cannot be written to {machine.notes}: {error.strerror}"
+        ) from error
+
+
+def name_servers(file: Path = Path("/etc/resolv.conf")) -> tuple[str, ...]:
+    """The name servers that this machine uses."""
+    from meshd.net.dns.client import read_resolv_conf
+
+    # Kernel rules do not accept addresses with a zone.
+    return tuple(server.partition("%")[0] for server in read_resolv_conf(file).servers)
+
+
+def ipv6_scopes(file: Path = IPV6_ADDRESSES) -> set[str]:
+    """The scopes of the IPv6 addresses that others can reach: ``global`` and ``link``."""
+    try:
+        rows = [line.split() for line in file.read_text(encoding="ascii").splitlines()]
+    except OSError:
+        return set()
+    # The columns are: address, index, prefix length, scope, flags, interface. The address ::6 is meshd's own.
+    scopes = {"00": "global", "20": "link"}
+    return {scopes[row[3]] for row in rows if len(row) > 3 and row[3] in scopes and int(row[0], 16) != 6}
+
+
+def has_ipv6(file: Path = IPV6_ADDRESSES) -> bool:
+    """Whether this machine has an IPv6 address that other networks can reach."""
+    return "global" in ipv6_scopes(file)

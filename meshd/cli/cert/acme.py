@@ -1,0 +1,128 @@
+"""``meshd cert list``: the certificates that gateways of this machine or the control plane order themselves.
+
+`meshd check` reports the same problems.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime
+from functools import partial
+from typing import Any
+
+import trio
+
+from meshd.app.process.runtime import ProcessDependencies, open_dependencies
+from meshd.cli.clients import control as clients_control
+from meshd.cli.clients.control import hot_restart_directory
+from meshd.cli.clients.proxy import Proxy, client_of, find
+from meshd.errors import StartError
+from meshd.net.clients import ServiceError
+from meshd.protocol.messages.proxy import CertificateStatus
+
+PAGE = "acme"
+"""The page of a gateway's admin interface. Gateways without automatic certificates do not have it."""
+FIELDS = ("host", "expires", "renewal", "state", "error", "cause", "failed", "next_attempt")
+"""The fields of a row; "" for an unknown one."""
+
+
+def complete(row: Mapping[str, Any], orderer: str) -> dict[str, str]:
+    """A row with all fields. ``orderer``: the gateway or the control plane."""
+    return {**{name: str(row.get(name) or "") for name in FIELDS}, "ordered_by": orderer}
+
+
+def rows_of_page(page: bytes, proxy: str) -> Iterator[dict[str, str]]:
+    """The rows of one gateway. Other pages have none."""
+    try:
+        rows = json.loads(page)["certificates"]
+    except (ValueError, KeyError, TypeError):
+        return
+    for row in rows if isinstance(rows, list) else ():
+        if isinstance(row, dict):
+            yield complete(row, proxy)
+
+
+def statuses_of_page(page: bytes, proxy: str) -> Iterator[CertificateStatus]:
+    """The same for `meshd check`: an error without a certificate, and a warning for a failed renewal."""
+    for row in rows_of_page(page, proxy):
+        name, hosts = f"the automatic certificate of {row['host']}", (row["host"],)
+        expiry = datetime.fromisoformat(row["expires"]).timestamp() if row["expires"] else 0.0
+        state = "error" if row["error"] and not row["expires"] else "ok"
+        problem = f"there is none: {row['error']}" if row["error"] else ""
+        if row["error"] and row["expires"]:
+            state, problem = "warning", f"the renewal failed: {row['error']}"
+        elif not row["expires"] and not row["error"]:
+            state, problem = "warning", "there is none yet, because the order is in progress"
+        yield CertificateStatus(name, state, (proxy,), hosts, expiry, problem, row["cause"])
+
+
+async def _collect(names: Sequence[str]) -> list[dict[str, str]]:
+    found: list[dict[str, str]] = []
+    problems: list[StartError] = []
+
+    async def ask(world: ProcessDependencies, proxy: Proxy) -> None:
+        async with client_of(world, proxy) as client:
+            try:
+                found.extend(rows_of_page((await client.request("GET", PAGE)).body, str(proxy)))
+            except ServiceError as error:
+                if error.status != 404:
+                    problems.append(StartError(str(error)))
+
+    async with open_dependencies() as world, trio.open_nursery() as asking:
+        try:
+            proxies = await find(names, hot_restart_directory(os.environ))
+        except StartError as error:
+            problems.append(error)
+            proxies = ()
+        for proxy in proxies:
+            asking.start_soon(ask, world, proxy)
+    if problems:
+        # An exception inside of a nursery would be part of a group.
+        raise problems[0]
+    return found
+
+
+def _of_control_plane(control: str) -> list[dict[str, str]]:
+    service = clients_control.resolve_control_plane(control, otherwise="start a gateway with --acme")
+    (rows,) = clients_control.ask(service, tuple[dict[str, str], ...], "certificates")
+    return [complete(row, "control plane") for row in rows]
+
+
+def list_certificates(names: Sequence[str], control: str = "") -> list[dict[str, str]]:
+    """The automatic certificates of the control plane, and of the gateways on this machine.
+
+    Args:
+        names: Gateways, or addresses of their admin interfaces. Then the control plane is not asked.
+        control: As for ``resolve_control_plane``. Then no gateways are asked.
+
+    Raises:
+        StartError: there is neither a control plane nor a proxy, or it does not respond.
+    """
+    if names:
+        found = trio.run(_collect, names)
+    elif control:
+        found = _of_control_plane(control)
+    else:
+        found, problems = [], []
+        for ask in (partial(_of_control_plane, ""), partial(trio.run, _collect, ())):
+            try:
+                found += ask()
+            except StartError as error:
+                problems.append(error)
+        if len(problems) > 1:
+            raise problems[1]
+    return sorted(found, key=lambda row: (row["host"], row["ordered_by"]))
+
+
+def explanation(row: Mapping[str, Any]) -> str:
+    """The last error of a host with its cause, for people; "" without an error."""
+    if not row["error"]:
+        return ""
+    lines = [f"{row['host']}: {row['error']}"]
+    if row["cause"]:
+        lines.append(f"  -> {row['cause']}")
+    if row["next_attempt"]:
+        lines.append(f"  -> the next attempt is at {row['next_attempt']}")
+    return "\n".join(lines)

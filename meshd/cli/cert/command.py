@@ -1,0 +1,398 @@
+"""``meshd cert``: shows, verifies, fetches and bans certificates, and explains why a TLS handshake fails."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+
+import typer
+
+from meshd.cli.join.command import ControlOption, StateOption, place
+from meshd.cli.options import shared
+from meshd.cli.options.shared import grouped
+from meshd.cli.output import OutputOption, cell, emit, emit_data
+
+if TYPE_CHECKING:
+    from meshd.certs.tls.diagnosis import Diagnosis, Fault
+    from meshd.cli.cert.verify import CertificateRequirements
+    from meshd.protocol.messages.operator import BanRequest
+
+
+# ``meshd cert fetch``.
+
+IdOption = Annotated[
+    str,
+    typer.Option(
+        "--id",
+        metavar="spiffe://...",
+        envvar="MESHD_CERT_FETCH_ID",
+        help="The SPIFFE ID, if this program has several identities.",
+        show_default="the first",
+    ),
+]
+
+
+def fetch(
+    identity: IdOption = "",
+    write: Annotated[
+        Path | None,
+        typer.Option(
+            "--write", metavar="DIR", help="Write certificate.pem, key.pem and roots.pem into this directory."
+        ),
+    ] = None,
+    watch: Annotated[bool, typer.Option("--watch", help="Keep running, and write each renewed certificate.")] = False,
+    then: Annotated[
+        str,
+        typer.Option(
+            "--then", metavar="COMMAND", help="Run this command after the files have changed, as in `nginx -s reload`."
+        ),
+    ] = "",
+    audience: Annotated[
+        list[str] | None,
+        typer.Option("--audience", metavar="NAME", help="Print a JWT for this audience instead (repeatable)."),
+    ] = None,
+    socket: Annotated[
+        str,
+        typer.Option(
+            "--socket", metavar="PATH", help="The agent's.", show_default="the socket of this machine's agent"
+        ),
+    ] = "",
+    output: OutputOption = "table",
+) -> None:
+    """Get your identity from the node agent of this machine. Any program can do this.
+
+    Example: meshd cert fetch --write /etc/nginx/mesh --watch --then "nginx -s reload"
+    """
+    if (watch or then) and write is None:
+        raise typer.BadParameter("--watch and --then need --write DIR", param_hint="--write")
+    if audience and write is not None:
+        raise typer.BadParameter(
+            "--write does not work with tokens: give --audience or --write", param_hint="--audience"
+        )
+    from meshd.cli.cert.fetch import Files, agent_of, fetch, fetch_token
+
+    path = agent_of(socket)
+    if audience:
+        print(fetch_token(path, audience, identity))
+        return
+    rows = fetch(path, identity, Files(write, then) if write is not None else None, watch=watch)
+    emit(output, ("identity", "expires"), rows, empty="meshd: there is no identity for this program")
+
+
+# ``meshd cert``: show and verify certificates, explain failed TLS handshakes, and ban identities.
+
+PROBLEMS = 1
+
+app = typer.Typer(
+    no_args_is_help=True,
+    rich_markup_mode=None,
+    help="Show and verify certificates, explain failed handshakes, and ban identities.",
+)
+
+app.command("fetch")(fetch)
+
+TargetArgument = Annotated[
+    str,
+    typer.Argument(
+        metavar="FILE|HOST:PORT|-",
+        help="A file (PEM, DER or another usual format), a server as HOST:PORT, or `-` for standard input.",
+    ),
+]
+SniOption = Annotated[
+    str, typer.Option("--sni", metavar="NAME", help="The server name for TLS (SNI).", show_default="the host")
+]
+
+
+class Expected(NamedTuple):
+    """The identity that a certificate must have, and the roots to verify it."""
+
+    trust_bundle: Annotated[
+        Path | None,
+        typer.Option(
+            "--trust-bundle",
+            metavar="FILE",
+            help="The trusted root certificates (PEM).",
+            show_default="the roots of the mesh on this machine",
+        ),
+    ] = None
+    ca_hash: shared.CaHashOption = ""
+    id: Annotated[
+        str, typer.Option("--id", metavar="spiffe://...", help="The SPIFFE ID that the certificate must have.")
+    ] = ""
+    name: Annotated[
+        str,
+        typer.Option(
+            "--name",
+            metavar="HOST",
+            help="The host name that the certificate must have. It then does not need a SPIFFE ID.",
+        ),
+    ] = ""
+    sni: SniOption = ""
+
+    def asked(self) -> CertificateRequirements:
+        """The same settings for the modes."""
+        if self.id and self.name:
+            raise typer.BadParameter("give --id or --name, not both", param_hint="--id")
+        from meshd.cli.cert.verify import CertificateRequirements
+
+        return CertificateRequirements(
+            bundle=self.trust_bundle, ca_hash=self.ca_hash, spiffe_id=self.id, host=self.name
+        )
+
+
+@app.command("show")
+def show(target: TargetArgument, sni: SniOption = "", output: OutputOption = "table") -> None:
+    """Show certificates: identity, validity, purpose, and the issuer.
+
+    Example: meshd cert show reviews:15006
+    """
+    from meshd.certs.x509.inspection import lines
+    from meshd.cli.cert.verify import now, show
+
+    found, notes = show(target, sni)
+    for note in notes:
+        print(f"meshd: {note}", file=sys.stderr)
+    if output != "table":
+        emit_data(output, [as_data(each) for each in found])
+        return
+    for number, each in enumerate(found):
+        print(("" if number == 0 else "\n") + cell(each.name))
+        for word, text in lines(each, now()):
+            print(f"  {word:<11} {cell(text)}")
+
+
+@app.command("verify")
+@grouped
+def verify(
+    *,
+    target: TargetArgument,
+    expected: Expected,
+    output: OutputOption = "table",
+) -> None:
+    """Verify a certificate as a proxy does. If it is not valid, show the reason and how to fix it.
+
+    Exit code 0: valid; 1: not valid.
+
+    Example: meshd cert verify chain.pem --id spiffe://cluster.local/ns/default/sa/reviews
+    """
+    from meshd.cli.cert.verify import verify
+
+    found = verify(target, expected.sni, expected.asked())
+    if output != "table":
+        emit_data(
+            output, {"believed": not found.faults, "faults": _plain(found.faults), "certificate": as_data(found.leaf)}
+        )
+    elif found.faults:
+        print(f"{cell(found.leaf.name)} is not valid with the roots of {found.where}:")
+        _tell(found.faults)
+    else:
+        print(f"{cell(found.leaf.name)} is valid with the roots of {found.where}")
+    if found.faults:
+        raise typer.Exit(PROBLEMS)
+
+
+ProxyStateOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--state",
+        metavar="DIR",
+        readable=False,
+        help="The state directory of the proxy whose certificate is used.",
+        show_default="that of this user's last proxy",
+    ),
+]
+
+
+@app.command("explain")
+@grouped
+def explain(
+    *,
+    target: Annotated[str, typer.Argument(metavar="HOST:PORT", help="The server, as in reviews:15006.")],
+    state: ProxyStateOption = None,
+    cert: Annotated[
+        Path | None, typer.Option("--cert", metavar="FILE", help="Use this client certificate instead of the proxy's.")
+    ] = None,
+    key: Annotated[Path | None, typer.Option("--key", metavar="FILE", help="The private key of --cert.")] = None,
+    expected: Expected,
+    alpn: Annotated[
+        str,
+        typer.Option(
+            "--alpn",
+            metavar="LIST",
+            help="The protocols to offer (ALPN), separated by commas.",
+            show_default="as a sidecar",
+        ),
+    ] = "",
+    output: OutputOption = "table",
+) -> None:
+    """Try a TLS handshake with a server, as a sidecar does. Show which step fails, and why.
+
+    After the handshake it closes the connection and sends nothing. Exit code 0: the handshake succeeds; 1: it fails.
+
+    Example: meshd cert explain reviews:15006
+    """
+    if key is not None and cert is None:
+        raise typer.BadParameter("this needs --cert", param_hint="--key")
+    if cert is not None and state is not None:
+        raise typer.BadParameter("give --state or --cert, not both", param_hint="--cert")
+    from meshd.cli.cert.verify import TlsClientOptions, explain
+
+    offered = tuple(filter(None, alpn.split(",")))
+    calling = TlsClientOptions(state=state, certificate=cert, key=key, server_name=expected.sni, alpn=offered)
+    found, as_whom = explain(target, expected.asked(), calling)
+    if output == "table":
+        print(f"calling {target} as {as_whom or 'nobody: no certificate of a proxy was found'}")
+        _tell_steps(found)
+    else:
+        steps = [{"step": each.name, "ok": each.well, "text": each.text} for each in found.steps]
+        emit_data(output, {"ok": not found.faults, "as": as_whom, "steps": steps, "faults": _plain(found.faults)})
+    if found.faults:
+        raise typer.Exit(PROBLEMS)
+
+
+WhatArgument = Annotated[
+    str,
+    typer.Argument(
+        metavar="IDENTITY|SERIAL",
+        show_default=False,
+        help="spiffe://..., NAMESPACE/ACCOUNT, or the serial number of a certificate.",
+    ),
+]
+NodeOption = Annotated[
+    str,
+    typer.Option(
+        "--node",
+        metavar="NAME",
+        help="All certificates of this node or proxy. `meshd proxy-status` shows the names.",
+    ),
+]
+
+
+@app.command("ban")
+def ban(
+    what: WhatArgument = "",
+    node: NodeOption = "",
+    reason: Annotated[
+        str,
+        typer.Option(
+            "--reason", metavar="TEXT", help="The reason. Rejected clients see it, and `meshd cert banned` shows it."
+        ),
+    ] = "",
+    state: StateOption = None,
+    control: ControlOption = "",
+) -> None:
+    """Ban an identity, a node or a certificate from the mesh.
+
+    The control plane no longer renews its certificates. Within seconds every proxy rejects it and closes its open
+    connections. Without --control this command writes into the control plane's state directory. The control plane
+    does not have to run. Exit code 1: the ban is stored, but the mesh knows no such identity or node: check the name.
+
+    Example: meshd cert ban default/reviews --reason "its machine was stolen"
+    """
+    from meshd.cli.ca.rotation import ban
+
+    found = ban(state, _whom(what, node, reason), place(state, control))
+    live = f"certificates that are still valid: {found.certificates}"
+    print(f"meshd: {found.kind} {found.name} is banned; {live}", file=sys.stderr)
+    if not found.known:
+        lift = f"--node {found.name}" if found.kind == "node" else found.name
+        alike = f" Did you mean {' or '.join(f'`meshd cert ban {each}`' for each in found.similar)}?"
+        print(
+            f"meshd: the audit log has no certificate for this {found.kind}, so the ban affects no running proxy. "
+            f"Check the name.{alike if found.similar else ''} `meshd cert unban {lift}` removes the ban",
+            file=sys.stderr,
+        )
+        raise typer.Exit(PROBLEMS)
+
+
+@app.command("unban")
+def unban(
+    what: WhatArgument = "", node: NodeOption = "", state: StateOption = None, control: ControlOption = ""
+) -> None:
+    """Remove a ban."""
+    from meshd.cli.ca.rotation import unban
+
+    found = unban(state, _whom(what, node), place(state, control))
+    print(f"meshd: {found.kind} {found.name} is no longer banned", file=sys.stderr)
+
+
+@app.command("banned")
+def banned(state: StateOption = None, control: ControlOption = "", output: OutputOption = "table") -> None:
+    """List the banned identities, nodes and certificates."""
+    from meshd.certs.spiffe.svid import utc_text
+    from meshd.cli.ca.rotation import banned
+
+    columns = ("kind", "name", "since", "reason")
+    rows = [
+        {"kind": each.kind, "name": each.name, "since": utc_text(each.since), "reason": each.reason}
+        for each in banned(state, place(state, control))
+    ]
+    emit(output, columns, rows, empty="meshd: there are no bans")
+
+
+@app.command("list")
+def list_(
+    gateway: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[GATEWAY...]",
+            help="The names of gateways, or the addresses of their admin interfaces.",
+            show_default="the control plane, and all gateways of this user on this machine",
+        ),
+    ] = None,
+    control: shared.AskedControlOption = "",
+    output: OutputOption = "table",
+) -> None:
+    """List the certificates that meshd orders itself (`--acme`).
+
+    Shows when each of them expires and is renewed, and the last error with its cause.
+    Exit code 1: a host has no certificate.
+    """
+    from meshd.cli.cert.acme import explanation, list_certificates
+
+    if gateway and control:
+        raise typer.BadParameter("name gateways, or give --control", param_hint="--control")
+    rows = list_certificates(gateway or (), control)
+    columns = ("host", "expires", "renewal", "ordered_by")
+    emit(output, columns, rows, empty="meshd: there are no automatic certificates; --acme orders them")
+    if output == "table":
+        for text in filter(None, map(explanation, rows)):
+            print(f"\n{text}")
+    if any(not row["expires"] and row["error"] for row in rows):
+        raise typer.Exit(PROBLEMS)
+
+
+def _whom(what: str, node: str, reason: str = "") -> BanRequest:
+    if bool(what) == bool(node):
+        raise typer.BadParameter("give an identity or serial number, or --node NAME")
+    from meshd.protocol.messages.operator import BanRequest
+
+    return BanRequest(what, node, reason)
+
+
+def _tell_steps(found: Diagnosis) -> None:
+    for each in found.steps:
+        mark = {True: "ok", False: "FAILED", None: "-"}[each.well]
+        print(f"  {each.name:<16} {mark:<7} {cell(each.text) if each.text else ''}".rstrip())
+    print("The handshake succeeds." if not found.faults else "The handshake fails:")
+    _tell(found.faults)
+
+
+def _tell(faults: tuple[Fault, ...]) -> None:
+    for each in faults:
+        print(f"  {cell(each.message)}\n    -> {cell(each.mend)}")
+
+
+def _plain(faults: tuple[Fault, ...]) -> list[dict[str, str]]:
+    return [{"code": each.code, "message": each.message, "mend": each.mend} for each in faults]
+
+
+def as_data(found: Any) -> dict[str, Any]:
+    """The data of a certificate for programs: times as text, names as lists."""
+    import attrs
+
+    from meshd.certs.spiffe.svid import utc_text
+
+    plain = {name: list(value) if isinstance(value, tuple) else value for name, value in attrs.asdict(found).items()}
+    return plain | {"not_before": utc_text(found.not_before), "not_after": utc_text(found.not_after)}

@@ -1,0 +1,214 @@
+"""``meshd cert fetch``: gets certificates and tokens from the node agent, and can keep them up to date in files."""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import shlex
+import subprocess
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import attrs
+import trio
+
+from meshd.app.process.runtime import ProcessDependencies, expected_error, open_dependencies
+from meshd.app.process.signals import report_signals
+from meshd.app.proxy.discovery import find_agent
+from meshd.certs import files as certs_files
+from meshd.certs.spiffe.svid import Identity, utc_text
+from meshd.certs.workload_api.messages import WORKLOAD
+from meshd.errors import MeshdError, StartError
+from meshd.net.grpc.calls import ClientCall, ask
+from meshd.net.http.h2.client import connect_h2
+from meshd.net.network import SocketNetwork
+from meshd.net.unix import connect_unix
+from meshd.proxy.agent.client import Unreachable
+from meshd.proxy.agent.settings import NodeAgentSocket
+from meshd.proxy.agent.workload_api import ON_PURPOSE, PATIENT, follow
+
+logger = logging.getLogger(__name__)
+
+UNREACHABLE = 69
+SECONDS = 1.0
+PATIENCE = 30 * SECONDS
+"""Seconds to wait for the first response. The agent may be requesting the certificate at this moment."""
+PAUSE = 5 * SECONDS
+"""Seconds between attempts to connect again to the agent."""
+CERTIFICATE, KEY, ROOTS = "certificate.pem", "key.pem", "roots.pem"
+
+
+@attrs.frozen
+class Files:
+    """Where to store an identity, and the command to run after a change; "" for none."""
+
+    directory: Path
+    then: str = ""
+
+    def write(self, identity: Identity) -> None:
+        """Replace the files, each one atomically. A missing directory is created.
+
+        Raises:
+            StartError: they cannot be written.
+        """
+        try:
+            self.directory.mkdir(mode=0o700, exist_ok=True)
+            # The certificate is written last, because programs watch this file for changes.
+            for name, text in (
+                (ROOTS, identity.bundle_pem),
+                (KEY, identity.key_pem),
+                (CERTIFICATE, identity.chain_pem),
+            ):
+                certs_files.write(self.directory / name, text.encode("ascii"))
+        except OSError as error:
+            raise StartError(f"--write {self.directory}: {(error.strerror or str(error)).lower()}") from error
+        if self.then:
+            self._run()
+
+    def _run(self) -> None:
+        try:
+            done = subprocess.run(shlex.split(self.then), check=False)  # noqa: S603 - whoever runs us has written it
+        except (OSError, ValueError) as error:
+            raise StartError(f"--then {self.then!r} cannot be run: {error}") from error
+        if done.returncode:
+            raise StartError(f"--then {self.then!r} has failed with exit code {done.returncode}", exit_code=1)
+
+
+def agent_of(given: str) -> str:
+    """The agent's socket: the given one, or this machine's default.
+
+    Raises:
+        StartError: there is none (exit code 69).
+    """
+    path = given or find_agent(os.environ)
+    if not path:
+        mend = "run `meshd agent`, or give its socket with --socket or SPIFFE_ENDPOINT_SOCKET"
+        raise StartError(f"no agent runs on this machine for this user: {mend}", exit_code=UNREACHABLE)
+    return path
+
+
+def fetch(path: str, wanted: str = "", files: Files | None = None, *, watch: bool = False) -> list[dict[str, Any]]:
+    """Get the identities of this process, and store one of them in files.
+
+    Args:
+        path: The agent's socket.
+        wanted: The SPIFFE ID to use; "" for all identities, with the first one in the files.
+        files: Where to store it; None for nowhere.
+        watch: Keep running, and write each renewed certificate.
+
+    Raises:
+        StartError: there is no agent (exit code 69), or it has no identity for this process.
+    """
+    rows: list[dict[str, Any]] = []
+
+    def take(found: Sequence[Identity]) -> bool:
+        begun = bool(rows)
+        one = _one(found, wanted)
+        rows[:] = map(_row, (one,) if wanted else found)
+        if files is not None:
+            try:
+                files.write(one)
+            except StartError as error:
+                if not begun:
+                    raise
+                # If one reload fails, later renewals must still be written.
+                logger.warning("meshd: %s; waiting for the next renewal", error)
+        return watch
+
+    if watch:
+        report_signals()
+    _run(partial(_follow, path, take))
+    return rows
+
+
+def fetch_token(path: str, audiences: Sequence[str], wanted: str = "") -> str:
+    """Get a token (JWT-SVID) that proves the identity of this process to these audiences.
+
+    Raises:
+        StartError: as ``fetch``.
+    """
+    tokens: list[str] = []
+
+    async def get() -> None:
+        request = WORKLOAD.JWTSVIDRequest(audience=audiences, spiffe_id=wanted)
+        async with _world() as (world, network), trio.open_nursery() as connection_nursery:
+            connection = await connect_unix(network, path)
+            client = await connect_h2(connection, connection_nursery, timers=world.timers, limits=PATIENT)
+            call = ClientCall(client.open(), "/SpiffeWorkloadAPI/FetchJWTSVID", "localhost", metadata=(ON_PURPOSE,))
+            with trio.fail_after(PATIENCE):
+                answer = WORKLOAD.JWTSVIDResponse.FromString(await ask(call, request.SerializeToString()))
+            tokens.append(answer.svids[0].svid)
+            connection_nursery.cancel_scope.cancel()
+
+    _run(get)
+    return tokens[0]
+
+
+def _run(what: Callable[[], Awaitable[None]]) -> None:
+    try:
+        trio.run(what)
+    except BaseExceptionGroup as group:
+        error = expected_error(group)
+        if error is None:
+            raise
+        raise _explained(error) from None
+    except MeshdError as error:
+        raise _explained(error) from error
+    except trio.TooSlowError as error:
+        raise StartError("the agent of this machine does not respond", exit_code=UNREACHABLE) from error
+
+
+def _explained(error: MeshdError) -> MeshdError:
+    return error if isinstance(error, StartError) else StartError(str(error), exit_code=UNREACHABLE)
+
+
+async def _follow(path: str, take: Callable[[Sequence[Identity]], bool]) -> None:
+    more, trouble = True, None
+    async with _world() as (world, network):
+        lender = NodeAgentSocket(path, partial(connect_unix, network, path), world.timers)
+        with trio.fail_after(PATIENCE) as patience:
+
+            def heard(found: Sequence[Identity]) -> bool:
+                nonlocal more, trouble
+                patience.deadline = math.inf
+                try:
+                    more = take(found)
+                except StartError as error:
+                    # This error is ours, not the agent's.
+                    more, trouble = False, error
+                return more
+
+            while more:
+                try:
+                    await follow(lender, heard)
+                except Unreachable:
+                    # A process that has an identity keeps it while the agent is updated.
+                    if patience.deadline != math.inf:
+                        raise
+                    await trio.sleep(PAUSE)
+    if trouble is not None:
+        raise trouble
+
+
+@asynccontextmanager
+async def _world() -> AsyncIterator[tuple[ProcessDependencies, SocketNetwork]]:
+    async with open_dependencies() as world:
+        assert isinstance(world.network, SocketNetwork)
+        yield world, world.network
+
+
+def _row(identity: Identity) -> dict[str, Any]:
+    """The identity for people and programs, without the private key."""
+    return {"identity": identity.spiffe_id, "expires": utc_text(identity.not_after), "serial": identity.serial}
+
+
+def _one(found: Sequence[Identity], wanted: str) -> Identity:
+    for each in found:
+        if wanted in ("", each.spiffe_id):
+            return each
+    shown = ", ".join(each.spiffe_id for each in found)
+    raise StartError(f"this process does not have the identity {wanted}, but {shown}", exit_code=1)

@@ -1,0 +1,203 @@
+"""The root certificates that ``meshd cert`` verifies against: those of a file, of a mesh on this machine, or of the system."""
+
+from __future__ import annotations
+
+import os
+import ssl
+from collections.abc import Iterator, Mapping
+from itertools import islice
+from pathlib import Path
+
+import attrs
+from cryptography import x509
+
+from meshd.app.state import state_home
+from meshd.certs.spiffe.id import SCHEME
+from meshd.certs.spiffe.svid import Identity
+from meshd.certs.storage import IDENTITY, saved_identity
+from meshd.certs.tls.diagnosis import KnownAuthority
+from meshd.certs.x509.crypto import facts_of, load_certificates
+from meshd.certs.x509.inspection import MOST, CertificateFileContents, read_certificate_file
+from meshd.certs.x509.roots import check_pin_format
+from meshd.control import discovery
+from meshd.control.ca.authority import SIGNING_ROOT
+from meshd.errors import IdentityError, MeshdError, StartError
+from meshd.protocol.messages.proxy import BundleResponse
+
+USAGE = 2
+MOST_PROXIES = 64
+"""State directories to search for CAs that explain an unknown certificate."""
+
+
+@attrs.frozen
+class Trusted:
+    """Trusted root certificates."""
+
+    roots: tuple[x509.Certificate, ...]
+    where: str
+    """Their origin, for messages."""
+    trust_domains: tuple[str, ...] = ()
+    revocations: str = attrs.field(default="", repr=False)
+    foreign: str = attrs.field(default="", repr=False)
+    banned: str = ""
+
+
+def read_certificates(path: Path | str) -> CertificateFileContents:
+    """A file from a flag or argument.
+
+    Raises:
+        StartError: it cannot be read (exit code 2), or has no certificate (1).
+    """
+    try:
+        return read_certificate_file(read_file(path))
+    except OSError as error:
+        raise StartError(f"{path}: {error.strerror}", exit_code=USAGE) from error
+    except IdentityError as error:
+        raise StartError(f"{path}: {error}", exit_code=1) from error
+
+
+def read_file(path: Path | str) -> bytes:
+    """A file, or only its first part if it is not a certificate file.
+
+    Raises:
+        OSError: it cannot be read.
+    """
+    with Path(path).open("rb") as stream:
+        return stream.read(MOST + 1)
+
+
+def trusted(bundle: Path | None, ca_hash: str, shown: tuple[x509.Certificate, ...], *, web: bool = False) -> Trusted:
+    """The roots of a file, or else those of this machine's mesh. With a hash, only the root with this hash.
+
+    Args:
+        bundle: ``--trust-bundle``.
+        ca_hash: ``--ca-hash``.
+        shown: The certificate chain to verify. Its root may be the one with the hash.
+        web: Without a file or hash, also trust the operating system's CAs for web servers.
+
+    Raises:
+        StartError: there are none, or none with this hash (exit code 2).
+    """
+    if bundle is not None:
+        found = Trusted(read_certificates(bundle).certificates, str(bundle))
+    else:
+        own = local_mesh_roots()
+        if web and not ca_hash and (system := _system_roots()):
+            return Trusted((*(own.roots if own else ()), *system), "this machine")
+        if own is None and not ca_hash:
+            raise StartError(
+                "this machine has no mesh with root certificates: give them with --trust-bundle FILE",
+                exit_code=USAGE,
+            )
+        found = own or Trusted((), "")
+    return _pinned(found, ca_hash, shown) if ca_hash else found
+
+
+def _system_roots() -> tuple[x509.Certificate, ...]:
+    """The CAs that the operating system trusts, if it stores them in one file."""
+    places = ssl.get_default_verify_paths()
+    usual = (f"{places.openssl_capath}/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem")
+    # OpenSSL's default file may not exist.
+    for path in (places.cafile or usual[0], *usual):
+        try:
+            return read_certificate_file(read_file(path)).certificates
+        except (OSError, IdentityError):
+            continue
+    return ()
+
+
+def _pinned(found: Trusted, ca_hash: str, shown: tuple[x509.Certificate, ...]) -> Trusted:
+    try:
+        pin = check_pin_format(ca_hash)
+    except IdentityError as error:
+        raise StartError(f"--ca-hash: {error}", exit_code=USAGE) from error
+    named = tuple(each for each in (*found.roots, *shown) if facts_of(each).pin == pin)
+    if not named:
+        raise StartError(
+            "no certificate here has the hash of --ca-hash: give the root certificate itself with --trust-bundle FILE",
+            exit_code=USAGE,
+        )
+    return attrs.evolve(found, roots=named[:1])
+
+
+def local_mesh_roots() -> Trusted | None:
+    """The roots of this machine's running control plane, or else those in its state directory."""
+    running = discovery.find(discovery.runtime_directory(os.environ))
+    if running is not None:
+        # This import takes half a second, and only this function needs it.
+        from meshd.cli.clients import control
+
+        where = f"the control plane at {running.url}"
+        try:
+            (answer,) = control.ask(control.api(running), BundleResponse, "bundle")
+        except MeshdError:
+            return Trusted(tuple(load_certificates(running.bundle)), where, (running.trust_domain,))
+        return Trusted(
+            tuple(load_certificates(answer.bundle)),
+            where,
+            (answer.trust_domain,),
+            answer.revocations,
+            answer.foreign,
+            answer.banned,
+        )
+    state = state_home(os.environ) / "control"
+    roots = tuple(_roots_of(state))
+    return Trusted(roots, f"the control plane in {state}") if roots else None
+
+
+def proxy_trusted_roots(identity: Identity) -> Trusted:
+    """The roots of a proxy.
+
+    A proxy does not store bans, so they come from a control plane on this machine, if there is one.
+    """
+    roots = tuple(load_certificates(identity.bundle_pem))
+    domain = identity.spiffe_id.removeprefix(SCHEME).partition("/")[0]
+    beside = (identity.crl_pem, identity.foreign_pem, identity.banned)
+    own = local_mesh_roots()
+    if own is not None and own.roots[0] in roots:
+        beside = (own.revocations, own.foreign, own.banned)
+    return Trusted(roots, "the proxy", (domain,), *beside)
+
+
+def _roots_of(state: Path) -> Iterator[x509.Certificate]:
+    """All trusted roots of a control plane. The one that signs comes first."""
+    for path in (state / SIGNING_ROOT, *sorted((state / "roots").glob("*.pem"))):
+        try:
+            yield from read_certificate_file(read_file(path)).certificates
+        except (OSError, IdentityError):
+            continue
+
+
+def proxies(environ: Mapping[str, str]) -> Iterator[tuple[Path, Identity]]:
+    """This user's proxies with a certificate. The one with the newest certificate comes first."""
+    found = [path for kind in ("sidecar", "gateway") for path in (state_home(environ) / kind).glob(f"*/{IDENTITY}")]
+    for path in islice(sorted(found, key=_changed, reverse=True), MOST_PROXIES):
+        try:
+            identity = saved_identity(path.parent)
+        except OSError:
+            continue
+        if identity is not None:
+            yield path.parent, identity
+
+
+def _changed(path: Path) -> float:
+    try:
+        return path.stat().st_mtime
+    except OSError:
+        return 0.0
+
+
+def known_authorities(environ: Mapping[str, str]) -> tuple[KnownAuthority, ...]:
+    """Roots that this user's programs know. One of them may have signed an unknown certificate."""
+    found: dict[bytes, KnownAuthority] = {}
+
+    def note(where: str, certificates: list[x509.Certificate]) -> None:
+        for each in certificates:
+            found.setdefault(each.signature, KnownAuthority(where, each))
+
+    running = discovery.find(discovery.runtime_directory(environ))
+    for state in dict.fromkeys([state_home(environ) / "control", *([Path(running.state)] if running else [])]):
+        note(f"the control plane in {state}", list(_roots_of(state)))
+    for path, identity in proxies(environ):
+        note(f"the mesh of {path}", load_certificates(identity.bundle_pem) + load_certificates(identity.chain_pem)[1:])
+    return tuple(found.values())

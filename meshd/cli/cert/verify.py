@@ -1,0 +1,322 @@
+"""``meshd cert show|verify|explain``: certificates of files and servers, and the reasons of failed handshakes."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+import warnings
+from collections.abc import Awaitable, Callable, Iterator
+from pathlib import Path
+from typing import TypeVar
+from urllib.parse import urlsplit
+
+import attrs
+import trio
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.utils import CryptographyDeprecationWarning
+
+from meshd.app.pem import read_pem
+from meshd.app.process.runtime import expected_error, open_dependencies
+from meshd.certs.spiffe.federation import read_federated_roots
+from meshd.certs.spiffe.id import SCHEME
+from meshd.certs.spiffe.svid import Identity
+from meshd.certs.storage import saved_identity
+from meshd.certs.tls.contexts import Credential, TlsSettings, mesh_context
+from meshd.certs.tls.diagnosis import Attempt, Diagnosis, ExpectedCertificate, Fault, diagnose, faults_of
+from meshd.certs.tls.peers import verify_spiffe
+from meshd.certs.tls.probe import PATIENCE, attempt
+from meshd.certs.x509.crypto import load_certificates, load_der, spki
+from meshd.certs.x509.inspection import CertificateFileContents, Description, describe_one, read_certificate_file
+from meshd.cli.cert.roots import (
+    USAGE,
+    Trusted,
+    known_authorities,
+    proxies,
+    proxy_trusted_roots,
+    read_certificates,
+    trusted,
+)
+from meshd.errors import ConfigError, ConnectionLost, IdentityError, MeshdError, ProtocolError, StartError
+from meshd.net.address import Address, is_ip_literal
+from meshd.net.clients.dialer import Dialer
+from meshd.net.tls.connection import wrap_client
+
+T = TypeVar("T")
+
+STDIN = "-"
+NO_SUCH_PROTOCOL = 120
+"""The TLS alert of a server that supports none of the offered protocols (RFC 7301, section 3.2)."""
+NO_CERTIFICATE = (
+    "this directory has no certificate of a proxy. The node agent does not store the certificates of programs in files: "
+    "create files with `meshd cert fetch --write DIR`, and use them with --cert and --key"
+)
+CONNECT = 5.0
+"""Seconds for each address of a server."""
+
+
+@attrs.frozen(kw_only=True)
+class CertificateRequirements:
+    """The requirements for a certificate, from the flags."""
+
+    bundle: Path | None = None
+    ca_hash: str = ""
+    spiffe_id: str = ""
+    host: str = ""
+
+
+@attrs.frozen(kw_only=True)
+class TlsClientOptions:
+    """The client identity and the options for a connection to a server."""
+
+    state: Path | None = None
+    """The state directory of the proxy whose certificate is used."""
+    certificate: Path | None = None
+    key: Path | None = None
+    server_name: str = ""
+    alpn: tuple[str, ...] = ()
+    """The protocols to offer (ALPN). Empty: those that a sidecar offers."""
+
+
+@attrs.frozen
+class VerificationResult:
+    """A certificate and its problems."""
+
+    leaf: Description
+    faults: tuple[Fault, ...]
+    where: str
+    """The origin of the roots that were used."""
+
+
+@contextlib.contextmanager
+def suppress_serial_number_warnings() -> Iterator[None]:
+    """Old CAs have serial numbers that are no longer allowed. The library's warning about them does not help the user."""
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", CryptographyDeprecationWarning)
+        yield
+
+
+@suppress_serial_number_warnings()
+def show(target: str, server_name: str) -> tuple[list[Description], tuple[str, ...]]:
+    """The certificates of a file, a server or standard input, and problems of the file.
+
+    Raises:
+        StartError: there are none.
+    """
+    found = _certificates(target, server_name)
+    return [describe_one(each) for each in found.certificates], (*found.notes, *_of_keys(found))
+
+
+@suppress_serial_number_warnings()
+def verify(target: str, server_name: str, asked: CertificateRequirements) -> VerificationResult:
+    """Verify a certificate with root certificates.
+
+    Raises:
+        StartError: there is no certificate, or there are no roots.
+    """
+    found = _certificates(target, server_name)
+    belief = trusted(asked.bundle, asked.ca_hash, found.certificates, web=bool(asked.host))
+    faults = [*faults_of(found.certificates, _expected(asked, belief))]
+    faults += [Fault("other-key", text, "give --cert and --key of the same pair") for text in _of_keys(found)]
+    return VerificationResult(describe_one(found.certificates[0]), tuple(faults), belief.where)
+
+
+@suppress_serial_number_warnings()
+def explain(target: str, asked: CertificateRequirements, calling: TlsClientOptions) -> tuple[Diagnosis, str]:
+    """Try a handshake as a sidecar does, and return the client identity that was used ("" for none).
+
+    Raises:
+        StartError: the handshake cannot be tried.
+    """
+    at = server_of(target)
+    if at is None:
+        raise StartError(f"{target!r} is not a server: expected HOST:PORT, as in reviews:15006", exit_code=USAGE)
+    calling = _as_a_sidecar(calling)
+    identity = _identity(calling)
+    ours = tuple(load_certificates(identity.chain_pem)) if identity else ()
+    if identity is not None and identity.bundle_pem and not (asked.bundle or asked.ca_hash or asked.host):
+        belief = proxy_trusted_roots(identity)
+    else:
+        belief = trusted(asked.bundle, asked.ca_hash, (), web=bool(asked.host))
+    expected = attrs.evolve(_expected(asked, belief), purpose="server")
+    credential = Credential(identity.chain_pem, identity.key_pem) if identity else None
+    tried = _run(_attempt, at, calling, credential, PATIENCE)
+    found = diagnose(tried, expected, ours=ours, alpn=calling.alpn)
+    if not found.faults and identity is not None and not asked.host:
+        believing = attrs.evolve(
+            identity, bundle_pem=_pem(belief.roots), foreign_pem=belief.foreign, banned=belief.banned
+        )
+        found = _truly(found, at, believing, expected, calling)
+    return found, identity.spiffe_id if identity else ""
+
+
+def _as_a_sidecar(calling: TlsClientOptions) -> TlsClientOptions:
+    """The protocols that a sidecar offers. A sidecar that also accepts plain text forwards other TLS to its application."""
+    if calling.alpn:
+        return calling
+    from meshd.proxy.upstream.pool import ISTIO_HTTP1
+
+    return attrs.evolve(calling, alpn=ISTIO_HTTP1)
+
+
+def _truly(
+    found: Diagnosis, at: Address, identity: Identity, expected: ExpectedCertificate, calling: TlsClientOptions
+) -> Diagnosis:
+    """The single checks may miss a problem that the handshake finds."""
+    why = _run(_shake_hands, at, identity, expected, calling)
+    if not why:
+        return found
+    return attrs.evolve(found, faults=(Fault("refused", why, "see the log of the server's proxy, too"),))
+
+
+def now() -> float:
+    """Seconds since the epoch. A one-shot command reads the clock itself."""
+    return time.time()  # noqa: TID251
+
+
+def _expected(asked: CertificateRequirements, belief: Trusted) -> ExpectedCertificate:
+    return ExpectedCertificate(
+        now=now(),
+        roots=belief.roots,
+        trust_domains=belief.trust_domains,
+        spiffe_id=asked.spiffe_id,
+        host=asked.host,
+        revocations=belief.revocations,
+        foreign=belief.foreign,
+        banned=belief.banned,
+        known=known_authorities(os.environ),
+    )
+
+
+def _certificates(target: str, server_name: str) -> CertificateFileContents:
+    if target == STDIN:
+        from meshd.cli.files.input import standard_input
+
+        try:
+            return read_certificate_file(standard_input())
+        except IdentityError as error:
+            raise StartError(f"standard input: {error}", exit_code=1) from error
+    path = Path(target)
+    at = None if path.exists() else server_of(target)
+    if at is None:
+        return read_certificates(_file_in(path))
+    plain = TlsClientOptions(server_name=server_name)
+    tried = _run(_attempt, at, _as_a_sidecar(plain), None, 0.0)
+    if tried.alert == NO_SUCH_PROTOCOL:
+        tried = _run(_attempt, at, plain, None, 0.0)
+    if not tried.chain:
+        why = diagnose(tried, ExpectedCertificate(now=0, roots=())).faults[0]
+        raise StartError(f"{at} shows no certificate: {why.message}; {why.mend}", exit_code=1)
+    try:
+        return CertificateFileContents(tuple(load_der(each) for each in tried.chain))
+    except IdentityError as error:
+        raise StartError(f"{at}: {error}", exit_code=1) from error
+
+
+def _file_in(path: Path) -> Path:
+    """The certificate in a proxy's state directory, if the argument is such a directory."""
+    if not path.is_dir():
+        return path
+    found = path / "identity.json"
+    if not found.exists():
+        raise StartError(f"{path} is a directory without the certificate of a proxy: name a file", exit_code=USAGE)
+    return found
+
+
+def server_of(text: str) -> Address | None:
+    """Parse ``HOST:PORT`` or a URL. None for other texts."""
+    if "://" in text:
+        parts = urlsplit(text)
+        return Address(parts.hostname, parts.port or 443) if parts.hostname else None
+    try:
+        found = Address.parse(text, default_host="127.0.0.1")
+    except ConfigError:
+        return None
+    return found if ":" in text and found.port else None
+
+
+def _of_keys(found: CertificateFileContents) -> Iterator[str]:
+    """A private key in the same file must match the certificate."""
+    own = {spki(each) for each in found.certificates}
+    if found.public_keys and not own & set(found.public_keys):
+        yield "the private key in this file belongs to another certificate"
+
+
+def _identity(calling: TlsClientOptions) -> Identity | None:
+    """The client certificate: from files, from a state directory, or of this user's last proxy; None without one."""
+    if calling.certificate is not None:
+        return _from_files(calling.certificate, calling.key or calling.certificate)
+    if calling.state is None:
+        return next((identity for _, identity in proxies(os.environ)), None)
+    try:
+        identity = saved_identity(calling.state)
+    except OSError as error:
+        raise StartError(f"--state {calling.state}: {error.strerror}", exit_code=USAGE) from error
+    if identity is None:
+        raise StartError(f"--state {calling.state}: {NO_CERTIFICATE}", exit_code=USAGE)
+    return identity
+
+
+def _from_files(certificate: Path, key: Path) -> Identity:
+    found = read_certificates(certificate)
+    try:
+        text = read_pem(key)
+    except OSError as error:
+        raise StartError(f"--key {key}: {error.strerror}", exit_code=USAGE) from error
+    leaf = describe_one(found.certificates[0])
+    pem = _pem(found.certificates)
+    return Identity(leaf.spiffe_id, pem, text, "", leaf.not_before, leaf.not_after, leaf.serial)
+
+
+def _pem(certificates: tuple[x509.Certificate, ...]) -> str:
+    return "".join(each.public_bytes(serialization.Encoding.PEM).decode() for each in certificates)
+
+
+async def _attempt(at: Address, calling: TlsClientOptions, credential: Credential | None, patience: float) -> Attempt:
+    async with open_dependencies() as world:
+        try:
+            connection = await Dialer(world.network, world.resolver, CONNECT).connect(at.host, at.port)
+        except MeshdError as error:
+            return Attempt(unreachable=str(error))
+        name = calling.server_name or ("" if is_ip_literal(at.host) else at.host)
+        return await attempt(connection, server_name=name, alpn=calling.alpn, credential=credential, patience=patience)
+
+
+async def _shake_hands(
+    at: Address, identity: Identity, expected: ExpectedCertificate, calling: TlsClientOptions
+) -> str:
+    """Verify as a sidecar does. Returns the reason of a failure, or ""."""
+    ids = (expected.spiffe_id,) if expected.spiffe_id else ()
+    own = expected.trust_domains or (identity.spiffe_id.removeprefix(SCHEME).partition("/")[0],)
+    domains = (*own, *read_federated_roots(identity.foreign_pem))
+    async with open_dependencies() as world:
+        try:
+            context = mesh_context(identity, TlsSettings(calling.alpn), server=False, wall_clock=world.wall_clock)
+            connection = await Dialer(world.network, world.resolver, CONNECT).connect(at.host, at.port)
+            with trio.fail_after(CONNECT):
+                secured = await wrap_client(
+                    connection,
+                    context,
+                    server_hostname=calling.server_name or at.host,
+                    verify=verify_spiffe(ids=ids, trust_domains=domains),
+                )
+            secured.close()
+        except (IdentityError, ProtocolError, ConnectionLost, trio.TooSlowError) as error:
+            return str(error) or "the server did not respond in time"
+    return ""
+
+
+def _run(function: Callable[..., Awaitable[T]], *arguments: object) -> T:
+    """Run an asynchronous function.
+
+    Raises:
+        StartError: it cannot be done with these arguments (exit code 2).
+    """
+    try:
+        return trio.run(function, *arguments)
+    except BaseExceptionGroup as group:
+        expected = expected_error(group)
+        if expected is None:
+            raise
+        raise StartError(str(expected), exit_code=USAGE) from None

@@ -1,0 +1,57 @@
+"""Judges the certificates that a proxy of this machine serves to clients, from its admin interface. Pure.
+
+`meshd check` uses this for proxies without a control plane. The control plane judges those of its own proxies.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from meshd.certs.tls.served import ServedCertificate
+from meshd.control.api.served_certs import NamedCertificate, name_of_file, status_of_certificate
+from meshd.protocol.messages.proxy import CertificateStatus
+from meshd.protocol.snapshot.root import ACME_CERTIFICATE, FILE_CERTIFICATE
+
+
+def certificates_of_proxy(page: bytes, proxy: str, namespace: str, now: float) -> Iterator[CertificateStatus]:
+    """The state of each certificate, except that of the workload.
+
+    Args:
+        page: The page ``/certs`` of the admin interface.
+        proxy: The name of the proxy for operators.
+        namespace: Its namespace.
+        now: Seconds since the epoch.
+    """
+    try:
+        rows = json.loads(page)["certificates"]
+    except (ValueError, KeyError, TypeError):
+        # An Envoy and older releases have other pages.
+        return
+    for row in rows if isinstance(rows, list) else ():
+        # Automatic certificates have their own page.
+        if (
+            isinstance(row, dict)
+            and isinstance(row.get("secret"), str)
+            and not row["secret"].startswith(ACME_CERTIFICATE)
+        ):
+            yield _status(row, proxy, namespace, now)
+
+
+def _status(row: Mapping[str, Any], proxy: str, namespace: str, now: float) -> CertificateStatus:
+    name = _shown_name(row["secret"], proxy, namespace)
+    if "error" in row:
+        return CertificateStatus(name, "error", (proxy,), problem=str(row["error"]))
+    certificate = ServedCertificate(chain=str(row.get("chain_pem", "")))
+    return status_of_certificate(NamedCertificate(name, certificate, str(row.get("problem") or "")), (proxy,), now)
+
+
+def _shown_name(secret: str, proxy: str, namespace: str) -> str:
+    if secret.startswith(FILE_CERTIFICATE):
+        return name_of_file(secret, proxy)
+    # This module loads the configuration language, and most proxies of a machine serve no Secrets.
+    from meshd.config.model.secrets import place_of
+
+    place = place_of(secret, namespace)
+    return f"Secret {'/'.join(place) if place else secret}"

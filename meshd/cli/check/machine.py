@@ -1,0 +1,385 @@
+"""The checks of ``meshd check`` for one machine: its proxies, its identities, and its links to control planes. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Container, Iterator, Mapping, Sequence
+from typing import Any, Final
+
+import attrs
+
+from meshd.app.proxy.health import UNPROVED
+from meshd.certs.renewal import Freshness
+from meshd.certs.spiffe.svid import Identity, utc_text
+from meshd.certs.x509.parser import certificates_of
+from meshd.control.ca.signing.expiry import expired
+from meshd.protocol.messages.health import (
+    CONTROL,
+    ENOUGH,
+    ERROR,
+    HERE,
+    OK,
+    TRAFFIC,
+    WARNING,
+    HealthResponse,
+    Line,
+    RecentRequests,
+    counted,
+    duration,
+    first,
+    report,
+)
+from meshd.protocol.messages.proxy import START_PERIOD, CertificateStatus
+
+CLOCK_TOLERANCE: Final = 60.0
+"""Seconds. Short certificates begin only two minutes before they are issued."""
+
+JOIN_AGAIN: Final = (
+    "run `meshd token create` on the control plane's machine, here the `meshd join` that it prints, and restart the"
+    " proxies; in Kubernetes, delete the pod"
+)
+SET_CLOCK: Final = "correct the clocks of the machines, for example with `sudo timedatectl set-ntp true`"
+REACH: Final = "check whether the control plane runs, its address, and whether a firewall blocks the connection"
+CURES: Final = (
+    (
+        ("is banned",),
+        "`meshd cert banned` on the control plane's machine shows the ban, and `meshd cert unban` ends it",
+    ),
+    (("not yet valid", "not valid at this time", "is not valid before"), SET_CLOCK),
+    (("this proxy's certificate expired", "nor a join token"), JOIN_AGAIN),
+    (("has expired",), f"{SET_CLOCK}; if they are right, run `meshd check` on the control plane's machine"),
+    (("does not accept the certificate", "refused the TLS handshake", "another mesh"), JOIN_AGAIN),
+    (
+        ("did not prove its identity", "is not the control plane of this mesh"),
+        f"check the address; if the mesh or its root is new, {JOIN_AGAIN}",
+    ),
+    (("cannot be written", "shared state"), "run `meshd check` on the control plane's machine"),
+    (("the node agent",), "start the node agent of this machine, and read its log"),
+)
+"""Words in the error of a request to a control plane, and the solution. The first match counts."""
+
+
+@attrs.frozen
+class Found:
+    """A finding, as the control plane returns it."""
+
+    code: str
+    level: str
+    """``Error``, ``Warning`` or ``Info``."""
+    message: str
+    origin: str = ""
+    """The resource."""
+    reference: str = ""
+    """The file and line."""
+    documentation_url: str = attrs.field(default="", alias="documentationUrl")
+
+
+@attrs.frozen
+class AgentState:
+    """The part of a proxy's ``AgentStatus`` that is checked."""
+
+    node: str = ""
+    control_planes: tuple[str, ...] = ()
+    problem: str = ""
+    certificate: str = Freshness.FRESH
+    renewal_problem: str = ""
+    refused_reason: str = ""
+    state: str = ""
+    state_problem: str = ""
+
+
+@attrs.frozen
+class ProxyStatus:
+    """The page ``/status`` of a proxy. The defaults are for releases without it."""
+
+    uptime: float = START_PERIOD
+    was_ready: bool = True
+    agent: AgentState | None = None
+
+
+@attrs.frozen
+class LocalProxy:
+    """A proxy of this user on this machine."""
+
+    name: str
+    node: str
+    """Its name in `meshd proxy-status`."""
+    unready: str = ""
+    status: ProxyStatus = ProxyStatus()
+    findings: tuple[Found, ...] | None = None
+    """About its configuration files; None if it is meant to have a control plane."""
+    application: str = ""
+    """The problem of its application."""
+    identity: str = ""
+    roots: str = ""
+    served: tuple[CertificateStatus, ...] = ()
+    requests: tuple[Mapping[str, Any], ...] = ()
+    """Its recorded requests, the newest first."""
+
+    @property
+    def agent(self) -> AgentState | None:
+        """Its link to a control plane."""
+        return self.status.agent
+
+    @property
+    def is_new(self) -> bool:
+        """Whether it is in its start period."""
+        return self.status.uptime < START_PERIOD
+
+    @property
+    def is_starting(self) -> bool:
+        """Whether it is new, and waits for its first configuration without a known problem."""
+        failed = self.agent is not None and (self.agent.problem or self.agent.refused_reason)
+        return bool(self.unready) and self.is_new and not self.status.was_ready and not failed
+
+
+@attrs.frozen
+class Link:
+    """A control plane, and why this machine cannot use it."""
+
+    address: str
+    problem: str = ""
+
+
+@attrs.frozen
+class Membership:
+    """An identity of this machine, and the control plane's response to it."""
+
+    identity: Identity
+    addresses: tuple[str, ...]
+    directory: str = ""
+    """Where it is stored; "" if a running proxy has it."""
+    node: str = ""
+    problem: str = ""
+    health: HealthResponse | None = None
+    clock_offset: float = 0.0
+
+    @property
+    def key(self) -> tuple[str, tuple[str, ...]]:
+        """Equal for all certificates of one identity in one mesh."""
+        return self.identity.spiffe_id, tuple(sorted(self.addresses))
+
+
+@attrs.frozen
+class Machine:
+    """The state of this machine."""
+
+    proxies: tuple[LocalProxy, ...] = ()
+    hanging: tuple[int, ...] = ()
+    """The IDs of the processes that do not respond."""
+    unseen: int = 0
+    """The number of proxies without an admin interface."""
+    agent: str = ""
+    """The socket of the node agent."""
+    agent_problem: str = ""
+    host: str = ""
+    """The part that all names of this machine's proxies have."""
+    links: tuple[Link, ...] = ()
+    members: tuple[Membership, ...] = ()
+
+    @property
+    def needs_no_control_plane(self) -> bool:
+        """Whether its programs use files, or the control plane of another machine."""
+        mine = [each.findings is not None or each.agent is not None for each in self.proxies]
+        return bool(self.links) or (all(mine) if mine else bool(self.agent))
+
+    @property
+    def is_changing(self) -> bool:
+        """Whether a problem may end within seconds: a start, or a link that has just returned."""
+        reachable = any(not link.problem for link in self.links)
+        return any(
+            each.is_starting or (each.is_new and each.application) or (reachable and each.agent and each.agent.problem)
+            for each in self.proxies
+        )
+
+
+def cure_of(problem: str) -> str:
+    """Return the solution for the error of a request to a control plane."""
+    return next((cure for words, cure in CURES if any(each in problem for each in words)), REACH)
+
+
+def check_findings(findings: Sequence[Found], part: str = CONTROL) -> Line:
+    """Check the findings about the configuration."""
+    for level, state in (("Error", ERROR), ("Warning", WARNING)):
+        found = [
+            ": ".join(filter(None, (each.origin or each.reference, each.message)))
+            for each in findings
+            if each.level == level
+        ]
+        if found:
+            text = f"the configuration has {counted(len(found), level.lower())}"
+            return Line(part, state, text, first(found), "`meshd analyze` shows the places and how to fix them")
+    return Line(part, OK, "the configuration has no errors")
+
+
+def check_clock(offset: float) -> Iterator[Line]:
+    """Compare the clocks. ``offset``: the seconds by which this machine is ahead of the control plane."""
+    if abs(offset) > CLOCK_TOLERANCE:
+        text = (
+            f"the clock is {duration(abs(offset))} {'ahead of' if offset > 0 else 'behind'} that of the control plane"
+        )
+        yield Line(HERE, WARNING, text, mend=SET_CLOCK)
+
+
+def check_links(machine: Machine, now: float) -> Iterator[Line]:
+    """Check the control planes of a machine that has joined their mesh, and repeat the problems that they report."""
+    working = [link for link in machine.links if not link.problem]
+    for link in working:
+        yield Line(CONTROL, OK, f"the control plane at https://{link.address} answers")
+    for link in machine.links:
+        if not link.problem:
+            continue
+        # A control plane without a valid certificate closes the connection.
+        refused = "has expired" in link.problem or "during the TLS handshake" in link.problem
+        if refused and any(_ca_has_expired(each.identity, now) for each in machine.members):
+            yield attrs.evolve(expired("a CA certificate of the mesh", ""), details=(link.problem,))
+        else:
+            text = f"this machine cannot use {'one of its control planes' if working else 'its control plane'}"
+            yield Line(CONTROL, WARNING if working else ERROR, text, (link.problem,), cure_of(link.problem))
+    for line in dict.fromkeys(_reported(machine, CONTROL)):
+        yield attrs.evolve(line, mend=f"for the operator of the control plane: {line.mend}")
+
+
+def _reported(machine: Machine, part: str) -> Iterator[Line]:
+    return (line for each in machine.members if each.health for line in each.health.lines if line.part == part)
+
+
+def reported_requests(machine: Machine) -> tuple[Line, ...]:
+    """Return the control plane's lines about the requests of this machine's identities."""
+    lines = tuple(dict.fromkeys(_reported(machine, TRAFFIC)))
+    return tuple(line for line in lines if line.state != OK) or lines[:1]
+
+
+def _ca_has_expired(identity: Identity, now: float) -> bool:
+    above = [*certificates_of(identity.chain_pem)[1:2], *certificates_of(identity.bundle_pem)[:1]]
+    return any(fields.not_after <= now for _, fields in above)
+
+
+def check_identities(machine: Machine, now: float) -> Iterator[Line]:
+    """Check whether proxies can start on this machine, and whether some of them have stopped."""
+    for each in machine.members:
+        identity = each.identity
+        if each.problem:
+            text = f"the control plane does not accept {identity.spiffe_id}"
+            yield Line(HERE, ERROR, text, (each.problem,), cure_of(each.problem))
+        elif (
+            each.directory
+            and identity.not_after <= now
+            and not any(identity.spiffe_id == proxy.identity for proxy in machine.proxies)
+        ):
+            text = f"the certificate of {identity.spiffe_id} expired at {utc_text(identity.not_after)}"
+            unused = f"; if it is no longer needed, remove {each.directory}"
+            yield Line(HERE, WARNING if machine.proxies else ERROR, text, mend=JOIN_AGAIN + unused)
+    running = {each.agent.node for each in machine.proxies if each.agent is not None}
+    silent = {name for each in machine.members if each.health for name in each.health.silent}
+    stopped = sorted(name for name in silent - running if machine.host in name)
+    mend = "start them again, or run `meshd forget NAME` on the control plane's machine"
+    yield from report(HERE, ERROR, "some proxies of this machine have crashed or lost their link", stopped, mend)
+    yield from check_clock(max((each.clock_offset for each in machine.members), key=abs, default=0.0))
+    if machine.members and not (machine.proxies or machine.hanging or machine.unseen or machine.agent):
+        mend = "start one with `meshd sidecar --upstream :8080`, or start its systemd unit"
+        yield Line(HERE, WARNING, "this machine has joined the mesh, but no proxy of yours runs", mend=mend)
+
+
+def check_proxy_readiness(reasons: Mapping[str, str]) -> Line:
+    """Check whether this user's proxies on this machine accept traffic. ``reasons``: why not, by name; "" if they do."""
+    wrong = [f"{name}: {why}" for name, why in reasons.items() if why]
+    if wrong:
+        text = f"{len(wrong)} of {counted(len(reasons), 'proxy', 'proxies')} of yours do not accept traffic"
+        return Line(HERE, ERROR, text, first(wrong), "read their logs; `meshd bug-report` collects them")
+    return Line(HERE, OK, f"{counted(len(reasons), 'proxy', 'proxies')} of yours, ready for traffic")
+
+
+def check_local_proxies(machine: Machine, known: Container[str], *, reachable: bool) -> Iterator[Line]:
+    """Check the programs of this machine.
+
+    Args:
+        machine: Their state.
+        known: The proxies that the control plane has already reported about.
+        reachable: False if another line says that the control plane cannot be used.
+    """
+    if starting := [each.name for each in machine.proxies if each.is_starting]:
+        yield Line(HERE, OK, f"{counted(len(starting), 'proxy', 'proxies')} of yours, still starting", first(starting))
+    proxies = [each for each in machine.proxies if not each.is_starting]
+    twins = Counter(each.name for each in proxies)
+    reasons = {each.name if twins[each.name] == 1 else f"{each.name} ({each.node})": each.unready for each in proxies}
+    reasons |= {f"process {pid}": "it does not respond: it hangs, or was stopped" for pid in machine.hanging}
+    if reasons:
+        yield check_proxy_readiness(reasons)
+    if machine.unseen:
+        yield Line(HERE, OK, f"{counted(machine.unseen, 'proxy', 'proxies')} with --admin off, not checked here")
+    problems: dict[tuple[str, str], list[str]] = {}
+    for proxy in proxies:
+        for text, detail, mend in _problems(proxy, reported=proxy.node in known, reachable=reachable):
+            problems.setdefault((text, mend), []).append(f"{proxy.name}: {detail}")
+    for (text, mend), details in problems.items():
+        yield Line(HERE, ERROR, f"{len(details)} of {len(proxies)} {text}", first(details), mend)
+    if findings := tuple(dict.fromkeys(finding for each in proxies for finding in each.findings or ())):
+        yield check_findings(findings, HERE)
+    if machine.agent_problem:
+        mend = "start it again; if it is no longer needed, remove its socket"
+        yield Line(HERE, ERROR, "the node agent does not run", (machine.agent_problem,), mend)
+    elif machine.agent:
+        yield Line(HERE, OK, f"the node agent listens at {machine.agent}")
+
+
+def _problems(proxy: LocalProxy, *, reported: bool, reachable: bool) -> Iterator[tuple[str, str, str]]:
+    """Yield the text, the reason and the solution for each problem of one proxy."""
+    agent = proxy.agent or AgentState()
+    if agent.certificate == Freshness.EXPIRED:
+        why = agent.renewal_problem or "it was not renewed"
+        yield "have an expired mesh certificate", why, f"if the clock is right, {JOIN_AGAIN}"
+    elif agent.certificate == Freshness.NOT_YET:
+        yield "have a mesh certificate that is not valid yet", "the clock is behind", SET_CLOCK
+    elif agent.problem and reachable:
+        yield "have no working link to the control plane", agent.problem, cure_of(agent.problem)
+    if reported:
+        return
+    if agent.certificate == Freshness.ALARM:
+        why = agent.renewal_problem or "the node agent provides no new one"
+        yield "cannot renew their mesh certificate, which expires soon", why, cure_of(why)
+    if agent.refused_reason:
+        yield "could not apply their configuration", agent.refused_reason, "correct the errors in their reasons"
+    if agent.state_problem:
+        yield (
+            "cannot write their state directory",
+            agent.state_problem,
+            "free space on its disk, or correct its permissions",
+        )
+    if proxy.application and not (proxy.is_new and proxy.application == UNPROVED):
+        yield (
+            "have an unhealthy service",
+            proxy.application,
+            "start the application, or correct --upstream or its probe",
+        )
+
+
+def recorded_requests(proxies: Sequence[LocalProxy]) -> tuple[RecentRequests, ...]:
+    """Count the last requests that each proxy has recorded, by their target."""
+    found = []
+    for proxy in proxies:
+        numbers = [each["number"] for each in proxy.requests]
+        if not numbers or max(numbers) - min(numbers) >= len(numbers):
+            # A busy proxy records a larger share of its failures than of its other requests.
+            continue
+        targets: dict[str, list[Mapping[str, Any]]] = {}
+        for each in proxy.requests:
+            direction, _, host = each["cluster"].rpartition("|")
+            if each["direction"].lower() == "inbound" and direction:
+                targets.setdefault(f"the application of {proxy.name}", []).append(each)
+            elif direction and host:
+                targets.setdefault(f"{host} (from {proxy.name})", []).append(each)
+        for target, records in sorted(targets.items()):
+            failures = [why for each in records[:ENOUGH] if (why := _failure(each))]
+            found.append(RecentRequests(target, len(records[:ENOUGH]), len(failures), failures[0] if failures else ""))
+    return tuple(found)
+
+
+def _failure(record: Mapping[str, Any]) -> str:
+    if record["method"]:
+        failed = record["status"] >= 500
+    else:
+        failed = not {"UF", "UH", "UO", "NC", "URX"}.isdisjoint(record["flags"])
+    return (
+        (record["reason"] or record["failure"] or f"the response had the status {record['status']}") if failed else ""
+    )

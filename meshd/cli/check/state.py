@@ -1,0 +1,224 @@
+"""Collects what ``meshd check`` can see on one machine: its proxies, its identities, and its links to control planes."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Final, TypeVar
+
+import attrs
+import trio
+
+from meshd.app.hot_restart.protocol import connect_running_processes
+from meshd.app.process.runtime import ProcessDependencies, open_dependencies
+from meshd.app.proxy.discovery import find_agent
+from meshd.app.state import JOINED, node_name, read_control, state_home
+from meshd.certs.spiffe.id import SpiffeId
+from meshd.certs.spiffe.svid import Identity
+from meshd.certs.storage import saved_identity
+from meshd.certs.tls.contexts import Credential
+from meshd.cli.cert.acme import PAGE, statuses_of_page
+from meshd.cli.check.certs import certificates_of_proxy
+from meshd.cli.check.machine import Found, Link, LocalProxy, Machine, Membership, ProxyStatus
+from meshd.cli.clients.control import hot_restart_directory
+from meshd.cli.clients.proxy import Proxy, client_of, fetch_recorded_requests, find
+from meshd.errors import StartError
+from meshd.net.clients import ClientContext, Limits, Service, ServiceClient, ServiceError, Trust
+from meshd.protocol.messages.health import ENOUGH, RECENT, HealthResponse
+from meshd.protocol.messages.proxy import CONTROL_PATH, NODE_HEADER
+
+LIMITS: Final = Limits(connect=4.0, answer=8.0, total=8.0, tries=1)
+"""Seconds. Nagios waits 10 seconds for a plugin, and a control plane may wait 3 seconds for Vault."""
+T = TypeVar("T")
+R = TypeVar("R")
+
+
+@attrs.frozen
+class _Application:
+    trouble: str = ""
+
+
+@attrs.frozen
+class _OwnCertificate:
+    spiffe_id: str = ""
+    bundle_pem: str = ""
+
+
+@attrs.frozen
+class _Certificates:
+    certificates: tuple[_OwnCertificate, ...] = ()
+
+
+async def look_at_machine(now: float, *, links: bool) -> Machine:
+    """Ask all proxies of this user. ``links``: also ask the control planes, with the identities of this machine."""
+    hanging: list[int] = []
+    directory = hot_restart_directory(os.environ)
+    async with open_dependencies() as world:
+        try:
+            found = await find((), directory, hanging.append)
+        except StartError:
+            found = ()
+        proxies = await _each(found, lambda proxy: _ask_proxy(world, proxy, now))
+        sockets = connect_running_processes(directory)
+        for each in sockets:
+            each.close()
+        agent = find_agent(os.environ)
+        machine = Machine(
+            proxies,
+            tuple(sorted(hanging)),
+            unseen=max(0, len(sockets) - len(proxies) - len(hanging)),
+            agent=agent,
+            agent_problem=_connect(agent) if agent else "",
+            host=node_name(world.hostname, "", "", 0).removeprefix("sidecar").removesuffix("0"),
+        )
+        return await _with_links(world, machine, now) if links else machine
+
+
+async def _each(items: Sequence[T], ask: Callable[[T], Awaitable[R]]) -> tuple[R, ...]:
+    """Ask at the same time, so that one that hangs does not delay the others."""
+    results: dict[int, R] = {}
+
+    async def run(number: int) -> None:
+        results[number] = await ask(items[number])
+
+    async with trio.open_nursery() as nursery:
+        for number in range(len(items)):
+            nursery.start_soon(run, number)
+    return tuple(results[number] for number in range(len(items)))
+
+
+def _connect(path: str) -> str:
+    try:
+        with socket.socket(socket.AF_UNIX) as sock:
+            sock.settimeout(LIMITS.connect)
+            sock.connect(path)
+    except OSError as error:
+        return f"{path}: {error.strerror or error}"
+    return ""
+
+
+async def _ask_proxy(world: ProcessDependencies, proxy: Proxy, now: float) -> LocalProxy:
+    """Older releases and other kinds of proxies lack some of the pages."""
+    found = LocalProxy(str(proxy), f"{proxy.node}.{proxy.namespace}")
+    async with client_of(world, proxy) as client:
+        try:
+            await client.request("GET", "ready")
+        except ServiceError as error:
+            found = attrs.evolve(found, unready=error.body.decode("utf-8", "replace").strip() or str(error))
+            if not error.status:
+                return found
+        with suppress(ServiceError):
+            found = attrs.evolve(found, status=await client.ask(ProxyStatus, "status"))
+        with suppress(ServiceError):
+            found = attrs.evolve(found, findings=await client.ask(tuple[Found, ...], "findings"))
+        with suppress(ServiceError):
+            found = attrs.evolve(found, application=(await client.ask(_Application, "application")).trouble)
+        with suppress(ServiceError):
+            recorded = await fetch_recorded_requests(client, {"since": f"-{RECENT:.0f}", "limit": str(10 * ENOUGH)})
+            found = attrs.evolve(found, requests=recorded.requests)
+        with suppress(ServiceError):
+            for own in (await client.ask(_Certificates, "certs")).certificates[:1]:
+                found = attrs.evolve(found, identity=own.spiffe_id, roots=own.bundle_pem)
+            page = (await client.request("GET", "certs")).body
+            found = attrs.evolve(found, served=tuple(certificates_of_proxy(page, str(proxy), proxy.namespace, now)))
+            page = (await client.request("GET", PAGE)).body
+            found = attrs.evolve(found, served=(*found.served, *statuses_of_page(page, str(proxy))))
+    return found
+
+
+async def _with_links(world: ProcessDependencies, machine: Machine, now: float) -> Machine:
+    members = _memberships(machine, os.environ)
+    # A running proxy has the newest roots, or else the one with the newest certificate.
+    roots = {
+        address: (each.identity.spiffe_id, each.identity.bundle_pem)
+        for each in sorted(members, key=lambda each: each.identity.not_after)
+        for address in each.addresses
+    }
+    for proxy in machine.proxies:
+        for address in proxy.agent.control_planes if proxy.agent is not None and proxy.roots else ():
+            roots[address] = proxy.identity, proxy.roots
+
+    async def reach(address: str) -> Link:
+        try:
+            with closing(_client(world, address, *roots[address])) as client:
+                await client.request("GET", "bundle")
+        except ServiceError as error:
+            return Link(address, str(error))
+        return Link(address)
+
+    links = await _each(sorted(roots), reach)
+    working = [link.address for link in links if not link.problem]
+
+    async def ask(member: Membership) -> Membership:
+        identity, address = member.identity, next((each for each in member.addresses if each in working), "")
+        if not address or identity.not_after <= now:
+            return member
+        credential = Credential(identity.chain_pem, identity.key_pem)
+        try:
+            with closing(_client(world, address, *roots[address], own=credential, node=member.node)) as client:
+                health = await client.ask(HealthResponse, "health")
+        except ServiceError as error:
+            # An older control plane does not have the page, but has accepted the certificate.
+            return attrs.evolve(member, problem="" if error.status == 404 else str(error))
+        return attrs.evolve(member, health=health, clock_offset=world.wall_clock() - health.at)
+
+    return attrs.evolve(machine, links=links, members=await _each(members, ask))
+
+
+def _client(
+    world: ProcessDependencies,
+    address: str,
+    identity: str,
+    roots: str,
+    *,
+    own: Credential | None = None,
+    node: str = "",
+) -> ServiceClient:
+    trust = Trust(roots, f"spiffe://{SpiffeId.parse(identity).trust_domain}{CONTROL_PATH}", own)
+    url, headers = f"https://{address}", ((NODE_HEADER.decode(), node),) if node else ()
+    service = Service(f"the control plane at {url}", f"{url}/v1/", headers, trust, LIMITS)
+    return ServiceClient(
+        service, ClientContext(world.network, world.resolver, world.timers, world.rng, world.wall_clock)
+    )
+
+
+def _memberships(machine: Machine, environ: Mapping[str, str]) -> tuple[Membership, ...]:
+    """The identities of running proxies, of ``meshd join`` and of the node agent, each with its newest certificate."""
+    home = state_home(environ)
+    stored = _glob(home, f"{JOINED}/*") + ([home / "agent"] if machine.agent else [])
+    running = [
+        Membership(identity, agent.control_planes, node=agent.node)
+        for proxy in machine.proxies
+        if (agent := proxy.agent) is not None and agent.state and (identity := _identity(Path(agent.state)))
+    ]
+    joined = list(filter(None, map(_membership, stored)))
+    # A new proxy also starts with the renewed certificate of a stopped one.
+    stopped = filter(None, map(_membership, _glob(home, "sidecar/*") + _glob(home, "gateway/*")))
+    newest = {each.key: each for each in sorted((*joined, *stopped), key=lambda each: each.identity.not_after)}
+    found = {each.key: attrs.evolve(each, identity=newest[each.key].identity) for each in joined}
+    found |= {each.key: each for each in running}
+    return tuple(found[key] for key in sorted(found))
+
+
+def _glob(directory: Path, pattern: str) -> list[Path]:
+    try:
+        return sorted(directory.glob(pattern))
+    except OSError:
+        return []
+
+
+def _membership(directory: Path) -> Membership | None:
+    with suppress(StartError):
+        if (identity := _identity(directory)) and (access := read_control(directory)):
+            return Membership(identity, tuple(map(str, access.addresses)), str(directory))
+    return None
+
+
+def _identity(directory: Path) -> Identity | None:
+    try:
+        return saved_identity(directory)
+    except OSError:
+        return None

@@ -1,0 +1,1 @@
+"""The commands that read and change the configuration of a running mesh."""

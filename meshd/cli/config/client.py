@@ -1,0 +1,295 @@
+"""``meshd get``, ``apply``, ``edit``, ``delete``, ``diff``, ``history``, ``rollback`` and ``wait``: reads and changes the mesh's configuration through the control plane.
+
+Label selectors have the forms ``a=b``, ``a!=b``, ``a in (b, c)``, ``a notin (b, c)``, ``a`` and ``!a``. All
+conditions must match. Source: Kubernetes' "Labels and Selectors".
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+import shlex
+import subprocess
+import sys
+import tempfile
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import attrs
+
+from meshd.cli.clients import control as clients_control
+from meshd.errors import UNUSABLE, ConfigError, MeshdError, StartError
+from meshd.net.clients import ServiceError
+from meshd.net.clients.service import response_error_message
+from meshd.protocol.messages.operator import (
+    MOST_SENT,
+    ObjectRow,
+    ObjectsRequest,
+    ObjectsResponse,
+    Remark,
+    WaitRequest,
+    WaitResponse,
+)
+from meshd.protocol.messages.proxy import write
+from meshd.text import NotText, read_text
+
+if TYPE_CHECKING:
+    from meshd.config.model.findings import Finding
+
+
+# Label selectors in the syntax of ``kubectl -l``.
+
+_PART: Final = re.compile(r"(?:[^,(]|\([^)]*\))+")
+_KEY: Final = r"([A-Za-z0-9][\w./-]*)"
+_SET: Final = re.compile(rf"{_KEY}\s+(in|notin)\s*\(([^()]*)\)")
+_EQUAL: Final = re.compile(rf"{_KEY}\s*(==?|!=)\s*([\w.-]*)")
+_THERE: Final = re.compile(rf"(!?)\s*{_KEY}")
+
+
+@attrs.frozen
+class LabelRequirement:
+    """A condition for one label."""
+
+    key: str
+    values: frozenset[str] | None = None
+    """The values; None means any value."""
+    negated: bool = False
+
+    def suits(self, labels: Mapping[str, str]) -> bool:
+        """Whether the labels match. A missing label matches all conditions that exclude values."""
+        found = self.key in labels if self.values is None else labels.get(self.key) in self.values
+        return found is not self.negated
+
+
+def read_selector(text: str) -> tuple[LabelRequirement, ...]:
+    """Parse a selector. "" has no conditions.
+
+    Raises:
+        ConfigError: it is not valid.
+    """
+    return tuple(_read_requirement(part.strip()) for part in _PART.findall(text)) if text.strip() else ()
+
+
+def _read_requirement(part: str) -> LabelRequirement:
+    if found := _SET.fullmatch(part):
+        key, word, values = found.groups()
+        return LabelRequirement(key, frozenset(each.strip() for each in values.split(",")), word == "notin")
+    if found := _EQUAL.fullmatch(part):
+        key, sign, value = found.groups()
+        return LabelRequirement(key, frozenset({value}), sign == "!=")
+    if found := _THERE.fullmatch(part):
+        return LabelRequirement(found[2], None, bool(found[1]))
+    raise ConfigError(f"{part[:80]!r} is not a label selector: expected KEY=VALUE, as in app=reviews,version!=v1")
+
+
+# The commands that read and change the configuration of the mesh, through its control plane.
+
+LIMITS: Final = attrs.evolve(clients_control.LIMITS, answer=120.0, total=120.0, tries=1)
+"""Seconds. The control plane analyzes a large mesh completely before it changes it."""
+SECONDS_PER_MIB: Final = 30
+"""Additional seconds for a large request. On a busy machine, the control plane needs 10 to 30 seconds for each MiB."""
+LARGE_MIB: Final = 4
+"""The size in MiB from which a message says that the request takes time."""
+WAIT_STEP: Final = 10
+"""Seconds for one waiting request to the control plane."""
+OTHERWISE: Final = "change the files of its store"
+
+CHANGES: Final = ("apply", "delete", "rollback")
+"""Requests that change something."""
+CHANGED_HERE: Final = ("applied/", "kubernetes://")
+"""The origin of resources that the control plane can change. Others are in files that users edit."""
+
+T = TypeVar("T")
+
+
+class Refused(StartError):
+    """The control plane rejects the request. ``findings`` are the errors of the resources."""
+
+    def __init__(self, message: str, findings: tuple[Finding, ...], exit_code: int) -> None:
+        super().__init__(message, exit_code=exit_code)
+        self.findings = findings
+
+
+def ask(control: str, kind: type[T], question: str, asked: Any = None) -> T:
+    """Send a request to the control plane.
+
+    Args:
+        control: As for ``control_plane_client.resolve_control_plane``.
+        kind: The type of the response.
+        question: ``objects``, ``apply``, ...
+        asked: The request.
+
+    Raises:
+        Refused: the control plane rejects the request, and says why.
+        StartError: it does not respond, or this user may not use it (exit code 69).
+    """
+    body = None if asked is None else write(asked)
+    size = len(body or b"") >> 20
+    more = SECONDS_PER_MIB * size
+    limits = attrs.evolve(LIMITS, answer=LIMITS.answer + more, total=LIMITS.total + more)
+    service = attrs.evolve(clients_control.resolve_control_plane(control, otherwise=OTHERWISE), limits=limits)
+    if body is not None and len(body) > MOST_SENT:
+        raise MeshdError(
+            f"the request is too large: {len(body)} bytes, the maximum is {MOST_SENT}; send fewer files at a time"
+        )
+    if size >= LARGE_MIB:
+        sys.stderr.write(
+            f"meshd: sending {size} MiB; the control plane checks all resources before it changes any of"
+            " them, which can take some minutes\n"
+        )
+    try:
+        (answer,) = clients_control.ask(service, kind, question, [body], otherwise=OTHERWISE)
+    except ServiceError as error:
+        raise _refused(error) from error
+    except StartError as error:
+        why = error.__cause__
+        if question in CHANGES and isinstance(why, ServiceError) and not (why.status or why.unasked):
+            message = f"{error}; the change may still have happened: check with `meshd history`"
+            raise StartError(message, exit_code=error.exit_code) from error
+        raise
+    return answer
+
+
+def find(
+    control: str, objects: Mapping[str, Sequence[str]], namespace: str, selector: str, *, texts: bool = False
+) -> tuple[ObjectRow, ...]:
+    """Resources of the configuration.
+
+    Args:
+        control: As for ``ask``.
+        objects: Names by kind. No names mean all of the kind, and no kind means all kinds.
+        namespace: The namespace; "" means all.
+        selector: The labels that they must have.
+        texts: Whether to return their YAML, too.
+
+    Raises:
+        MeshdError: a named resource does not exist. Otherwise as ``ask``.
+    """
+    wanted = read_selector(selector)
+    found: list[ObjectRow] = []
+    for kind, names in objects.items():
+        name = names[0] if len(names) == 1 else ""
+        asked = ObjectsRequest(kind, name, namespace, texts or bool(wanted))
+        rows = ask(control, ObjectsResponse, "objects", asked).objects
+        for missing in {*names} - {row.name for row in rows}:
+            where = f" in the namespace {namespace}" if namespace else ""
+            raise MeshdError(f"there is no {kind} {missing}{where}{_meant(control, kind, missing)}")
+        found += (row for row in rows if not names or row.name in names)
+    return tuple(row for row in found if not wanted or _suits(row, wanted))
+
+
+def _meant(control: str, kind: str, name: str) -> str:
+    """A suggestion for a name that does not exist."""
+    from meshd.config.kinds.conversion import suggestion
+
+    others = ask(control, ObjectsResponse, "objects", ObjectsRequest(kind)).objects
+    elsewhere = sorted(row.namespace for row in others if row.name == name)
+    return f", but in {', '.join(elsewhere)}" if elsewhere else suggestion(name, {row.name for row in others})
+
+
+def _suits(row: ObjectRow, wanted: Sequence[LabelRequirement]) -> bool:
+    labels = (json.loads(row.value).get("metadata") or {}).get("labels") or {}
+    return all(each.suits(labels) for each in wanted)
+
+
+def text_to_edit(control: str, kind: str, name: str, namespace: str) -> str:
+    """The YAML of a resource, if it can be changed and applied again.
+
+    Raises:
+        MeshdError: the resource does not exist, or must be changed in another place. Otherwise as ``ask``.
+    """
+    rows = find(control, {kind: [name]}, namespace, "", texts=True)
+    if len(rows) > 1:
+        raise MeshdError(f"there are {len(rows)} resources {name}: name the kind with its group, as in gateway.GROUP")
+    (row,) = rows
+    if not row.origin.startswith(CHANGED_HERE):
+        written = row.origin.rpartition(":")[2].isdigit()
+        where = f"written by hand at {row.origin}" if written else f"no text: its origin is {row.origin}"
+        raise MeshdError(f"{row.kind} {row.namespace}/{row.name} is {where}{': edit it there' if written else ''}")
+    if row.kind == "Secret" or "resourceVersion" not in json.loads(row.value)["metadata"]:
+        raise MeshdError(f"{row.kind} {row.namespace}/{row.name} is not shown completely: change it at its origin")
+    return row.text
+
+
+def _refused(error: ServiceError) -> Refused:
+    told: dict[str, Any] = {}
+    try:
+        found = json.loads(error.body)
+        told = found if isinstance(found, dict) else {}
+        rows = [Remark(**each) for each in told.get("findings", ())]
+    except (ValueError, TypeError, RecursionError):
+        rows = []
+    exit_code = UNUSABLE if told.get("code") == "unusable" else 1
+    return Refused(response_error_message(error.body, most=4000), findings_of(rows), exit_code)
+
+
+def findings_of(remarks: Sequence[Remark]) -> tuple[Finding, ...]:
+    """Convert the findings of the control plane to this program's type."""
+    if not remarks:
+        return ()
+    # Most changes have no findings.
+    from meshd.cli.analyze.runner import Row, finding_of
+    from meshd.config.kinds.problems import Level
+
+    return tuple(
+        finding_of(Row(each.code, Level(each.level), each.message, each.origin, each.reference, each.documentationUrl))
+        for each in remarks
+    )
+
+
+def wait(control: str, version: str, timeout: float) -> WaitResponse:
+    """Wait until every proxy runs a version; "" means the current one.
+
+    Returns:
+        The progress, when all proxies run it, when the others cannot run it, or after the timeout.
+    """
+    left = math.ceil(timeout)
+    while True:
+        seconds = min(WAIT_STEP, left)
+        found = ask(control, WaitResponse, "wait", WaitRequest(version, seconds))
+        # A proxy that does not run it by then has used the whole time.
+        left -= seconds
+        if found.done or found.in_vain or left <= 0:
+            return found
+
+
+# ``meshd edit``: opens a text in the user's editor.
+
+EDITORS: Final = ("VISUAL", "EDITOR")
+USUAL: Final = "vi"
+
+
+def edit(text: str, name: str, environ: Mapping[str, str]) -> tuple[Path, str]:
+    """Let the user edit a text in a private file. The caller removes the file.
+
+    Args:
+        text: The text to edit.
+        name: The beginning of the file name.
+        environ: The environment variables that name the editor.
+
+    Returns:
+        The file, and its text after the editor has ended.
+
+    Raises:
+        StartError: the editor does not exist or has failed, or the file is not text.
+    """
+    said = next(filter(None, map(environ.get, EDITORS)), USUAL)
+    # Only this user can read the file, and each file has its own name.
+    with tempfile.NamedTemporaryFile("w", prefix=f"{name}-", suffix=".yaml", delete=False, encoding="utf-8") as file:
+        file.write(text)
+    path = Path(file.name)
+    try:
+        ended = subprocess.run([*shlex.split(said), str(path)], check=False)  # noqa: S603  the user's own
+        after = read_text(path.read_bytes())
+    except (OSError, ValueError, NotText) as error:
+        path.unlink(missing_ok=True)
+        why = error.strerror if isinstance(error, OSError) else str(error)
+        raise StartError(f"the text cannot be edited with {said!r}: {why}; set EDITOR to another editor") from error
+    if ended.returncode:
+        path.unlink(missing_ok=True)
+        raise StartError(
+            f"the editor {said!r} ended with exit code {ended.returncode}: nothing was changed", exit_code=1
+        )
+    return path, after

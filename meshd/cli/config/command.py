@@ -1,0 +1,484 @@
+"""``meshd get``, ``apply``, ``edit``, ``delete``, ``diff``, ``history``, ``rollback`` and ``wait``: commands for the mesh's configuration."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from meshd.cli.config import output as config_output
+from meshd.cli.options import shared
+from meshd.cli.options.traffic import (
+    CheckTrafficOption,
+    Compared,
+    CurrentOption,
+    TrafficOption,
+    check_traffic,
+    show_effect_on_traffic,
+)
+from meshd.cli.output import OutputOption, cell, columns_of_terminal, emit_data, table
+from meshd.text import printable
+
+if TYPE_CHECKING:
+    from meshd.protocol.messages.operator import ObjectRow, PastChange
+
+
+# ``meshd get``.
+
+LEAST_ORIGIN_WIDTH = 12
+"""Minimum number of characters that the table shows of an origin."""
+
+KindsArgument = Annotated[
+    str,
+    typer.Argument(
+        metavar="[KIND]",
+        help="One or more kinds, as in VirtualService, vs or vs,dr. Without a kind all resources are listed.",
+        show_default=False,
+    ),
+]
+OnlyNamesArgument = Annotated[
+    list[str] | None, typer.Argument(metavar="[NAME]...", help="Only these.", show_default=False)
+]
+
+
+def get(
+    kind: KindsArgument = "",
+    names: OnlyNamesArgument = None,
+    namespace: Annotated[
+        str, typer.Option("--namespace", "-n", metavar="NAME", help="Show only this namespace.", show_default="all")
+    ] = "",
+    all_namespaces: Annotated[
+        bool, typer.Option("--all-namespaces", "-A", help="Show all namespaces, even if the environment sets -n.")
+    ] = False,
+    selector: config_output.SelectorOption = "",
+    control: shared.AskedControlOption = "",
+    output: OutputOption = "table",
+) -> None:
+    """List the resources of the mesh, and the file or program that each one comes from.
+
+    With -o yaml it prints them as they were written. You can change this text and apply it with `meshd apply -f -`.
+    If another person has changed the resource in the meantime, the control plane rejects it. Values of Secrets are
+    never shown.
+    """
+    wanted, namespace = config_output.objects_of([kind, *(names or ())], "" if all_namespaces else namespace)
+    from meshd.cli.config.client import find
+
+    found = find(control, wanted, namespace, selector, texts=output != "table")
+    for row in found:
+        if row.note:
+            print(f"meshd: {printable(f'{row.kind} {row.namespace}/{row.name}: {row.note}')}", file=sys.stderr)
+    if output == "yaml":
+        print("---\n".join(row.text for row in found), end="")
+    elif output == "json":
+        items = [json.loads(row.value) for row in found]
+        alone = len(items) == 1 and any(wanted.values())
+        print(json.dumps(items[0] if alone else {"apiVersion": "v1", "kind": "List", "items": items}, indent=2))
+    elif found:
+        print(_table(found, one_kind=bool(kind) and len({row.kind for row in found}) == 1))
+    else:
+        print("meshd: there are no such resources", file=sys.stderr)
+
+
+def _table(found: tuple[ObjectRow, ...], *, one_kind: bool) -> str:
+    columns = ("namespace", "name") if one_kind else ("namespace", "kind", "name")
+    rows: list[dict[str, Any]] = [
+        {"namespace": row.namespace, "kind": row.kind, "name": row.name, "origin": _origin(row.origin)} for row in found
+    ]
+    width = columns_of_terminal()
+    # Names are never shortened, even if there is little room for origins.
+    taken = sum(max(len(column), *(len(cell(row[column])) for row in rows)) + 3 for column in columns)
+    most = max(LEAST_ORIGIN_WIDTH, width - taken)
+    for row in rows:
+        place = row["origin"]
+        row["origin"] = place if not width or len(place) <= most else f"...{place[3 - most :]}"
+    return table((*columns, "origin"), rows)
+
+
+def _origin(origin: str) -> str:
+    """The origin as a short path. The table shortens this column first."""
+    if origin.startswith("applied/"):
+        return "applied"
+    if origin.startswith("kubernetes://"):
+        return "the cluster"
+    head, _, column = origin.rpartition(":")
+    return head if column.isdigit() and head.rpartition(":")[2].isdigit() else origin
+
+
+# ``meshd apply``.
+
+
+def apply(
+    more: shared.MoreFilesArgument = None,
+    file: shared.FilesOption = None,
+    namespace: config_output.NamespaceOption = "default",
+    dry_run: config_output.DryRunOption = False,
+    wait: config_output.WaitOption = False,
+    timeout: config_output.TimeoutOption = 60.0,
+    force: config_output.ForceOption = False,
+    since: Annotated[
+        str,
+        typer.Option(
+            "--since",
+            metavar="VERSION",
+            help="Apply only if this version of the configuration is still the current one. `meshd diff` prints the version.",
+            show_default=False,
+        ),
+    ] = "",
+    traffic: CheckTrafficOption = "",
+    control: shared.AskedControlOption = "",
+) -> None:
+    """Create or change resources of the mesh from files.
+
+    The control plane validates them together with its current configuration. It applies all of them, or none. You
+    must be an editor, or the control plane's user on its machine. If systemd runs it, write `sudo` before the command.
+    Exit code 1: the control plane rejected them, or --wait found proxies that do not run them; 3: --traffic found calls
+    that would fail; 65: the files have errors.
+
+    Example: meshd apply -f routes.yaml --wait
+    """
+    paths = [*(file or ()), *(more or ())]
+    if not paths:
+        raise typer.BadParameter("give a file, a directory, or `-`", param_hint="--file")
+    from meshd.cli.config.client import Refused, ask
+    from meshd.cli.files.upload import texts_of
+    from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse
+
+    asked = ChangeRequest(texts_of(paths), namespace=namespace, dry_run=dry_run, force=force, since=since)
+    if traffic:
+        check_traffic(asked, traffic, control)
+    try:
+        answer = ask(control, ChangeResponse, "apply", asked)
+    except Refused as refused:
+        config_output.refuse(refused)
+    else:
+        config_output.check_some(answer, paths)
+        config_output.finish(answer, control, dry_run=dry_run, wait=wait, timeout=timeout)
+        if not dry_run and any(change.action == "configured" for change in answer.changes):
+            config_output.tell_of_old_versions(asked.texts)
+
+
+# ``meshd edit``.
+
+
+def edit(
+    kind: Annotated[
+        str,
+        typer.Argument(
+            metavar="KIND", help="The kind and the name, as in `VirtualService reviews` or `vs reviews`; or KIND/NAME."
+        ),
+    ],
+    name: Annotated[str, typer.Argument(metavar="[NAME]", help="Its name.", show_default=False)] = "",
+    namespace: Annotated[
+        str, typer.Option("--namespace", "-n", metavar="NAME", help="The namespace of the resource.")
+    ] = "default",
+    wait: config_output.WaitOption = False,
+    timeout: config_output.TimeoutOption = 60.0,
+    force: config_output.ForceOption = False,
+    control: shared.AskedControlOption = "",
+) -> None:
+    """Edit a resource of the mesh in your editor, and apply it.
+
+    The editor is $VISUAL or $EDITOR, else vi. If you save the file without changes or empty, nothing happens. If the
+    control plane rejects the change, or another person has changed the resource in the meantime, your text stays in a
+    file. Correct it and use `meshd apply`.
+
+    Example: meshd edit vs reviews --wait
+    """
+    wanted, namespace = config_output.objects_of([kind, name] if name else [kind], namespace)
+    named = [(each, one) for each in wanted for one in wanted[each]]
+    if len(named) != 1:
+        raise typer.BadParameter("name one resource: KIND NAME", param_hint="NAME")
+    ((kind, name),) = named
+    from meshd.cli.config.client import Refused, ask, text_to_edit
+    from meshd.cli.config.client import edit as open_editor
+    from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse, SentText
+
+    before = text_to_edit(control, kind, name, namespace)
+    path, after = open_editor(before, f"meshd-{name}", os.environ)
+    if after == before or not after.strip():
+        path.unlink()
+        print("meshd: nothing was changed", file=sys.stderr)
+        return
+    asked = ChangeRequest((SentText(str(path), after),), namespace=namespace, force=force)
+    try:
+        answer = ask(control, ChangeResponse, "apply", asked)
+    except BaseException as error:
+        print(f"meshd: your text is in {path}", file=sys.stderr)
+        if isinstance(error, Refused):
+            config_output.refuse(error)
+        raise
+    path.unlink()
+    config_output.finish(answer, control, dry_run=False, wait=wait, timeout=timeout)
+
+
+# ``meshd delete``.
+
+KindArgument = Annotated[
+    str,
+    typer.Argument(
+        metavar="[KIND]",
+        help="A kind and names, as in `VirtualService reviews` or `vs reviews`; or KIND/NAME for each resource.",
+        show_default=False,
+    ),
+]
+NamesArgument = Annotated[
+    list[str] | None, typer.Argument(metavar="[NAME]...", help="Their names.", show_default=False)
+]
+IgnoreOption = Annotated[
+    bool, typer.Option("--ignore-not-found", help="Do not fail if a resource does not exist.", show_default=False)
+]
+
+
+def delete(
+    kind: KindArgument = "",
+    names: NamesArgument = None,
+    file: shared.FilesOption = None,
+    namespace: Annotated[
+        str, typer.Option("--namespace", "-n", metavar="NAME", help="The namespace of the resources.")
+    ] = "default",
+    selector: config_output.SelectorOption = "",
+    everything: Annotated[
+        bool, typer.Option("--all", envvar="MESHD_DELETE_ALL", help="Delete all resources of this kind and namespace.")
+    ] = False,
+    ignore_not_found: IgnoreOption = False,
+    dry_run: config_output.DryRunOption = False,
+    wait: config_output.WaitOption = False,
+    timeout: config_output.TimeoutOption = 60.0,
+    force: config_output.ForceOption = False,
+    control: shared.AskedControlOption = "",
+) -> None:
+    """Delete resources from the configuration of the mesh.
+
+    It deletes only resources that were applied with meshd. Delete resources in files that you edit yourself there.
+
+    Example: meshd delete vs reviews
+    """
+    wanted, namespace = (
+        config_output.objects_of([kind, *(names or ())], namespace) if kind else config_output.Wanted({}, namespace)
+    )
+    named = [(each, name) for each in wanted for name in wanted[each]]
+    by_label = everything or bool(selector)
+    if by_label and (named or not kind):
+        raise typer.BadParameter(
+            "--all and -l select resources of a KIND: do not give names with them", param_hint="KIND"
+        )
+    if not (named or by_label or (file and not kind)):
+        raise typer.BadParameter(
+            "name the resources: KIND NAME, KIND -l LABELS, KIND --all, or -f FILE", param_hint="KIND"
+        )
+    from meshd.cli.config.client import Refused, ask, find
+    from meshd.cli.files.upload import texts_of
+    from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse, ObjectName
+
+    if by_label:
+        named = [(row.full_kind, row.name) for row in find(control, wanted, namespace, selector)]
+        if not named:
+            print("meshd: there are no such resources", file=sys.stderr)
+            return
+    asked = ChangeRequest(
+        texts_of(file or ()),
+        tuple(ObjectName(kind, name, namespace) for kind, name in named),
+        namespace=namespace,
+        dry_run=dry_run,
+        force=force,
+        missing=ignore_not_found,
+    )
+    try:
+        answer = ask(control, ChangeResponse, "delete", asked)
+    except Refused as refused:
+        config_output.refuse(refused)
+    else:
+        config_output.finish(answer, control, dry_run=dry_run, wait=wait, timeout=timeout)
+
+
+# ``meshd diff``.
+
+DIFFERENT = 1
+TROUBLE = 2
+
+
+def diff(
+    more: shared.MoreFilesArgument = None,
+    file: shared.FilesOption = None,
+    namespace: config_output.NamespaceOption = "default",
+    traffic: TrafficOption = "",
+    current: CurrentOption = None,
+    control: shared.AskedControlOption = "",
+    output: OutputOption = "table",
+) -> None:
+    """Show the differences between the configuration of the mesh and files.
+
+    The control plane checks the files as for `meshd apply`, and the output says whether it would reject them.
+
+    Exit code 0: there are no differences; 1: there are some; more than 1: the comparison failed, for example because
+    the files have errors (65) or the control plane does not respond (69).
+
+    With --traffic, the output shows instead which recorded calls would have another result. Exit code 3: calls that
+    succeed now would fail.
+    """
+    paths = [*(file or ()), *(more or ())]
+    if not paths:
+        raise typer.BadParameter("give a file, a directory, or `-`", param_hint="--file")
+    if traffic or current or output != "table":
+        show_effect_on_traffic(Compared(paths, namespace, control, output), traffic, current)
+        return
+    from meshd.cli.config.client import Refused, ask, findings_of
+    from meshd.cli.files.upload import texts_of
+    from meshd.errors import ConfigError, MeshdError, StartError
+    from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse
+
+    try:
+        asked = ChangeRequest(texts_of(paths), namespace=namespace, dry_run=True)
+        answer = ask(control, ChangeResponse, "apply", asked)
+    except Refused as refused:
+        config_output.show_findings(refused.findings)
+        raise StartError(str(refused), exit_code=max(TROUBLE, refused.exit_code)) from refused
+    except (StartError, ConfigError):
+        raise
+    except MeshdError as error:
+        raise StartError(str(error), exit_code=TROUBLE) from error
+    config_output.check_some(answer, paths, TROUBLE)
+    different = config_output.show_difference(answer.changes)
+    findings = findings_of(answer.findings)
+    config_output.show_findings(findings)
+    config_output.tell_if_rejected(answer.changes, findings)
+    left_out = [change.problem for change in answer.changes if change.problem and change.action == "unchanged"]
+    for problem in left_out[: config_output.MOST_TOLD]:
+        print(f"meshd: not compared: {printable(problem)}", file=sys.stderr)
+    if len(left_out) > config_output.MOST_TOLD:
+        print(
+            f"meshd: {len(left_out) - config_output.MOST_TOLD} more resources are not compared",
+            file=sys.stderr,
+        )
+    if different:
+        print(f"meshd: compared with version {answer.version}", file=sys.stderr)
+        raise typer.Exit(DIFFERENT)
+
+
+# ``meshd history``.
+
+LEAST_LINE_WIDTH = 80
+MOST_OF_A_NAME = 16
+
+
+def history(
+    version: Annotated[
+        str,
+        typer.Argument(metavar="[VERSION]", help="Show the changes of this version, line by line.", show_default=False),
+    ] = "",
+    control: shared.AskedControlOption = "",
+    output: OutputOption = "table",
+) -> None:
+    """Show the changes of the mesh's configuration: when, by whom, and what.
+
+    The newest change comes first. BY is an operator, or a file that was edited by hand. The control plane keeps the
+    last 200 changes.
+    """
+    from meshd.cli.config.client import ask
+    from meshd.protocol.messages.operator import HistoryRequest, HistoryResponse
+
+    asked = HistoryRequest(version) if version else None
+    found = ask(control, HistoryResponse, "history", asked).changes
+    if output != "table":
+        emit_data(output, [_row(change) for change in found])
+    elif not version:
+        width = columns_of_terminal()
+        print(table(("version", "when", "by", "changed"), [_line(change, width) for change in found]))
+    else:
+        (change,) = found
+        row = _row(change)
+        print(f"{row['version']} {row['time']} {printable(_by(change))}", file=sys.stderr)
+        if not config_output.show_difference(change.objects):
+            for each in change.objects:
+                print(f"{printable(each.object)} {each.action}")
+
+
+def _row(change: PastChange) -> dict[str, Any]:
+    from meshd.certs.spiffe.svid import utc_text
+
+    return {
+        "version": change.version,
+        "time": utc_text(change.time),
+        "by": change.by,
+        "how": change.how,
+        "files": list(change.files),
+        "objects": [{"object": each.object, "action": each.action} for each in change.objects],
+        "count": change.count,
+    }
+
+
+def _by(change: PastChange) -> str:
+    more = f" +{len(change.files) - 1}" if len(change.files) > 1 else ""
+    return ", ".join(filter(None, (change.by, f"{change.files[0]}{more}" if change.files else ""))) or change.how
+
+
+def _line(change: PastChange, width: int) -> dict[str, str]:
+    """A change in one line with at most this many columns (0: no limit): the first resource, and the number of others."""
+    row = _row(change)
+    by = _by(change)
+    by = by if not width or len(by) <= MOST_OF_A_NAME else f"...{by[3 - MOST_OF_A_NAME :]}"
+    what = change.objects[0].object if change.objects else f"{change.count} object{'' if change.count == 1 else 's'}"
+    more = f" +{change.count - 1}" if change.objects and change.count > 1 else ""
+    if change.how.startswith("rollback"):
+        what = change.how
+        more = ""
+    room = max(width, LEAST_LINE_WIDTH) - len(f"{row['version']}   {row['time']}   {by}   ") - len(more)
+    what = what if not width or len(what) <= room else f"{what[: room - 3]}..."
+    return {"version": row["version"], "when": row["time"], "by": by, "changed": what + more}
+
+
+# ``meshd rollback``.
+
+
+def rollback(
+    version: Annotated[
+        str,
+        typer.Argument(
+            metavar="[VERSION]",
+            help="The version to restore. `meshd history` shows the versions.",
+            show_default="the one before the current one",
+        ),
+    ] = "",
+    dry_run: config_output.DryRunOption = False,
+    wait: config_output.WaitOption = False,
+    timeout: config_output.TimeoutOption = 60.0,
+    force: config_output.ForceOption = False,
+    control: shared.AskedControlOption = "",
+) -> None:
+    """Restore an earlier version of the mesh's configuration. This is a new change.
+
+    Files that were edited by hand since then get their old text back, including comments. You can undo the rollback
+    in the same way.
+    """
+    from meshd.cli.config.client import Refused, ask
+    from meshd.protocol.messages.operator import ChangeResponse, RollbackRequest
+
+    try:
+        answer = ask(control, ChangeResponse, "rollback", RollbackRequest(version, dry_run, force))
+    except Refused as refused:
+        config_output.refuse(refused)
+    else:
+        config_output.finish(answer, control, dry_run=dry_run, wait=wait, timeout=timeout)
+
+
+# ``meshd wait``.
+
+
+def wait(
+    version: Annotated[
+        str,
+        typer.Argument(
+            metavar="[VERSION]", help="The version. `meshd history` shows the versions.", show_default="the current one"
+        ),
+    ] = "",
+    timeout: config_output.TimeoutOption = 60.0,
+    control: shared.AskedControlOption = "",
+) -> None:
+    """Wait until all connected proxies run a version of the configuration, or a later one.
+
+    Exit code 1: some proxies do not run it in time, or reject it. The output has their names and the reason.
+    """
+    config_output.wait_for_proxies(control, version, timeout)

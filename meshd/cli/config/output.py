@@ -1,0 +1,202 @@
+"""Flags and output that the commands for the mesh's configuration share."""
+
+from __future__ import annotations
+
+import difflib
+import re
+import shutil
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, NamedTuple
+
+import typer
+
+from meshd.cli.options import parsers
+from meshd.cli.output import coloured
+from meshd.text import printable
+
+if TYPE_CHECKING:
+    from meshd.cli.config.client import Refused
+    from meshd.config.model.findings import Finding
+    from meshd.protocol.messages.operator import ChangeResponse, ObjectChange, SentText
+
+_VERSION = re.compile(r"\bresourceVersion[\"']?: *[\"']?meshd-")
+NOT_DONE = 1
+MOST_TOLD = 5
+"""Resources with a problem of their own in one output."""
+COLOURS = {"+": "32", "-": "31", "@": "36"}
+
+NamespaceOption = Annotated[
+    str, typer.Option("--namespace", "-n", metavar="NAME", help="The namespace of resources that do not name one.")
+]
+DryRunOption = Annotated[bool, typer.Option("--dry-run", help="Show the changes, but do not apply them.")]
+ForceOption = Annotated[
+    bool,
+    typer.Option(
+        "--force",
+        help="Apply even if the resources conflict with others. In a cluster, also overwrite the fields that other programs own.",
+    ),
+]
+SelectorOption = Annotated[
+    str,
+    typer.Option(
+        "--selector",
+        "-l",
+        metavar="LABELS",
+        help="Select only resources with these labels, as in app=reviews,version!=v1.",
+    ),
+]
+WaitOption = Annotated[bool, typer.Option("--wait", help="Wait until all connected proxies run the new configuration.")]
+TimeoutOption = Annotated[
+    float, typer.Option("--timeout", parser=parsers.seconds, metavar="SECONDS", help="How long to wait.")
+]
+
+
+def finish(answer: ChangeResponse, control: str, *, dry_run: bool, wait: bool, timeout: float) -> None:
+    """Print the changes, or the changes that would happen. Wait for the proxies if the caller asks for it."""
+    from meshd.cli.config.client import findings_of
+
+    findings = findings_of(answer.findings)
+    if dry_run:
+        show_difference(answer.changes)
+    for change in answer.changes:
+        print(f"{printable(change.object)} {change.action}{' (dry run)' if dry_run else ''}")
+    show_findings(findings)
+    if dry_run:
+        problems = [change.problem for change in answer.changes if change.problem]
+        for problem in problems:
+            print(f"meshd: {printable(problem)}", file=sys.stderr)
+        if problems or any(finding.level == "Error" for finding in findings):
+            print("meshd: the control plane would reject it", file=sys.stderr)
+            raise typer.Exit(NOT_DONE)
+    elif wait:
+        wait_for_proxies(control, answer.version, timeout)
+    elif any(change.action != "unchanged" for change in answer.changes):
+        print(f"meshd: version {answer.version}", file=sys.stderr)
+
+
+def tell_if_rejected(changes: Sequence[ObjectChange], findings: Sequence[Finding]) -> None:
+    """Print why `meshd apply` would reject changes that a comparison shows."""
+    problems = [change.problem for change in changes if change.problem and change.action != "unchanged"]
+    for problem in problems[:MOST_TOLD]:
+        print(f"meshd: {printable(problem)}", file=sys.stderr)
+    if problems:
+        more = len(problems) - MOST_TOLD
+        others = f" (and of {more} more resources)" if more > 0 else ""
+        print(f"meshd: `meshd apply` would reject the files because of this{others}", file=sys.stderr)
+    elif any(finding.level == "Error" for finding in findings):
+        print(
+            "meshd: `meshd apply` would reject the files because of these errors, unless you use --force",
+            file=sys.stderr,
+        )
+
+
+def tell_of_old_versions(texts: Sequence[SentText]) -> None:
+    """Tell the user about files with the version that `meshd get` printed. It has changed, so they fit only once."""
+    old = [text.name for text in texts if _VERSION.search(text.text)]
+    if old:
+        names = ", ".join(printable(name) for name in old[:MOST_TOLD])
+        print(
+            f"meshd: before the next change, get the resources again or remove the old resourceVersion from {names}",
+            file=sys.stderr,
+        )
+
+
+def check_some(answer: ChangeResponse, paths: Sequence[Path], exit_code: int = NOT_DONE) -> None:
+    """Reject input without any resource. Usually the file is the wrong one, or the program before a pipe has failed."""
+    if not answer.changes and not answer.findings:
+        from meshd.errors import StartError
+
+        raise StartError(f"there is no resource in {', '.join(map(str, paths))}", exit_code=exit_code)
+
+
+def refuse(refused: Refused) -> None:
+    """Print why nothing was changed, beginning with the findings."""
+    show_findings(refused.findings)
+    raise refused
+
+
+def wait_for_proxies(control: str, version: str, timeout: float) -> None:
+    """Wait for the proxies. Exit with 1 when some of them do not run the version."""
+    from meshd.cli.config.client import wait
+
+    found = wait(control, version, timeout)
+    if found.done:
+        proxies = "the only proxy runs" if found.proxies == 1 else f"all {found.proxies} proxies run"
+        said = proxies if found.proxies else "there is no proxy that could run"
+        print(f"meshd: {said} version {found.version}", file=sys.stderr)
+        return
+    for each in found.waiting:
+        print(f"{printable(each.name)} {each.status}{': ' if each.reason else ''}{printable(each.reason)}")
+    if found.more:
+        print(f"and {found.more} more")
+    count = len(found.waiting) + found.more
+    said = f"{count} of {found.proxies} proxies {'does' if count == 1 else 'do'} not run"
+    said = said if count else "the control plane has not published"
+    print(f"meshd: {said} version {found.version}", file=sys.stderr)
+    raise typer.Exit(NOT_DONE)
+
+
+def show_difference(changes: Sequence[ObjectChange]) -> bool:
+    """Print the resources that differ, line by line. Returns whether there are any."""
+    colour = coloured(sys.stdout)
+    differ = False
+    for change in changes:
+        for line in _difference(change):
+            differ = True
+            paint = COLOURS.get(line[:1], "") if colour else ""
+            print(f"\x1b[{paint}m{line}\x1b[0m" if paint else line)
+    return differ
+
+
+def _difference(change: ObjectChange) -> Iterator[str]:
+    names = (f"{change.object} (before)", f"{change.object} ({change.action})")
+    before, after = change.before.splitlines(), change.after.splitlines()
+    for line in difflib.unified_diff(before, after, *names, lineterm=""):
+        yield printable(line)
+
+
+def show_findings(findings: Sequence[Finding]) -> None:
+    """Print the findings and how to fix them."""
+    if not findings:
+        return
+    from meshd.analysis.analyzers.help import FINDING_HELP
+    from meshd.cli.analyze.report import Style, lines
+
+    width = shutil.get_terminal_size().columns if sys.stderr.isatty() else 0
+    for line in lines(findings, FINDING_HELP, Style(coloured(sys.stderr), width)):
+        print(line, file=sys.stderr)
+
+
+class Wanted(NamedTuple):
+    """The resources that a command line names."""
+
+    names: dict[str, list[str]]
+    """Names by kind. An empty list means all resources of the kind."""
+    namespace: str
+
+
+def objects_of(words: Sequence[str], namespace: str) -> Wanted:
+    """Parse ``KIND[,KIND] [NAME]...`` or ``KIND/NAME...``. A name may be NAMESPACE/NAME, as in messages.
+
+    Args:
+        words: The arguments.
+        namespace: The namespace of names that do not have one.
+    """
+    found: dict[str, list[str]] = {}
+    if "/" in words[0]:
+        for word in words:
+            kind, slash, name = word.partition("/")
+            if not (kind and slash and name):
+                raise typer.BadParameter(
+                    f"{word!r} must have the form KIND/NAME, like the other arguments", param_hint="NAME"
+                )
+            found.setdefault(kind, []).append(name)
+    else:
+        found = {kind: list(words[1:]) for kind in words[0].split(",")}
+    said = {name.rpartition("/")[0] or namespace for names in found.values() for name in names}
+    if len(said) > 1:
+        raise typer.BadParameter("name resources of only one namespace", param_hint="NAME")
+    plain = {kind: [name.rpartition("/")[2] for name in names] for kind, names in found.items()}
+    return Wanted(plain, said.pop() if said else namespace)

@@ -1,0 +1,1 @@
+"""``meshd explain`` and ``meshd describe``."""

@@ -1,0 +1,64 @@
+"""``meshd explain`` with configuration files: reads the resources and reports those that have no effect."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+from meshd.analysis.analyzers.meshd.policies import selector_of
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.explain.hops import Explanation
+from meshd.cli.files.config import load
+from meshd.cli.files.input import STDIN, standard_input
+from meshd.cli.files.lists import with_lists
+from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, FIELD_WITHOUT_EFFECT, KIND_NOT_SUPPORTED
+from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.findings import Finding
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.errors import UNUSABLE, StartError
+
+WITHOUT_EFFECT = frozenset({FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, FIELD_WITHOUT_EFFECT})
+"""Codes of findings about fields and kinds without effect."""
+
+
+def load_mesh_configuration(
+    paths: Sequence[Path], mesh_config: Path | None, mesh_networks: Path | None
+) -> tuple[MeshConfiguration, tuple[Finding, ...]]:
+    """The configuration of the files, and its findings.
+
+    Raises:
+        StartError: the files have no usable configuration (exit code 65).
+    """
+    stdin = standard_input() if any(str(path) == STDIN for path in paths) else None
+    loaded = load(paths, mesh_config, mesh_networks, stdin)
+    if not loaded.documents and loaded.errors:
+        raise StartError("; ".join(str(finding) for finding in loaded.errors[:5]), exit_code=UNUSABLE)
+    return MeshConfiguration.of(with_lists(loaded.documents)), loaded.findings
+
+
+def relevant_findings(findings: Iterable[Finding], explanation: Explanation, world: MeshConfiguration) -> list[Finding]:
+    """Findings about unsupported parts that could change this explanation. The proxy ignores these parts.
+
+    They are in the resources that the explanation names, and in whole resources for its workloads.
+    """
+    named = {step.resource for hop in explanation.hops for step in hop.decision.steps}
+    named |= {hop.decision.mtls.resource for hop in explanation.hops}
+    scopes = [hop.view.scope for hop in explanation.hops]
+    return [
+        each
+        for each in findings
+        if (each.code in WITHOUT_EFFECT and each.resource and each.resource in named)
+        or (each.code == KIND_NOT_SUPPORTED and any(_is_for(world, each.resource, scope) for scope in scopes))
+    ]
+
+
+def _is_for(world: MeshConfiguration, resource: str, scope: ProxyAttributes) -> bool:
+    """Whether a resource selects a proxy's workload, in its namespace or from the root namespace."""
+    document = world.places.document(resource)
+    selector = selector_of(document) if document is not None else None
+    return (
+        document is not None
+        and selector is not None
+        and document.namespace in {scope.namespace, world.mesh.root_namespace}
+        and selects(selector.items(), dict(scope.labels))
+    )

@@ -1,0 +1,64 @@
+"""The requests that ``meshd explain`` explains: read from its flags or from a YAML file."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from meshd.analysis.explain.request import ExplainRequest, InvalidRequestSpec
+
+MOST_CALLS = 10_000
+WHO = frozenset({"from", "through", "mode"})
+
+
+def question(said: Mapping[str, Any]) -> ExplainRequest:
+    """A request from flags.
+
+    Raises:
+        InvalidRequestSpec: it is not valid.
+    """
+    found = ExplainRequest.of(said)
+    found.call()
+    return found
+
+
+def questions(file: Path, flags: Mapping[str, Any]) -> tuple[ExplainRequest, ...]:
+    """The requests of a file: a YAML list of mappings with the names of the flags.
+
+    Args:
+        file: ``-`` is standard input.
+        flags: Default values for all requests.
+
+    Raises:
+        InvalidRequestSpec: a request is not valid; the message says which one.
+    """
+    # Most requests come from flags and do not need the modules that read files.
+    from meshd.cli.files.input import STDIN, read_file, standard_input
+    from meshd.config.yaml.parser import parse
+
+    try:
+        text = standard_input() if str(file) == STDIN else read_file(file)
+    except OSError as error:
+        raise InvalidRequestSpec(f"{file}: cannot be read: {(error.strerror or str(error)).lower()}") from error
+    parsed = parse(text)
+    for mistake in parsed.mistakes:
+        raise InvalidRequestSpec(f"{file}:{mistake.line}:{mistake.column}: {mistake}")
+    found: Any = parsed.trees[0].value if len(parsed.trees) == 1 else None
+    if not isinstance(found, list) or not found:
+        raise InvalidRequestSpec(f"{file}: expected a list of requests, each with a url")
+    if len(found) > MOST_CALLS:
+        raise InvalidRequestSpec(f"{file}: there are {len(found)} requests; at most {MOST_CALLS} are allowed")
+    return tuple(_of_file(each, flags, f"{file}: call {number}") for number, each in enumerate(found))
+
+
+def _of_file(said: Any, flags: Mapping[str, Any], where: str) -> ExplainRequest:
+    if not isinstance(said, dict):
+        raise InvalidRequestSpec(f"{where}: expected a mapping with a url, found {said!r}")
+    # The selection of the proxy is one unit: a request that sets a part of it replaces all of it.
+    own = WHO.intersection(said)
+    kept = {key: value for key, value in flags.items() if not (own and key in WHO)}
+    try:
+        return question({**kept, **said})
+    except InvalidRequestSpec as error:
+        raise InvalidRequestSpec(f"{where}: {error.message}") from error

@@ -1,0 +1,125 @@
+"""Reads configuration files once, for commands that need no running mesh: analyze, explain and test.
+
+This module uses no clock, no file watching and no trio, so that it loads quickly.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+
+import attrs
+
+from meshd.app.mesh_config import apply_settings
+from meshd.cli.files.input import STDIN, STDIN_NAME
+from meshd.config.documents.directory import DirectoryStore
+from meshd.config.documents.files import SUFFIXES
+from meshd.config.documents.merge import apply_source_set, combine
+from meshd.config.documents.source import Entry, SourceSet, downgrade_foreign_file_findings, read_entries
+from meshd.config.kinds.fields import DEFAULT_NAMESPACE
+from meshd.config.kinds.problems import Level
+from meshd.config.model.findings import NOTHING_FOUND, Finding
+from meshd.config.yaml.document import Document, Key, Origin
+from meshd.config.yaml.loader import Loader
+
+__all__ = ["STDIN", "STDIN_NAME", "Loaded", "load"]
+
+
+@attrs.frozen
+class Loaded:
+    """The configuration of the paths.
+
+    ``documents`` are the valid resources, in the order of their keys. ``findings`` are all findings, errors first.
+    ``refused`` are resources that are not valid, without their content where it could not be read. ``unusable`` are
+    resources of which only the name is known. ``files`` is the number of texts that were read.
+    """
+
+    documents: tuple[Document, ...] = ()
+    findings: tuple[Finding, ...] = ()
+    refused: tuple[Document, ...] = ()
+    unusable: frozenset[Key] = frozenset()
+    files: int = 0
+    expected: frozenset[Key] = frozenset()
+    """The Secrets that other programs create for these resources."""
+
+    @property
+    def errors(self) -> tuple[Finding, ...]:
+        """The findings that make a resource unusable."""
+        return tuple(finding for finding in self.findings if finding.level is Level.ERROR)
+
+
+def load(
+    paths: Sequence[Path | str],
+    mesh_config: Path | str | None = None,
+    mesh_networks: Path | str | None = None,
+    stdin: bytes | str | None = None,
+    *,
+    namespace: str = DEFAULT_NAMESPACE,
+    recursive: bool = True,
+) -> Loaded:
+    """Read files and directories in the same way as a control plane reads its store.
+
+    Args:
+        paths: Files and directories; ``-`` stands for ``stdin``. Unreadable files become findings.
+        mesh_config: A file with a MeshConfig, or with the ConfigMap that holds it. It replaces the one among
+            ``paths``.
+        mesh_networks: The same for MeshNetworks.
+        stdin: The text of standard input, if ``-`` is among ``paths``.
+        namespace: The namespace of resources that do not name one.
+        recursive: Whether to read subdirectories, too.
+    """
+    # Only the process that runs the configuration knows whether it orders certificates.
+    loader = Loader(namespace=namespace, without_certificate=Level.WARNING)
+    files = [path for path in paths if str(path) != STDIN]
+    if not recursive:
+        files = [each for path in files for each in _without_directories(Path(path))]
+    read = DirectoryStore(files, loader, wall_clock=lambda: math.inf).read()
+    entries = list(read.entries)
+    if stdin is not None and STDIN in [str(path) for path in paths]:
+        # Standard input comes last. The newest version of a resource wins.
+        entries += read_entries(loader, stdin, STDIN_NAME, math.inf)
+    named = {str(Path(path)) for path in paths}
+    entries = [downgrade_foreign_file_findings(entry) if entry.file not in named else entry for entry in entries]
+    findings = [*read.findings, *_nothing_in(paths, entries, read.findings)]
+    for name, file in (("mesh", mesh_config), ("meshNetworks", mesh_networks)):
+        if file is not None:
+            apply_settings(loader, entries, findings, name, str(file))
+    return _settled(entries, findings)
+
+
+def _nothing_in(
+    paths: Sequence[Path | str], entries: Iterable[Entry], findings: Iterable[Finding]
+) -> Iterator[Finding]:
+    """The paths without any content. A check of nothing would find no errors and look successful."""
+    told = {entry.file for entry in entries} | {finding.origin.file for finding in findings}
+    told |= {str(parent) for file in told for parent in Path(file).parents}
+    for path in dict.fromkeys(map(str, map(Path, paths))):
+        name = STDIN_NAME if path == STDIN else path
+        if name not in told:
+            yield Finding(NOTHING_FOUND, Level.WARNING, "there is no configuration of a mesh here", origin=Origin(name))
+
+
+def _without_directories(path: Path) -> list[Path]:
+    """The file itself, or the files of a directory without its subdirectories."""
+    try:
+        inner = sorted(path.iterdir()) if path.is_dir() else [path]
+    except OSError:
+        return [path]
+    return [each for each in inner if each == path or (each.suffix in SUFFIXES and each.is_file())]
+
+
+def _settled(entries: Sequence[Entry], findings: Iterable[Finding]) -> Loaded:
+    """Each resource once, in its newest API version. An invalid version counts only if there is no valid one."""
+    merged = combine([apply_source_set({}, SourceSet("offline", tuple(entries), tuple(findings)))])
+    good = {document.key for document in merged.documents if not document.stands_in}
+    refused = {entry.refused.key: entry.readable or entry.refused for entry in entries if entry.refused is not None}
+    broken = {entry.key for entry in entries if entry.key is not None and entry.document is None}
+    return Loaded(
+        merged.documents,
+        merged.findings,
+        tuple(refused[key] for key in sorted(refused.keys() - good, key=str)),
+        frozenset(broken - good - refused.keys()),
+        len({entry.file for entry in entries}),
+        frozenset(entry.creates for entry in entries if entry.creates is not None),
+    )

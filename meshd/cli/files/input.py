@@ -1,0 +1,40 @@
+"""Reads the input of commands: standard input, and whole text files."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+from meshd.config.yaml.parser import DEFAULT_LIMITS
+from meshd.errors import UNUSABLE, StartError
+
+STDIN = "-"
+STDIN_NAME = "<stdin>"
+"""The name of standard input in origins."""
+LIMIT = DEFAULT_LIMITS.max_bytes
+"""Maximum bytes. One more byte is read, so that the caller notices a text that is too large."""
+
+
+def standard_input() -> bytes:
+    """The text of standard input.
+
+    Raises:
+        StartError: it is closed, or cannot be read (exit code 65).
+    """
+    if sys.stdin is None:
+        raise StartError("standard input is closed: pipe a text in, or give a file", exit_code=UNUSABLE)
+    try:
+        return sys.stdin.buffer.read(LIMIT + 1)
+    except OSError as error:
+        why = (error.strerror or str(error)).lower()
+        raise StartError(f"standard input cannot be read: {why}", exit_code=UNUSABLE) from error
+
+
+def read_file(path: Path | str) -> bytes:
+    """A file, or another readable path such as a pipe of the shell's ``<(...)``.
+
+    Raises:
+        OSError: it cannot be read.
+    """
+    with Path(path).open("rb") as stream:
+        return stream.read(LIMIT + 1)

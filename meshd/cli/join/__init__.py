@@ -1,0 +1,1 @@
+"""``meshd token`` and ``meshd join``."""

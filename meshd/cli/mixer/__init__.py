@@ -1,0 +1,1 @@
+"""The commands for the policies and expressions of Istio 1.4."""

@@ -1,0 +1,255 @@
+"""Parsers for the values of flags, such as addresses, durations and limits."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+import typer
+
+from meshd.app.limits import Setting
+from meshd.app.limits import parse as parse_limit
+from meshd.app.process.resources import AUTO
+from meshd.app.settings import Listening, ServiceBind
+from meshd.errors import ConfigError
+from meshd.net.address import Address, is_ip_literal
+from meshd.text import NotText, read_text
+
+if TYPE_CHECKING:
+    from meshd.app.settings import PortMap
+
+LEVELS = ("debug", "info", "warning", "error")
+FORMATS = ("text", "json")
+PROTOCOLS = ("http", "http2", "grpc", "grpc-web", "https", "tls", "tcp")
+"""The valid protocol names, as in the name of a Service's port."""
+MOST_WORKERS = 256
+"""More processors than any machine gives one proxy. Each worker needs 40 MB."""
+PORT_OFFSETS = range(100, 50_001)
+"""The default ports are between 15000 and 15090. A smaller offset can give one of them, and the last port is 65535."""
+
+
+class Label(NamedTuple):
+    """A label of a workload."""
+
+    key: str
+    value: str
+
+
+def address(text: str) -> Address:
+    """Parse ``[HOST]:PORT``."""
+    try:
+        return Address.parse(text)
+    except ConfigError as error:
+        raise typer.BadParameter(error.message) from error
+
+
+def reachable(text: str) -> Address:
+    """Parse ``HOST[:PORT]``. Without a port, it is 0."""
+    if is_ip_literal(text.strip("[]")):
+        return Address(text.strip("[]"), 0)
+    found = address(text if ":" in text or text.isdigit() else f"{text}:0")
+    if not found.host:
+        raise typer.BadParameter(f"{text!r} is not an address: expected HOST[:PORT], as in 10.0.0.5")
+    return found
+
+
+def listening(text: str) -> Listening:
+    """Parse ``[HOST]:PORT``, an address to listen at."""
+    return Listening(address(text), asked=True)
+
+
+def listening_or_off(text: str) -> Listening:
+    """Parse ``[HOST]:PORT`` or ``off``."""
+    return Listening(None, asked=True) if text == "off" else listening(text)
+
+
+def port_offset(text: str) -> int:
+    """Parse the number that is added to the default ports."""
+    if re.fullmatch(r"[0-9]{1,5}", text) and (int(text) == 0 or int(text) in PORT_OFFSETS):
+        return int(text)
+    raise typer.BadParameter(
+        f"{text!r} is not valid: expected 0, or a number from {PORT_OFFSETS[0]} to {PORT_OFFSETS[-1]}, as in 1000"
+    )
+
+
+def label(text: str) -> Label:
+    """Parse ``KEY=VALUE``."""
+    key, equals, value = text.partition("=")
+    if not (equals and key):
+        raise typer.BadParameter(f"{text!r} is not a label: expected KEY=VALUE, as in version=v2")
+    if key == "kubernetes.io/hostname":
+        # Injection passes the name of the node, which can be longer than the value of a label.
+        value = value[:63].rstrip("-.")
+    return Label(key, value)
+
+
+def service_bind(text: str) -> ServiceBind:
+    """Parse ``SERVICE:PORT=ADDR``."""
+    service, equals, where = text.rpartition("=")
+    host, colon, port = service.rpartition(":")
+    if not (equals and colon and host and port.isascii() and port.isdigit() and 0 < int(port) < 65536):
+        raise typer.BadParameter(
+            f"{text!r} is not valid: expected SERVICE:PORT=ADDR, as in reviews:9080=127.0.0.1:9080"
+        )
+    try:
+        return ServiceBind(host, int(port), Address.parse(where, default_host="127.0.0.1"))
+    except ConfigError as error:
+        raise typer.BadParameter(error.message) from error
+
+
+def binds_with_named_variables(
+    ctx: typer.Context, param: typer.CallbackParam, value: list[ServiceBind] | None
+) -> list[ServiceBind] | None:
+    """Add the binds of variables such as ``MESHD_SIDECAR_BIND_DB``, unless the command line has ``--bind``.
+
+    An environment file keeps only the last line of a variable. With its own variable, each bind can have its own line.
+    """
+    source = ctx.get_parameter_source(str(param.name))
+    if source is not None and source.name == "COMMANDLINE":
+        return value
+    binds = list(value or ())
+    for name in sorted(name for name in os.environ if name.startswith(f"{ctx.auto_envvar_prefix}_BIND_")):
+        try:
+            binds += map(service_bind, os.environ[name].split())
+        except typer.BadParameter as error:
+            raise typer.BadParameter(error.message, param_hint=name) from error
+    return binds or None
+
+
+def port_map(text: str) -> PortMap:
+    """Parse ``PORT=ADDR``."""
+    port, equals, where = text.partition("=")
+    if not (equals and port.isascii() and port.isdigit() and 0 < int(port) < 65536):
+        raise typer.BadParameter(f"{text!r} is not valid: expected PORT=ADDR, as in 80=:8080")
+    from meshd.app.settings import PortMap
+
+    return PortMap(int(port), address(where))
+
+
+def seconds(text: str | float) -> float:
+    """Parse a duration: ``30``, ``0.5``, ``250ms``, ``10m``, ``24h``, ``7d``, ``2w``. Typer also passes the default value."""
+    if not isinstance(text, str):
+        return text
+    units = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0, "w": 7 * 86400.0}
+    number = text.rstrip("smhdw")
+    unit = text[len(number) :]
+    try:
+        value = float(number) * units[unit or "s"]
+    except (ValueError, KeyError):
+        raise typer.BadParameter(
+            f"{text!r} is not a duration: expected seconds, or a value as 250ms, 10m, 24h, 7d"
+        ) from None
+    if not 0 <= value < 10 * 365 * 86400:
+        raise typer.BadParameter(f"{text!r} is out of range for a duration")
+    return value
+
+
+def workers(text: str | int) -> int:
+    """Parse a number, or ``auto``. Typer also passes the default value here."""
+    if text == "auto":
+        return AUTO
+    if isinstance(text, str) and text.isascii() and text.isdigit() and 0 < int(text) <= MOST_WORKERS:
+        return int(text)
+    if isinstance(text, int):
+        return text
+    raise typer.BadParameter(f"{text!r} is not valid: expected a number from 1 to {MOST_WORKERS}, or auto")
+
+
+def limit(text: str) -> Setting:
+    """Parse ``NAME=VALUE`` of a limit."""
+    try:
+        return parse_limit(text)
+    except ConfigError as error:
+        raise typer.BadParameter(error.message) from error
+
+
+def limits_with_variable(
+    ctx: typer.Context, param: typer.CallbackParam, value: list[Setting] | None
+) -> list[Setting] | None:
+    """Add the limits of the environment variable before those of the flags, which have priority.
+
+    In Kubernetes, the flags of a proxy already contain a limit, so its operator sets further limits with the variable.
+    """
+    source = ctx.get_parameter_source(str(param.name))
+    if source is None or source.name != "COMMANDLINE":
+        return value
+    return [*(limit(each) for each in param.value_from_envvar(ctx) or ()), *(value or ())]
+
+
+def chosen(text: str, choices: tuple[str, ...]) -> str:
+    """Parse one of a few words."""
+    if text not in choices:
+        raise typer.BadParameter(f"{text!r} is not valid: expected {', '.join(choices)}")
+    return text
+
+
+def trust_domain(text: str) -> str:
+    """Parse a trust domain, the first part of a SPIFFE ID."""
+    if re.fullmatch(r"[a-z0-9._-]{1,255}", text) is None:
+        raise typer.BadParameter(
+            f"{text!r} is not a trust domain: expected lower-case letters, digits, dots, dashes and underscores"
+        )
+    return text
+
+
+def protocol(text: str) -> str:
+    """Parse the protocol of a service. "" (the default) is allowed."""
+    return chosen(text, PROTOCOLS) if text else ""
+
+
+def log_level(text: str) -> str:
+    """Parse the name of a log level."""
+    return chosen(text, LEVELS)
+
+
+def log_format(text: str) -> str:
+    """Parse the name of a log format."""
+    return chosen(text, FORMATS)
+
+
+def secret(value: str, file: Path | None, flag: str) -> str:
+    """Read a secret from a value or a file. A file is safer, because other users can see a command line."""
+    if value and file:
+        raise typer.BadParameter(f"give --{flag} or --{flag}-file, not both")
+    return read(file).strip() if file else value
+
+
+def read(file: Path) -> str:
+    """Read a small text file that a flag names."""
+    try:
+        return read_text(file.read_bytes())
+    except OSError as error:
+        raise typer.BadParameter(f"{file}: {error.strerror}") from error
+    except NotText as error:
+        raise typer.BadParameter(f"{file}: {error}") from error
+
+
+def control_url(text: str) -> str:
+    """Parse ``https://HOST:PORT``. Scheme and port are optional. "" (the default) is allowed."""
+    if not text:
+        return ""
+    scheme, separator, rest = text.partition("://")
+    if not separator:
+        scheme, rest = "https", text
+    rest = rest.rstrip("/")
+    if scheme != "https" or not rest or "/" in rest:
+        raise typer.BadParameter(
+            f"{text!r} is not a control plane: expected https://HOST:PORT, as in https://10.0.0.1:15012"
+        )
+    where = address(rest if rest.rpartition(":")[2].isdigit() else f"{rest}:15012")
+    return f"https://{where}"
+
+
+def control_urls(text: str) -> str:
+    """Parse several URLs, separated by commas."""
+    return ",".join(map(control_url, text.split(",")))
+
+
+def asked_control(text: str) -> str:
+    """Parse ``https://HOST:15012``, or ``http://HOST:15014`` for the console. "" is allowed."""
+    if not text.startswith("http://"):
+        return control_url(text)
+    where = text.removeprefix("http://").rstrip("/")
+    return f"http://{address(where if where.rpartition(':')[2].isdigit() else f'{where}:15014')}"

@@ -1,0 +1,415 @@
+"""Flags that several commands share, and groups of flags that a command reads as one value.
+
+All commands use ``-f/--file`` for files, ``--control`` for the control plane, and ``-o/--output`` for printed results
+(``cli/output.py``). If an option has more than one long name, the others are old names
+(``cli/classes.py``): they work, but are not shown.
+
+A command has a parameter whose type is a ``NamedTuple`` of options. On the command line each field is a separate
+option, at the position of that parameter.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterator
+from functools import wraps
+from inspect import Parameter
+from pathlib import Path
+from typing import Annotated, Any, NamedTuple, TypeVar, get_type_hints
+
+import attrs
+import typer
+
+from meshd.app.limits import Setting
+from meshd.app.process.resources import AUTO
+from meshd.app.settings import DRAIN_TIMEOUT, ControlAccess, Listening, Logging, ProxySettings
+from meshd.cli.options import parsers
+
+# Flags that several commands share.
+
+AdminOption = Annotated[
+    Listening | None,
+    typer.Option(
+        "--admin",
+        parser=parsers.listening_or_off,
+        metavar="ADDR",
+        help="The address of the admin interface; `off` for none.",
+        show_default="127.0.0.1:15000, or the next free port",
+    ),
+]
+HealthOption = Annotated[
+    Listening | None,
+    typer.Option(
+        "--health",
+        parser=parsers.listening_or_off,
+        metavar="ADDR",
+        help="The address for readiness checks at /healthz/ready, or with the application at /healthz/application; `off` for none.",
+        show_default=":15021, or the next free port",
+    ),
+]
+StatsOption = Annotated[
+    Listening | None,
+    typer.Option(
+        "--stats",
+        parser=parsers.listening_or_off,
+        metavar="ADDR",
+        help="The address for metrics at /stats/prometheus; `off` for none.",
+        show_default=":15090, or the next free port",
+    ),
+]
+PortOffsetOption = Annotated[
+    int | None,
+    typer.Option(
+        "--port-offset",
+        parser=parsers.port_offset,
+        metavar="N",
+        help="Add N to each default port of this proxy: with 1000, port 15090 becomes 16090. Use 1000 for the second "
+        "proxy on a machine, and 2000 for the third. If one of these ports is in use, the proxy does not start. "
+        "An address that you set stays the same.",
+        show_default="none",
+    ),
+]
+LogFormatOption = Annotated[
+    str,
+    typer.Option(
+        "--log-format",
+        parser=parsers.log_format,
+        metavar="text|json",
+        help="The format of the log on stderr. With json the access log is JSON, too.",
+    ),
+]
+LogLevelOption = Annotated[
+    str,
+    typer.Option(
+        "--log-level",
+        parser=parsers.log_level,
+        metavar="|".join(parsers.LEVELS),
+        help="The lowest level that is logged.",
+    ),
+]
+AccessLogOption = Annotated[
+    str,
+    typer.Option(
+        "--access-log",
+        metavar="PATH|-|off",
+        help="Where to write the access log, one line per request: a file, `-` for stdout, or `off`.",
+    ),
+]
+LimitOption = Annotated[
+    list[Setting] | None,
+    typer.Option(
+        "--limit",
+        parser=parsers.limit,
+        callback=parsers.limits_with_variable,
+        metavar="NAME=VALUE",
+        help="Change a limit for connections, sizes or times, as in connections-per-source=100 (repeatable).",
+    ),
+]
+ListsOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--lists",
+        metavar="DIR",
+        exists=True,
+        file_okay=False,
+        help="A directory of text files. AccessList resources can read only files in it.",
+        show_default="none",
+    ),
+]
+AdaptersOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--adapters",
+        metavar="DIR",
+        exists=True,
+        file_okay=False,
+        help="A directory of Python files. Adapter resources can run only files in it.",
+        show_default="none",
+    ),
+]
+RedisLoginsOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--redis-logins",
+        metavar="FILE",
+        exists=True,
+        dir_okay=False,
+        help="A file with passwords for the Redis servers of rate limits and quotas, one per line: redis://USER:PASSWORD@HOST:PORT.",
+        show_default="none",
+    ),
+]
+WorkersOption = Annotated[
+    int | None,
+    typer.Option(
+        "--workers",
+        parser=parsers.workers,
+        metavar="N|auto",
+        help="Number of worker processes for traffic. `auto` uses ProxyConfig's concurrency, or else the number of processors.",
+        show_default="1",
+    ),
+]
+EnvoyOption = Annotated[
+    str,
+    typer.Option(
+        "--envoy",
+        metavar="PROGRAM",
+        help="Use Envoy for the traffic: the name or path of its program. --workers then sets its threads (default "
+        "`auto`).",
+        show_default="none",
+    ),
+]
+DrainTimeoutOption = Annotated[
+    float,
+    typer.Option(
+        "--drain-timeout",
+        parser=parsers.seconds,
+        metavar="SECONDS",
+        help="When the proxy stops, how long active requests may take to finish.",
+        show_default="5",
+    ),
+]
+TakeoverOption = Annotated[
+    bool,
+    typer.Option(
+        "--takeover",
+        help="Replace the running process of this proxy without an interruption: take over its ports, then let it drain.",
+    ),
+]
+ControlOption = Annotated[
+    str,
+    typer.Option(
+        "--control",
+        parser=parsers.control_urls,
+        metavar="URL",
+        help="The control plane, as https://HOST:15012; several replicas separated by commas. "
+        "Without this flag: your own control plane on this machine.",
+    ),
+]
+TokenOption = Annotated[
+    str, typer.Option("--token", metavar="TOKEN", help="Join token for the first certificate (`meshd token create`).")
+]
+TokenFileOption = Annotated[
+    Path | None, typer.Option("--token-file", metavar="FILE", help="A file that holds the join token.")
+]
+TrustBundleOption = Annotated[
+    Path | None,
+    typer.Option("--trust-bundle", metavar="FILE", help="A file with the root certificates of the mesh (PEM)."),
+]
+CaHashOption = Annotated[
+    str,
+    typer.Option(
+        "--ca-hash", metavar="sha256:HEX", help="Hash of the root certificate's public key, instead of --trust-bundle."
+    ),
+]
+ConsoleOption = Annotated[
+    str,
+    typer.Option(
+        "--console",
+        metavar="ADDR",
+        help="The address of the control plane's console. Old name for --control http://ADDR.",
+        hidden=True,
+    ),
+]
+AskedControlOption = Annotated[
+    str,
+    typer.Option(
+        "--control",
+        parser=parsers.asked_control,
+        metavar="URL",
+        help="The control plane to use: https://HOST:15012, or its console at http://HOST:15014.",
+        show_default="your control plane on this machine, else the one of the last `meshd login`",
+    ),
+]
+NamespaceOption = Annotated[str, typer.Option("--namespace", "-n", metavar="NAME", help="Namespace of the workload.")]
+FilesOption = Annotated[
+    list[Path] | None,
+    typer.Option(
+        "--file",
+        "-f",
+        "--filename",
+        metavar="PATH",
+        help="A file or directory; `-` is standard input (repeatable).",
+        show_default=False,
+    ),
+]
+"""Files that a command reads. The parameter has the name ``file``, so that MESHD_<COMMAND>_FILE is its variable."""
+MoreFilesArgument = Annotated[
+    list[Path] | None, typer.Argument(metavar="[PATH]...", help="The same as with -f.", show_default=False)
+]
+ServiceAccountOption = Annotated[
+    str,
+    typer.Option(
+        "--service-account",
+        metavar="NAME",
+        help="The workload's service account. It is the workload's identity in authorization policies.",
+        show_default="the service's name",
+    ),
+]
+LabelsOption = Annotated[
+    list[parsers.Label] | None,
+    typer.Option(
+        "--label", "-l", parser=parsers.label, metavar="KEY=VALUE", help="A label of the workload (repeatable)."
+    ),
+]
+ConfigOption = Annotated[
+    list[Path] | None,
+    typer.Option(
+        "--config",
+        "-c",
+        metavar="FILE_OR_DIR",
+        help="Configuration from files, without a control plane. Changes are loaded automatically (repeatable).",
+    ),
+]
+MeshConfigOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--mesh-config",
+        metavar="FILE",
+        help="A file with a MeshConfig, or with the ConfigMap that holds it. It replaces the one in the configuration.",
+    ),
+]
+MeshNetworksOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--mesh-networks",
+        metavar="FILE",
+        help="A file with MeshNetworks, or with the ConfigMap that holds them. It replaces those in the configuration.",
+    ),
+]
+StateOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--state",
+        metavar="DIR",
+        readable=False,
+        help="The directory where the proxy stores its last valid configuration and its certificates.",
+        show_default="~/.local/state/meshd",
+    ),
+]
+
+
+def logging_of(format: str, level: str, access_log: str = "off") -> Logging:
+    """The logging flags as one value."""
+    return Logging(format, level, access_log)
+
+
+class Reaching(NamedTuple):
+    """The control plane of a proxy, and the proof of identity for the first certificate."""
+
+    control: ControlOption = ""
+    token: TokenOption = ""
+    token_file: TokenFileOption = None
+    trust_bundle: TrustBundleOption = None
+    ca_hash: CaHashOption = ""
+
+    def access(self) -> ControlAccess:
+        """The same, checked against each other."""
+        return control_access(*self)
+
+
+Settings = TypeVar("Settings", bound=ProxySettings)
+
+
+class Running(NamedTuple):
+    """The flags that sidecars and gateways share."""
+
+    state: StateOption = None
+    port_offset: PortOffsetOption = None
+    admin: AdminOption = None
+    health: HealthOption = None
+    stats: StatsOption = None
+    limit: LimitOption = None
+    adapters: AdaptersOption = None
+    lists: ListsOption = None
+    workers: WorkersOption = None
+    envoy: EnvoyOption = ""
+    redis_logins: RedisLoginsOption = None
+    drain_timeout: DrainTimeoutOption = DRAIN_TIMEOUT
+    takeover: TakeoverOption = False
+    access_log: AccessLogOption = "-"
+    log_format: LogFormatOption = "text"
+    log_level: LogLevelOption = "info"
+
+    def told(self, settings: Settings) -> Settings:
+        """The settings with the values of these flags."""
+        for flag, given in (
+            ("--adapters", self.adapters),
+            ("--lists", self.lists),
+            ("--redis-logins", self.redis_logins),
+        ):
+            if self.envoy and given is not None:
+                raise typer.BadParameter(
+                    "does not work with --envoy: only meshd's own proxy supports it", param_hint=flag
+                )
+        if self.port_offset is not None:
+            settings = with_port_offset(settings, self.port_offset)
+        return attrs.evolve(
+            settings,
+            state=self.state,
+            admin=self.admin or settings.admin,
+            health=self.health or settings.health,
+            stats=self.stats or settings.stats,
+            limits=tuple(self.limit or ()),
+            adapters=self.adapters,
+            lists=self.lists,
+            workers=self.workers if self.workers is not None else AUTO if self.envoy else 1,
+            envoy=self.envoy,
+            redis_logins=self.redis_logins,
+            drain_timeout=self.drain_timeout,
+            takeover=self.takeover,
+            logging=logging_of(self.log_format, self.log_level, self.access_log),
+        )
+
+
+def with_port_offset(settings: Settings, offset: int) -> Settings:
+    """The settings with ``offset`` added to each default port."""
+    values = attrs.asdict(settings, recurse=False)
+    moved: dict[str, Any] = {
+        name: value.with_offset(offset) for name, value in values.items() if isinstance(value, Listening)
+    }
+    return attrs.evolve(settings, **moved)
+
+
+def control_access(url: str, token: str, token_file: Path | None, bundle: Path | None, ca_hash: str) -> ControlAccess:
+    """The control-plane flags, checked against each other."""
+    if bundle and ca_hash:
+        raise typer.BadParameter("give --trust-bundle or --ca-hash, not both")
+    if ca_hash and not (ca_hash.startswith("sha256:") and len(ca_hash) == len("sha256:") + 64):
+        raise typer.BadParameter("expected sha256: and 64 hexadecimal digits, as `meshd token create` prints it")
+    if (token or token_file or bundle or ca_hash) and not url:
+        raise typer.BadParameter("--token, --trust-bundle and --ca-hash need --control URL")
+    return ControlAccess(
+        url,
+        parsers.secret(token, token_file, "token"),
+        trust_bundle=parsers.read(bundle) if bundle else "",
+        ca_hash=ca_hash,
+        token_file=token_file,
+    )
+
+
+# Groups of related options, declared once and read as one value.
+
+
+def grouped(command: Callable[..., None]) -> Callable[..., None]:
+    """The same command for typer, where every option is a parameter."""
+    declared = inspect.signature(command, eval_str=True).parameters.values()
+    groups = {each.name: each.annotation for each in declared if hasattr(each.annotation, "_fields")}
+
+    @wraps(command)
+    def flat(**given: Any) -> None:
+        read = {name: group(**{field: given.pop(field) for field in group._fields}) for name, group in groups.items()}
+        command(**given, **read)
+
+    options = [
+        option for each in declared for option in (_options(groups[each.name]) if each.name in groups else [each])
+    ]
+    vars(flat)["__signature__"] = inspect.Signature(options)
+    flat.__annotations__ = {each.name: each.annotation for each in options}
+    return flat
+
+
+def _options(group: Any) -> Iterator[Parameter]:
+    hints = get_type_hints(group, include_extras=True)
+    for name in group._fields:
+        default = group._field_defaults.get(name, Parameter.empty)
+        yield Parameter(name, Parameter.KEYWORD_ONLY, default=default, annotation=hints[name])

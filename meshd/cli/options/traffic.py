@@ -1,0 +1,153 @@
+"""Flags and output of the commands that evaluate configuration with recorded traffic."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, NamedTuple
+
+import typer
+
+from meshd.cli.options import parsers
+from meshd.cli.output import emit_data
+from meshd.text import printable
+
+if TYPE_CHECKING:
+    from meshd.protocol.messages.operator import ChangeRequest
+
+MISSING = "their calls are missing here"
+MOST_HOSTS = 3
+"""The maximum number of services in one message."""
+WOULD_FAIL = 3
+"""The exit code if calls that succeed now would fail."""
+
+
+def recorded(text: str) -> Path | float:
+    """Parse the value of ``--traffic``: a file, or a duration for the record of the control plane."""
+    if re.fullmatch(r"[0-9.]+(ms|s|m|h|d)", text) and not Path(text).exists():
+        return parsers.seconds(text)
+    if text[:1].isdigit() and not Path(text).exists():
+        raise typer.BadParameter(f"{text!r} is neither a duration, as in 1h, nor a file", param_hint="--traffic")
+    return Path(text)
+
+
+def recorded_seconds(text: str) -> float:
+    """Parse the value of ``--traffic`` for a command that needs the record of the control plane."""
+    found = recorded(text)
+    if not isinstance(found, float):
+        raise typer.BadParameter("expected a duration, as in 1h", param_hint="--traffic")
+    return found
+
+
+TrafficOption = Annotated[
+    str,
+    typer.Option(
+        "--traffic",
+        metavar="DURATION|FILE",
+        help="Show what the change would do to the recorded calls: those of the last hours, as in 1h, or in a file.",
+        show_default=False,
+    ),
+]
+CurrentOption = Annotated[
+    list[Path] | None,
+    typer.Option(
+        "--current",
+        metavar="PATH",
+        help="With --traffic FILE: the files of the present configuration (repeatable).",
+        show_default=False,
+    ),
+]
+
+
+CheckTrafficOption = Annotated[
+    str,
+    typer.Option(
+        "--traffic",
+        metavar="DURATION",
+        help="First show what the change would do to the calls of the last hours, as in 1h. Apply it only if no call that"
+        " succeeds now would fail.",
+        show_default=False,
+    ),
+]
+
+
+def check_traffic(asked: ChangeRequest, traffic: str, control: str) -> None:
+    """Print what a change would do to the calls of the last hours. Exit with 3 if calls would fail, unless forced."""
+    seconds = recorded_seconds(traffic)
+    from meshd.cli.clients.traffic import compare_with_mesh
+
+    found = compare_with_mesh(asked.texts, seconds, asked.namespace, control)
+    print(found.text, file=sys.stderr)
+    tell_notes(found.notes)
+    tell_silent(found.silent, MISSING)
+    if (found.failing or found.left_out) and not asked.force:
+        why = "calls would fail" if found.failing else "not all calls were evaluated"
+        print(f"meshd: nothing is applied, because {why}; use --force to apply it", file=sys.stderr)
+        raise typer.Exit(WOULD_FAIL)
+
+
+def tell_notes(notes: Sequence[str]) -> None:
+    """Tell the user what a result does not cover."""
+    for note in notes:
+        print(f"meshd: {printable(note)}", file=sys.stderr)
+
+
+def tell_silent(hosts: Sequence[str], effect: str) -> None:
+    """Tell the user about services whose calls are not recorded."""
+    if hosts:
+        more = f" and {len(hosts) - MOST_HOSTS} more" if len(hosts) > MOST_HOSTS else ""
+        print(
+            f"meshd: some proxies of {', '.join(hosts[:MOST_HOSTS])}{more} do not report their calls, because they have"
+            f" an Envoy or an older release: {effect}",
+            file=sys.stderr,
+        )
+
+
+class Compared(NamedTuple):
+    """The flags of a comparison."""
+
+    paths: Sequence[Path]
+    """The files with the new resources."""
+    namespace: str
+    control: str
+    output: str
+
+
+def show_effect_on_traffic(flags: Compared, traffic: str, current: Sequence[Path] | None) -> None:
+    """Print what new resources would do to recorded calls. Exit with 3 if calls that succeed now would fail."""
+    if not traffic:
+        raise typer.BadParameter("--current and --output need --traffic", param_hint="--traffic")
+    record = recorded(traffic)
+    if isinstance(record, float):
+        if current:
+            raise typer.BadParameter("the control plane knows the present configuration", param_hint="--current")
+        from meshd.cli.clients.traffic import compare_with_mesh
+        from meshd.cli.files.upload import texts_of
+
+        found = compare_with_mesh(texts_of(flags.paths), record, flags.namespace, flags.control)
+        tell_notes(found.notes)
+        tell_silent(found.silent, MISSING)
+        show(found.text, json.loads(found.data), flags.output, failing=found.failing)
+        return
+    if not current:
+        raise typer.BadParameter("give the files of the present configuration", param_hint="--current")
+    from meshd.analysis.traffic.report import comparison_text, comparison_to_json
+    from meshd.cli.files.traffic import compare_with_files
+
+    comparison, notes = compare_with_files(flags.paths, current, record, flags.namespace)
+    tell_notes(notes)
+    text = "\n".join(comparison_text(comparison))
+    show(text, comparison_to_json(comparison, notes), flags.output, failing=comparison.failing)
+
+
+def show(text: str, data: object, output: str, *, failing: int) -> None:
+    """Print a comparison. Exit with 3 if calls that succeed now would fail."""
+    if output == "table":
+        print(text)
+    else:
+        emit_data(output, data)
+    if failing:
+        raise typer.Exit(WOULD_FAIL)

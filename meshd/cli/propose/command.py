@@ -1,0 +1,224 @@
+"""``meshd propose``: writes configuration that fits the recorded traffic."""
+
+from __future__ import annotations
+
+import json
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from meshd.cli.options import shared
+from meshd.cli.options.traffic import MISSING, recorded, recorded_seconds, show, tell_notes, tell_silent
+from meshd.cli.output import OutputOption
+from meshd.text import printable
+
+if TYPE_CHECKING:
+    from meshd.protocol.messages.operator import ChangeResponse
+
+app = typer.Typer(help="Propose configuration that fits the recorded traffic.", no_args_is_help=True)
+
+NameArgument = Annotated[
+    str,
+    typer.Argument(
+        metavar="[SERVICE|NAMESPACE]",
+        help="Only for this service, as in reviews or reviews.shop, or for this namespace.",
+        show_default="the whole mesh",
+    ),
+]
+TrafficOption = Annotated[
+    str,
+    typer.Option(
+        "--traffic",
+        metavar="DURATION|FILE",
+        help="The recorded calls to use: those of the last days, as in 7d, or in a file.",
+        show_default="all calls that the control plane has recorded",
+    ),
+]
+FromLogOption = Annotated[
+    list[Path] | None,
+    typer.Option(
+        "--from-log",
+        metavar="FILE",
+        help="An access log of Istio or Envoy, also a compressed one; `-` is standard input (repeatable).",
+        show_default=False,
+    ),
+]
+
+
+@app.callback()
+def propose() -> None:
+    """Propose configuration that fits the recorded traffic.
+
+    The proposals are only printed, and never applied, except with --dry-run.
+    """
+
+
+@app.command()
+def policies(
+    name: NameArgument = "",
+    file: shared.FilesOption = None,
+    traffic: TrafficOption = "",
+    from_log: FromLogOption = None,
+    dry_run: Annotated[
+        bool,
+        typer.Option(
+            "--dry-run",
+            help="Also apply the policies in dry run: they refuse nothing. `meshd propose status` shows what they would refuse.",
+        ),
+    ] = False,
+    control: shared.AskedControlOption = "",
+) -> None:
+    """Print the smallest set of AuthorizationPolicies that allows the recorded calls and nothing else.
+
+    With a file or a log, -f must name the files with the services and workloads. For an existing Istio, these are the
+    results of `kubectl get services,pods -A -o yaml`. meshd tests the policies with the calls before it prints them.
+    Read the messages on standard error: they name the lines and calls that the policies do not cover.
+
+    Example: meshd propose policies -f mesh.yaml --from-log access.log > policies.yaml
+    """
+    if dry_run and (file or from_log):
+        raise typer.BadParameter("needs the calls and the configuration of a control plane", param_hint="--dry-run")
+    text = print_proposal("policies", name, file, (traffic, from_log or []), control)
+    if dry_run:
+        from meshd.cli.propose.rollout import apply_in_dry_run
+
+        tell_changes(apply_in_dry_run(text, control))
+
+
+@app.command()
+def sidecars(
+    name: NameArgument = "",
+    file: shared.FilesOption = None,
+    traffic: TrafficOption = "",
+    from_log: FromLogOption = None,
+    control: shared.AskedControlOption = "",
+) -> None:
+    """Print a Sidecar for each namespace, with the services that its workloads call.
+
+    The proxies of a large mesh then need less memory, and get fewer updates. Namespaces with a Sidecar are left out.
+    """
+    print_proposal("sidecars", name, file, (traffic, from_log or []), control)
+
+
+@app.command()
+def timeouts(
+    name: NameArgument = "",
+    file: shared.FilesOption = None,
+    traffic: TrafficOption = "",
+    from_log: FromLogOption = None,
+    control: shared.AskedControlOption = "",
+) -> None:
+    """Print a VirtualService with a timeout for each service: three times the duration of 99.9 % of its requests.
+
+    Services with fewer than 1,000 requests or with a VirtualService are left out.
+    """
+    print_proposal("timeouts", name, file, (traffic, from_log or []), control)
+
+
+@app.command()
+def outlier_detection(
+    name: NameArgument = "",
+    file: shared.FilesOption = None,
+    traffic: TrafficOption = "",
+    from_log: FromLogOption = None,
+    control: shared.AskedControlOption = "",
+) -> None:
+    """Print a DestinationRule for each service with failed requests, so that callers avoid failing endpoints.
+
+    Services with a DestinationRule are left out.
+    """
+    print_proposal("outlier-detection", name, file, (traffic, from_log or []), control)
+
+
+def print_proposal(kind: str, name: str, file: list[Path] | None, records: tuple[str, list[Path]], control: str) -> str:
+    """Print a proposal and what it does not consider. Returns its text.
+
+    ``records``: the values of --traffic and --from-log.
+    """
+    traffic, logs = records
+    since = recorded(traffic) if traffic else 0.0
+    if isinstance(since, float) and not logs:
+        if file:
+            raise typer.BadParameter("give recorded calls in a file or an access log with -f", param_hint="--from-log")
+        from meshd.cli.clients.traffic import propose_from_mesh
+
+        answer = propose_from_mesh(kind, name, since, control)
+        print(answer.text, end="", flush=True)
+        tell_notes(answer.notes)
+        tell_outside(answer.outside)
+        tell_silent(answer.silent, "the proposal is incomplete, and has no policy that refuses their calls")
+        return answer.text
+    if not file:
+        raise typer.BadParameter("give the files with the services and workloads", param_hint="--file")
+    if traffic and isinstance(since, float):
+        raise typer.BadParameter("a duration needs a control plane, not --from-log", param_hint="--traffic")
+    from meshd.cli.propose.local import propose_from_files
+
+    found = propose_from_files(kind, name, file, [*([since] if isinstance(since, Path) else ()), *logs])
+    print(found.text, end="", flush=True)
+    tell_notes(found.notes)
+    tell_outside(found.outside)
+    return found.text
+
+
+def tell_changes(answer: ChangeResponse) -> None:
+    """Tell the user about the changed policies."""
+    for change in answer.changes:
+        print(f"meshd: {printable(change.object)} {change.action}", file=sys.stderr)
+
+
+def tell_outside(calls: int) -> None:
+    """Tell the user about calls that need no policy."""
+    if calls:
+        print(f"meshd: {calls} calls went to services without known workloads, and need no policy", file=sys.stderr)
+
+
+@app.command()
+def record(
+    traffic: Annotated[
+        str,
+        typer.Option(
+            "--traffic", metavar="DURATION", help="Only the calls of this time, as in 1h.", show_default="all calls"
+        ),
+    ] = "",
+    control: shared.AskedControlOption = "",
+) -> None:
+    """Print the recorded calls of the mesh, for `--traffic FILE` of other commands.
+
+    A pipeline can use the file without a control plane. It contains no bodies, no query strings and no secrets.
+
+    Example: meshd propose record > calls.jsonl
+    """
+    since = recorded_seconds(traffic) if traffic else 0.0
+    from meshd.cli.clients.traffic import exported_calls
+
+    found = exported_calls(since, control)
+    for line in found.lines:
+        print(line)
+    if found.left_out:
+        tell_notes([f"the record was full, so {found.left_out:,} kinds of old calls are missing"])
+
+
+@app.command()
+def status(output: OutputOption = "table", control: shared.AskedControlOption = "") -> None:
+    """Show the calls that the policies in dry run would have refused since they were applied.
+
+    Exit code 3: there are such calls.
+    """
+    from meshd.cli.propose.rollout import refused_since
+
+    found = refused_since(control)
+    tell_notes(found.notes)
+    tell_silent(found.silent, MISSING)
+    text = f"{found.text}\nTo enforce the policies: meshd propose enforce"
+    show(text, json.loads(found.data), output, failing=found.failing)
+
+
+@app.command()
+def enforce(control: shared.AskedControlOption = "") -> None:
+    """Enforce the policies in dry run: from now on they refuse calls. `meshd rollback` undoes it."""
+    from meshd.cli.propose.rollout import enforce as apply_policies
+
+    tell_changes(apply_policies(control))

@@ -1,0 +1,1 @@
+"""The commands that show what the control plane knows about proxies."""

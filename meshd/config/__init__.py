@@ -1,0 +1,1 @@
+"""Configuration, from YAML text to the snapshot of one proxy."""

@@ -1,0 +1,346 @@
+"""A cache for the results of compiler functions: after a change of the mesh, only functions whose inputs changed run again. Pure.
+
+The arguments of a function are its cache key, and the function reads nothing else. Keys are frozen values; equal keys
+are the same key, even if they were parsed again.
+
+A function whose first argument is the mesh may read any part of it. The cache records which fields the function reads
+(``RecordedReads``), and calls it again only if one of them changed. The function may call other such functions; then
+the cache records their results instead. So a change of a route does not affect functions that do not read routes.
+
+A change usually affects only one of all rules or endpoints. An ``IncrementalFunction`` can update its last result
+after the change of a single field of the mesh.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Mapping
+from typing import Any, Final, Generic, TypeVar, cast
+
+import attrs
+
+from meshd.config.model.mesh import Mesh
+from meshd.protocol.snapshot.encoder import EncodeMemo
+
+Result = TypeVar("Result")
+
+KEPT_TURNS: Final = 20
+"""The number of meshes after which unused results are dropped. Proxies that skip every other version still find theirs."""
+
+
+Question = str | tuple[Any, ...]
+"""The name of a field of the mesh, or the key of another function that reads the mesh."""
+_NOTHING: Final = object()
+
+
+Called = list[tuple[tuple[Hashable, ...], Any]]
+"""Functions with their arguments, and their results."""
+
+Fields = Mapping[str, Any]
+"""Some fields of a mesh, by their names."""
+
+
+@attrs.frozen(eq=False)
+class IncrementalFunction(Generic[Result]):
+    """A function of the mesh that can update its result if only one field changed."""
+
+    make: Callable[..., Result]
+    field: str
+    mend: Callable[..., Result | None]
+    """Returns the new result from the last one, the old value of the field, and the arguments of ``make``; None if this
+    is not possible."""
+
+    def __call__(self, *arguments: Any) -> Result:
+        """Returns the same as ``make``."""
+        return self.make(*arguments)
+
+
+@attrs.frozen(eq=False)
+class CachedLookup(Generic[Result]):
+    """A function of a single field of the mesh, with a cache of its own.
+
+    Calling it again takes less time than checking whether this is necessary.
+    """
+
+    field: str
+    find: Callable[..., Result]
+    """Takes the field."""
+
+    def __call__(self, mesh: Mesh, *arguments: Any) -> Result:
+        """The result for a mesh."""
+        return self.find(getattr(mesh, self.field), *arguments)
+
+
+class RecordedReads(Mesh):
+    """The mesh with a record of the fields that functions read. ``ResultCache`` creates one for each view of the mesh."""
+
+    others: dict[str, tuple[Any, ...]]
+    """Fields that differ from the mesh as a whole, each with the key of the function that returns it."""
+
+    def __init__(self, memo: ResultCache, others: dict[str, tuple[Any, ...]]) -> None:
+        object.__setattr__(self, "memo", memo)
+        object.__setattr__(self, "others", others)
+
+
+def _noted(name: str) -> property:
+    def answer(seen: Any) -> Any:
+        key = seen.others.get(name) if seen.others else None
+        return seen.memo.read(name) if key is None else seen.memo.ask(key)
+
+    return property(answer)
+
+
+for _field in attrs.fields(Mesh):
+    setattr(RecordedReads, _field.name, _noted(_field.name))
+
+
+@attrs.define(eq=False)
+class _Made:
+    """A result, the data that was read for it, and the last mesh for which it is valid."""
+
+    result: Any
+    read: tuple[tuple[str, Any], ...]
+    """Fields of the mesh, each with its value."""
+    names: frozenset[str]
+    """The keys of these fields."""
+    asked: tuple[tuple[tuple[Any, ...], Any], ...]
+    """Other functions that read the mesh, by their keys, with their results."""
+    called: Called
+    """The functions without the mesh that it called. If it must be called again, it usually needs most of these results."""
+    turn: int = 0
+    every: frozenset[str] = frozenset()
+    """All fields that it or the functions below it have read."""
+    mendable: bool = False
+    seen: Fields = attrs.field(factory=dict)
+    """For a ``IncrementalFunction``: the values of all these fields."""
+
+    @classmethod
+    def of(cls, result: Any, read: dict[Question, Any], called: Called) -> _Made:
+        """The read data, in two parts."""
+        fields = tuple((each, answer) for each, answer in read.items() if isinstance(each, str))
+        asked = tuple((each, answer) for each, answer in read.items() if not isinstance(each, str))
+        return cls(result, fields, frozenset(name for name, _ in fields), asked, called)
+
+
+class ResultCache:
+    """The cache that all compilations of one control plane share.
+
+    It drops results that two successive meshes did not use.
+    """
+
+    # The only mutable state: the present mesh; its fields, where equal values stay the same objects; the names of
+    # fields that changed since the previous mesh; the results used with this mesh and with the previous one; the views
+    # of the mesh; results of functions that read it, and the sets of fields that they read; the reads and calls of the
+    # present function so far, and its calls the last time. ``encoded`` has its own two generations.
+    def __init__(self) -> None:
+        self.encoded = EncodeMemo()
+        self.seen = RecordedReads(self, {})
+        self._views: dict[tuple[Any, ...], RecordedReads] = {}
+        self._mesh: Mesh | None = None
+        self._fields: dict[str, Any] = {}
+        self._changed: frozenset[str] = frozenset()
+        self._now: dict[tuple[Hashable, ...], Any] = {}
+        self._before: dict[tuple[Hashable, ...], Any] = {}
+        self._of_mesh: dict[tuple[Hashable, ...], _Made] = {}
+        self._read_alike: dict[frozenset[str], frozenset[str]] = {}
+        self._reading: dict[Question, Any] | None = None
+        self._calling: Called = []
+        self._called_before: Called | dict[tuple[Hashable, ...], Any] = []
+        self._turn = 0
+        self._made = 0
+
+    def turn_to(self, mesh: Mesh) -> None:
+        """Set the mesh for the next compilations. A different mesh begins a new generation."""
+        if mesh is self._mesh:
+            return
+        self._mesh = mesh
+        self._turn += 1
+        changed = set()
+        for field in attrs.fields(Mesh):
+            now = getattr(mesh, field.name)
+            if now != self._fields.get(field.name, _NOTHING):
+                self._fields[field.name] = now
+                changed.add(field.name)
+        self._changed = frozenset(changed)
+        self._before, self._now = self._now, {}
+        self.encoded.turn()
+        if not self._turn % KEPT_TURNS:
+            self._forget()
+
+    def _forget(self) -> None:
+        """Keep recently used results and the results below them.
+
+        While no field changes, the results below them are not requested again, so they would otherwise be dropped.
+        """
+        kept: dict[tuple[Hashable, ...], _Made] = {}
+        left: list[tuple[Any, ...]] = [
+            key for key, made in self._of_mesh.items() if made.turn > self._turn - KEPT_TURNS
+        ]
+        while left:
+            key = left.pop()
+            if isinstance(key[0], CachedLookup):
+                left += [each for name, each in key[1].others.items() if name == key[0].field]
+            elif key not in kept:
+                made = kept[key] = self._of_mesh[key]
+                left += [each for each, _ in made.asked]
+        self._of_mesh = kept
+
+    def read(self, name: str) -> Any:
+        """A field of the mesh, for the function that runs now."""
+        found = self._fields[name]
+        if self._reading is not None:
+            self._reading[name] = found
+        return found
+
+    def call(self, function: Callable[..., Result], *arguments: Hashable) -> Result:
+        """``function(*arguments)``, or its earlier result for equal arguments."""
+        if arguments and isinstance(arguments[0], RecordedReads):
+            return cast("Result", self.ask((function, *arguments)))
+        key = (function, *arguments)
+        found = self._now.get(key, _NOTHING)
+        if found is _NOTHING:
+            found = self._before.get(key, _NOTHING)
+            if found is _NOTHING and self._called_before:
+                if isinstance(self._called_before, list):
+                    self._called_before = dict(self._called_before)
+                found = self._called_before.get(key, _NOTHING)
+            if found is _NOTHING:
+                found = function(*arguments)
+                self._made += 1
+            self._now[key] = found
+        if self._reading is not None:
+            self._calling.append((key, found))
+        return cast("Result", found)
+
+    def varied(self, mesh: Mesh, change: Callable[..., Fields], *arguments: Hashable) -> Mesh:
+        """A view of the mesh with the fields that ``change(mesh, *arguments)`` returns."""
+        if not isinstance(mesh, RecordedReads):
+            return self.call(_varied, mesh, change, *arguments)
+        key = (change, mesh, *arguments)
+        if key not in self._views:
+            others = {name: (_one_of, mesh, name, change, self, *arguments) for name in self.ask(key)}
+            self._views[key] = RecordedReads(self, others)
+        return self._views[key]
+
+    def statistics(self) -> tuple[int, int]:
+        """The number of results for the present mesh, and the number of computed results in total."""
+        return len(self._now) + sum(made.turn == self._turn for made in self._of_mesh.values()), self._made
+
+    def ask(self, key: tuple[Any, ...]) -> Any:
+        """The result of a function of the mesh; the key is the function with its arguments."""
+        if isinstance(key[0], CachedLookup):
+            return self._ask_again(key)
+        made = self._of_mesh.get(key)
+        if made is None or not (made.turn == self._turn or self._is_true(made)):
+            made = self._of_mesh[key] = self._mend(key, made) or self._make(key, made)
+        made.turn = self._turn
+        if self._reading is not None:
+            self._reading[key] = made.result
+        return made.result
+
+    def _ask_again(self, key: tuple[Any, ...]) -> Any:
+        """``ask`` for functions with a cache of their own: the caller depends on the result, not on the field."""
+        outer, self._reading = self._reading, None
+        try:
+            found = key[0](*key[1:])
+        finally:
+            self._reading = outer
+        if outer is not None:
+            outer[key] = found
+        return found
+
+    def _make(self, key: tuple[Any, ...], before: _Made | None) -> _Made:
+        function, *arguments = key
+        outer, self._reading = self._reading, {}
+        calling, self._calling = self._calling, []
+        called_before, self._called_before = self._called_before, before.called if before is not None else []
+        try:
+            result = function(*arguments)
+        except BaseException:
+            if outer is not None:
+                # The caller may continue without this result, because of the fields that were read here.
+                outer.update(self._reading)
+            raise
+        finally:
+            read, self._reading = self._reading, outer
+            called, self._calling = self._calling, calling
+            self._called_before = called_before
+        self._made += 1
+        # Callers that used the earlier result stay valid if the new one is equal.
+        made = _Made.of(before.result if before is not None and before.result == result else result, read, called)
+        made.mendable = isinstance(function, IncrementalFunction)
+        self._note_fields(made)
+        return made
+
+    def _mend(self, key: tuple[Any, ...], before: _Made | None) -> _Made | None:
+        """The last result, updated after the change of one field; None if it must be computed again."""
+        function, mesh, *arguments = key
+        if before is None or not isinstance(function, IncrementalFunction) or function.field in mesh.others:
+            return None
+        field, seen = function.field, before.seen
+        if field not in seen or any(self._fields[each] is not was for each, was in seen.items() if each != field):
+            return None
+        outer, self._reading = self._reading, {}
+        calling, self._calling = self._calling, []
+        # The update calls few functions. Searching them among all calls for the whole result would take longer.
+        called_before, self._called_before = self._called_before, []
+        try:
+            result = function.mend(before.result, seen[field], mesh, *arguments)
+            read = _Made.of(None, self._reading, [])
+        finally:
+            self._reading, self._calling, self._called_before = outer, calling, called_before
+        if result is None:
+            return None
+        self._made += 1
+        self._note_fields(read)
+        names = before.every | read.every
+        made = _Made(
+            result, tuple((name, self._fields[name]) for name in names), names, (), before.called, mendable=True
+        )
+        self._note_fields(made)
+        return made
+
+    def _note_fields(self, made: _Made) -> None:
+        """Record the reads for a valid result, for the function that called it."""
+        found = made.names.union(*(self._every(key) for key, _ in made.asked))
+        # A thousand proxies have the same set of reads.
+        made.every = self._read_alike.setdefault(found, found)
+        if made.mendable:
+            made.seen = {name: self._fields[name] for name in found}
+
+    def _every(self, key: tuple[Any, ...]) -> frozenset[str]:
+        """The fields on which the given reads depend."""
+        function = key[0]
+        if not isinstance(function, CachedLookup):
+            return self._of_mesh[key].every
+        instead = key[1].others.get(function.field)
+        return frozenset((function.field,)) if instead is None else self._every(instead)
+
+    def _is_true(self, made: _Made) -> bool:
+        """Whether all reads for a result would still return the same values."""
+        if made.turn == self._turn - 1:
+            if self._changed.isdisjoint(made.every):
+                return True
+            if not self._changed.isdisjoint(made.names):
+                return False
+        elif not all(self._fields[name] is answer for name, answer in made.read):
+            return False
+        outer, self._reading = self._reading, None
+        try:
+            for key, answer in made.asked:
+                found = self.ask(key)
+                if found is not answer and not (isinstance(key[0], CachedLookup) and found == answer):
+                    return False
+        finally:
+            self._reading = outer
+        # The called function may have read more than the last time and still returned the same result.
+        self._note_fields(made)
+        return True
+
+
+def _varied(mesh: Mesh, change: Callable[..., Fields], *arguments: Hashable) -> Mesh:
+    return attrs.evolve(mesh, **change(mesh, *arguments))
+
+
+def _one_of(mesh: Mesh, name: str, change: Callable[..., Fields], memo: ResultCache, *arguments: Hashable) -> Any:
+    """One of the changed fields of a view; its readers do not depend on the other fields."""
+    return memo.call(change, mesh, *arguments)[name]

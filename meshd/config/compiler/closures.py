@@ -1,0 +1,325 @@
+"""Makes a snapshot refuse the traffic that meshd cannot protect as configured (``config/model/losses``). Pure.
+
+The result has only parts that every release and Envoy support: DENY policies on filter chains, routes with a direct
+response, and clusters without endpoints. A proxy that got an unknown part would keep its old, open configuration.
+Outbound requests are refused by their routes, because explicit proxy ports and ``--bind`` use the route tables but
+not the filter chains.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from typing import Final
+
+import attrs
+
+from meshd.config.compiler import names as compiler_names
+from meshd.config.compiler.servers import servers_of
+from meshd.config.compiler.view import ProxyView
+from meshd.config.model.discovery.membership import Target
+from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_NAMESPACE
+from meshd.config.model.losses.loss import BODY, STATUS, Chains, Closure, Clusters, Routes, Selection, Workloads
+from meshd.protocol.snapshot.cluster import Cluster, Discovery
+from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, FilterSpec
+from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
+from meshd.protocol.snapshot.matches import Direction, Redirect, RouteMatch
+from meshd.protocol.snapshot.names import parse_cluster_name
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.route import DirectResponse, Forward, Route, RouteTable, VirtualHost
+
+USUAL_PORTS: Final = {80: 8080, 443: 8443}
+"""The ports of servers, each with the port on which a gateway of Istio listens for it and which patches name."""
+_ACTIONS: Final = {"ROUTE": Forward, "REDIRECT": Redirect, "DIRECT_RESPONSE": DirectResponse}
+
+
+def closures_for(world: ProxyView, direction: Direction) -> tuple[Closure, ...]:
+    """The closures for one side of a proxy. They name no workloads any more, so that proxies can share results."""
+
+    def applies(selection: Selection) -> bool:
+        # The inbound side of a gateway's Service is the gateway.
+        own = direction is Direction.GATEWAY and _is_own_service(selection, world.targets)
+        return (own or direction in selection.directions) and _selects(selection.workloads, world)
+
+    def narrowed(selection: Selection) -> Selection:
+        own = direction is Direction.GATEWAY and direction not in selection.directions
+        return Selection(Workloads(), frozenset({direction}), Chains() if own else selection.traffic)
+
+    return tuple(
+        attrs.evolve(
+            each,
+            selection=narrowed(each.selection),
+            exemptions=tuple(map(narrowed, filter(applies, each.exemptions))),
+        )
+        for each in world.mesh.closures
+        if applies(each.selection)
+    )
+
+
+def _is_own_service(selection: Selection, targets: Iterable[Target]) -> bool:
+    clusters = selection.traffic
+    if not isinstance(clusters, Clusters) or clusters.plaintext or Direction.INBOUND not in selection.directions:
+        return False
+    return any(each.service.host == clusters.service for each in targets)
+
+
+def _selects(workloads: Workloads, world: ProxyView) -> bool:
+    scope = world.scope
+    labels = dict(scope.labels)
+    if not workloads.gateway:
+        inside = workloads.namespace in {"", scope.namespace} and scope.namespace not in workloads.excluded_namespaces
+        return inside and selects(workloads.labels, labels)
+    # A proxy may serve a Gateway without having its name as a label.
+    servers = servers_of(world.mesh.gateways, scope, world.targets) if world.at_edge else ()
+    served = {tuple(map(each.gateway.annotations.get, (GATEWAY_NAMESPACE, GATEWAY_NAME))) for each in servers}
+    gateway = (workloads.namespace, workloads.gateway)
+    return not workloads.unnamed if gateway == (scope.namespace, labels.get(GATEWAY_NAME)) else gateway in served
+
+
+def close(snapshot: Snapshot, closures: Iterable[Closure], targets: tuple[Target, ...] = ()) -> Snapshot:
+    """One side of a proxy with the result of ``closures_for``. ``targets`` are the services of its workload."""
+    for closure in closures:
+        traffic = closure.selection.traffic
+        if isinstance(traffic, Routes):
+            snapshot = _close_routes(snapshot, closure, traffic, None)
+        elif isinstance(traffic, Chains):
+            snapshot = _close_chains(snapshot, closure, _chain_test(snapshot, traffic))
+        elif Direction.INBOUND in closure.selection.directions:
+            snapshot = _close_chains(snapshot, closure, _inbound_test(traffic, targets))
+        else:
+            snapshot = _close_clusters(snapshot, closure, traffic)
+    return snapshot
+
+
+# Filter chains.
+
+ChainTest = Callable[[Listener, FilterChain], bool]
+
+
+def _ports(snapshot: Snapshot, listener: Listener) -> set[int]:
+    """The numbers by which a patch may name the port of a listener."""
+    ports = {listener.port, *listener.server_ports}
+    if listener.direction is Direction.GATEWAY:
+        ports |= {USUAL_PORTS[each] for each in ports & USUAL_PORTS.keys()} - {each.port for each in snapshot.listeners}
+    return ports
+
+
+def _chain_test(snapshot: Snapshot, chains: Chains) -> ChainTest:
+    def test(listener: Listener, chain: FilterChain) -> bool:
+        match = chain.match
+        ports = {match.destination_port} if listener.direction is Direction.INBOUND else _ports(snapshot, listener)
+        names = {listener.name, *(compiler_names.listener(listener.host, each) for each in ports)}
+        transport = match.transport_protocol or ("tls" if chain.tls is not None or match.server_names else "")
+        return (
+            (chains.http if chain.http is not None else chains.tcp)
+            and chains.port in {0, *ports}
+            and chains.listener in {"", *names}
+            and chains.name in {"", chain.name}
+            and chains.server_name in {"", *match.server_names}
+            and chains.transport in {"", transport}
+            and set(chains.protocols) <= set(match.application_protocols)
+        )
+
+    return test
+
+
+def _inbound_test(clusters: Clusters, targets: tuple[Target, ...]) -> ChainTest:
+    def test(_listener: Listener, chain: FilterChain) -> bool:
+        port = chain.match.destination_port
+        own = [each for each in targets if each.number == port]
+        hosts = {each.service.host for each in own}
+        name = compiler_names.inbound_cluster(port) if port else compiler_names.INBOUND_PASSTHROUGH
+        return (
+            clusters.name in {"", name}
+            and clusters.service in {"", *hosts}
+            and not clusters.subset
+            and clusters.port in {0, port, *(each.port.number for each in own)}
+            and clusters.port_name in {"", *(each.port.name for each in own)}
+            and not (hosts and hosts.issubset(clusters.excluded_services))
+            and not (clusters.plaintext and chain.tls is not None and chain.tls.of_the_mesh)
+        )
+
+    return test
+
+
+def _close_chains(snapshot: Snapshot, closure: Closure, test: ChainTest) -> Snapshot:
+    tables: set[str] = set()
+
+    def closed(listener: Listener, chain: FilterChain) -> FilterChain:
+        if not test(listener, chain):
+            return chain
+        outbound = listener.direction is Direction.OUTBOUND
+        if chain.http is None:
+            # ``--bind`` copies only the destination of a chain.
+            nowhere = TcpProxy(((closure.name, 1),), missing=((closure.name, closure.reason),))
+            return attrs.evolve(chain, filters=_denying(chain.filters, closure), tcp=nowhere if outbound else chain.tcp)
+        if outbound or closure.exemptions:
+            tables.update((chain.http.route_table, str(listener.port)))
+            return chain
+        return _reading_all(
+            attrs.evolve(chain, http=attrs.evolve(chain.http, filters=_denying(chain.http.filters, closure)))
+        )
+
+    snapshot = _with_chains(snapshot, closed)
+    return _close_routes(snapshot, closure, Routes(), tables) if tables else snapshot
+
+
+def _with_chains(snapshot: Snapshot, change: Callable[[Listener, FilterChain], FilterChain]) -> Snapshot:
+    def changed(listener: Listener) -> Listener:
+        default = listener.default_chain and change(listener, listener.default_chain)
+        new = attrs.evolve(
+            listener, chains=tuple(change(listener, each) for each in listener.chains), default_chain=default
+        )
+        # The encoder recognizes unchanged parts by their identity.
+        return listener if new == listener else new
+
+    return attrs.evolve(snapshot, listeners=tuple(map(changed, snapshot.listeners)))
+
+
+def _reading_all(chain: FilterChain) -> FilterChain:
+    """A chain that also gets HTTP/1.0. After protocol detection, a proxy would forward such requests as TCP."""
+    if chain.http is None or not chain.match.application_protocols or chain.tls is not None:
+        return chain
+    return attrs.evolve(chain, http=attrs.evolve(chain.http, accept_http_10=True))
+
+
+def _denying(filters: tuple[FilterSpec, ...], closure: Closure) -> tuple[FilterSpec, ...]:
+    policy = AuthorizationPolicy(closure.name, (AuthorizationRule(),), reason=closure.reason)
+    own = next((each for each in filters if isinstance(each, Authorization)), Authorization())
+    if any(each.name == policy.name for each in own.deny):
+        return filters
+    return (*(each for each in filters if each is not own), attrs.evolve(own, deny=(policy, *own.deny)))
+
+
+# Routes.
+
+
+def _close_routes(snapshot: Snapshot, closure: Closure, routes: Routes, names: Collection[str] | None) -> Snapshot:
+    """``names``: the route tables that may change; None for all."""
+    ports: dict[str, set[int]] = {}
+    for listener in snapshot.listeners:
+        for chain in listener.every_chain:
+            if chain.http is not None and listener.direction is Direction.GATEWAY:
+                ports.setdefault(chain.http.route_table, set()).update(_ports(snapshot, listener))
+    changed: set[str] = set()
+
+    def closed(table: RouteTable) -> RouteTable:
+        own = ports.get(table.name) or _port_in_name(table.name)
+        if (names is not None and table.name not in names) or not _is_table(routes, table.name, own):
+            return table
+        exempt = [each.traffic for each in closure.exemptions if isinstance(each.traffic, Routes)]
+        exempt = [each for each in exempt if _is_table(each, table.name, own)]
+        if routes.new_domains:
+            hosts = _with_domains(table.virtual_hosts, closure, routes.new_domains)
+        else:
+            hosts = tuple(_close_host(each, closure, routes, exempt, own) for each in table.virtual_hosts)
+        if hosts == table.virtual_hosts:
+            return table
+        changed.add(table.name)
+        return RouteTable(table.name, hosts)
+
+    snapshot = attrs.evolve(snapshot, route_tables=tuple(map(closed, snapshot.route_tables)))
+    return _with_chains(
+        snapshot, lambda _, chain: _reading_all(chain) if chain.http and chain.http.route_table in changed else chain
+    )
+
+
+def _port_in_name(table: str) -> set[int]:
+    """The port of a sidecar's route table: ``9080``, ``reviews:9080`` or ``inbound|9080||``."""
+    port = table.removeprefix("inbound|").rstrip("|").rpartition(":")[2]
+    return {int(port)} if port.isdecimal() else set()
+
+
+def _is_table(routes: Routes, name: str, ports: set[int]) -> bool:
+    namespace, _, gateway = routes.gateway.partition("/")
+    # Istio reads the port name and the Gateway only from the names of tables for HTTPS, and only at gateways.
+    of_gateway = name.startswith(("http.", "https."))
+    return (
+        routes.port in {0, *ports}
+        and routes.table in {"", name, *(f"http.{each}" for each in ports if name.startswith("http."))}
+        and not (of_gateway and routes.port_name and f".{routes.port_name}." not in name)
+        and not (of_gateway and routes.gateway and f".{gateway}.{namespace}." not in f"{name}.")
+    )
+
+
+def _is_host(routes: Routes, host: VirtualHost, ports: set[int], *, exactly: bool) -> bool:
+    """Hosts with the same routes are one virtual host. Unless ``exactly`` is set, the name of each one selects it."""
+    domains = host.domains[:1] if exactly and not host.service else host.domains
+    names = {host.name, *(f"{domain}:{port}" for domain in domains for port in ports)}
+    with_ports = {f"{domain}:{port}" for domain in host.domains for port in ports}
+    return routes.virtual_host in {"", *names} and routes.domain.lower() in {"", *host.domains, *with_ports}
+
+
+def _is_route(routes: Routes, route: Route) -> bool:
+    return (
+        routes.name in {"", route.name}
+        and routes.origin in {"", route.origin.resource}
+        and isinstance(route.action, _ACTIONS.get(routes.action, object))
+    )
+
+
+def _close_host(
+    host: VirtualHost, closure: Closure, routes: Routes, exempt: list[Routes], ports: set[int]
+) -> VirtualHost:
+    if not _is_host(routes, host, ports, exactly=False):
+        return host
+    if routes.new_path is not None:
+        return attrs.evolve(host, routes=(_refusal(closure, RouteMatch(path=routes.new_path)), *host.routes))
+    exempt = [each for each in exempt if _is_host(each, host, ports, exactly=True)]
+
+    def closed(route: Route) -> Route:
+        if not _is_route(routes, route) or any(_is_route(each, route) for each in exempt):
+            return route
+        return attrs.evolve(_refusal(closure, route.match), origin=route.origin)
+
+    new = tuple(map(closed, host.routes))
+    return host if new == host.routes else attrs.evolve(host, routes=new)
+
+
+def _with_domains(
+    hosts: tuple[VirtualHost, ...], closure: Closure, domains: tuple[str, ...]
+) -> tuple[VirtualHost, ...]:
+    """The virtual hosts, with a new one that takes some domains and refuses their requests."""
+    taken = {each.rpartition(":")[0] or each for each in domains if each}
+    taken |= {domain for each in hosts if each.name == closure.name for domain in each.domains}
+    others = (attrs.evolve(each, domains=tuple(one for one in each.domains if one not in taken)) for each in hosts)
+    new = VirtualHost(closure.name, tuple(sorted(taken)), (_refusal(closure, RouteMatch()),))
+    return tuple(each for each in (*others, new) if each.domains)
+
+
+def _refusal(closure: Closure, match: RouteMatch) -> Route:
+    return Route(closure.name, match, DirectResponse(STATUS, BODY, closure.reason))
+
+
+# Clusters.
+
+
+def _close_clusters(snapshot: Snapshot, closure: Closure, clusters: Clusters) -> Snapshot:
+    names = {each.name for each in snapshot.clusters if _is_cluster(clusters, each)}
+    if not names:
+        return snapshot
+
+    def closed(cluster: Cluster) -> Cluster:
+        plain = attrs.evolve(cluster, headless=False, logical_dns=False, dynamic_dns=False)
+        return attrs.evolve(plain, discovery=Discovery.ENDPOINTS, unwell=closure.reason)
+
+    return attrs.evolve(
+        snapshot,
+        clusters=tuple(closed(each) if each.name in names else each for each in snapshot.clusters),
+        endpoints=tuple(
+            attrs.evolve(each, endpoints=()) if each.cluster in names else each for each in snapshot.endpoints
+        ),
+    )
+
+
+def _is_cluster(clusters: Clusters, cluster: Cluster) -> bool:
+    if clusters.name:
+        return clusters.name == cluster.name
+    name = parse_cluster_name(cluster.name)
+    return (
+        name is not None
+        and name.direction == "outbound"
+        and clusters.service in {"", name.host, cluster.service}
+        and clusters.subset in {"", name.subset}
+        and clusters.port in {0, cluster.port}
+    )

@@ -1,0 +1,454 @@
+"""The clusters of a service, one for each port and subset, with load balancing, connection pool and outlier detection. Pure.
+
+For numbers of the outlier detection whose absence Istio cannot detect, 0 means the default here too.
+
+Source: Istio's ``pilot/pkg/networking/core``: ``cluster_traffic_policy.go`` (``applyConnectionPool``,
+``applyRetryBudget``, ``applyOutlierDetection``), ``cluster.go`` (``applyTCPKeepalive``) and ``cluster_builder.go``;
+and ``pilot/pkg/networking/util`` (``MergeSubsetTrafficPolicy``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+import attrs
+
+from meshd.config.compiler import names
+from meshd.config.compiler.http import TlsDefaults
+from meshd.config.compiler.tls import MtlsSupport, TlsClientProperties, backend_tls, upstream_tls
+from meshd.config.kinds.networking import destination_rule as api
+from meshd.config.kinds.networking.destination_rule import (
+    ClientTLSSettings,
+    ConnectionPoolSettings,
+    ConsistentHashLB,
+    DestinationRule,
+    H2UpgradePolicy,
+    LoadBalancerSettings,
+    OutlierDetection,
+    PortTrafficPolicy,
+    ProxyProtocol,
+    RetryBudget,
+    SimpleLB,
+    Subset,
+    TcpKeepalive,
+    TrafficPolicy,
+    TunnelSettings,
+)
+from meshd.config.model.discovery.services import Port, Protocol, Service, Source
+from meshd.config.model.hosts import is_ip
+from meshd.config.model.resource import NamedResource
+from meshd.config.validation.destination_rule import SHORTEST_UPDATE
+from meshd.protocol.snapshot.cluster import (
+    BackendUtilization,
+    Balancing,
+    Cluster,
+    ConnectionLimits,
+    Discovery,
+    HashCookie,
+    Hashing,
+    HashTable,
+    Tunnel,
+    Warmup,
+)
+from meshd.protocol.snapshot.cluster import OutlierDetection as ClusterOutlierDetection
+
+# ``connectionPool`` and ``retryBudget``: limits of connections, requests and retries, and timeouts.
+
+_DEFAULTS: Final = ConnectionLimits()
+_BUDGET: Final = 20.0
+"""The default of a retry budget: the maximum share of retries among the active requests, in percent (Envoy)."""
+
+
+def limits(
+    pool: ConnectionPoolSettings | None,
+    connect_timeout: float = _DEFAULTS.connect_timeout,
+    *,
+    budget: RetryBudget | None = None,
+) -> ConnectionLimits:
+    """Limits and timeouts, with Istio's defaults. A duration of 0 turns a timeout off.
+
+    Args:
+        pool: The settings of the host.
+        connect_timeout: The mesh's default.
+        budget: Replaces ``maxRetries``.
+    """
+    found: dict[str, int | float | None] = {"connect_timeout": connect_timeout}
+    if pool is not None and pool.tcp is not None:
+        found |= {
+            "max_connections": pool.tcp.maxConnections or None,
+            "connect_timeout": pool.tcp.connectTimeout or connect_timeout,
+            "max_connection_duration": pool.tcp.maxConnectionDuration,
+            "tcp_idle_timeout": pool.tcp.idleTimeout,
+            "idle_timeout": pool.tcp.idleTimeout,
+        }
+    if pool is not None and pool.http is not None:
+        found |= {
+            "max_pending_requests": pool.http.http1MaxPendingRequests or None,
+            "max_requests": pool.http.http2MaxRequests or None,
+            "max_retries": pool.http.maxRetries or None,
+            "max_requests_per_connection": pool.http.maxRequestsPerConnection,
+            "max_concurrent_streams": pool.http.maxConcurrentStreams,
+        }
+        if pool.http.idleTimeout is not None:
+            found["idle_timeout"] = pool.http.idleTimeout
+    if budget is not None:
+        found |= {
+            "retry_percent": _BUDGET if budget.percent is None else budget.percent,
+            "least_retries": budget.minRetryConcurrency or None,
+            "retry_interval": budget.budgetInterval,
+        }
+    return ConnectionLimits(**{name: value for name, value in found.items() if value is not None})  # type: ignore[arg-type]
+
+
+def keepalive(pool: ConnectionPoolSettings | None, mesh: TcpKeepalive | None = None) -> tuple[int, int, int]:
+    """The TCP keepalive settings. Each field of the pool has priority over that of the mesh."""
+    own = pool.tcp.tcpKeepalive if pool is not None and pool.tcp is not None else None
+    said = [each for each in (own, mesh) if each is not None]
+    # The kernel only supports whole seconds.
+    return (
+        int(next((each.time for each in said if each.time), 0)),
+        int(next((each.interval for each in said if each.interval), 0)),
+        next((each.probes for each in said if each.probes), 0),
+    )
+
+
+def pings(pool: ConnectionPoolSettings | None) -> tuple[float, float]:
+    """The interval and the timeout of HTTP/2 pings; (0, 0) means never."""
+    said = pool.http.http2KeepAlive if pool is not None and pool.http is not None else None
+    return (said.interval, said.timeout) if said is not None and said.interval and said.timeout else (0.0, 0.0)
+
+
+# Conversion of a DestinationRule's outlier detection to Envoy's settings, as in Istio.
+
+DEFAULTS: Final = ClusterOutlierDetection()
+LOCAL_ERRORS: Final = 5
+"""The number of consecutive local errors, if they are counted separately and no number is set (Envoy)."""
+
+
+def outlier_detection(settings: api.OutlierDetection) -> ClusterOutlierDetection:
+    """The settings for the proxy; an empty block means the defaults."""
+    errors, gateway = settings.consecutive5xxErrors, settings.consecutiveGatewayErrors
+    if errors is None and gateway is None:
+        # The old name, from the time when only gateway errors counted.
+        gateway = settings.consecutiveErrors
+    split = settings.splitExternalLocalOriginErrors
+    return ClusterOutlierDetection(
+        consecutive_5xx=DEFAULTS.consecutive_5xx if errors is None else errors,
+        consecutive_gateway_errors=max(0, gateway or 0),
+        consecutive_local_errors=(settings.consecutiveLocalOriginFailures or LOCAL_ERRORS) if split else 0,
+        error_codes=tuple(sorted(set(settings.outlierDetectionHttpErrorCodes))),
+        interval=settings.interval or DEFAULTS.interval,
+        base_ejection_time=settings.baseEjectionTime or DEFAULTS.base_ejection_time,
+        max_ejection_percent=settings.maxEjectionPercent or DEFAULTS.max_ejection_percent,
+        min_health_percent=settings.minHealthPercent or 0,
+    )
+
+
+# The clusters of a service: one for each port, and for each subset of its DestinationRules.
+
+DISCOVERY: Final = {
+    Source.WORKLOADS: Discovery.ENDPOINTS,
+    Source.DNS: Discovery.DNS,
+    Source.CLIENT: Discovery.ORIGINAL_DESTINATION,
+}
+_NOT_ON_THE_NODE: Final = (
+    "internalTrafficPolicy of its Service is Local, and none of its workloads runs on the caller's node"
+)
+BALANCING: Final = {
+    SimpleLB.RANDOM: Balancing.RANDOM,
+    SimpleLB.ROUND_ROBIN: Balancing.ROUND_ROBIN,
+}
+
+RING: Final = 1024
+"""The default sizes of a ring hash and of a Maglev table (Istio)."""
+MAGLEV: Final = 65537
+
+
+@attrs.frozen(cache_hash=True)
+class Client:
+    """The properties of the proxy and the mesh that a cluster depends on."""
+
+    trust_domains: tuple[str, ...]
+    gateway: bool
+    auto_mtls: bool = True
+    connect_timeout: float = ConnectionLimits().connect_timeout
+    upgrade: bool = False
+    """Whether to use HTTP/2 for HTTP, unless a rule sets this."""
+    pool: ConnectionPoolSettings | None = None
+    """The default for services without a rule."""
+    outliers: OutlierDetection | None = None
+    """The default for services without a rule."""
+    keepalive: TcpKeepalive | None = None
+    dns_refresh: float = 0.0
+    """The interval of DNS queries in seconds, for answers without a TTL; 0.0 means the proxy's default."""
+    tls_defaults: TlsDefaults = TlsDefaults()
+
+
+@attrs.frozen
+class _Policy:
+    """A traffic policy for one port, with all references resolved."""
+
+    balancer: LoadBalancerSettings | None = None
+    pool: ConnectionPoolSettings | None = None
+    outliers: OutlierDetection | None = None
+    tls: ClientTLSSettings | None = None
+    proxy: ProxyProtocol | None = None
+    tunnel: TunnelSettings | None = None
+    budget: RetryBudget | None = None
+
+
+@attrs.frozen
+class Rules:
+    """Several DestinationRules of one host as one: the first policy, and all subsets (the first one of each name)."""
+
+    policy: TrafficPolicy | None
+    subsets: tuple[Subset, ...]
+    selective: bool
+    """Whether they have a workload selector, so that they may name credentials."""
+
+
+def rules_of(found: tuple[NamedResource[DestinationRule], ...]) -> Rules:
+    """Merge the DestinationRules of one host."""
+    if not found:
+        return Rules(None, (), selective=False)
+    subsets: dict[str, Subset] = {}
+    for rule in found:
+        for subset in rule.resource.subsets:
+            subsets.setdefault(subset.name, subset)
+    policies = (rule.resource.trafficPolicy for rule in found if not rule.gateway_api)
+    policy = next((each for each in policies if each is not None), None)
+    return Rules(policy, tuple(subsets.values()), found[0].resource.workloadSelector is not None)
+
+
+def compile_clusters(
+    service: Service, found: tuple[NamedResource[DestinationRule], ...], client: Client, peers: MtlsSupport
+) -> tuple[Cluster, ...]:
+    """All clusters of a service for one client."""
+    rules = rules_of(found)
+    own = [each for each in found if not each.gateway_api]
+    counting = next((each for each in own if each.resource.trafficPolicy is not None), own[0] if own else None)
+    reader = TlsClientProperties(
+        trust_domains=client.trust_domains,
+        auto_mtls=client.auto_mtls,
+        credentials=client.gateway or rules.selective,
+        rule=str(counting) if counting is not None else "",
+        peers=peers,
+        tls_defaults=client.tls_defaults,
+    )
+    maker = _Maker(service, client, reader, found)
+    clusters = []
+    for port in service.ports:
+        base = _layered(_Policy(), rules.policy, port.number)
+        clusters.append(maker.cluster(port, "", base))
+        clusters += [
+            maker.cluster(port, subset.name, _layered(base, subset.trafficPolicy, port.number))
+            for subset in rules.subsets
+        ]
+    return tuple(clusters)
+
+
+def mentions_hash(found: tuple[NamedResource[DestinationRule], ...]) -> bool:
+    """Whether any DestinationRule uses a consistent hash."""
+    said = (each.loadBalancer for each in policies_of(found))
+    return any(each is not None and each.consistentHash is not None for each in said)
+
+
+def uses_locality(found: tuple[NamedResource[DestinationRule], ...]) -> bool:
+    """Whether any DestinationRule depends on the locality of endpoints."""
+    for each in policies_of(found):
+        said = each.loadBalancer
+        if each.outlierDetection is not None or (
+            said is not None and (said.localityLbSetting or said.zoneAwareLbSetting)
+        ):
+            return True
+    return False
+
+
+def policies_of(found: Iterable[NamedResource[DestinationRule]]) -> Iterator[TrafficPolicy | PortTrafficPolicy]:
+    """All traffic policies of DestinationRules, for hosts, ports and subsets."""
+    for rule in found:
+        for policy in (rule.resource.trafficPolicy, *(subset.trafficPolicy for subset in rule.resource.subsets)):
+            if policy is not None:
+                yield policy
+                yield from policy.portLevelSettings
+
+
+def hashed_clusters(service: Service, found: tuple[NamedResource[DestinationRule], ...]) -> tuple[str, ...]:
+    """The clusters of a service that use a consistent hash."""
+    return tuple(
+        name for name, said in balancers(service, found) if said is not None and said.consistentHash is not None
+    )
+
+
+def balancers(
+    service: Service, found: tuple[NamedResource[DestinationRule], ...]
+) -> tuple[tuple[str, LoadBalancerSettings | None], ...]:
+    """The names of a service's clusters, with their load balancer settings."""
+    rules = rules_of(found)
+    named = []
+    for port in service.ports:
+        base = _layered(_Policy(), rules.policy, port.number)
+        layers = [("", base)]
+        layers += [(each.name, _layered(base, each.trafficPolicy, port.number)) for each in rules.subsets]
+        named += [
+            (names.outbound_cluster(port.number, subset, service.host), policy.balancer) for subset, policy in layers
+        ]
+    return tuple(named)
+
+
+def _layered(base: _Policy, policy: TrafficPolicy | None, port: int) -> _Policy:
+    """The policy of a subset.
+
+    Each of its blocks replaces that of the host. Settings for a port replace everything except a tunnel.
+    """
+    if policy is None:
+        return base
+    for setting in policy.portLevelSettings:
+        if setting.port is not None and setting.port.number == port:
+            return _Policy(
+                setting.loadBalancer,
+                setting.connectionPool,
+                setting.outlierDetection,
+                setting.tls,
+                base.proxy,
+                policy.tunnel or base.tunnel,
+                base.budget,
+            )
+    return _Policy(
+        policy.loadBalancer or base.balancer,
+        policy.connectionPool or base.pool,
+        policy.outlierDetection or base.outliers,
+        policy.tls or base.tls,
+        policy.proxyProtocol or base.proxy,
+        policy.tunnel or base.tunnel,
+        policy.retryBudget or base.budget,
+    )
+
+
+@attrs.frozen
+class _Maker:
+    """Creates the clusters of one service for one client."""
+
+    service: Service
+    client: Client
+    reader: TlsClientProperties
+    found: tuple[NamedResource[DestinationRule], ...]
+
+    def cluster(self, port: Port, subset: str, policy: _Policy) -> Cluster:
+        service = self.service
+        simple = policy.balancer.simple if policy.balancer else None
+        consistent = policy.balancer.consistentHash if policy.balancer else None
+        pool = policy.pool or self.client.pool
+        discovery = Discovery.ORIGINAL_DESTINATION if simple is SimpleLB.PASSTHROUGH else DISCOVERY[service.source]
+        # With the original destination as endpoint, there is nothing to balance.
+        outliers = policy.outliers or self.client.outliers if discovery is not Discovery.ORIGINAL_DESTINATION else None
+        said, reader = policy.tls, self.reader
+        if said is None and (wanted := backend_tls(self.found, port.number)) is not None:
+            said, reader = wanted[0], attrs.evolve(reader, rule=wanted[1])
+        tls, reason = upstream_tls(service, port.number, subset, said, reader)
+        http2 = port.http2 or self._upgraded(port, pool)
+        client_protocol = keeps_protocol(pool) or (self._left_to_clients(port) and not http2)
+        return Cluster(
+            name=names.outbound_cluster(port.number, subset, service.host),
+            discovery=discovery,
+            service=service.host,
+            service_name=service.name,
+            service_namespace=service.namespace,
+            port=port.number,
+            addresses=() if subset else tuple(each for each in service.addresses if is_ip(each)),
+            headless=service.headless,
+            subset=subset,
+            balancing=BALANCING.get(simple, Balancing.LEAST_REQUEST) if simple else Balancing.LEAST_REQUEST,
+            hashing=_hashing(consistent) if consistent is not None else None,
+            utilization=_utilization(policy.balancer) if policy.balancer is not None else None,
+            http2=http2 and not client_protocol,
+            client_protocol=client_protocol,
+            tls=tls,
+            limits=limits(pool, self.client.connect_timeout, budget=policy.budget),
+            keepalive=keepalive(pool, self.client.keepalive),
+            pings=pings(pool),
+            proxy_protocol=policy.proxy.version.value if policy.proxy is not None else "",
+            tunnel=_tunnel(policy.tunnel) if policy.tunnel is not None else None,
+            outlier_detection=outlier_detection(outliers) if outliers is not None else None,
+            warmup=_warmup(policy.balancer) if policy.balancer is not None else None,
+            external=service.external,
+            logical_dns=service.logical,
+            dynamic_dns=service.dynamic and simple is not SimpleLB.PASSTHROUGH,
+            dns_refresh=self.client.dns_refresh if service.source is Source.DNS else 0.0,
+            tls_reason=reason,
+            rules=tuple(str(rule) for rule in self.found),
+            unwell=_NOT_ON_THE_NODE if service.same_node else "",
+        )
+
+    def _upgraded(self, port: Port, pool: ConnectionPoolSettings | None) -> bool:
+        """A rule's setting applies to all ports that may be HTTP, the mesh's setting only to ports that declare it."""
+        said = pool.http.h2UpgradePolicy if pool is not None and pool.http is not None else H2UpgradePolicy.DEFAULT
+        if said is H2UpgradePolicy.DEFAULT:
+            return self.client.upgrade and port.protocol.http
+        # A sidecar uses the version of the client for an application that declares none (Istio does not upgrade these
+        # either).
+        unread = self._left_to_clients(port) and not self.service.external
+        return said is H2UpgradePolicy.UPGRADE and not port.protocol.tls and not unread
+
+    def _left_to_clients(self, port: Port) -> bool:
+        """Whether the proxy uses the version of the client. A gateway's client may use HTTP/2 for any server (Istio)."""
+        return (port.protocol is Protocol.AUTO or port.any_version) and not self.client.gateway
+
+
+def keeps_protocol(pool: ConnectionPoolSettings | None) -> bool:
+    """Whether a rule sets ``useClientProtocol``."""
+    return pool is not None and pool.http is not None and pool.http.useClientProtocol
+
+
+def _hashing(settings: ConsistentHashLB) -> Hashing:
+    cookie = settings.httpCookie
+    size = (settings.ringHash.minimumRingSize if settings.ringHash is not None else settings.minimumRingSize) or RING
+    if settings.maglev is not None:
+        size = settings.maglev.tableSize or MAGLEV
+    return Hashing(
+        header=settings.httpHeaderName or "",
+        cookie=HashCookie(
+            cookie.name,
+            cookie.path,
+            int(cookie.ttl) if cookie.ttl is not None else None,
+            tuple((each.name, each.value) for each in cookie.attributes),
+        )
+        if cookie is not None
+        else None,
+        query=settings.httpQueryParameterName or "",
+        source=bool(settings.useSourceIp),
+        table=HashTable.MAGLEV if settings.maglev is not None else HashTable.RING,
+        size=size,
+    )
+
+
+def _utilization(settings: LoadBalancerSettings) -> BackendUtilization | None:
+    said = settings.backendUtilization
+    if said is None:
+        return None
+    return BackendUtilization(
+        stabilization=10.0 if said.weightStabilizationPeriod is None else said.weightStabilizationPeriod,
+        expiration=180.0 if said.weightExpirationPeriod is None else said.weightExpirationPeriod,
+        interval=max(SHORTEST_UPDATE, 1.0 if said.weightUpdatePeriod is None else said.weightUpdatePeriod),
+        error_penalty=said.errorUtilizationPenaltyPercent / 100,
+        metrics=said.metricNamesForComputingUtilization,
+    )
+
+
+def _warmup(settings: LoadBalancerSettings) -> Warmup | None:
+    if settings.backendUtilization is not None:
+        return None
+    if settings.warmup is None:
+        return Warmup(settings.warmupDurationSecs) if settings.warmupDurationSecs else None
+    said = settings.warmup
+    return Warmup(
+        said.duration,
+        10.0 if said.minimumPercent is None else said.minimumPercent,
+        1.0 if said.aggression is None else said.aggression,
+    )
+
+
+def _tunnel(settings: TunnelSettings) -> Tunnel:
+    host = f"[{settings.targetHost}]" if ":" in settings.targetHost else settings.targetHost
+    return Tunnel(f"{host}:{settings.targetPort}", post=settings.protocol == "POST")

@@ -1,0 +1,142 @@
+"""Settings of MeshConfig for the HTTP connections that a proxy accepts: forwarded headers, path normalization, TLS versions, ports and gRPC-Web. Pure.
+
+If several services or servers share a port, the first one decides for all whether gRPC-Web is translated.
+
+Source: Istio's ``pilot/pkg/networking/core/{gateway,listener,listener_inbound}.go`` and ``pilot/pkg/networking/util``
+(``GetProxyHeaders``).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import attrs
+
+from meshd.config.kinds.mesh.config import MeshConfig, NormalizationType, TLSProtocol
+from meshd.config.kinds.mesh.proxy_config import ForwardClientCertDetails
+from meshd.config.model.discovery.services import Protocol
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.validation.fields import known_curves
+from meshd.protocol.snapshot.filters import FilterSpec, GrpcWeb
+from meshd.protocol.snapshot.listener import HttpManager
+
+# MeshConfig's settings for inbound connections of a proxy: headers, paths, TLS versions, ports.
+
+HTTP_10: Final = ("ISTIO_META_HTTP10", "PILOT_HTTP10")
+"""The entry of ``proxyMetadata`` with which the proxy accepts HTTP/1.0."""
+
+FORWARDING: Final = {
+    ForwardClientCertDetails.SANITIZE: "sanitize",
+    ForwardClientCertDetails.FORWARD_ONLY: "forward_only",
+    ForwardClientCertDetails.APPEND_FORWARD: "append_forward",
+    ForwardClientCertDetails.SANITIZE_SET: "sanitize_set",
+    ForwardClientCertDetails.ALWAYS_FORWARD_ONLY: "always_forward",
+}
+GATEWAY_FORWARDING: Final = "sanitize_set"
+SIDECAR_FORWARDING: Final = "append_forward"
+LEAST: Final = {TLSProtocol.TLSV1_2: "TLSv1_2", TLSProtocol.TLSV1_3: "TLSv1_3"}
+LEAST_BY_DEFAULT: Final = "TLSv1_2"
+
+
+def path_normalization(config: MeshConfig) -> str:
+    """The mesh's mode of path normalization; ``DEFAULT`` is ``BASE``."""
+    mode = config.pathNormalization.normalization
+    return (NormalizationType.BASE if mode is NormalizationType.DEFAULT else mode).value
+
+
+@attrs.frozen
+class TlsDefaults:
+    """The mesh's settings for TLS outside of the mesh (``tlsDefaults``)."""
+
+    cipher_suites: tuple[str, ...] = ()
+    ecdh_curves: tuple[str, ...] = ()
+
+    @classmethod
+    def of(cls, config: MeshConfig) -> TlsDefaults:
+        """Read a MeshConfig."""
+        given = config.tlsDefaults
+        return cls() if given is None else cls(given.cipherSuites, known_curves(given.ecdhCurves))
+
+
+@attrs.frozen
+class ConnectionSettings:
+    """The settings, with all references resolved."""
+
+    trusted_hops: int = 0
+    gateway_forwarding: str = GATEWAY_FORWARDING
+    sidecar_forwarding: str = SIDECAR_FORWARDING
+    path_normalization: str = "BASE"
+    accept_http_10: bool = False
+    proxy_protocol: bool = False
+    """For gateways: whether a load balancer sends the client's address with the PROXY protocol."""
+    detection_timeout: float = 0.0
+    inbound_port: int = 15006
+    mesh_least: str = LEAST_BY_DEFAULT
+    """The minimum version of mesh mTLS."""
+    mesh_ciphers: tuple[str, ...] = ()
+    least: str = LEAST_BY_DEFAULT
+    """The minimum version of other TLS, unless its own settings have one."""
+    tls_defaults: TlsDefaults = TlsDefaults()
+    aliases: tuple[str, ...] = ()
+    others: tuple[str, ...] = ()
+    """Trust domains with known root certificates (``caCertificates``)."""
+
+    @classmethod
+    def of(cls, config: MeshConfig) -> ConnectionSettings:
+        """Read a MeshConfig."""
+        proxies = config.defaultConfig
+        topology, headers = proxies.gatewayTopology, proxies.proxyHeaders
+        mesh, others = config.meshMTLS, config.tlsDefaults
+        return cls(
+            trusted_hops=topology.numTrustedProxies if topology else 0,
+            gateway_forwarding=FORWARDING.get(topology.forwardClientCertDetails, GATEWAY_FORWARDING)
+            if topology
+            else GATEWAY_FORWARDING,
+            sidecar_forwarding=FORWARDING.get(headers.forwardedClientCert, SIDECAR_FORWARDING)
+            if headers
+            else SIDECAR_FORWARDING,
+            path_normalization=path_normalization(config),
+            accept_http_10=any(proxies.proxyMetadata.get(name, "") in {"1", "true"} for name in HTTP_10),
+            proxy_protocol=topology is not None and topology.proxyProtocol is not None,
+            detection_timeout=config.protocolDetectionTimeout,
+            inbound_port=config.proxyInboundListenPort,
+            mesh_least=LEAST.get(mesh.minProtocolVersion, LEAST_BY_DEFAULT) if mesh else LEAST_BY_DEFAULT,
+            mesh_ciphers=mesh.cipherSuites if mesh else (),
+            least=LEAST.get(others.minProtocolVersion, LEAST_BY_DEFAULT) if others else LEAST_BY_DEFAULT,
+            tls_defaults=TlsDefaults.of(config),
+            aliases=config.trustDomainAliases,
+            others=tuple(domain for each in config.caCertificates for domain in each.trustDomains),
+        )
+
+    def trust_domains(self, scope: ProxyAttributes) -> tuple[str, ...]:
+        """The trust domains that mesh mTLS accepts.
+
+        These are that of the mesh, its aliases, and those with known root certificates.
+        """
+        return tuple(dict.fromkeys((scope.trust_domain, *self.aliases, *self.others)))
+
+    def gateway_http(self) -> HttpManager:
+        """The settings for HTTP from outside of the mesh."""
+        return HttpManager(
+            use_remote_address=True,
+            trusted_hops=self.trusted_hops,
+            forward_client_cert=self.gateway_forwarding,
+            path_normalization=self.path_normalization,
+            accept_http_10=self.accept_http_10,
+        )
+
+    def sidecar_http(self) -> HttpManager:
+        """The settings for HTTP to a sidecar's application."""
+        return HttpManager(
+            forward_client_cert=self.sidecar_forwarding,
+            path_normalization=self.path_normalization,
+            accept_http_10=self.accept_http_10,
+        )
+
+
+# Translation of gRPC-Web to gRPC, on ports with the protocol GRPC-WEB, as in Istio.
+
+
+def with_grpc_web(filters: tuple[FilterSpec, ...], protocol: Protocol) -> tuple[FilterSpec, ...]:
+    """A chain's filters, with the translation if the port's protocol requires it."""
+    return (*filters, GrpcWeb()) if protocol is Protocol.GRPC_WEB else filters

@@ -1,0 +1,448 @@
+"""The inbound side of a sidecar: the ports of its application, and their listeners, filter chains and clusters. Pure.
+
+One listener, ``virtualInbound``, has the chains of all ports. An ingress listener of a Sidecar without traffic
+capture has a socket of its own.
+
+The proxy selects the chain of a connection by the presence of TLS, by the client's ALPN, and, if the port declares no
+protocol, by the first bytes. Several chains of a port have the same name, as in Istio. Each inbound cluster has the
+service of its port as metadata, also as in Istio.
+
+Source: Istio's ``pilot/pkg/networking/core/listener_inbound.go`` (``buildInboundChainConfigs``, and its table of
+filter chain matches), ``cluster_builder.go`` and ``pilot/pkg/security/authn``.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterable
+from typing import Final
+
+import attrs
+
+from meshd.config.compiler import names
+from meshd.config.compiler.clusters import keeps_protocol, limits, pings, rules_of
+from meshd.config.compiler.http import ConnectionSettings, with_grpc_web
+from meshd.config.compiler.policies.authn import Policy, effective_mtls_mode, ports_set
+from meshd.config.compiler.routes import http as routes_http
+from meshd.config.compiler.tls import downstream_tls
+from meshd.config.compiler.view import ProxyView
+from meshd.config.kinds.networking.destination_rule import ConnectionPoolSettings
+from meshd.config.kinds.networking.proxies import CaptureMode, IstioIngressListener, ServerTLSSettings, Sidecar
+from meshd.config.kinds.networking.virtual_service import HTTPRetry
+from meshd.config.kinds.security import MutualTLSMode
+from meshd.config.model.discovery.services import Port, Protocol, Service, protocol_of
+from meshd.config.model.hosts import is_ip
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.model.resource import NamedResource
+from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup
+from meshd.protocol.snapshot.filters import FilterSpec
+from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener, TcpProxy
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import ServedPort
+from meshd.protocol.snapshot.route import Forward, Route, RouteMatch, RouteTable, VirtualHost, WeightedCluster
+
+# The inbound ports of a sidecar: those of its services, or those that a Sidecar lists.
+
+ANY_ADDRESS = "0.0.0.0"  # noqa: S104 - a part of a name
+UNIX = "unix://"
+
+
+@attrs.frozen
+class Served:
+    """One inbound port. ``port`` 0 means all ports without an entry of their own."""
+
+    port: int
+    """The port of the application, which callers and policies use."""
+    protocol: Protocol
+    host: str = ""
+    """The address of the application."""
+    app_port: int = 0
+    """The port of the application at this address."""
+    service: str = ""
+    service_port: int = 0
+    bind: str = ANY_ADDRESS
+    bound: bool = False
+    """Whether it has a socket of its own instead of the common one."""
+    tls: ServerTLSSettings | None = None
+    """The TLS settings that apply if mesh mTLS is off."""
+    pool: ConnectionPoolSettings | None = None
+    http2: bool = False
+    """Whether to use HTTP/2 to the application, whatever the protocol is."""
+    any_version: bool = False
+    """See ``Port``."""
+
+    @property
+    def cluster(self) -> str:
+        """The name of its cluster and of its route table."""
+        return names.inbound_cluster(self.port) if self.port else names.INBOUND_PASSTHROUGH
+
+    @property
+    def tcp_chain(self) -> str:
+        """The name of its TCP chains."""
+        return names.listener(self.bind, self.port) if self.port else names.VIRTUAL_INBOUND
+
+    @property
+    def http_chain(self) -> str:
+        """The name of its HTTP chains."""
+        return names.listener(self.bind, self.port) if self.port else names.INBOUND_CATCH_ALL
+
+
+def served_ports(world: ProxyView, sidecar: NamedResource[Sidecar] | None) -> tuple[Served, ...]:
+    """The inbound ports, by number.
+
+    Args:
+        world: The mesh, and the proxy.
+        sidecar: The Sidecar for the proxy. If it lists ingress listeners, they are the only inbound ports.
+    """
+    if sidecar is not None and sidecar.resource.ingress:
+        found = _listed(sidecar.resource, world.scope)
+    else:
+        found = _of_services(world, sidecar.resource if sidecar is not None else None)
+    return tuple(found[number] for number in sorted(found))
+
+
+def _of_services(world: ProxyView, sidecar: Sidecar | None) -> dict[int, Served]:
+    """If several services have the port, the oldest one decides the protocol (Istio)."""
+    scope = world.scope
+    pool = sidecar.inboundConnectionPool if sidecar is not None else None
+    found: dict[int, Served] = {}
+    for target in world.targets:
+        if target.number not in found:
+            service, port = target.service, target.port
+            found[target.number] = Served(
+                target.number,
+                port.protocol,
+                scope.app_host,
+                target.number,
+                service.host,
+                port.number,
+                pool=pool or _pool(world, service, port),
+                http2=port.http2,
+                any_version=port.any_version,
+            )
+    for number in scope.app_ports:
+        found.setdefault(number, Served(number, Protocol.AUTO, scope.app_host, number, pool=pool))
+    return found
+
+
+def _pool(world: ProxyView, service: Service, port: Port) -> ConnectionPoolSettings | None:
+    """The limits from the service's DestinationRule, which also apply on the inbound side (Istio)."""
+    policy = rules_of(world.rules_of_own(service)).policy
+    if policy is None:
+        return None
+    for setting in policy.portLevelSettings:
+        if setting.port is not None and setting.port.number == port.number:
+            return setting.connectionPool
+    return policy.connectionPool
+
+
+def _listed(sidecar: Sidecar, scope: ProxyAttributes) -> dict[int, Served]:
+    found: dict[int, Served] = {}
+    for listener in sidecar.ingress:
+        found.setdefault(listener.port.number, _ingress(listener, sidecar, scope))
+    return found
+
+
+def _ingress(listener: IstioIngressListener, sidecar: Sidecar, scope: ProxyAttributes) -> Served:
+    number = listener.port.number
+    protocol = protocol_of(0, "", listener.port.protocol)
+    if listener.tls is not None:
+        protocol = TERMINATED.get(protocol, protocol)
+    host, app_port = _endpoint(listener.defaultEndpoint, scope, number)
+    return Served(
+        number,
+        protocol,
+        host,
+        app_port,
+        service_port=number,
+        bind=listener.bind or _own_address(scope),
+        bound=listener.captureMode is CaptureMode.NONE,
+        tls=listener.tls,
+        pool=listener.connectionPool or sidecar.inboundConnectionPool,
+    )
+
+
+TERMINATED = {Protocol.HTTPS: Protocol.HTTP, Protocol.TLS: Protocol.TCP}
+"""The protocol inside of TLS after its termination."""
+
+
+def _endpoint(text: str, scope: ProxyAttributes, number: int) -> tuple[str, int]:
+    """The address of ``defaultEndpoint``; by default the application's own host and the listener's port.
+
+    ``0.0.0.0`` and ``[::]`` mean the workload's address.
+    """
+    if text.startswith(UNIX):
+        return text, 0
+    host, colon, port = text.rpartition(":")
+    if not colon or not port.isascii() or not port.isdigit():
+        return scope.app_host, number
+    host = host.strip("[]")
+    if host in {ANY_ADDRESS, "::"}:
+        host = scope.address
+    return host or scope.app_host, int(port)
+
+
+def _own_address(scope: ProxyAttributes) -> str:
+    """The address in the names of a Sidecar's listeners: that of the workload, if other workloads can reach it."""
+    try:
+        address = ipaddress.ip_address(scope.address)
+    except ValueError:
+        return ANY_ADDRESS
+    private = address.is_loopback or address.is_link_local or address.is_multicast or address.is_unspecified
+    return ANY_ADDRESS if private else scope.address
+
+
+def destination_of(served: Iterable[Served], app_ports: tuple[int, ...]) -> int:
+    """The assumed port of connections without a known original port: the first port of the application."""
+    listed = tuple(each for each in served if not each.bound)
+    for port in app_ports:
+        for each in listed:
+            if port in {each.port, each.app_port}:
+                return each.port
+    return app_ports[0] if app_ports else (listed[0].port if listed else 0)
+
+
+# The filter chains of an inbound port, by protocol and mutual TLS.
+
+MESH_HTTP: Final = ("istio-http/1.0", "istio-http/1.1", "istio-h2")
+MESH_BYTES: Final = ("istio", "istio-peer-exchange")
+MESH_ALPN: Final = (*MESH_BYTES, *MESH_HTTP)
+"""The ALPN protocols of a sidecar, which distinguish mesh mTLS from the application's own TLS."""
+PLAIN_HTTP: Final = ("http/1.1", "h2c")
+"""The results of protocol detection."""
+SERVED_ALPN: Final = ("h2", "http/1.1")
+
+TLS: Final = "tls"
+PLAIN: Final = "raw_buffer"
+
+
+@attrs.frozen
+class Guard:
+    """The checks before every port: peer authentication, and the filters for HTTP and for TCP."""
+
+    policies: tuple[Policy, ...]
+    http: tuple[FilterSpec, ...]
+    tcp: tuple[FilterSpec, ...]
+
+
+@attrs.frozen
+class _Way:
+    """One type of connection.
+
+    It consists of TLS or not, the result of ALPN or protocol detection, the protocol, and whether mesh mTLS ends
+    here.
+    """
+
+    transport: str
+    offered: tuple[str, ...]
+    http: bool
+    mesh: bool = False
+
+
+_STRICT: Final = MutualTLSMode.STRICT
+_PERMISSIVE: Final = MutualTLSMode.PERMISSIVE
+_DISABLE: Final = MutualTLSMode.DISABLE
+
+HTTP_WAYS: Final = {
+    _STRICT: (_Way(TLS, (), http=True, mesh=True),),
+    # The port declares HTTP, so no chain accepts TLS other than that of the mesh.
+    _PERMISSIVE: (_Way(TLS, MESH_ALPN, http=True, mesh=True), _Way(PLAIN, (), http=True)),
+    _DISABLE: (_Way("", (), http=True),),
+}
+TCP_WAYS: Final = {
+    _STRICT: (_Way(TLS, (), http=False, mesh=True),),
+    # TLS without the mesh's ALPN is the application's own.
+    _PERMISSIVE: (
+        _Way(TLS, MESH_ALPN, http=False, mesh=True),
+        _Way(TLS, (), http=False),
+        _Way(PLAIN, (), http=False),
+    ),
+    _DISABLE: (_Way("", (), http=False),),
+}
+SNIFFED_WAYS: Final = {
+    _STRICT: (_Way(TLS, MESH_HTTP, http=True, mesh=True), _Way(TLS, (), http=False, mesh=True)),
+    _PERMISSIVE: (
+        _Way(TLS, MESH_HTTP, http=True, mesh=True),
+        _Way(PLAIN, PLAIN_HTTP, http=True),
+        _Way(TLS, MESH_BYTES, http=False, mesh=True),
+        _Way(PLAIN, (), http=False),
+        _Way(TLS, (), http=False),
+    ),
+    # The HTTPS of an application offers http/1.1 too, so HTTP can only be detected in plain text.
+    _DISABLE: (_Way(PLAIN, PLAIN_HTTP, http=True), _Way(PLAIN, (), http=False), _Way(TLS, (), http=False)),
+}
+
+
+@attrs.frozen
+class ChainMaker:
+    """Creates the chains of one workload's ports."""
+
+    guard: Guard
+    scope: ProxyAttributes
+    edge: ConnectionSettings
+
+    def chains(self, served: Served, port: int) -> tuple[FilterChain, ...]:
+        """The chains of one port (0: of all ports without chains of their own)."""
+        decided = effective_mtls_mode(self.guard.policies, self.scope.namespace, self.scope.labels, port)
+        mode = decided.mode
+        if served.tls is not None and mode is _DISABLE:
+            return (self._terminating(served, port),)
+        ways = SNIFFED_WAYS if served.protocol is Protocol.AUTO else HTTP_WAYS if served.protocol.http else TCP_WAYS
+        mesh = self._mesh_tls()
+        chains = tuple(self._chain(served, port, way, mesh if way.mesh else None) for way in ways[mode])
+        if mode is not _STRICT or decided.policy is None:
+            return chains
+        return tuple(attrs.evolve(each, strict=str(decided.policy)) for each in chains)
+
+    def _terminating(self, served: Served, port: int) -> FilterChain:
+        """TLS with the settings of a Sidecar's ingress listener: its own certificates, and no mesh mTLS."""
+        assert served.tls is not None
+        http = served.protocol.http
+        domains = self.edge.trust_domains(self.scope)
+        return self._chain(
+            served, port, _Way(TLS, (), http=http), downstream_tls(served.tls, domains, http=http, edge=self.edge)
+        )
+
+    def _mesh_tls(self) -> DownstreamTls:
+        return DownstreamTls(
+            alpn=SERVED_ALPN,
+            trust_domains=self.edge.trust_domains(self.scope),
+            minimum_version=self.edge.mesh_least,
+            cipher_suites=self.edge.mesh_ciphers,
+        )
+
+    def _chain(self, served: Served, port: int, way: _Way, tls: DownstreamTls | None) -> FilterChain:
+        match = FilterChainMatch(
+            destination_port=port, transport_protocol=way.transport, application_protocols=way.offered
+        )
+        guard = self.guard
+        if way.http:
+            filters = with_grpc_web(guard.http, served.protocol)
+            manager = attrs.evolve(self.edge.sidecar_http(), route_table=served.cluster, filters=filters)
+            return FilterChain(served.http_chain, match, tls=tls, http=manager)
+        return FilterChain(served.tcp_chain, match, tls=tls, filters=guard.tcp, tcp=TcpProxy(((served.cluster, 1),)))
+
+
+# The inbound side of a sidecar: the application's ports, and the authorization and TLS for them.
+
+PASSED_THROUGH = Served(0, Protocol.AUTO)
+"""The chain for all ports that neither services nor a Sidecar declare."""
+
+
+@attrs.frozen
+class Inbound:
+    """The inbound part of a snapshot."""
+
+    listeners: tuple[Listener, ...]
+    tables: tuple[RouteTable, ...]
+    clusters: tuple[Cluster, ...]
+    endpoints: tuple[EndpointGroup, ...]
+
+
+def compile_inbound(world: ProxyView, guard: Guard, sidecar: NamedResource[Sidecar] | None = None) -> Inbound:
+    """The complete inbound side.
+
+    Args:
+        world: The mesh, and the proxy.
+        guard: The authorization filters.
+        sidecar: The Sidecar for the proxy, if any.
+    """
+    scope, config = world.scope, world.mesh.config
+    edge = ConnectionSettings.of(world.own_config)
+    served = served_ports(world, sidecar)
+    maker = ChainMaker(guard, scope, edge)
+    # A policy may name ports that no service has; they are passed through, with the mTLS mode of this policy.
+    set_ports = ports_set(guard.policies, scope.namespace, scope.labels)
+    passed = [number for number in set_ports if number not in {each.port for each in served}]
+    virtual = Listener(
+        name=names.VIRTUAL_INBOUND,
+        port=edge.inbound_port,
+        direction=Direction.INBOUND,
+        chains=(
+            *(chain for each in served if not each.bound for chain in maker.chains(each, each.port)),
+            *(chain for number in (*passed, 0) for chain in maker.chains(PASSED_THROUGH, number)),
+            _black_hole(edge.inbound_port),
+        ),
+        detection_timeout=edge.detection_timeout,
+        default_destination_port=destination_of(served, scope.app_ports),
+    )
+    own = tuple(_own_listener(each, maker) for each in served if each.bound)
+    readable = [each for each in (*served, PASSED_THROUGH) if each.protocol.http or each.protocol is Protocol.AUTO]
+    return Inbound(
+        listeners=(virtual, *own),
+        tables=tuple(_table(each, config.defaultInboundHttpRetryPolicy) for each in readable),
+        clusters=(*(_cluster(each, config.connectTimeout) for each in served), _passthrough()),
+        endpoints=tuple(_endpoints(served)),
+    )
+
+
+def _own_listener(served: Served, maker: ChainMaker) -> Listener:
+    """A port with a socket of its own (``captureMode: NONE``)."""
+    return Listener(
+        name=served.tcp_chain,
+        port=served.port,
+        direction=Direction.INBOUND,
+        chains=maker.chains(served, served.port),
+        host="" if served.bind == "0.0.0.0" else served.bind,  # noqa: S104 - compared, not bound
+        detection_timeout=maker.edge.detection_timeout,
+        default_destination_port=served.port,
+    )
+
+
+def _black_hole(port: int) -> FilterChain:
+    """The proxy would forward a connection to the port of this listener to itself, in an endless loop."""
+    match = FilterChainMatch(destination_port=port)
+    return FilterChain(names.INBOUND_BLACK_HOLE, match, tcp=TcpProxy(((names.BLACK_HOLE, 1),)))
+
+
+def _table(served: Served, retry_policy: HTTPRetry | None) -> RouteTable:
+    retry = routes_http.inbound_retry_policy(retry_policy, grpc=served.protocol.grpc)
+    forward = Forward((WeightedCluster(served.cluster),), retry=retry)
+    host = VirtualHost(
+        name=f"inbound|http|{served.service_port}",
+        domains=("*",),
+        routes=(Route(names.DEFAULT_ROUTE, RouteMatch(), forward),),
+        service=served.service,
+    )
+    return RouteTable(served.cluster, (host,))
+
+
+def _cluster(served: Served, connect_timeout: float) -> Cluster:
+    discovery = Discovery.ENDPOINTS if is_ip(served.host) or served.host.startswith(UNIX) else Discovery.DNS
+    http2 = served.http2 or served.protocol.http2
+    unsaid = served.protocol is Protocol.AUTO or served.any_version
+    client_protocol = keeps_protocol(served.pool) or (unsaid and not http2)
+    return Cluster(
+        served.cluster,
+        discovery,
+        port=served.port,
+        http2=http2 and not client_protocol,
+        client_protocol=client_protocol,
+        limits=limits(served.pool, connect_timeout),
+        pings=pings(served.pool),
+    )
+
+
+def _endpoints(served: Iterable[Served]) -> Iterable[EndpointGroup]:
+    """The address of the application. Unix sockets are not supported yet, so such a port has no endpoints."""
+    for each in served:
+        reached = () if each.host.startswith(UNIX) else (Endpoint(each.host, each.app_port),)
+        yield EndpointGroup(each.cluster, reached)
+
+
+def _passthrough() -> Cluster:
+    return Cluster(names.INBOUND_PASSTHROUGH, discovery=Discovery.ORIGINAL_DESTINATION)
+
+
+# The service of each inbound port, for the metrics of the server side.
+
+
+def compile_known_as(world: ProxyView) -> tuple[ServedPort, ...]:
+    """If several services have a port, the oldest one counts, as in all other modules. Gateways have no inbound ports."""
+    if world.at_edge:
+        return ()
+    found: dict[int, ServedPort] = {}
+    for target in world.targets:
+        service, cluster = target.service, names.inbound_cluster(target.number)
+        found.setdefault(target.number, ServedPort(cluster, service.host, service.name, service.namespace))
+    return tuple(found[number] for number in sorted(found))

@@ -1,0 +1,461 @@
+"""The outbound side of a sidecar: listeners, route tables, clusters and endpoints of all services that it can see. Pure.
+
+Source: Istio's ``pilot/pkg/networking/core/listener.go`` (``buildSidecarOutboundListeners``).
+
+HTTP services share ``0.0.0.0_PORT``. Other services have a listener of their own if they have an address; without
+one, or with a CIDR, they share that of the port. One listener distinguishes its services by address range, server
+name and detected protocol. If two cannot be distinguished, the older service gets the connections. Connections
+without a chain are handled like those to unknown hosts. The port of a Sidecar's egress listener serves only what this
+listener imports.
+
+Only one listener has a socket, ``virtualOutbound``, besides those with a configured port of their own. The others
+apply to connections that were captured on their way to a service.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final
+
+import attrs
+
+from meshd.config.compiler import incremental, names
+from meshd.config.compiler.cache import IncrementalFunction, ResultCache
+from meshd.config.compiler.http import TlsDefaults, with_grpc_web
+from meshd.config.compiler.inbound import PLAIN, PLAIN_HTTP, TLS
+from meshd.config.compiler.names import by_cluster, by_name
+from meshd.config.compiler.ports import bindable
+from meshd.config.compiler.routes.hosts import LEGACY_PORT, compile_tables, egress_cluster, external_virtual_hosts
+from meshd.config.compiler.routes.tcp import BoundVirtualService, tcp_chains, tls_chains
+from meshd.config.compiler.telemetry.tracing import with_tracing
+from meshd.config.compiler.tls import secret_refs, web_tls
+from meshd.config.compiler.view import ProxyView, SharedView
+from meshd.config.compiler.visibility import Rules, other_routes
+from meshd.config.kinds.networking.destination_rule import ClientTLSmode
+from meshd.config.model.discovery.services import ANYWHERE, Port, Protocol, Service, Source, protocol_of
+from meshd.config.model.discovery.workloads import Backends
+from meshd.config.model.hosts import NameIndex, is_ip
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import PROXY_PORTS
+from meshd.config.model.routing.rules import VisibleVirtualService
+from meshd.config.model.routing.scope import Egress, OutboundPolicy, SidecarScope
+from meshd.protocol.snapshot.chains import is_any
+from meshd.protocol.snapshot.cluster import Cluster, Discovery, EndpointGroup
+from meshd.protocol.snapshot.encoder import Half
+from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.matching import HTTP_PROXY_TABLE
+from meshd.protocol.snapshot.root import SecretRef, Snapshot
+from meshd.protocol.snapshot.route import RouteTable
+from meshd.protocol.snapshot.tracing import Tracing
+
+# The outbound listeners of a sidecar, by port, or by address and port.
+
+LOOPBACK = "127.0.0.1"
+
+SNIFFED_HTTP = FilterChainMatch(transport_protocol=PLAIN, application_protocols=PLAIN_HTTP)
+
+ANYTHING = FilterChainMatch()
+
+
+@attrs.define
+class Entry:
+    """A listener that is being built. ``host`` "" means every address."""
+
+    host: str
+    port: int
+    bound: bool
+    http: bool
+    """Whether it only has HTTP, so that no detection is necessary."""
+    sniffed: bool = False
+    """Whether it has both HTTP and TCP."""
+    locked: bool = False
+    """Whether it belongs to an egress listener for this port, so that no other service is added."""
+    alone: str = ""
+    """The only possible protocol, see ``Port``."""
+    chains: dict[FilterChainMatch, FilterChain] = attrs.field(factory=dict)
+
+    def add(self, chains: tuple[FilterChain, ...]) -> None:
+        """Add the chains that can be distinguished from the existing ones."""
+        for chain in chains:
+            self.chains.setdefault(chain.match, chain)
+
+
+@attrs.frozen
+class OutboundListeners:
+    """Listeners, and the services' ports that have a route table of their own."""
+
+    listeners: tuple[Listener, ...]
+    sniffed: tuple[tuple[Service, int], ...]
+
+
+@attrs.define
+class _Builder:
+    """Builds the listeners of a sidecar.
+
+    The only mutable state: the unfinished listeners, ports with an address and protocol detection, and the rules of
+    the present egress listener.
+    """
+
+    world: ProxyView
+    entries: dict[tuple[str, int], Entry] = attrs.field(factory=dict)
+    sniffed: dict[tuple[str, int], tuple[Service, int]] = attrs.field(factory=dict)
+    rules: NameIndex[int] = attrs.field(factory=lambda: NameIndex(()))
+
+    def listen(self, egress: Egress) -> None:
+        """Add everything of one egress listener."""
+        if egress.bind.startswith("unix:"):
+            return
+        self.rules = _connection_rules(egress)
+        if egress.port is not None:
+            for service in egress.services:
+                self._add(egress, service, egress.port)
+            return
+        for entry in self.entries.values():
+            entry.locked = True
+        for service in egress.services:
+            for port in service.ports:
+                self._add(egress, service, port)
+
+    def listen_for_strangers(self) -> None:
+        """Requests to hosts that are not services, on the port for which VirtualServices define them."""
+        label = names.listener("", LEGACY_PORT)
+        chain = FilterChain(label, SNIFFED_HTTP, http=self.world.manager(str(LEGACY_PORT)))
+        entry = Entry("", LEGACY_PORT, bound=False, http=False, sniffed=True, chains={SNIFFED_HTTP: chain})
+        self.entries.setdefault(("", LEGACY_PORT), entry)
+
+    def _add(self, egress: Egress, service: Service, port: Port) -> None:
+        if service.host in self.world.aliases:
+            return
+        if egress.proxy or port.protocol.http:
+            self._http(egress, port)
+            return
+        for host, range_ in self._addresses(egress, service, port):
+            self._opaque(egress, service, port, host, range_)
+
+    def _bind(self, egress: Egress) -> str:
+        """The address of a listener that has one of its own, "" for every address."""
+        return "" if is_any(egress.bind) else egress.bind or (LOOPBACK if egress.bound else "")
+
+    def _addresses(self, egress: Egress, service: Service, port: Port) -> Iterator[tuple[str, str]]:
+        """The destination of connections for a service's port: address and range, both "" for any."""
+        if egress.bind or egress.bound:
+            yield self._bind(egress), ""
+            return
+        for address in service.addresses_at(port.number):
+            if address:
+                yield (address, "") if is_ip(address) else ("", address)
+            else:
+                yield from self._anywhere(service, port)
+
+    def _anywhere(self, service: Service, port: Port) -> Iterator[tuple[str, str]]:
+        """The same for a service without an address, whose clients may connect to the addresses of its workloads."""
+        if service.headless or (service.source is Source.CLIENT and not service.dynamic):
+            hosts = self._workloads(service, port)
+            # A ServiceEntry without workloads gets all connections to its port that have no listener of their own.
+            if hosts or service.headless or service.selector:
+                yield from ((host, "") for host in hosts if host != self.world.scope.address)
+                return
+        yield "", ""
+
+    def _workloads(self, service: Service, port: Port) -> tuple[str, ...]:
+        """The addresses of a service's workloads, without that of the proxy itself, which belongs to the inbound side."""
+        backends = dict(self.world.mesh.backends[service.host, service.namespace]).get(port.number, ())
+        return tuple(dict.fromkeys(each.host for each in backends if is_ip(each.host)))
+
+    def _http(self, egress: Egress, port: Port) -> None:
+        host = self._bind(egress)
+        entry = self.entries.get((host, port.number))
+        if entry is not None and (entry.locked or entry.http or entry.sniffed or entry.alone):
+            return
+        label = names.listener(host, port.number)
+        manager = self.world.manager(str(port.number))
+        if egress.proxy:
+            manager = attrs.evolve(manager, route_by_port=True)
+        manager = attrs.evolve(manager, filters=with_grpc_web(manager.filters, port.protocol))
+        whole = (bool(host) or egress.proxy) and entry is None
+        chain = FilterChain(label, ANYTHING if whole else SNIFFED_HTTP, http=manager)
+        if entry is None:
+            entry = Entry(host, port.number, egress.bound, http=whole)
+            self.entries[host, port.number] = entry
+        entry.sniffed = not whole
+        entry.add((chain,))
+
+    def _opaque(self, egress: Egress, service: Service, port: Port, host: str, range_: str) -> None:
+        entry = self.entries.get((host, port.number))
+        if entry is not None and (entry.locked or entry.alone != port.alone):
+            return
+        auto = port.protocol is Protocol.AUTO
+        chains = self._chains(egress, service, port, host, range_)
+        if auto and not (entry is not None and entry.sniffed):
+            # If HTTP is already detected on this listener, its chain stays.
+            chains += (self._sniffed_http(service, port, host),)
+        if entry is None or (auto and entry.http):
+            entry = Entry(host, port.number, egress.bound, http=False, alone=port.alone)
+            self.entries[host, port.number] = entry
+        elif entry.http:
+            # A listener with only HTTP now needs protocol detection.
+            kept = entry.chains.pop(ANYTHING)
+            entry.add((attrs.evolve(kept, match=SNIFFED_HTTP),))
+            entry.http, entry.sniffed = False, True
+        entry.sniffed = entry.sniffed or auto
+        entry.add(chains)
+
+    def _sniffed_http(self, service: Service, port: Port, host: str) -> FilterChain:
+        table = str(port.number)
+        if host:
+            table = names.virtual_host(service.host, port.number)
+            self.sniffed[service.host, port.number] = (service, port.number)
+        return FilterChain(f"{table}-http", SNIFFED_HTTP, http=self.world.manager(table))
+
+    def _chains(self, egress: Egress, service: Service, port: Port, host: str, range_: str) -> tuple[FilterChain, ...]:
+        number = port.number if service.port(port.number) else service.only_port or port.number
+        cluster = names.outbound_cluster(number, "", service.host)
+        places = sorted(set(self.rules.overlapping(service.host)))
+        rules = tuple(self._ruled(egress.rules[at], port.number) for at in places)
+        ranges = (range_,) if range_ else ()
+        # With an address of its own, the service is identified; otherwise only the server name identifies it.
+        shared = bool(range_) or not (host or ANYWHERE not in service.addresses_at(port.number))
+        own_names = self.world.names_of(service) if shared else ()
+        if port.protocol.tls:
+            return tls_chains(rules, cluster, ranges, own_names)
+        chains = tcp_chains(rules, cluster, ranges)
+        if own_names and port.protocol is Protocol.AUTO and protocol_of(0, port.name).tls:
+            # Only the name of the port says TLS, which does not count (Istio); but the service is the only one with
+            # this server name.
+            return (*tls_chains((), cluster, ranges, own_names), *chains)
+        return chains
+
+    def _ruled(self, bound: VisibleVirtualService, number: int) -> BoundVirtualService:
+        return BoundVirtualService(
+            bound.rule, self.world.place(bound.rule, number), self.world.destinations(bound.rule)
+        )
+
+
+def _connection_rules(egress: Egress) -> NameIndex[int]:
+    """The positions of the VirtualServices with tls or tcp rules, by host."""
+    return NameIndex(
+        (host, at)
+        for at, bound in enumerate(egress.rules)
+        if bound.rule.resource.tls or bound.rule.resource.tcp
+        for host in bound.hosts
+    )
+
+
+def compile_listeners(world: ProxyView, scope: SidecarScope) -> OutboundListeners:
+    """All outbound listeners of a sidecar."""
+    builder = _Builder(world)
+    for egress in scope.egress:
+        builder.listen(egress)
+    if ("", LEGACY_PORT) not in builder.entries and external_virtual_hosts(world, scope):
+        builder.listen_for_strangers()
+    rest = FilterChain(names.PASSTHROUGH_CHAIN, tcp=TcpProxy(((egress_cluster(scope.policy), 1),)))
+    listeners = [
+        world.memo.call(_same, _listener(entry, rest, world.config.protocolDetectionTimeout))
+        for entry in builder.entries.values()
+    ]
+    listeners.append(_virtual_outbound(world, rest, dynamic=scope.policy.dynamic))
+    if world.config.proxyHttpPort:
+        listeners.append(_http_proxy(world))
+    return OutboundListeners(tuple(listeners), tuple(builder.sniffed.values()))
+
+
+def _same(listener: Listener) -> Listener:
+    """Through the cache: equal listeners are the same object, which is encoded only once."""
+    return listener
+
+
+def _listener(entry: Entry, rest: FilterChain, detection_timeout: float) -> Listener:
+    """Separate the chain without conditions, which gets all remaining connections.
+
+    If there is none, the remaining connections are handled like those to unknown hosts.
+    """
+    chains = dict(entry.chains)
+    default = chains.pop(ANYTHING, None)
+    if not chains and default is not None:
+        chains, default = {ANYTHING: default}, None
+    elif default is None:
+        default = rest
+    return Listener(
+        name=names.listener(entry.host, entry.port),
+        port=entry.port,
+        direction=Direction.OUTBOUND,
+        chains=tuple(chains.values()),
+        host=entry.host,
+        bound=entry.bound,
+        detection_timeout=detection_timeout if entry.sniffed else 0.0,
+        default_chain=default,
+    )
+
+
+def _virtual_outbound(world: ProxyView, rest: FilterChain, *, dynamic: bool) -> Listener:
+    """The listener with a socket: an explicit HTTP proxy, and captured connections to unknown ports.
+
+    A connection to this port itself must be HTTP. If the proxy forwarded other bytes to their destination, they would
+    come back in an endless loop.
+    """
+    port = world.config.proxyListenPort
+    http = attrs.evolve(SNIFFED_HTTP, destination_port=port)
+    manager = world.manager(HTTP_PROXY_TABLE, route_by_port=True)
+    chains = (
+        FilterChain(f"{names.VIRTUAL_OUTBOUND}-http", http, http=manager),
+        *(
+            FilterChain(
+                names.OUTBOUND_BLACK_HOLE,
+                FilterChainMatch(destination_port=port, transport_protocol=transport),
+                tcp=TcpProxy(((names.BLACK_HOLE, 1),)),
+            )
+            for transport in (PLAIN, TLS)
+        ),
+    )
+    if dynamic:
+        # The proxy must read captured bytes before it knows whether they are an HTTP request to a host.
+        manager = world.manager(names.ALLOW_ANY_DYNAMIC_DNS)
+        chains = (*chains, FilterChain(f"{names.OUTBOUND_CATCH_ALL}-http", SNIFFED_HTTP, http=manager))
+    default = attrs.evolve(rest, name=names.OUTBOUND_CATCH_ALL)
+    return Listener(
+        names.VIRTUAL_OUTBOUND,
+        port,
+        Direction.OUTBOUND,
+        chains,
+        detection_timeout=world.config.protocolDetectionTimeout if dynamic else 0.0,
+        default_chain=default,
+    )
+
+
+def _http_proxy(world: ProxyView) -> Listener:
+    """The mesh's ``proxyHttpPort``: an HTTP proxy for requests to any service."""
+    port = world.config.proxyHttpPort
+    name = names.listener(LOOPBACK, port)
+    manager = world.manager(HTTP_PROXY_TABLE, route_by_port=True)
+    return Listener(name, port, Direction.OUTBOUND, (FilterChain(name, http=manager),), host=LOOPBACK)
+
+
+# The outbound side of a sidecar: all services that it sees, by port and host.
+
+OWN_LISTENERS: Final = frozenset({names.VIRTUAL_INBOUND, names.VIRTUAL_OUTBOUND})
+"""Listeners that stay, whatever other listener has the same address."""
+
+
+def compile_outbound(mesh: Mesh, outlook: SharedView, tracing: Tracing | None, memo: ResultCache) -> Half:
+    """The outbound side of all proxies that see the same services in the same way.
+
+    Args:
+        mesh: All documents.
+        outlook: How they see other workloads.
+        tracing: How they trace the requests that they send, if they do.
+        memo: The cache for all calls.
+    """
+    # Each part stays the same object as long as a change does not affect it.
+    listeners = memo.call(_listeners, mesh, outlook, memo)
+    if tracing is not None:
+        listeners = tuple(memo.call(with_tracing, each, tracing, ()) for each in listeners)
+    snapshot = Snapshot(
+        listeners=bindable(listeners, OWN_LISTENERS, PROXY_PORTS),
+        route_tables=memo.call(_tables, mesh, outlook, memo),
+        clusters=memo.call(_clusters, mesh, outlook, memo),
+        endpoints=memo.call(_endpoints, mesh, outlook, memo),
+        secrets=memo.call(_secrets, mesh, outlook, memo),
+    )
+    return Half(snapshot, place=(outlook, tracing))
+
+
+def _capture(mesh: Mesh, outlook: SharedView, memo: ResultCache) -> tuple[tuple[Listener, ...], tuple[RouteTable, ...]]:
+    """The listeners and route tables; both depend on all VirtualServices."""
+    world = ProxyView(mesh, outlook.scope, memo, outlook)
+    assert world.sidecar is not None, "a gateway has no outbound side"
+    listening = compile_listeners(world, world.sidecar)
+    tables = compile_tables(world, world.sidecar, listening.sniffed)
+    return listening.listeners, tuple(sorted(tables, key=lambda each: each.name))
+
+
+def _routed_anew(
+    captured: tuple[tuple[Listener, ...], tuple[RouteTable, ...]],
+    rules: Rules,
+    mesh: Mesh,
+    outlook: SharedView,
+    memo: ResultCache,
+) -> tuple[tuple[Listener, ...], tuple[RouteTable, ...]] | None:
+    """The same after a change of ``rules``. If only routes changed, the listeners stay the same."""
+    news = other_routes(rules, mesh.virtual_services, mesh.domain)
+    if news is None:
+        return None
+    listeners, tables = captured
+    mended = incremental.with_routes(tables, news, ProxyView(mesh, outlook.scope, memo, outlook))
+    return None if mended is None else (listeners, mended)
+
+
+_captured: Final = IncrementalFunction(_capture, "virtual_services", _routed_anew)
+
+
+def _listeners(mesh: Mesh, outlook: SharedView, memo: ResultCache) -> tuple[Listener, ...]:
+    return memo.call(_captured, mesh, outlook, memo)[0]
+
+
+def _tables(mesh: Mesh, outlook: SharedView, memo: ResultCache) -> tuple[RouteTable, ...]:
+    return memo.call(_captured, mesh, outlook, memo)[1]
+
+
+def _clusters(mesh: Mesh, outlook: SharedView, memo: ResultCache) -> tuple[Cluster, ...]:
+    world = ProxyView(mesh, outlook.scope, memo, outlook)
+    clusters = by_name(cluster for service in _called(world) for cluster in world.clusters(service))
+    return with_reasons(clusters, mesh.unwell)
+
+
+def _secrets(mesh: Mesh, outlook: SharedView, memo: ResultCache) -> tuple[SecretRef, ...]:
+    clusters = memo.call(_clusters, mesh, outlook, memo)
+    return secret_refs(secrets_of(clusters), outlook.scope.namespace, mesh.secrets)
+
+
+def _find_endpoints(mesh: Mesh, outlook: SharedView, memo: ResultCache) -> tuple[EndpointGroup, ...]:
+    world = ProxyView(mesh, outlook.scope, memo, outlook)
+    return by_cluster(group for service in _called(world) for group in world.endpoints(service))
+
+
+def _moved(
+    groups: tuple[EndpointGroup, ...],
+    before: Mapping[tuple[str, str], Backends],
+    mesh: Mesh,
+    outlook: SharedView,
+    memo: ResultCache,
+) -> tuple[EndpointGroup, ...] | None:
+    return incremental.with_endpoints(groups, before, ProxyView(mesh, outlook.scope, memo, outlook))
+
+
+_endpoints: Final = IncrementalFunction(_find_endpoints, "backends", _moved)
+
+
+def _called(world: ProxyView) -> Iterator[Service]:
+    return (service for service in world.services.values() if service.host not in world.aliases)
+
+
+def secrets_of(clusters: Iterable[Cluster]) -> frozenset[str]:
+    """The names of the secrets that clusters need; "" may be among them."""
+    settings = [each.tls for each in clusters if each.tls is not None]
+    return frozenset(name for tls in settings for name in (tls.credential, tls.validation))
+
+
+def with_reasons(clusters: tuple[Cluster, ...], unwell: Mapping[tuple[str, str], str]) -> tuple[Cluster, ...]:
+    """The clusters, with the reason for a missing endpoint where it is known."""
+    if not unwell:
+        return clusters
+
+    def told(cluster: Cluster) -> Cluster:
+        why = unwell.get((cluster.service, cluster.service_namespace))
+        return cluster if why is None else attrs.evolve(cluster, unwell=why)
+
+    return tuple(map(told, clusters))
+
+
+def special_clusters(
+    policy: OutboundPolicy = OutboundPolicy(), defaults: TlsDefaults = TlsDefaults()
+) -> tuple[Cluster, ...]:
+    """The clusters for all other connections; ``defaults`` as in ``Client``."""
+    passed_on = Discovery.ORIGINAL_DESTINATION
+    clusters = (Cluster(names.BLACK_HOLE), Cluster(names.PASSTHROUGH, discovery=passed_on))
+    if not policy.dynamic:
+        return clusters
+    said = policy.tls
+    secured = said is not None and said.mode in {ClientTLSmode.SIMPLE, ClientTLSmode.MUTUAL}
+    tls = web_tls(said, said.subjectAltNames, defaults, credentials=False) if said is not None and secured else None
+    return (*clusters, Cluster(names.DYNAMIC_DNS, discovery=passed_on, dynamic_dns=True, tls=tls))

@@ -1,0 +1,220 @@
+"""Compiles PeerAuthentications (mutual TLS modes of ports) and RequestAuthentications (verification of JSON Web Tokens). Pure.
+
+As in Istio, all token rules for a workload apply together, sorted by issuer.
+
+Source: Istio's ``pilot/pkg/security/authn/policy_applier.go`` (``ComposePeerAuthentication`` for PeerAuthentications)
+and ``pilot/pkg/security/authz/model/generator.go``.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.compiler.policies.selection import holds_for
+from meshd.config.kinds import security as api
+from meshd.config.kinds.security import MutualTLSMode, PeerAuthentication
+from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.mesh import ROOT_NAMESPACE
+from meshd.config.model.resource import NamedResource
+from meshd.protocol.snapshot.filters import TokenRule, TokenRules
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+
+# PeerAuthentication: whether a workload's port accepts plain text, mTLS, or both.
+
+Policy = NamedResource[PeerAuthentication]
+
+
+@attrs.frozen
+class EffectiveMtlsMode:
+    """The mode of a port. ``policy`` is None if no policy sets it, so that Istio's default applies.
+
+    ``path`` is the field that decides, ``spec.mtls.mode`` or ``spec.portLevelMtls["9090"].mode``.
+    """
+
+    mode: MutualTLSMode = MutualTLSMode.PERMISSIVE
+    policy: Policy | None = None
+    path: str = ""
+
+
+def peer_authentications_for(
+    policies: Iterable[Policy], namespace: str, root_namespace: str = ROOT_NAMESPACE
+) -> tuple[Policy, ...]:
+    """The policies that may apply to a workload of ``namespace``: those of the root namespace, and its own.
+
+    Policies of the root namespace with a selector apply to no workload (Istio). The root's policies come first, so
+    that ``mode_at`` does not need the name of the root namespace.
+    """
+    listed = tuple(policies)
+    root = tuple(each for each in listed if each.namespace == root_namespace and not _selector(each))
+    own = tuple(each for each in listed if each.namespace == namespace != root_namespace)
+    return root + own
+
+
+def _selector(policy: Policy) -> tuple[tuple[str, str], ...]:
+    selector = policy.resource.selector
+    return tuple(selector.matchLabels.items()) if selector is not None else ()
+
+
+def mode_at(
+    policies: tuple[Policy, ...], namespace: str, labels: tuple[tuple[str, str], ...], port: int
+) -> MutualTLSMode:
+    """The mode of a workload's port, which is never UNSET. See ``effective_mtls_mode``."""
+    return effective_mtls_mode(policies, namespace, labels, port).mode
+
+
+def effective_mtls_mode(
+    policies: tuple[Policy, ...], namespace: str, labels: tuple[tuple[str, str], ...], port: int
+) -> EffectiveMtlsMode:
+    """The mode of a workload's port, and the policy that sets it.
+
+    Args:
+        policies: The result of ``concerning`` for the namespace, the oldest first.
+        namespace: The namespace of the workload.
+        labels: The labels of the workload.
+        port: The application's port.
+
+    The oldest policy of each scope counts: that of the mesh, that of the namespace, and that of the workload (with a
+    matching selector). UNSET inherits the mode of the scope above, and the default is PERMISSIVE.
+    """
+    decided = EffectiveMtlsMode()
+    for chosen in (
+        _first(each for each in policies if each.namespace != namespace),
+        _first(each for each in policies if each.namespace == namespace and not _selector(each)),
+    ):
+        decided = _after(decided, chosen)
+    workload = _of_workload(policies, namespace, labels)
+    decided = _after(decided, workload)
+    if workload is not None:
+        own = workload.resource.portLevelMtls.get(str(port))
+        if own is not None and own.mode is not MutualTLSMode.UNSET:
+            return EffectiveMtlsMode(own.mode, workload, f'spec.portLevelMtls["{port}"].mode')
+    return decided
+
+
+def ports_set(policies: tuple[Policy, ...], namespace: str, labels: tuple[tuple[str, str], ...]) -> tuple[int, ...]:
+    """The ports of a workload that its own policy lists."""
+    workload = _of_workload(policies, namespace, labels)
+    if workload is None:
+        return ()
+    return tuple(sorted(int(port) for port in workload.resource.portLevelMtls if port.isascii() and port.isdigit()))
+
+
+def _of_workload(policies: tuple[Policy, ...], namespace: str, labels: tuple[tuple[str, str], ...]) -> Policy | None:
+    known = dict(labels)
+    return _first(
+        each for each in policies if each.namespace == namespace and _selector(each) and selects(_selector(each), known)
+    )
+
+
+def _first(policies: Iterable[Policy]) -> Policy | None:
+    return next(iter(policies), None)
+
+
+def _after(inherited: EffectiveMtlsMode, policy: Policy | None) -> EffectiveMtlsMode:
+    mtls = policy.resource.mtls if policy is not None else None
+    if mtls is None or mtls.mode is MutualTLSMode.UNSET:
+        return inherited
+    return EffectiveMtlsMode(mtls.mode, policy, "spec.mtls.mode")
+
+
+# RequestAuthentications, and the conditions of policies and routes on tokens.
+
+LISTS: Final = ("permission", "scope")
+"""Claims that are always lists, separated by spaces (Istio)."""
+TIMEOUT: Final = 5.0
+
+_PUBLIC: Final = ("kty", "kid", "alg", "use", "key_ops", "crv", "n", "e", "x", "y")
+"""The public members of a key. The other members can sign tokens, so they must not leave the control plane."""
+
+
+def rules_for(
+    policies: Iterable[NamedResource[api.RequestAuthentication]],
+    namespace: str,
+    labels: tuple[tuple[str, str], ...],
+    root_namespace: str,
+) -> tuple[api.JWTRule, ...]:
+    """The rules of all RequestAuthentications for a workload, sorted by issuer."""
+    known = dict(labels)
+    holding = (policy for policy in policies if holds_for(policy, namespace, known, root_namespace))
+    return tuple(
+        sorted((rule for policy in holding for rule in policy.resource.jwtRules), key=lambda rule: rule.issuer)
+    )
+
+
+@attrs.frozen
+class OwnIssuer:
+    """The issuer of the tokens of the mesh's own workloads (JWT-SVIDs), and its public keys."""
+
+    name: str
+    jwks: str
+
+    @classmethod
+    def of(cls, trust_domain: str, jwks: str) -> OwnIssuer:
+        """The issuer for a trust domain."""
+        return cls(f"spiffe://{trust_domain}", jwks)
+
+
+def compile_tokens(rules: tuple[api.JWTRule, ...], own: OwnIssuer, *, reroute: bool) -> TokenRules | None:
+    """The result of ``rules_for`` as one filter; None if there is nothing to verify.
+
+    Args:
+        rules: The rules.
+        own: The issuer of the mesh, whose keys need no configuration.
+        reroute: Whether routes may depend on claims, which is only so at gateways.
+    """
+    return TokenRules(tuple(_rule(rule, own) for rule in rules), reroute=reroute) if rules else None
+
+
+def _rule(rule: api.JWTRule, own: OwnIssuer) -> TokenRule:
+    jwks = rule.jwks or (own.jwks if rule.issuer == own.name and not rule.jwksUri else "")
+    return TokenRule(
+        issuer=rule.issuer,
+        audiences=rule.audiences,
+        keys=_public(jwks) if jwks else "",
+        keys_url=rule.jwksUri,
+        timeout=rule.timeout or TIMEOUT,
+        headers=tuple((header.name.lower(), header.prefix) for header in rule.fromHeaders),
+        parameters=rule.fromParams,
+        cookies=rule.fromCookies,
+        keep=rule.forwardOriginalToken,
+        payload_header=rule.outputPayloadToHeader,
+        claim_headers=tuple((output.header, output.claim) for output in rule.outputClaimToHeaders),
+        lists=tuple(sorted({*LISTS, *rule.spaceDelimitedClaims})),
+        required=rule.presence is api.Presence.REQUIRED,
+    )
+
+
+def _public(text: str) -> str:
+    """A key set without private members. An invalid set becomes an empty one, so that no token is accepted."""
+    try:
+        data: Any = json.loads(text)
+    except (ValueError, RecursionError):
+        data = None
+    keys = data.get("keys", [data]) if isinstance(data, dict) else []
+    known = [key for key in keys if isinstance(key, dict) and key.get("kty") != "oct"] if isinstance(keys, list) else []
+    shown = [{name: key[name] for name in _PUBLIC if name in key} for key in known]
+    return json.dumps({"keys": shown}, separators=(",", ":"))
+
+
+def principal_match(text: str) -> StringMatch:
+    """``ISSUER/SUBJECT`` in a policy, in the form in which ``protocol/snapshot/claims.py`` writes principals.
+
+    The last ``/`` separates the two, and there may be one ``*`` at either end. It applies to the part before or after
+    the slash, or, without a slash, to both.
+    """
+    issuer, slash, subject = text.rpartition("/")
+    if text == "*":
+        return StringMatch(MatchKind.NON_EMPTY)
+    if text.startswith("*"):
+        return StringMatch(MatchKind.SUFFIX, text[1:])
+    if not text.endswith("*"):
+        return StringMatch(MatchKind.EXACT, text)
+    if not slash:
+        return StringMatch(MatchKind.PREFIX, text[:-1])
+    # This is not a prefix match, because another issuer may begin in the same way.
+    return StringMatch(MatchKind.REGEX, rf"{re.escape(issuer)}/{re.escape(subject[:-1])}[^/]*")

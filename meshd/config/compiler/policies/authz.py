@@ -1,0 +1,539 @@
+"""Compiles AuthorizationPolicies, with trust domain aliases and with external authorization services (action CUSTOM). Pure.
+
+A condition that the proxy cannot evaluate restricts access: an ALLOW rule with it never matches, and a DENY rule
+matches as if the condition were missing. If no RequestAuthentication applies to a workload, no request has a verified
+token, as in Istio, so conditions on tokens can be evaluated. Rules keep their original numbers, because logs contain
+them. Source: Istio's ``pilot/pkg/security/authz/{builder,model}``.
+
+After a change of the trust domain, policies for one of its names apply to the others too. Source: Istio's
+``pilot/pkg/security/trustdomain`` (``ReplaceTrustDomainAliases``).
+
+For the action CUSTOM, a workload has one provider. If the provider cannot be used, the proxy rejects all requests
+that the policies match. Source: Istio's ``pilot/pkg/security/authz/builder/extauthz.go``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable
+from typing import Final
+
+import attrs
+
+from meshd.config.compiler import names
+from meshd.config.compiler.policies.authn import principal_match
+from meshd.config.compiler.policies.selection import holds_for
+from meshd.config.compiler.providers import service_access
+from meshd.config.compiler.view import ProxyView
+from meshd.config.kinds import security as api
+from meshd.config.kinds.mesh.providers import EnvoyExternalAuthorizationHttpProvider
+from meshd.config.model.providers import Authorizer, authorizer_of, service_of, unusable_provider_reason
+from meshd.config.model.resource import NamedResource
+from meshd.policy.authz.attributes import account_pattern
+from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
+from meshd.protocol.snapshot.filters import (
+    Authorization,
+    AuthorizationPolicy,
+    AuthorizationRule,
+    Condition,
+    ExternalAuthorization,
+    Operation,
+    Source,
+    WatchedPolicy,
+)
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+
+# Principals with all names of the mesh's trust domain.
+
+POINTER: Final = "cluster.local"
+"""This trust domain in a policy always means that of the mesh, whatever its name is (Istio)."""
+
+SLASHES: Final = 4
+"""``cluster.local/ns/default/sa/reviews``. In any other form, the first part is not a trust domain."""
+
+
+def principals(principal: str, domains: tuple[str, ...]) -> tuple[str, ...]:
+    """A principal in a policy: with each of the mesh's names if it belongs to the mesh, else unchanged.
+
+    Args:
+        principal: Without ``spiffe://``; may begin or end with ``*``.
+        domains: The mesh's trust domain, then its aliases.
+    """
+    domain, _, path = principal.partition("/")
+    if principal.count("/") != SLASHES or not (domain == POINTER or any(_means(domain, each) for each in domains)):
+        return (principal,)
+    # With a wildcard at the beginning, it already matches some of the names.
+    found = (principal if _ends(domain, each) else f"{each}/{path}" for each in domains)
+    return tuple(dict.fromkeys(found))
+
+
+def domains(wanted: Iterable[str], own: tuple[str, ...]) -> tuple[str, ...]:
+    """Trust domains in a policy: one of the mesh's names stands for all of them (``ExpandTrustDomainAliases``)."""
+    found = (each for domain in wanted for each in (own if domain in own else (domain,)))
+    return tuple(dict.fromkeys(found))
+
+
+def _means(pattern: str, domain: str) -> bool:
+    prefix = pattern.endswith("*") and domain.startswith(pattern[:-1])
+    return pattern == domain or _ends(pattern, domain) or prefix
+
+
+def _ends(pattern: str, domain: str) -> bool:
+    return pattern.startswith("*") and domain.endswith(pattern[1:])
+
+
+# Conversion of AuthorizationPolicies to filters of a proxy.
+
+NEVER: Final = AuthorizationRule(operations=(Operation(ports=(0,)),))
+"""A condition that never matches, because no connection has port 0."""
+
+JWT_KEYS: Final = "request.auth."
+_SHORT_KEYS: Final = {
+    "request.auth.audiences": "request.auth.claims[aud]",
+    "request.auth.presenter": "request.auth.claims[azp]",
+}
+"""The attributes of a token that have a name of their own."""
+KEYS: Final = frozenset(
+    {
+        "source.ip",
+        "remote.ip",
+        "source.namespace",
+        "source.principal",
+        "source.serviceAccount",
+        "source.trustDomain",
+        "destination.ip",
+        "destination.port",
+        "connection.sni",
+    }
+)
+"""The attributes that conditions can use, besides ``request.headers[...]``."""
+
+PSEUDO_HEADERS: Final = {f"request.headers[{name}]": name for name in (":method", ":path", ":authority", ":scheme")}
+"""Parts of the request that Envoy finds among the headers, under HTTP/2's names."""
+
+HEADER_KEY = re.compile(r"request\.headers\[[!#$%&'*+\-.^_`|~0-9A-Za-z]+\]")
+"""The valid names of headers."""
+
+
+PATH_CHARACTERS: Final = r"a-zA-Z0-9\-._~%!$&'()*+,;:@="
+"""The regular expressions for the operators of a path template, as in Envoy."""
+
+
+class _Never(Exception):
+    """The rule can never match."""
+
+
+class _NotThis(Exception):
+    """This alternative of the rule can never match; another one may."""
+
+
+def concerning(
+    policies: Iterable[NamedResource[api.AuthorizationPolicy]],
+    namespace: str,
+    labels: tuple[tuple[str, str], ...],
+    root_namespace: str,
+) -> tuple[NamedResource[api.AuthorizationPolicy], ...]:
+    """The policies for a workload."""
+    known = dict(labels)
+    return tuple(policy for policy in policies if holds_for(policy, namespace, known, root_namespace))
+
+
+def compile_authorization(
+    policies: tuple[NamedResource[api.AuthorizationPolicy], ...],
+    trust_domains: tuple[str, ...],
+    *,
+    tcp: bool,
+    tokens: bool = False,
+) -> Authorization | None:
+    """All policies of a workload as one filter; None if there is nothing to enforce or to log.
+
+    Args:
+        policies: The result of ``concerning``.
+        trust_domains: The mesh's trust domain, then its aliases.
+        tcp: For TCP connections: ALLOW rules with conditions on
+            requests never match, and DENY rules ignore these conditions.
+        tokens: Whether a RequestAuthentication applies to the workload, so that requests can have verified tokens.
+    """
+    deny: list[AuthorizationPolicy] = []
+    allow: list[AuthorizationPolicy] = []
+    watched: list[WatchedPolicy] = []
+    for policy in policies:
+        action = policy.resource.action
+        if action is api.Action.CUSTOM:
+            continue
+        allows = action is api.Action.ALLOW
+        writer = _Writer(policy.namespace, trust_domains, allow=allows, tcp=tcp, tokens=tokens)
+        rules = tuple(writer.rule(rule) for rule in policy.resource.rules)
+        compiled = AuthorizationPolicy(names.policy(policy.namespace, policy.name), rules, policy.stands_in)
+        if policy.dry_run or action is api.Action.AUDIT:
+            watched.append(WatchedPolicy(action.value, compiled))
+        else:
+            (allow if allows else deny).append(compiled)
+    if not deny and not allow and not watched:
+        return None
+    return Authorization(
+        deny=tuple(sorted(deny, key=_name)),
+        allow=tuple(sorted(allow, key=_name)) if allow else None,
+        watched=tuple(sorted(watched, key=lambda each: each.policy.name)),
+    )
+
+
+def compile_custom_policy(
+    policy: NamedResource[api.AuthorizationPolicy], trust_domains: tuple[str, ...], *, tcp: bool
+) -> AuthorizationPolicy:
+    """A policy whose rules select the requests for an external authorizer (CUSTOM). In doubt, they select too many."""
+    writer = _Writer(policy.namespace, trust_domains, allow=False, tcp=tcp, tokens=False)
+    rules = tuple(writer.rule(rule) for rule in policy.resource.rules)
+    return AuthorizationPolicy(names.policy(policy.namespace, policy.name), rules)
+
+
+def _name(policy: AuthorizationPolicy) -> str:
+    return policy.name
+
+
+def string_match(text: str, *, ignore_case: bool = False) -> StringMatch:
+    """A value of a policy.
+
+    ``*`` matches any non-empty value, ``abc*`` a prefix, ``*abc`` a suffix, and all others are exact.
+    """
+    if text == "*":
+        return StringMatch(MatchKind.NON_EMPTY)
+    if text.startswith("*"):
+        return StringMatch(MatchKind.SUFFIX, text[1:], ignore_case)
+    if text.endswith("*"):
+        return StringMatch(MatchKind.PREFIX, text[:-1], ignore_case)
+    return StringMatch(MatchKind.EXACT, text, ignore_case)
+
+
+def glob_match(text: str) -> StringMatch:
+    """A namespace, which may have ``*`` at any position."""
+    if "*" in text[1:-1]:
+        return StringMatch(MatchKind.REGEX, ".*".join(re.escape(part) for part in text.split("*")))
+    return string_match(text)
+
+
+def path_match(text: str, *, lax: bool = False) -> StringMatch:
+    """A path: as other values, or a template with ``{*}`` for one segment and ``{**}`` for any number.
+
+    Args:
+        text: The value in the policy.
+        lax: Let the operators match every character. Envoy's operators only match those that RFC 3986 allows in
+            paths. With other characters (such as ``[``), a path could otherwise bypass a DENY rule.
+
+    Source: Envoy's ``source/extensions/path/uri_template_lib``.
+    """
+    if "{*}" not in text and "{**}" not in text:
+        return string_match(text)
+    one, rest = ("[^/]+", ".*") if lax else (f"[{PATH_CHARACTERS}]+", f"[{PATH_CHARACTERS}/]*")
+    pattern = re.escape(text).replace(re.escape("{**}"), rest).replace(re.escape("{*}"), one)
+    return StringMatch(MatchKind.REGEX, pattern)
+
+
+@attrs.frozen
+class _Writer:
+    """Converts the rules of one policy."""
+
+    namespace: str
+    trust_domains: tuple[str, ...]
+    allow: bool
+    tcp: bool
+    tokens: bool
+
+    def rule(self, rule: api.Rule) -> AuthorizationRule:
+        try:
+            return AuthorizationRule(
+                sources=self._sources(rule.from_),
+                operations=self._operations(rule.to),
+                conditions=self._conditions(rule.when),
+                claims=self._claims(rule.when),
+                pseudo_headers=self._pseudo_headers(rule.when),
+            )
+        except _Never:
+            return NEVER
+
+    def _unsupported(self) -> None:
+        """Handle a condition that the proxy cannot evaluate.
+
+        An ALLOW rule with it never matches, and a DENY rule ignores it.
+        """
+        if self.allow:
+            raise _Never
+
+    def _sources(self, entries: tuple[api.From, ...]) -> tuple[Source, ...]:
+        found = []
+        for entry in entries:
+            try:
+                source = self._source(entry.source or api.Source())
+            except _NotThis:
+                continue
+            if source == Source():
+                return ()
+            found.append(source)
+        if entries and not found:
+            raise _Never
+        return tuple(found)
+
+    def _source(self, source: api.Source) -> Source:
+        if source == api.Source():
+            self._unsupported()
+        asks = self._token(source.requestPrincipals, source.notRequestPrincipals, _NotThis)
+        return Source(
+            request_principals=tuple(map(principal_match, source.requestPrincipals)) if asks else (),
+            not_request_principals=tuple(map(principal_match, source.notRequestPrincipals)) if asks else (),
+            principals=self._principals(source.principals),
+            not_principals=self._principals(source.notPrincipals),
+            service_accounts=tuple(map(self._account, source.serviceAccounts)),
+            not_service_accounts=tuple(map(self._account, source.notServiceAccounts)),
+            trust_domains=self._domains(source.trustDomains),
+            not_trust_domains=self._domains(source.notTrustDomains),
+            namespaces=tuple(map(glob_match, source.namespaces)),
+            not_namespaces=tuple(map(glob_match, source.notNamespaces)),
+            ip_blocks=source.ipBlocks,
+            not_ip_blocks=source.notIpBlocks,
+            remote_ip_blocks=source.remoteIpBlocks,
+            not_remote_ip_blocks=source.notRemoteIpBlocks,
+        )
+
+    def _token(self, values: tuple[str, ...], not_values: tuple[str, ...], never: type[Exception]) -> bool:
+        """Whether to evaluate a field about a verified token. If not, the rule may be impossible.
+
+        If the proxy verifies no tokens, every value is absent: it never equals, and a negative condition always
+        matches.
+        """
+        if not values and not not_values:
+            return False
+        if self.tcp:
+            self._unsupported()
+        elif values and not self.tokens:
+            raise never
+        return self.tokens and not self.tcp
+
+    def _account(self, text: str) -> StringMatch:
+        namespace, slash, account = text.rpartition("/")
+        return StringMatch(MatchKind.REGEX, account_pattern(namespace if slash else self.namespace, account))
+
+    def _domains(self, texts: Iterable[str]) -> tuple[StringMatch, ...]:
+        return tuple(map(_domain, domains(texts, self.trust_domains)))
+
+    def _principals(self, texts: Iterable[str]) -> tuple[StringMatch, ...]:
+        named = (principals(text.removeprefix("spiffe://"), self.trust_domains) for text in texts)
+        return tuple(string_match(each) for names_of_one in named for each in names_of_one)
+
+    def _operations(self, entries: tuple[api.To, ...]) -> tuple[Operation, ...]:
+        found = []
+        for entry in entries:
+            operation = self._operation(entry.operation or api.Operation())
+            if operation == Operation():
+                return ()
+            found.append(operation)
+        return tuple(found)
+
+    def _operation(self, operation: api.Operation) -> Operation:
+        if operation == api.Operation():
+            self._unsupported()
+        ports, not_ports = _ports(operation.ports), _ports(operation.notPorts)
+        if self.tcp:
+            if attrs.evolve(operation, ports=(), notPorts=()) != api.Operation():
+                self._unsupported()
+            return Operation(ports=ports, not_ports=not_ports)
+        return Operation(
+            hosts=tuple(string_match(each, ignore_case=True) for each in operation.hosts),
+            not_hosts=tuple(string_match(each, ignore_case=True) for each in operation.notHosts),
+            ports=ports,
+            not_ports=not_ports,
+            methods=tuple(map(string_match, operation.methods)),
+            not_methods=tuple(map(string_match, operation.notMethods)),
+            paths=tuple(path_match(each, lax=not self.allow) for each in operation.paths),
+            not_paths=tuple(path_match(each, lax=self.allow) for each in operation.notPaths),
+        )
+
+    def _conditions(self, conditions: tuple[api.Condition, ...]) -> tuple[Condition, ...]:
+        found = []
+        for condition in conditions:
+            key = condition.key
+            if key.startswith(JWT_KEYS) or (key in PSEUDO_HEADERS and not self.tcp):
+                continue
+            if key in KEYS or (HEADER_KEY.fullmatch(key) and not self.tcp):
+                found.append(self._condition(condition))
+            elif key.startswith("request.headers[") and not self.tcp:
+                # No request can have a header with this name: it never equals, and a negative condition always matches.
+                if condition.values:
+                    raise _Never
+            else:
+                self._unsupported()
+        return tuple(found)
+
+    def _claims(self, conditions: tuple[api.Condition, ...]) -> tuple[Condition, ...]:
+        """A condition on a verified token."""
+        found = []
+        for condition in conditions:
+            key = condition.key
+            if not key.startswith(JWT_KEYS) or not self._token(condition.values, condition.notValues, _Never):
+                continue
+            key = _SHORT_KEYS.get(key, key)
+            compare = principal_match if key == "request.auth.principal" else string_match
+            values, not_values = (tuple(map(compare, texts)) for texts in (condition.values, condition.notValues))
+            found.append(Condition(key, values, not_values))
+        return tuple(found)
+
+    def _pseudo_headers(self, conditions: tuple[api.Condition, ...]) -> tuple[Condition, ...]:
+        found = (each for each in conditions if each.key in PSEUDO_HEADERS and not self.tcp)
+        return tuple(
+            Condition(
+                PSEUDO_HEADERS[each.key], *(tuple(map(string_match, texts)) for texts in (each.values, each.notValues))
+            )
+            for each in found
+        )
+
+    def _condition(self, condition: api.Condition) -> Condition:
+        key = condition.key
+        compare = self._comparison(key)
+        # Service accounts and trust domains are parts of the principal.
+        key = "source.principal" if key in {"source.serviceAccount", "source.trustDomain"} else key
+        return Condition(key, compare(condition.values), compare(condition.notValues))
+
+    def _comparison(self, key: str) -> Callable[[tuple[str, ...]], tuple[StringMatch, ...]]:
+        if key == "source.principal":
+            return self._principals
+        if key == "source.trustDomain":
+            return self._domains
+        one: Callable[[str], StringMatch] = string_match
+        if key == "source.serviceAccount":
+            one = self._account
+        elif key == "source.namespace":
+            one = glob_match
+        elif key.endswith((".ip", ".port")):
+            one = _exactly
+        elif key not in KEYS:
+            one = _header_match
+        return lambda values: tuple(map(one, values))
+
+
+def _header_match(text: str) -> StringMatch:
+    """As other values, but ``*`` matches every header that is present, even an empty one (Istio's ``HeaderMatcher``)."""
+    return StringMatch(MatchKind.PRESENT) if text == "*" else string_match(text)
+
+
+def _exactly(text: str) -> StringMatch:
+    return StringMatch(MatchKind.EXACT, text)
+
+
+def _domain(text: str) -> StringMatch:
+    """A trust domain, as the beginning of a principal; ``*.example`` needs a pattern."""
+    if "*" in text:
+        # The wildcard must not match beyond the trust domain, where a namespace could look like one.
+        return StringMatch(MatchKind.REGEX, "[^/]*".join(re.escape(part) for part in text.split("*")) + "/.*")
+    return StringMatch(MatchKind.PREFIX, f"{text}/")
+
+
+def _ports(texts: Iterable[str]) -> tuple[int, ...]:
+    """Port numbers. A value that is not a number never matches."""
+    return tuple(int(text) if text.isascii() and text.isdigit() else 0 for text in texts)
+
+
+# Action CUSTOM of AuthorizationPolicies: the external authorizer of a workload, and its cluster.
+
+TIMEOUT = 600.0
+"""The default timeout of a provider (Istio)."""
+
+
+@attrs.frozen
+class CompiledAuthorizers:
+    """The result for the CUSTOM policies of a workload."""
+
+    http: ExternalAuthorization | None = None
+    tcp: ExternalAuthorization | None = None
+    """The filter for TCP connections; only gRPC authorizers support them."""
+    clusters: tuple[Cluster, ...] = ()
+    """The clusters that the workload needs in addition to those of its routes."""
+    endpoints: tuple[EndpointGroup, ...] = ()
+
+
+def compile_external_authorization(
+    world: ProxyView,
+    policies: Iterable[NamedResource[api.AuthorizationPolicy]],
+    trust_domains: tuple[str, ...],
+    *,
+    unrouted: bool,
+) -> CompiledAuthorizers:
+    """The external authorization of one proxy.
+
+    Args:
+        world: Has the providers and their services.
+        policies: All policies of the workload.
+        trust_domains: As in ``compile_authorization``.
+        unrouted: Whether the route of a request may be selected only after the authorization.
+    """
+    custom = sorted(
+        (each for each in policies if each.resource.action is api.Action.CUSTOM),
+        key=lambda each: (each.namespace, each.name),
+    )
+    if not custom:
+        return CompiledAuthorizers()
+    providers = frozenset(each.resource.provider.name if each.resource.provider else "" for each in custom)
+    trouble = unusable_provider_reason(world.mesh, providers)
+    http, tcp = (
+        ExternalAuthorization(
+            provider=",".join(sorted(providers)),
+            policies=tuple(compile_custom_policy(each, trust_domains, tcp=opaque) for each in custom),
+            trouble=trouble,
+            unrouted=unrouted,
+        )
+        for opaque in (False, True)
+    )
+    if trouble:
+        return CompiledAuthorizers(http, tcp)
+    named = next(each for each in world.mesh.config.extensionProviders if each.name in providers)
+    authorizer = authorizer_of(named)
+    assert authorizer is not None
+    return _reached(world, authorizer, http, tcp)
+
+
+def _reached(
+    world: ProxyView, authorizer: Authorizer, http: ExternalAuthorization, tcp: ExternalAuthorization
+) -> CompiledAuthorizers:
+    service = service_of(world.mesh, authorizer)
+    way = service_access(world, service, authorizer.port)
+    cluster, own = way.cluster, way.own_ports(world)
+    http, tcp = (attrs.evolve(_with(each, authorizer, cluster, service.host), own_ports=own) for each in (http, tcp))
+    identity = world.scope.identity
+    return CompiledAuthorizers(
+        attrs.evolve(http, identity=identity) if http.grpc else http,
+        attrs.evolve(tcp, identity=identity) if http.grpc else None,
+        way.clusters,
+        way.endpoints,
+    )
+
+
+def _with(made: ExternalAuthorization, said: Authorizer, cluster: str, host: str) -> ExternalAuthorization:
+    """The filter with the settings of the provider."""
+    body = said.includeRequestBodyInCheck
+    speaks_http = isinstance(said, EnvoyExternalAuthorizationHttpProvider)
+    made = attrs.evolve(
+        made,
+        cluster=cluster,
+        host=host,
+        grpc=not speaks_http,
+        timeout=said.timeout or TIMEOUT,
+        fail_open=said.failOpen,
+        error_status=int(said.statusOnError or 403),
+        reroute=said.clearRouteCache,
+        most_body=body.maxRequestBytes if body is not None else 0,
+        partial_body=body is not None and body.allowPartialMessage,
+        raw_body=body is not None and body.packAsBytes and not speaks_http,
+    )
+    if not isinstance(said, EnvoyExternalAuthorizationHttpProvider):
+        return made
+    return attrs.evolve(
+        made,
+        path_prefix=said.pathPrefix,
+        request_headers=_names(said.includeRequestHeadersInCheck or said.includeHeadersInCheck),
+        added_headers=tuple(sorted(said.includeAdditionalHeadersInCheck.items())),
+        upstream_headers=_names(said.headersToUpstreamOnAllow),
+        allowed_headers=_names(said.headersToDownstreamOnAllow),
+        denied_headers=_names(said.headersToDownstreamOnDeny),
+    )
+
+
+def _names(texts: tuple[str, ...]) -> tuple[StringMatch, ...]:
+    return tuple(string_match(text.lower()) for text in texts)

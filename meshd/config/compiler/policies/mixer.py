@@ -1,0 +1,517 @@
+"""Compiles the Mixer policies and telemetry rules of Istio 1.4, with adapters that run as separate programs. Pure.
+
+Source: Istio 1.4, ``mixer/pkg/runtime`` and the quota adapters for policies, and ``mixer/adapter/prometheus`` and
+``mixer/adapter/stdio`` for telemetry.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.compiler import names as compiler_names
+from meshd.config.compiler.view import ProxyView
+from meshd.config.kinds import mixer as api
+from meshd.config.kinds.mixer import AdapterAuthentication, Connection, Fluentd, LogEntry, Metric, Prometheus, Stdio
+from meshd.config.model.discovery.services import Service
+from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.mixer.adapters import RemoteHandler, RemoteInstance, place_of
+from meshd.config.model.mixer.descriptors import Variety
+from meshd.config.model.mixer.rules import (
+    PERMISSION_DENIED,
+    HandlerOrInstance,
+    Mixer,
+    accepts_instance,
+    buckets_of,
+    find,
+    is_broken_check,
+    metric_name,
+    metrics_of_instance,
+    mixer_full_name,
+    safe,
+    with_known_values,
+)
+from meshd.config.model.resource import NamedResource
+from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup, TlsMode, UpstreamTls
+from meshd.protocol.snapshot.mixer_reports import (
+    MixerLine,
+    MixerMetric,
+    MixerRecord,
+    MixerRemote,
+    MixerReport,
+    MixerReports,
+    MixerTold,
+)
+from meshd.protocol.snapshot.mixer_rules import MixerAction, MixerCharge, MixerHeader, MixerLimit, MixerRule, MixerRules
+
+# External adapters of Mixer: the data for them, and a cluster for each.
+
+REMOTE_CHECK, REMOTE_QUOTA = "program", "counting program"
+"""The value of ``MixerAction.adapter`` for external adapters."""
+TIMEOUT: Final = 5.0
+"""Seconds. The timeout of Istio 1.4's proxies for Mixer."""
+
+
+def ask_program(
+    handler: HandlerOrInstance, instance: HandlerOrInstance, charges: tuple[MixerCharge, ...], name: str
+) -> MixerAction | None:
+    """The request to an external adapter; None if it only gets reports, or if requests use none of its quota.
+
+    Args:
+        handler: A handler whose settings are a ``Program``.
+        instance: The instance.
+        charges: The amounts that requests use of the quota with this name.
+        name: The name of the action, for the adapter's output.
+    """
+    remote = remote_of(handler, instance, name)
+    question = instance.settings
+    if remote is None or question.variety not in {Variety.CHECK, Variety.CHECK_WITH_OUTPUT, Variety.QUOTA}:
+        return None
+    counts = question.variety is Variety.QUOTA
+    if counts and not charges:
+        return None
+    return MixerAction(
+        REMOTE_QUOTA if counts else REMOTE_CHECK,
+        handler.said,
+        instance.said,
+        question.plan.values,
+        charges=charges if counts else (),
+        remote=remote,
+    )
+
+
+def remote_of(handler: HandlerOrInstance, instance: HandlerOrInstance, name: str = "") -> MixerRemote | None:
+    """The report to an external adapter for an instance that it supports; None for built-in adapters."""
+    program, question = handler.settings, instance.settings
+    if not isinstance(program, RemoteHandler) or not isinstance(question, RemoteInstance):
+        return None
+    return MixerRemote(
+        cluster=cluster_of(program),
+        host=program.connection.address,
+        method=question.method,
+        parts=question.plan.parts,
+        config=program.config,
+        timeout=program.connection.timeout or TIMEOUT,
+        name=name,
+        gives=question.variety is Variety.CHECK_WITH_OUTPUT,
+        outputs=question.outputs if name else (),
+    )
+
+
+def program_of(handler: HandlerOrInstance) -> RemoteHandler | None:
+    """The external adapter of a handler, with its connection."""
+    settings = handler.settings
+    if isinstance(settings, Fluentd):
+        return RemoteHandler(Connection(address=settings.address), handler.namespace, "", ())
+    return settings if isinstance(settings, RemoteHandler) else None
+
+
+def cluster_of(program: RemoteHandler) -> str:
+    """The name of a cluster that only the proxy itself uses."""
+    host, port = place_of(program.connection.address)
+    return f"adapter|{port}||{host if '.' in host or ':' in host else f'{host}.{program.namespace}'}"
+
+
+@attrs.frozen
+class MixerAdapterClusters:
+    """The external adapters in the rules of a workload."""
+
+    clusters: tuple[Cluster, ...] = ()
+    endpoints: tuple[EndpointGroup, ...] = ()
+
+
+def compile_adapter_clusters(world: ProxyView) -> MixerAdapterClusters:
+    """A cluster for each external adapter in the rules of a workload."""
+    found = {cluster.name: (cluster, group) for cluster, group in (_reached(world, each) for each in _programs(world))}
+    return MixerAdapterClusters(
+        tuple(cluster for cluster, _ in found.values()), tuple(group for _, group in found.values())
+    )
+
+
+def adapter_ports(world: ProxyView) -> tuple[int, ...]:
+    """Whether the workload itself is the external adapter. Its own requests must not cause further requests to it."""
+    programs = [each for each in map(program_of, world.mesh.mixer.handlers) if each is not None]
+    if not programs or world.at_edge:
+        return ()
+    served = set()
+    for each in programs:
+        host, port = place_of(each.connection.address)
+        service = _find_service(world, host, each.namespace)
+        served |= {(service.host, port)} if service is not None else set()
+    return tuple(each.number for each in world.targets if (each.service.host, each.port.number) in served)
+
+
+def _programs(world: ProxyView) -> Iterator[RemoteHandler]:
+    mixer = world.mesh.mixer
+    for rule in mixer.rules:
+        if rule.namespace in {world.scope.namespace, world.mesh.root_namespace}:
+            for action in rule.resource.actions:
+                handler = find(mixer.handlers, action.handler, rule.namespace)
+                program = program_of(handler) if handler is not None else None
+                if program is not None:
+                    yield program
+
+
+def _reached(world: ProxyView, program: RemoteHandler) -> tuple[Cluster, EndpointGroup]:
+    name, connection = cluster_of(program), program.connection
+    host, port = place_of(connection.address)
+    tls = _tls(connection, host, world.client.trust_domains)
+    service = _find_service(world, host, program.namespace)
+    if service is None:
+        cluster = Cluster(name, discovery=Discovery.DNS, http2=True, tls=tls, external=True)
+        return cluster, EndpointGroup(name, (Endpoint(host, port),))
+    outbound = compiler_names.outbound_cluster(port, "", service.host)
+    own = next((each for each in world.clusters(service) if each.name == outbound), Cluster(name))
+    # The other settings of the cluster are for clients of the service, and these are not.
+    own = attrs.evolve(own, name=name, service="", addresses=(), headless=False, http2=True, client_protocol=False)
+    group = next((each for each in world.endpoints(service) if each.cluster == outbound), EndpointGroup(name, ()))
+    return attrs.evolve(own, tls=tls or own.tls), attrs.evolve(group, cluster=name)
+
+
+def _find_service(world: ProxyView, host: str, namespace: str) -> Service | None:
+    """The service of the mesh with this name in the namespace of the handler."""
+    domain = world.mesh.domain
+    known = world.mesh.by_host
+    for name in (host, f"{host}.{namespace}.svc.{domain}", f"{host}.svc.{domain}", f"{host}.{domain}"):
+        if found := known.get(name):
+            return _nearest(found, namespace)
+    return None
+
+
+def _nearest(found: Iterable[Service], namespace: str) -> Service:
+    return min(found, key=lambda each: (each.namespace != namespace, each.namespace))
+
+
+def _tls(connection: Connection, host: str, trust_domains: tuple[str, ...]) -> UpstreamTls | None:
+    """The settings in ``authentication``; None if there are none."""
+    said: AdapterAuthentication | None = connection.authentication
+    if said is None:
+        return None
+    if said.mutual is not None:
+        own = said.mutual
+        mode = TlsMode.MUTUAL if own.clientCertificate else TlsMode.ISTIO_MUTUAL
+        return UpstreamTls(
+            mode,
+            trust_domains=() if own.clientCertificate else trust_domains,
+            sni=own.serverName or host,
+            ca_certificates=own.caCertificates,
+            client_certificate=own.clientCertificate,
+            private_key=own.privateKey,
+        )
+    if said.tls is not None:
+        return UpstreamTls(TlsMode.SIMPLE, sni=said.tls.serverName or host, ca_certificates=said.tls.caCertificates)
+    return None
+
+
+# Conversion of the policies of Istio 1.4 to filters of a sidecar.
+
+ROLLING: Final = api.RateLimitAlgorithm.ROLLING_WINDOW
+
+
+def compile_mixer(world: ProxyView) -> MixerRules | None:
+    """The rules of a workload, from its own namespace and the root namespace; None if there are none."""
+    scope, mixer, root = world.scope, world.mesh.mixer, world.mesh.root_namespace
+    if not mixer.rules:
+        return None
+    own = [each for each in mixer.rules if each.namespace in {scope.namespace, root}]
+    services = tuple(_services(world))
+    # Istio's gateways do not use quotas.
+    charges = _charges(mixer, services) if not world.at_edge else {}
+    rules = [_rule(mixer, rule, charges) for rule in sorted(own, key=lambda each: (each.namespace, each.name))]
+    rules = [rule for rule in rules if rule.actions or rule.request or rule.response]
+    if not rules:
+        return None
+    service = services[0].host if services else ""
+    found = MixerRules(tuple(rules), scope.labels, scope.namespace, scope.name, scope.identity, service)
+    return attrs.evolve(found, fail_open=world.config.policyCheckFailOpen, adapter_ports=adapter_ports(world))
+
+
+def _services(world: ProxyView) -> Iterator[Service]:
+    labels = dict(world.scope.labels)
+    for service in world.mesh.services:
+        if service.namespace == world.scope.namespace and service.selector and selects(service.selector, labels):
+            yield service
+
+
+def _rule(mixer: Mixer, rule: NamedResource[api.Rule], charges: dict[str, tuple[MixerCharge, ...]]) -> MixerRule:
+    said = with_known_values(mixer, rule)
+    return MixerRule(
+        f"rule {rule.namespace}/{rule.name}",
+        said.match,
+        tuple(_actions(mixer, rule, charges)),
+        tuple(map(_header, said.requestHeaderOperations)),
+        tuple(map(_header, said.responseHeaderOperations)),
+    )
+
+
+def _header(said: api.HeaderOperation) -> MixerHeader:
+    return MixerHeader(said.name, said.operation.value, said.values)
+
+
+def _actions(
+    mixer: Mixer, rule: NamedResource[api.Rule], charges: dict[str, tuple[MixerCharge, ...]]
+) -> Iterator[MixerAction]:
+    for action in rule.resource.actions:
+        handler = find(mixer.handlers, action.handler, rule.namespace)
+        for reference in action.instances:
+            instance = find(mixer.instances, reference, rule.namespace)
+            if not rule.accepts_losses and is_broken_check(mixer, action.handler, reference, rule.namespace):
+                reason = f"meshd cannot carry out this check of {rule}: see `meshd analyze`"
+                yield MixerAction("denier", action.handler, reference, code=PERMISSION_DENIED, message=reason)
+            elif instance is not None and handler is not None and accepts_instance(handler, instance):
+                made = _action(handler, instance, charges.get(instance.name.lower(), ()), action.name)
+                if made is not None:
+                    yield made
+
+
+def _action(
+    handler: HandlerOrInstance, instance: HandlerOrInstance, charges: tuple[MixerCharge, ...], name: str
+) -> MixerAction | None:
+    """The action for an instance; None if requests use no quota, or if the adapter only reports data."""
+    asked, settings = instance.settings, handler.settings
+    if type(settings) not in _SETTINGS:
+        return ask_program(handler, instance, charges, name)
+    values: tuple[tuple[str, str], ...] = ()
+    if isinstance(asked, api.ListEntry):
+        values = (("value", asked.value),)
+    elif isinstance(asked, api.QuotaInstance):
+        values = tuple(sorted(asked.dimensions.items()))
+    counts = isinstance(settings, COUNTING)
+    if counts and not charges:
+        return None
+    action = MixerAction(handler.kind, handler.said, f"{instance.name}.{instance.namespace}", values)
+    return attrs.evolve(action, **_SETTINGS[type(settings)](settings, instance), charges=charges if counts else ())
+
+
+def _limits(settings: api.MemQuota | api.RedisQuota, instance: HandlerOrInstance) -> Iterator[MixerLimit]:
+    names = {instance.name, f"{instance.name}.{instance.kind}.{instance.namespace}"}
+    names |= {f"{instance.name}.instance.{instance.namespace}", f"{instance.name}.{instance.namespace}"}
+    for limit in settings.quotas:
+        if limit.name not in names:
+            continue
+        rolls_by = 0.0
+        if isinstance(limit, api.RedisQuotaLimit) and limit.rateLimitAlgorithm is ROLLING:
+            rolls_by = limit.bucketDuration
+        for other in limit.overrides:
+            seconds = other.validDuration if isinstance(other, api.QuotaOverride) else limit.validDuration
+            yield MixerLimit(other.maxAmount, seconds, tuple(sorted(other.dimensions.items())), rolls_by)
+        yield MixerLimit(limit.maxAmount, limit.validDuration, rolls_by=rolls_by)
+
+
+def _denier(settings: api.Denier, _instance: HandlerOrInstance) -> dict[str, Any]:
+    return {"code": settings.status.code, "message": settings.status.message}
+
+
+def _list(settings: api.ListChecker, _instance: HandlerOrInstance) -> dict[str, Any]:
+    kind = settings.entryType.value
+    said = {"entries": settings.overrides, "entry_type": kind, "refuses_listed": settings.blacklist}
+    if not settings.providerUrl:
+        return said
+    provided = {"provider": settings.providerUrl, "refresh": settings.refreshInterval, "ttl": settings.ttl}
+    return {**said, **provided, "adapter": "listchecker by URL"}
+
+
+def _memquota(settings: api.MemQuota, instance: HandlerOrInstance) -> dict[str, Any]:
+    return {"limits": tuple(_limits(settings, instance))}
+
+
+def _redisquota(settings: api.RedisQuota, instance: HandlerOrInstance) -> dict[str, Any]:
+    return {"limits": tuple(_limits(settings, instance)), "redis": settings.redisServerUrl}
+
+
+_SETTINGS: Final[Mapping[type, Callable[[Any, HandlerOrInstance], dict[str, Any]]]] = {
+    api.Denier: _denier,
+    api.ListChecker: _list,
+    api.MemQuota: _memquota,
+    api.RedisQuota: _redisquota,
+}
+"""Conversions from an adapter's settings to the specific fields of a ``MixerAction``."""
+COUNTING: Final = (api.MemQuota, api.RedisQuota)
+"""The quota adapters, which apply only to requests that use a quota."""
+
+
+def _charges(mixer: Mixer, services: Iterable[Service]) -> dict[str, tuple[MixerCharge, ...]]:
+    """The amounts that requests for these services use, by the name of the quota."""
+    known = tuple(services)
+    found: dict[str, tuple[MixerCharge, ...]] = {}
+    for binding in mixer.bindings:
+        if not any(_binds(each, binding.namespace, service) for each in binding.resource.services for service in known):
+            continue
+        for reference in binding.resource.quotaSpecs:
+            namespace = reference.namespace or binding.namespace
+            for spec in mixer.specs:
+                if (spec.name, spec.namespace) == (reference.name, namespace):
+                    for name, charge in _of_spec(spec.resource):
+                        found[name] = (*found.get(name, ()), charge)
+    return found
+
+
+def _of_spec(spec: api.QuotaSpec) -> Iterator[tuple[str, MixerCharge]]:
+    for rule in spec.rules:
+        when = " || ".join(f"({_clause(each)})" for each in rule.match if each.clause)
+        for each in rule.quotas:
+            yield each.quota.lower(), MixerCharge(each.charge, when)
+
+
+def _clause(clause: api.Clause) -> str:
+    """A clause as an expression."""
+    return " && ".join(_matching(name, matching) for name, matching in clause.clause.items())
+
+
+def _matching(attribute: str, matching: api.Matching) -> str:
+    if matching.exact is not None:
+        return f'{attribute} == "{_quoted(matching.exact)}"'
+    if matching.prefix is not None:
+        return f'{attribute}.startsWith("{_quoted(matching.prefix)}")'
+    return f'"{_quoted(matching.regex or "")}".matches({attribute})'
+
+
+def _quoted(text: str) -> str:
+    return text.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
+
+
+def _binds(bound: api.BoundService, namespace: str, service: Service) -> bool:
+    if bound.service:
+        return bound.service in {"*", service.host}
+    return (bound.name, bound.namespace or namespace) == (service.name, service.namespace)
+
+
+# The metrics and logs in the rules of Istio 1.4 for a proxy.
+
+LEVELS: Final = ("info", "warn", "error")
+"""The levels by their numbers in ``severityLevels``, with their names in log lines."""
+_NAMED: Final[Mapping[str, str]] = {"INFO": "info", "WARNING": "warn", "ERROR": "error"}
+_SEVERITIES: Final[Mapping[str, str]] = {
+    word: level
+    for level, words in (
+        ("info", "INFORMATIONAL informational INFO info"),
+        ("warn", "WARNING warning WARN warn"),
+        ("error", "ERROR error ERR err FATAL fatal"),
+    )
+    for word in words.split()
+}
+"""The default levels of ``stdio``."""
+
+
+def compile_reports(world: ProxyView) -> MixerReports | None:
+    """The reports for a workload, from its own namespace and the root namespace; None if there are none."""
+    if not world.mesh.mixer.rules:
+        return None
+    # All workloads of a namespace have the same reports.
+    reports = world.memo.call(_reports, world.mesh.mixer, world.scope.namespace, world.mesh.root_namespace)
+    return MixerReports(reports, _service_name(world), adapter_ports(world)) if reports else None
+
+
+def _reports(mixer: Mixer, *namespaces: str) -> tuple[MixerReport, ...]:
+    said = [each for each in mixer.rules if each.namespace in namespaces]
+    made = (_report(mixer, each) for each in sorted(said, key=lambda each: (each.namespace, each.name)))
+    return tuple(each for each in made if each.metrics or each.lines or each.told or each.records)
+
+
+def _service_name(world: ProxyView) -> str:
+    labels = dict(world.scope.labels)
+    own = (each for each in world.mesh.services if each.namespace == world.scope.namespace and each.selector)
+    return next((each.host for each in own if selects(each.selector, labels)), "")
+
+
+def _report(mixer: Mixer, rule: NamedResource[api.Rule]) -> MixerReport:
+    pairs = tuple(_pairs(mixer, rule))
+    return MixerReport(
+        f"rule {rule.namespace}/{rule.name}",
+        rule.resource.match,
+        tuple(_metrics(pairs)),
+        tuple(_lines(pairs)),
+        tuple(_told(pairs)),
+        tuple(_records(pairs)),
+    )
+
+
+def _pairs(mixer: Mixer, rule: NamedResource[api.Rule]) -> Iterator[tuple[HandlerOrInstance, HandlerOrInstance]]:
+    """Handlers with their instances."""
+    for action in rule.resource.actions:
+        handler = find(mixer.handlers, action.handler, rule.namespace)
+        for reference in action.instances if handler is not None else ():
+            instance = find(mixer.instances, reference, rule.namespace)
+            if handler is not None and instance is not None and accepts_instance(handler, instance):
+                yield handler, instance
+
+
+def _metrics(pairs: Iterable[tuple[HandlerOrInstance, HandlerOrInstance]]) -> Iterator[MixerMetric]:
+    for handler, instance in pairs:
+        settings, said = handler.settings, instance.settings
+        if not isinstance(settings, Prometheus) or not isinstance(said, Metric):
+            continue
+        for each in metrics_of_instance(settings, instance):
+            yield MixerMetric(
+                metric_name(each),
+                each.kind.value,
+                str(said.value),
+                tuple((safe(name), str(said.dimensions.get(name, '""'))) for name in each.labelNames),
+                each.description,
+                buckets_of(each),
+            )
+
+
+def _lines(pairs: Iterable[tuple[HandlerOrInstance, HandlerOrInstance]]) -> Iterator[MixerLine]:
+    for handler, instance in pairs:
+        settings, said = handler.settings, instance.settings
+        if not isinstance(settings, Stdio):
+            continue
+        line = MixerLine(
+            mixer_full_name(instance, "instance"),
+            least=_level(settings.outputLevel),
+            json=settings.outputAsJson,
+        )
+        if isinstance(said, LogEntry):
+            levels = {**_SEVERITIES, **{word: _level(level) for word, level in settings.severityLevels.items()}}
+            yield attrs.evolve(
+                line,
+                severity=said.severity,
+                timestamp=said.timestamp,
+                variables=tuple(sorted((name, str(text)) for name, text in said.variables.items())),
+                levels=tuple(sorted(levels.items())),
+            )
+        elif isinstance(said, Metric):
+            dimensions = sorted((name, str(text)) for name, text in said.dimensions.items())
+            values = (("value", str(said.value)), *dimensions)
+            yield attrs.evolve(line, level=_level(settings.metricLevel), variables=values)
+
+
+def _records(pairs: Iterable[tuple[HandlerOrInstance, HandlerOrInstance]]) -> Iterator[MixerRecord]:
+    for handler, instance in pairs:
+        settings, said, program = handler.settings, instance.settings, program_of(handler)
+        if isinstance(settings, Fluentd) and isinstance(said, LogEntry) and program is not None:
+            record = MixerRecord(
+                cluster_of(program),
+                handler.said,
+                mixer_full_name(instance, "instance"),
+                said.severity,
+                said.timestamp,
+                tuple(sorted((name, str(text)) for name, text in said.variables.items())),
+                settings.integerDuration,
+            )
+            yield attrs.evolve(
+                record,
+                held=settings.instanceBufferSize or record.held,
+                batch=settings.maxBatchSizeBytes or record.batch,
+                interval=settings.pushIntervalDuration or record.interval,
+                timeout=settings.pushTimeoutDuration or record.timeout,
+            )
+
+
+def _level(said: int | str) -> str:
+    """A level by its number or name; any other value is the lowest level."""
+    if isinstance(said, int):
+        return LEVELS[said] if 0 <= said < len(LEVELS) else LEVELS[0]
+    return _NAMED.get(said, LEVELS[0])
+
+
+def _told(pairs: Iterable[tuple[HandlerOrInstance, HandlerOrInstance]]) -> Iterator[MixerTold]:
+    for handler, instance in pairs:
+        question = instance.settings
+        if isinstance(handler.settings, RemoteHandler) and isinstance(question, RemoteInstance):
+            remote = remote_of(handler, instance)
+            if remote is not None and question.variety is Variety.REPORT:
+                yield MixerTold(remote, handler.said, question.plan.values)

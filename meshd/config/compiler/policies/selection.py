@@ -1,0 +1,147 @@
+"""Selects the policies and Telemetry resources that apply to a workload. Pure.
+
+Source for policies: Istio's ``pilot/pkg/model/policyattachment.go``.
+
+Telemetry resources have three levels, and a later one has priority: the Telemetry of the root namespace, that of the
+workload's namespace, and those that select the workload. If a namespace has several documents for all workloads, the
+oldest counts. Metrics, access logs and traces have different rules for merging the levels. Source: Istio's
+``pilot/pkg/model/telemetry.go`` (``applicableTelemetries``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Protocol, TypeVar
+
+from meshd.config.kinds.fields import PolicyTargetReference, WorkloadSelector
+from meshd.config.kinds.mesh.config import MeshConfig
+from meshd.config.kinds.mesh.providers import ExtensionProvider, all_providers
+from meshd.config.kinds.telemetry import Telemetry
+from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.model.resource import NamedResource
+
+# The workloads to which a policy applies, for kinds of ``security.istio.io`` and of meshd.
+
+GATEWAY_GROUP = "gateway.networking.k8s.io"
+
+
+class Attachable(Protocol):
+    """The common fields of these policies; those of Istio may also have ``targetRef``."""
+
+    @property
+    def selector(self) -> WorkloadSelector | None: ...
+    @property
+    def targetRefs(self) -> tuple[PolicyTargetReference, ...]: ...  # noqa: N802 - Istio's spelling
+
+
+Policy = TypeVar("Policy", bound=Attachable)
+
+
+def holds_for(policy: NamedResource[Policy], namespace: str, labels: Mapping[str, str], root_namespace: str) -> bool:
+    """Whether a policy applies to a workload.
+
+    A selector selects workloads of the policy's namespace, or of all namespaces in the root namespace. ``targetRefs``
+    select the proxies of a Gateway (Gateway API) in the same namespace, which have the Gateway's name as a label.
+    Only waypoints serve other targets, and meshd has none.
+    """
+    spec = policy.resource
+    single: PolicyTargetReference | None = getattr(spec, "targetRef", None)
+    targets = spec.targetRefs or (() if single is None else (single,))
+    if not targets:
+        selector = () if spec.selector is None else tuple(spec.selector.matchLabels.items())
+        return policy.namespace in {namespace, root_namespace} and selects(selector, labels)
+    name = labels.get(GATEWAY_NAME, "")
+    return policy.namespace == namespace and any(
+        (target.group, target.kind, target.name) == (GATEWAY_GROUP, "Gateway", name)
+        and target.namespace in {"", namespace}
+        for target in targets
+    )
+
+
+def policies_for_workload(
+    policies: Iterable[NamedResource[Policy]], namespace: str, labels: tuple[tuple[str, str], ...], root_namespace: str
+) -> Iterator[NamedResource[Policy]]:
+    """The policies for a workload, those of the root namespace first, then by name."""
+    known = dict(labels)
+    for policy in sorted(policies, key=lambda each: (each.namespace != root_namespace, each.namespace, each.name)):
+        if holds_for(policy, namespace, known, root_namespace):
+            yield policy
+
+
+def policies_in_other_namespaces(mesh: Mesh, scope: ProxyAttributes) -> tuple[str, ...]:
+    """The policies that would apply to a proxy if it were in their namespace, by name."""
+    labels = dict(scope.labels)
+    policies: Iterable[NamedResource[Any]] = (
+        *mesh.authorization_policies,
+        *mesh.request_authentications,
+        *mesh.access_lists,
+        *mesh.rate_limits,
+        *mesh.quotas,
+        *mesh.header_policies,
+        *mesh.adapters,
+    )
+    return tuple(
+        str(policy)
+        for policy in policies
+        if not holds_for(policy, scope.namespace, labels, mesh.root_namespace)
+        and holds_for(policy, policy.namespace, labels, mesh.root_namespace)
+    )
+
+
+# Selection of the Telemetries for a workload, and of their providers.
+
+
+def telemetries_for(
+    telemetries: Iterable[NamedResource[Telemetry]], namespace: str, labels: Mapping[str, str], root_namespace: str
+) -> tuple[NamedResource[Telemetry], ...]:
+    """The Telemetries for a workload, the most general first.
+
+    Args:
+        telemetries: All Telemetries of the mesh, the oldest first.
+        namespace: The namespace of the workload.
+        labels: The labels of the workload.
+        root_namespace: The namespace whose documents without a selector apply to all namespaces.
+    """
+    listed = [each for each in telemetries if each.namespace in {namespace, root_namespace}]
+    wide: dict[str, NamedResource[Telemetry]] = {}
+    for each in listed:
+        if _has_no_selector(each.resource):
+            wide.setdefault(each.namespace, each)
+    levels = [wide[name] for name in dict.fromkeys((root_namespace, namespace)) if name in wide]
+    # Unlike policies, Telemetries of the root namespace with a selector only apply to workloads of the root namespace.
+    special = [each for each in listed if each.namespace == namespace and not _has_no_selector(each.resource)]
+    return (*levels, *(each for each in special if holds_for(each, namespace, labels, root_namespace)))
+
+
+def _has_no_selector(telemetry: Telemetry) -> bool:
+    selects = telemetry.selector is not None and bool(telemetry.selector.matchLabels)
+    return not selects and telemetry.targetRef is None and not telemetry.targetRefs
+
+
+def provider_named(name: str, config: MeshConfig) -> ExtensionProvider | None:
+    """The provider that a Telemetry or ``defaultProviders`` names.
+
+    Case does not matter; built-in providers are included.
+    """
+    wanted = name.casefold()
+    return next((each for each in all_providers(config.extensionProviders) if each.name.casefold() == wanted), None)
+
+
+def mention_labels(telemetries: Iterable[NamedResource[Telemetry]]) -> bool:
+    """Whether an expression may use labels of workloads. Proxies exchange labels only in this case."""
+    return any(
+        "labels" in text.lower()
+        for each in telemetries
+        for text in (
+            *(
+                tag.value
+                for entry in each.resource.metrics
+                for one in entry.overrides
+                for tag in one.tagOverrides.values()
+            ),
+            *(entry.filter.expression for entry in each.resource.accessLogging if entry.filter is not None),
+        )
+    )

@@ -1,0 +1,1 @@
+"""Compiles VirtualServices to route tables and filter chains."""

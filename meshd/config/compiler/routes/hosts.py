@@ -1,0 +1,324 @@
+"""The route tables of a sidecar: for each port, the virtual hosts of the services that it can see. Pure.
+
+Source: Istio's ``pilot/pkg/networking/core/httproute.go`` and ``core/route/route.go``
+(``BuildSidecarVirtualHostWrapper``).
+
+The VirtualServices of an egress listener apply in the order of their priority. If a host is a service with this port,
+it is the virtual host of that service. The first VirtualService with a route for this port gets it; among wildcards,
+the most specific one does. Other hosts appear together with such services, and alone on port 80. The remaining
+services have one route to themselves. There is one intended difference from Istio: hosts that are not services are
+known on port 80, and on the port of the explicit proxy, even if no service has port 80.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import cached_property
+from typing import Final
+
+import attrs
+
+from meshd.config.compiler import names
+from meshd.config.compiler.routes import http
+from meshd.config.compiler.view import Naming, ProxyView
+from meshd.config.kinds.networking.virtual_service import HTTPRetry
+from meshd.config.model.discovery.services import Port, Protocol, Service
+from meshd.config.model.hosts import NameIndex, domains, is_wildcard, literals
+from meshd.config.model.routing.rules import HostIndex, VisibleVirtualService
+from meshd.config.model.routing.scope import Egress, OutboundPolicy, SidecarScope
+from meshd.protocol.snapshot.matching import HTTP_PROXY_TABLE
+from meshd.protocol.snapshot.route import (
+    DirectResponse,
+    Forward,
+    Route,
+    RouteMatch,
+    RouteTable,
+    Session,
+    VirtualHost,
+    WeightedCluster,
+)
+
+LEGACY_PORT: Final = 80
+"""The port of the routes for hosts that are not services (Istio)."""
+
+BLOCKED_STATUS: Final = 502
+
+
+def readable(port: Port) -> bool:
+    """HTTP, or a protocol that is detected and may be HTTP."""
+    return port.protocol.http or port.protocol is Protocol.AUTO
+
+
+def compile_tables(
+    world: ProxyView, scope: SidecarScope, sniffed: Iterable[tuple[Service, int]]
+) -> Iterator[RouteTable]:
+    """All route tables of a sidecar's outbound side.
+
+    Args:
+        world: The mesh as the proxy sees it.
+        scope: The proxy's view.
+        sniffed: Services' ports with an address of their own and protocol
+            detection: they get all requests to this address, whatever the Host header is.
+    """
+    catch_all = unknown_hosts(world, scope.policy)
+    unknown: list[VirtualHost] | None = None
+    by_name: dict[str, VirtualHost] = {}
+    views = [_View(world, egress) for egress in scope.egress]
+    for number, view in sorted(_ports(views).items()):
+        hosts = list(distinct(view.hosts(number)))
+        if number == LEGACY_PORT:
+            unknown = _nobody_s(world, hosts)
+        by_name.update((host.name, host) for host in hosts)
+        yield _table(str(number), hosts, catch_all)
+    if unknown is None:
+        unknown = external_virtual_hosts(world, scope)
+        if unknown:
+            yield _table(str(LEGACY_PORT), unknown, catch_all)
+    yield _table(HTTP_PROXY_TABLE, unknown, catch_all)
+    if scope.policy.dynamic:
+        yield _table(names.ALLOW_ANY_DYNAMIC_DNS, [], catch_all)
+    for service, number in sniffed:
+        own = by_name.get(names.virtual_host(service.host, number))
+        found = () if own is None else (world.memo.call(_alone, own),)
+        yield RouteTable(names.virtual_host(service.host, number), found)
+
+
+def external_virtual_hosts(world: ProxyView, scope: SidecarScope) -> list[VirtualHost]:
+    """The virtual hosts of port 80 if no service has this port: hosts that only VirtualServices define."""
+    if any(egress.port is not None and egress.port.number == LEGACY_PORT for egress in scope.egress):
+        return []
+    if world.strangers is None:
+        everywhere = [egress for egress in scope.egress if egress.port is None or egress.proxy][:1]
+        rules = (bound for egress in everywhere for bound in egress.rules)
+        if all(host.lower() in world.services for bound in rules for host in bound.hosts):
+            everywhere = []
+        found = (distinct(_View(world, egress).hosts(LEGACY_PORT)) for egress in everywhere)
+        world.strangers = [host for hosts in found for host in _nobody_s(world, hosts)]
+    return world.strangers
+
+
+def _nobody_s(world: ProxyView, hosts: Iterable[VirtualHost]) -> list[VirtualHost]:
+    """The virtual hosts of names that are not services on any port."""
+    return [host for host in hosts if not host.service and host.name.rpartition(":")[0] not in world.services]
+
+
+def _table(name: str, hosts: list[VirtualHost], catch_all: VirtualHost) -> RouteTable:
+    return RouteTable(name, tuple(sorted((*hosts, catch_all), key=lambda host: host.name)))
+
+
+def _alone(host: VirtualHost) -> VirtualHost:
+    return attrs.evolve(host, domains=("*",))
+
+
+def _ports(views: list[_View]) -> dict[int, _View]:
+    """For each HTTP port, the egress listener that defines its services: one for this port, or the one for all ports."""
+    found: dict[int, _View] = {}
+    claimed: dict[int, _View] = {}
+    for view in views:
+        port = view.egress.port
+        if port is not None and not view.egress.proxy:
+            claimed.setdefault(port.number, view)
+            if readable(port) and view.egress.services:
+                found.setdefault(port.number, view)
+    # Listeners without a port have priority over those that accept requests for any service.
+    for view in sorted(views, key=lambda each: each.egress.proxy):
+        if view.egress.port is None or view.egress.proxy:
+            for service in view.egress.services:
+                for port in service.ports:
+                    if readable(port):
+                        # A TCP listener with an address of its own leaves the port's other requests to this one, but
+                        # still defines which services they may use (Istio).
+                        found.setdefault(port.number, claimed.get(port.number, view))
+    return found
+
+
+@attrs.define
+class _Here:
+    """The services of one port, by host in lower case."""
+
+    services: dict[str, Service]
+
+    @cached_property
+    def index(self) -> NameIndex[Service]:
+        """An index to find the services that match a wildcard; created only if there is one."""
+        return NameIndex(self.services.items())
+
+    @cached_property
+    def _wild(self) -> NameIndex[Service]:
+        return NameIndex((host, service) for host, service in self.services.items() if is_wildcard(host))
+
+    def meets(self, host: str) -> bool:
+        """Whether a VirtualService's host overlaps with that of a service."""
+        host = host.lower()
+        if host in self.services:
+            return True
+        found = self.index.overlapping(host) if is_wildcard(host) else self._wild.covering(host)
+        return next(found, None) is not None
+
+
+@attrs.define
+class _View:
+    """The services and rules of one egress listener."""
+
+    world: ProxyView
+    egress: Egress
+    _index: HostIndex[VisibleVirtualService] | None = attrs.field(default=None, init=False)
+
+    def hosts(self, number: int) -> Iterator[VirtualHost]:
+        """The virtual hosts of one port, those with the highest priority first."""
+        world = self.world
+        there = (service for service in self.egress.services if service.port(number) is not None)
+        here = _Here({service.host.lower(): service for service in there})
+        taken: set[str] = set()
+        for bound in self.egress.rules:
+            if number != LEGACY_PORT and not any(here.meets(host) for host in bound.hosts):
+                continue
+            unknown, services = self._split(bound, here)
+            served = [service for service in services if _readable_at(service, number)]
+            if not served and (number != LEGACY_PORT or not unknown):
+                continue
+            routes = world.routes(bound.rule, number)
+            if not routes:
+                continue
+            for host in unknown:
+                yield world.memo.call(_unknown_host, host, number, world.scope.namespace, routes, world.mesh.domain)
+            for service in served:
+                if service.host not in taken:
+                    taken.add(service.host)
+                    yield _service_host(world, service, number, routes)
+        for service in here.services.values():
+            if service.host not in taken and _readable_at(service, number) and service.host not in world.aliases:
+                yield _service_host(world, service, number, ())
+
+    def _split(self, bound: VisibleVirtualService, here: _Here) -> tuple[list[str], list[Service]]:
+        """A VirtualService's hosts that are not services, and its services.
+
+        Routes of the Gateway API only apply to services: for clients of their own namespace, or for all clients if
+        the service is in this namespace.
+        """
+        unknown: list[str] = []
+        services: list[Service] = []
+        for host in map(str.lower, bound.hosts):
+            if is_wildcard(host):
+                covered = dict.fromkeys(here.index.overlapping(host))
+                services += [service for service in covered if self._most_specific(service.host) is bound]
+                if not covered:
+                    unknown.append(host)
+            elif host in here.services:
+                services.append(here.services[host])
+            else:
+                unknown.append(host)
+        if bound.rule.gateway_api:
+            owner = bound.rule.namespace
+            viewer = self.world.scope.namespace
+            return [], [each for each in services if owner in {viewer, each.namespace}]
+        return unknown, services
+
+    def _most_specific(self, host: str) -> VisibleVirtualService | None:
+        """The VirtualService with the most specific host for a service; if there are several, the first one."""
+        if self._index is None:
+            self._index = HostIndex((each.lower(), bound) for bound in self.egress.rules for each in bound.hosts)
+        return next(iter(self._index.first(host.lower())), None)
+
+
+def _readable_at(service: Service, number: int) -> bool:
+    port = service.port(number)
+    return port is not None and readable(port)
+
+
+def _service_host(world: ProxyView, service: Service, number: int, routes: tuple[Route, ...]) -> VirtualHost:
+    if not routes:
+        cluster = names.outbound_cluster(number, "", service.host)
+        hashed = cluster in world.hashed(service)
+        routes = (world.memo.call(default_route, cluster, world.retries, hashed),)
+    if service.session is not None:
+        routes = world.memo.call(with_session_affinity, routes, service.session)
+    also = world.aliases_of(service)
+    naming = attrs.evolve(world.naming, aliases=also) if also else world.naming
+    return world.memo.call(service_host, service, number, naming, routes)
+
+
+def service_host(service: Service, port: int, naming: Naming, routes: tuple[Route, ...]) -> VirtualHost:
+    """The virtual host of a service's port, with its names, those of its aliases, and its addresses.
+
+    Clients of a headless service also use the names of its workloads: ``db-0.db``.
+    """
+    hosts = (service.host, *naming.aliases)
+    named = [each for host in hosts for each in domains(host, naming.viewer, naming.domain)]
+    if service.headless:
+        named += [f"*.{name}" for name in named]
+    return VirtualHost(
+        name=names.virtual_host(service.host, port),
+        domains=tuple(dict.fromkeys((*named, *literals(tuple(filter(None, service.addresses_at(port))))))),
+        routes=routes,
+        service=service.host,
+    )
+
+
+def default_route(cluster: str, retry: HTTPRetry | None, hashed: bool) -> Route:  # noqa: FBT001 - a memo's arguments are positional
+    """One route for everything, to the service itself."""
+    forward = Forward((WeightedCluster(cluster),), retry=http.outbound_retry_policy(retry, hashed=hashed))
+    return Route(names.DEFAULT_ROUTE, RouteMatch(), forward)
+
+
+def with_session_affinity(routes: tuple[Route, ...], session: Session) -> tuple[Route, ...]:
+    """The session settings of a service apply to all of its routes that have none of their own."""
+    return tuple(
+        attrs.evolve(route, action=attrs.evolve(route.action, session=session))
+        if isinstance(route.action, Forward) and route.action.session is None
+        else route
+        for route in routes
+    )
+
+
+def _unknown_host(host: str, port: int, viewer: str, routes: tuple[Route, ...], domain: str) -> VirtualHost:
+    return VirtualHost(names.virtual_host(host, port), domains(host, viewer, domain), routes)
+
+
+def distinct(hosts: Iterable[VirtualHost]) -> Iterator[VirtualHost]:
+    """Each domain belongs to the first host that has it, and the full name of a service always belongs to the service.
+
+    A host without remaining domains, or with the name of an earlier one, is omitted.
+    """
+    listed = list(hosts)
+    full = {host.service.lower() for host in listed if host.service}
+    taken: set[str] = set()
+    named: set[str] = set()
+    for host in listed:
+        own = host.service.lower()
+        free = tuple(
+            domain
+            for domain in host.domains
+            if domain not in taken and (not own or domain == own or domain not in full)
+        )
+        if not free or host.name in named:
+            continue
+        taken.update(free)
+        named.add(host.name)
+        yield host if len(free) == len(host.domains) else attrs.evolve(host, domains=free)
+
+
+def unknown_hosts(world: ProxyView, policy: OutboundPolicy) -> VirtualHost:
+    """The virtual host for unknown hosts: forward to the original destination or to the egress proxy, or reject."""
+    return world.memo.call(_catch_all, policy, egress_cluster(policy))
+
+
+def egress_cluster(policy: OutboundPolicy) -> str:
+    """The cluster for requests to unknown hosts."""
+    if not policy.allow_any:
+        return names.BLACK_HOLE
+    proxy = policy.egress_proxy
+    if proxy is None:
+        return names.PASSTHROUGH
+    return names.outbound_cluster(proxy.port.number if proxy.port else 0, proxy.subset, proxy.host)
+
+
+def _catch_all(policy: OutboundPolicy, cluster: str) -> VirtualHost:
+    if not policy.allow_any:
+        refusal = Route(names.BLOCK_ALL, RouteMatch(), DirectResponse(BLOCKED_STATUS))
+        return VirtualHost(names.BLOCK_ALL, ("*",), (refusal,))
+    if policy.dynamic:
+        route = Route(names.ALLOW_ANY_DYNAMIC_DNS, RouteMatch(), Forward((WeightedCluster(names.DYNAMIC_DNS),)))
+        return VirtualHost(names.ALLOW_ANY_DYNAMIC_DNS, ("*",), (route,))
+    forward = Forward((WeightedCluster(cluster),))
+    return VirtualHost(names.ALLOW_ANY, ("*",), (Route(names.ALLOW_ANY, RouteMatch(), forward),))

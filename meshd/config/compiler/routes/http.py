@@ -1,0 +1,596 @@
+"""Compiles the `http` rules of VirtualServices to routes, with header operations, CORS, retries, mirrors and fault injection. Pure.
+
+The routes of delegates are already in the VirtualServices that name them
+(``config/model/routing/delegates.py``).
+
+Source: Istio's ``pilot/pkg/networking/core/route/route.go`` (``TranslateHeadersOperations`` for headers,
+``TranslateCORSPolicy`` for CORS) and ``retry/retry.go`` beside it.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+from collections.abc import Iterable
+from typing import Final
+
+import attrs
+
+from meshd.config.compiler import names as compiler_names
+from meshd.config.compiler.routes.matches import ANY_PATH, Place, catches_all, concerns, route_match, string_match
+from meshd.config.compiler.routes.missing import INVALID_REFERENCES, KnownService, missing_reason
+from meshd.config.kinds.fields import Percent as ApiPercent
+from meshd.config.kinds.networking.virtual_service import (
+    Abort,
+    CorsPolicy,
+    Delay,
+    Destination,
+    Headers,
+    HTTPDirectResponse,
+    HTTPFaultInjection,
+    HTTPMatchRequest,
+    HTTPRedirect,
+    HTTPRetry,
+    HTTPRoute,
+    RedirectPortSelection,
+    UnmatchedPreflights,
+    VirtualService,
+)
+from meshd.config.kinds.networking.virtual_service import HeaderOperations as ApiOperations
+from meshd.config.model.discovery.services import of_rule
+from meshd.config.model.hosts import MESH, resolve
+from meshd.config.model.losses.policies import enforceable_match
+from meshd.config.model.resource import NamedResource
+from meshd.config.validation.virtual_service import http2_error
+from meshd.errors import ConfigError
+from meshd.policy.headers.edits import check_operations
+from meshd.protocol.snapshot.filters import Cors, Fault, FaultAbort, FaultDelay, FilterSpec
+from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, Percent, StringMatch
+from meshd.protocol.snapshot.route import (
+    DirectResponse,
+    Forward,
+    Mirror,
+    Origin,
+    Redirect,
+    RetryPolicy,
+    Rewrite,
+    Route,
+    RouteMatch,
+    Session,
+    WeightedCluster,
+)
+
+# Header operations of routes and destinations, and the host rewrite that they may contain.
+
+HOST_NAMES = frozenset({"host", ":authority"})
+
+
+@attrs.frozen
+class Edits:
+    """The result for a ``headers`` block. ``host`` is a host rewrite, "" for none."""
+
+    request: HeaderOperations = HeaderOperations()
+    response: HeaderOperations = HeaderOperations()
+    host: str = ""
+
+
+def edits(headers: Headers | None) -> Edits:
+    """Translate a ``headers`` block."""
+    if headers is None:
+        return Edits()
+    return Edits(_operations(headers.request), _operations(headers.response), _host(headers.request))
+
+
+def _operations(operations: ApiOperations | None) -> HeaderOperations:
+    if operations is None:
+        return HeaderOperations()
+    return HeaderOperations(
+        remove=tuple(name.lower() for name in operations.remove if _editable(name)),
+        set=_pairs(operations.set.items()),
+        add=_pairs(operations.add.items()),
+    )
+
+
+def _pairs(items: Iterable[tuple[str, str]]) -> tuple[tuple[str, str], ...]:
+    return tuple(sorted((name.lower(), value) for name, value in items if _editable(name) and _usable(name, value)))
+
+
+def _usable(name: str, value: str) -> bool:
+    """Whether the proxy supports all operators in a value.
+
+    Otherwise the change is omitted, and validation warns about it.
+    """
+    if "%" not in value:
+        return True
+    try:
+        check_operations(HeaderOperations(set=((name.lower(), value),)), request=True)
+    except ConfigError:
+        return False
+    return True
+
+
+def _editable(name: str) -> bool:
+    """The headers without the request line and Host, which cannot be changed as headers.
+
+    ``set`` of Host is a host rewrite instead.
+    """
+    return not name.startswith(":") and name.lower() != "host"
+
+
+def _host(operations: ApiOperations | None) -> str:
+    """The host rewrite from setting, or else adding, the Host or ``:authority`` header."""
+    if operations is None:
+        return ""
+    for written in (operations.set, operations.add):
+        found = {name.lower(): value for name, value in sorted(written.items()) if name.lower() in HOST_NAMES}
+        host = found.get(":authority") or found.get("host", "")
+        if host:
+            return host
+    return ""
+
+
+def combine_header_operations(first: HeaderOperations, second: HeaderOperations) -> HeaderOperations:
+    """Both operations combined: values that ``second`` sets replace those that ``first`` set or added."""
+    overwritten = {name for name, _ in second.set}
+    return HeaderOperations(
+        remove=tuple(dict.fromkeys((*first.remove, *second.remove))),
+        set=(*(pair for pair in first.set if pair[0] not in overwritten), *second.set),
+        add=(*(pair for pair in first.add if pair[0] not in overwritten), *second.add),
+    )
+
+
+# Conversion of a route's ``corsPolicy`` to a filter.
+
+
+def cors(policy: CorsPolicy | None) -> tuple[Cors, ...]:
+    """The filter; () without a policy. ``allowOrigin`` only counts without ``allowOrigins``."""
+    if policy is None:
+        return ()
+    origins = tuple(string_match(each) for each in policy.allowOrigins)
+    if not origins:
+        origins = tuple(StringMatch(MatchKind.EXACT, each) for each in policy.allowOrigin)
+    return (
+        Cors(
+            origins=origins,
+            allow_methods=",".join(policy.allowMethods),
+            allow_headers=",".join(policy.allowHeaders),
+            expose_headers=",".join(policy.exposeHeaders),
+            max_age="" if policy.maxAge is None else str(int(policy.maxAge)),
+            allow_credentials=bool(policy.allowCredentials),
+            forward_unmatched_preflights=policy.unmatchedPreflights is not UnmatchedPreflights.IGNORE,
+        ),
+    )
+
+
+# Retry policies, with Istio's defaults.
+
+BY_STATUS: Final = "retriable-status-codes"
+OUTBOUND_ON: Final = ("connect-failure", "refused-stream", "unavailable", "cancelled", BY_STATUS)
+INBOUND_ON: Final = ("reset-before-request",)
+ATTEMPTS: Final = 2
+BACKOFF: Final = 0.025
+BACKOFF_GROWTH: Final = 10
+"""The maximum pause, as a multiple of the first one (Envoy)."""
+
+OUTBOUND_DEFAULT: Final = RetryPolicy(attempts=ATTEMPTS, on=OUTBOUND_ON)
+INBOUND_DEFAULT: Final = RetryPolicy(attempts=ATTEMPTS, on=INBOUND_ON, ignore_previous_hosts=False)
+
+
+def outbound_retry_policy(retries: HTTPRetry | None, *, hashed: bool = False) -> RetryPolicy | None:
+    """The retries of a route to another service: 2 unless the rule sets another number, None for no retries.
+
+    A retry avoids the endpoints of the earlier attempts, unless a hash of the request selects the endpoint
+    (``hashed``) or the rule disables this.
+    """
+    if retries is None:
+        return attrs.evolve(OUTBOUND_DEFAULT, ignore_previous_hosts=not hashed) if hashed else OUTBOUND_DEFAULT
+    return _policy(
+        retries,
+        OUTBOUND_ON,
+        per_try_timeout=retries.perTryTimeout or 0.0,
+        ignore_previous_hosts=not hashed
+        if retries.retryIgnorePreviousHosts is None
+        else retries.retryIgnorePreviousHosts,
+        remote_localities=bool(retries.retryRemoteLocalities),
+    )
+
+
+def inbound_retry_policy(retries: HTTPRetry | None, *, grpc: bool = False) -> RetryPolicy | None:
+    """The retries of a sidecar to its own application.
+
+    There is one endpoint, so only attempts, conditions and backoff count.
+    """
+    if grpc:
+        return None
+    if retries is None:
+        return INBOUND_DEFAULT
+    return _policy(retries, INBOUND_ON, per_try_timeout=0.0, ignore_previous_hosts=False)
+
+
+def _policy(
+    retries: HTTPRetry,
+    default_on: tuple[str, ...],
+    *,
+    per_try_timeout: float,
+    ignore_previous_hosts: bool,
+    remote_localities: bool = False,
+) -> RetryPolicy | None:
+    """The settings that both have in common; None for no retries, which is also the result for a block without attempts."""
+    attempts = retries.attempts or 0
+    if attempts <= 0:
+        return None
+    on, codes = _conditions(retries.retryOn) if retries.retryOn else (default_on, ())
+    base = retries.backoff or BACKOFF
+    return RetryPolicy(
+        attempts=attempts,
+        on=on,
+        status_codes=codes,
+        per_try_timeout=per_try_timeout,
+        base_interval=base,
+        max_interval=base * BACKOFF_GROWTH,
+        ignore_previous_hosts=ignore_previous_hosts,
+        remote_localities=remote_localities,
+    )
+
+
+def _conditions(text: str) -> tuple[tuple[str, ...], tuple[int, ...]]:
+    """``retryOn``: names and status codes; a status code also needs ``retriable-status-codes``."""
+    names: list[str] = []
+    codes: list[int] = []
+    for entry in (each.strip() for each in text.split(",")):
+        if entry.isascii() and entry.isdigit():
+            codes.append(int(entry))
+        elif entry:
+            names.append(entry)
+    if codes and BY_STATUS not in names:
+        names.append(BY_STATUS)
+    return tuple(names), tuple(codes)
+
+
+# Conversion of a VirtualService's http rules to routes.
+
+PER_MILLION = 10_000
+"""Millionths in one percent."""
+
+NO_BACKEND_STATUS: Final = 500
+"""The response of the Gateway API for destinations that do not exist or that a route may not refer to."""
+
+REDIRECT_CODES: Final = frozenset({301, 302, 303, 307, 308})
+
+GRPC_STATUS: Final = (
+    "OK",
+    "CANCELLED",
+    "UNKNOWN",
+    "INVALID_ARGUMENT",
+    "DEADLINE_EXCEEDED",
+    "NOT_FOUND",
+    "ALREADY_EXISTS",
+    "PERMISSION_DENIED",
+    "RESOURCE_EXHAUSTED",
+    "FAILED_PRECONDITION",
+    "ABORTED",
+    "OUT_OF_RANGE",
+    "UNIMPLEMENTED",
+    "INTERNAL",
+    "UNAVAILABLE",
+    "DATA_LOSS",
+    "UNAUTHENTICATED",
+)
+"""gRPC's status codes, each at the index of its number."""
+
+
+@attrs.frozen
+class Destinations:
+    """The data about services and the mesh that a VirtualService's routes need.
+
+    ``ports`` has the port of each host with exactly one port; ``aliases`` maps hosts to the hosts for which they
+    stand; ``hashed`` are the clusters that select endpoints by a hash of the request.
+    """
+
+    domain: str
+    ports: tuple[tuple[str, int], ...] = ()
+    aliases: tuple[tuple[str, str], ...] = ()
+    hashed: tuple[str, ...] = ()
+    retries: HTTPRetry | None = None
+    """The mesh's ``defaultHttpRetryPolicy``."""
+    sessions: tuple[tuple[str, Session], ...] = ()
+    """The hosts with session persistence."""
+    known: tuple[KnownService, ...] = ()
+    """The services of destinations that may not exist."""
+
+    def host(self, destination: Destination, owner: str) -> str:
+        """The full host name of a destination."""
+        host = resolve(destination.host, owner, self.domain)
+        return dict(self.aliases).get(host, host)
+
+    def cluster(self, destination: Destination, owner: str, listener_port: int) -> str:
+        """The cluster of a destination.
+
+        Its port is the given one, else the only port of the service, else that of the listener.
+        """
+        port = self._port(destination, owner, listener_port)
+        return compiler_names.outbound_cluster(port, destination.subset, self.host(destination, owner))
+
+    def _port(self, destination: Destination, owner: str, listener_port: int) -> int:
+        port = destination.port.number if destination.port and destination.port.number else 0
+        return port or dict(self.ports).get(resolve(destination.host, owner, self.domain), 0) or listener_port
+
+    def missing(self, routed: Iterable[Destination], owner: str, listener_port: int) -> tuple[tuple[str, str], ...]:
+        """The clusters of those destinations that do not exist although their hosts do, each with the reason."""
+        known = {each.host: each for each in self.known}
+        found: dict[str, str] = {}
+        for each in routed:
+            why = INVALID_REFERENCES.get(each.host, "")
+            service = known.get(self.host(each, owner)) if known else None
+            if service is not None:
+                why = missing_reason(service, each, self._port(each, owner, listener_port))
+            if why:
+                found[self.cluster(each, owner, listener_port)] = why
+        return tuple(found.items())
+
+
+def destinations_by_host(
+    rule: NamedResource[VirtualService], domain: str
+) -> tuple[tuple[str, tuple[Destination, ...]], ...]:
+    """All destinations of a VirtualService, by their full host names, sorted."""
+    spec = rule.resource
+    found = [each.destination for route in spec.http for each in route.route]
+    found += [route.mirror for route in spec.http if route.mirror is not None]
+    found += [each.destination for route in spec.http for each in route.mirrors]
+    found += [each.destination for tls in spec.tls for each in tls.route]
+    found += [each.destination for tcp in spec.tcp for each in tcp.route]
+    routed: dict[str, tuple[Destination, ...]] = {}
+    for each in dict.fromkeys(found):
+        host = resolve(each.host, rule.namespace, domain)
+        routed[host] = (*routed.get(host, ()), each)
+    return tuple(sorted(routed.items()))
+
+
+def destination_hosts(rule: NamedResource[VirtualService], domain: str) -> tuple[str, ...]:
+    """The full names of all hosts to which a VirtualService sends requests, sorted."""
+    return tuple(host for host, _ in destinations_by_host(rule, domain))
+
+
+def reads_labels(rule: NamedResource[VirtualService]) -> bool:
+    """Whether any of its matches uses the proxy's labels. If not, proxies can share the compiled routes."""
+    spec = rule.resource
+    http = any(match.sourceLabels for route in spec.http for match in route.match)
+    tls = any(match.sourceLabels for route in spec.tls for match in route.match)
+    return http or tls or any(match.sourceLabels for route in spec.tcp for match in route.match)
+
+
+@attrs.frozen
+class Needs:
+    """The inputs of a VirtualService's routes: the hosts, and whether they need the proxy's labels."""
+
+    hosts: tuple[str, ...]
+    labels: bool
+
+
+def needs_of(rule: NamedResource[VirtualService], domain: str) -> Needs:
+    """The inputs of a VirtualService."""
+    return Needs(destination_hosts(rule, domain), reads_labels(rule))
+
+
+def compile_routes(rule: NamedResource[VirtualService], place: Place, destinations: Destinations) -> tuple[Route, ...]:
+    """The routes of a VirtualService for one port of one proxy, in order, up to the first that matches everything.
+
+    The result is empty if none of its rules applies to this proxy and port: then the host is served as if it had no
+    VirtualService (Istio).
+    """
+    found: list[Route] = []
+    for index, http in enumerate(rule.resource.http):
+        resource, number = rule.http_origins[index] if rule.http_origins else (str(rule), index)
+        for at, match in enumerate(http.match or (None,)):
+            if match is not None and not concerns(match, rule.namespace, place):
+                continue
+            compared = match if rule.accepts_losses else enforceable_match(http, match)
+            route = _route(http, compared, rule.namespace, place, destinations)
+            if route is None:
+                continue
+            which = at if http.match else -1
+            if rule.gateway_api:
+                which = rule.http_matches[index]
+                route = _without_cluster(route)
+            prefix = match.statPrefix if match is not None else ""
+            found.append(attrs.evolve(route, origin=Origin(resource, number, which), stat_prefix=prefix))
+            if catches_all(route.match):
+                return tuple(found)
+        if not http.match:
+            # A rule without a match would match everything, even if it has no valid action (Istio).
+            break
+    return tuple(found)
+
+
+def _without_cluster(route: Route) -> Route:
+    """A route of the Gateway API, which has its own response for destinations that do not exist."""
+    if not isinstance(route.action, Forward):
+        return route
+    return attrs.evolve(route, action=attrs.evolve(route.action, missing_cluster_status=NO_BACKEND_STATUS))
+
+
+def _route(
+    http: HTTPRoute, match: HTTPMatchRequest | None, owner: str, place: Place, destinations: Destinations
+) -> Route | None:
+    matched = RouteMatch() if match is None else route_match(match, tokens=place.gateways != (MESH,))
+    if matched is None:
+        return None
+    name = ".".join(part for part in (http.name, match.name if match else "") if part)
+    changed = edits(http.headers)
+    filters: tuple[FilterSpec, ...] = (*(() if http.fault is None else _fault(http.fault)), *cors(http.corsPolicy))
+    if http.redirect is not None:
+        redirect = compile_redirect(http.redirect)
+        return None if redirect is None else _answer(name, matched, redirect, changed, filters)
+    if http.directResponse is not None:
+        return _answer(name, matched, _direct_response(http.directResponse), changed, filters)
+    if not http.route:
+        return None
+    if len(http.route) == 1:
+        # With a single destination, its headers and host belong to the route and apply after those of the route.
+        single = edits(http.route[0].headers)
+        changed = Edits(
+            combine_header_operations(changed.request, single.request),
+            combine_header_operations(changed.response, single.response),
+            changed.host or single.host,
+        )
+    rewrite, matched = _rewrite(http, matched, changed.host)
+    forward = _forward(http, owner, place, destinations)
+    return Route(
+        name=name,
+        match=matched,
+        action=attrs.evolve(forward, rewrite=rewrite),
+        filters=filters,
+        request_headers=changed.request,
+        response_headers=changed.response,
+    )
+
+
+def _answer(
+    name: str, match: RouteMatch, action: Redirect | DirectResponse, changed: Edits, filters: tuple[FilterSpec, ...]
+) -> Route:
+    return Route(name, match, action, filters, request_headers=changed.request, response_headers=changed.response)
+
+
+def _forward(http: HTTPRoute, owner: str, place: Place, destinations: Destinations) -> Forward:
+    clusters = _clusters(http, owner, place, destinations)
+    hashed = len(clusters) == 1 and clusters[0].cluster in destinations.hashed
+    return Forward(
+        clusters=clusters,
+        timeout=http.timeout or 0.0,
+        retry=outbound_retry_policy(http.retries or destinations.retries, hashed=hashed),
+        mirrors=_mirrors(http, owner, place, destinations),
+        session=_session(http, owner, destinations),
+        missing=destinations.missing((each.destination for each in http.route), owner, place.port),
+    )
+
+
+def _session(http: HTTPRoute, owner: str, destinations: Destinations) -> Session | None:
+    """The session settings of the route, else those of the first destination that has any (Istio)."""
+    if http.session is not None:
+        return of_rule(http.session)
+    if not destinations.sessions:
+        return None
+    sessions = dict(destinations.sessions)
+    hosts = (destinations.host(each.destination, owner) for each in http.route)
+    return next((sessions[host] for host in hosts if host in sessions), None)
+
+
+def _clusters(http: HTTPRoute, owner: str, place: Place, destinations: Destinations) -> tuple[WeightedCluster, ...]:
+    routed = http.route
+    if len(routed) == 1:
+        return (WeightedCluster(destinations.cluster(routed[0].destination, owner, place.port)),)
+    weighted = [each for each in routed if each.weight > 0]
+    # Existing sessions stay with their destination even if its weight is 0 (Gateway API).
+    chosen = routed if http.session is not None else tuple(weighted) or routed
+    found = []
+    for each in chosen:
+        changed = edits(each.headers)
+        cluster = destinations.cluster(each.destination, owner, place.port)
+        weight = each.weight if weighted else 1
+        found.append(WeightedCluster(cluster, weight, changed.request, changed.response, changed.host))
+    return tuple(found)
+
+
+def _mirrors(http: HTTPRoute, owner: str, place: Place, destinations: Destinations) -> tuple[Mirror, ...]:
+    found = []
+    if http.mirror is not None:
+        share = http.mirrorPercentage
+        if share is None and http.mirrorPercent is not None:
+            share = ApiPercent(float(http.mirrorPercent))
+        found.append((http.mirror, share))
+    found += [(each.destination, each.percentage) for each in http.mirrors]
+    mirrors = []
+    for destination, share in found:
+        percent = percent_of(share, absent=100.0)
+        if percent.per_million:
+            mirrors.append(Mirror(destinations.cluster(destination, owner, place.port), percent))
+    return tuple(mirrors)
+
+
+def percent_of(percent: ApiPercent | None, *, absent: float) -> Percent:
+    """A percentage in millionths; ``absent`` is the default, in percent."""
+    value = absent if percent is None else percent.value
+    return Percent(min(1_000_000, max(0, round(value * PER_MILLION))))
+
+
+def _rewrite(http: HTTPRoute, match: RouteMatch, header_host: str) -> tuple[Rewrite, RouteMatch]:
+    """The rewrite, and the match that belongs to it.
+
+    A prefix rewrite without a match on the path replaces the prefix ``/``.
+    """
+    asked = http.rewrite
+    if asked is None:
+        return Rewrite(host=header_host), match
+    host = asked.authority or header_host
+    if asked.uriRegexRewrite is not None and asked.uriRegexRewrite.match:
+        regex = (asked.uriRegexRewrite.match, asked.uriRegexRewrite.rewrite)
+        return Rewrite(regex=regex, host=host), match
+    if not asked.uri:
+        return Rewrite(host=host), match
+    if match.path is None:
+        match = attrs.evolve(match, path=ANY_PATH)
+    if match.path is not None and match.path.kind in {MatchKind.PREFIX, MatchKind.PATH_PREFIX}:
+        return Rewrite(prefix=asked.uri, host=host), match
+    return Rewrite(full=asked.uri, host=host), match
+
+
+def compile_redirect(redirect: HTTPRedirect) -> Redirect | None:
+    """A redirect; None if its status is not valid."""
+    status = redirect.redirectCode or 301
+    if status not in REDIRECT_CODES:
+        return None
+    port = redirect.port or 0
+    if redirect.derivePort is RedirectPortSelection.FROM_PROTOCOL_DEFAULT:
+        port = {"http": 80, "https": 443}.get(redirect.scheme, 0)
+    return Redirect(
+        status=status,
+        scheme=redirect.scheme,
+        host=redirect.authority,
+        port=port,
+        port_from_request=redirect.derivePort is RedirectPortSelection.FROM_REQUEST_PORT,
+        path=redirect.uri,
+        prefix=redirect.prefixRewrite or None,
+    )
+
+
+def _direct_response(response: HTTPDirectResponse) -> DirectResponse:
+    body = response.body
+    if body is None:
+        return DirectResponse(response.status, reason=response.reason)
+    if body.bytes is not None:
+        try:
+            return DirectResponse(response.status, base64.b64decode(body.bytes).decode("utf-8", "replace"))
+        except binascii.Error:
+            return DirectResponse(response.status)
+    return DirectResponse(response.status, body.string or "", response.reason)
+
+
+def _fault(fault: HTTPFaultInjection) -> tuple[Fault, ...]:
+    delay = None if fault.delay is None else _delay(fault.delay)
+    abort = None if fault.abort is None else _abort(fault.abort)
+    return () if delay is None and abort is None else (Fault(delay, abort),)
+
+
+def _delay(delay: Delay) -> FaultDelay | None:
+    share = delay.percentage
+    if share is None and delay.percent is not None:
+        share = ApiPercent(float(delay.percent))
+    percent = percent_of(share, absent=0.0)
+    seconds = delay.fixedDelay or delay.exponentialDelay
+    if not seconds or not percent.per_million:
+        return None
+    return FaultDelay(seconds, percent, exponential=not delay.fixedDelay)
+
+
+def _abort(abort: Abort) -> FaultAbort | None:
+    percent = percent_of(abort.percentage, absent=0.0)
+    if not percent.per_million:
+        return None
+    if abort.httpStatus is not None:
+        return FaultAbort(percent, http_status=abort.httpStatus)
+    if abort.http2Error is not None:
+        code = http2_error(abort.http2Error)
+        return FaultAbort(percent, http2_error=code) if code >= 0 else None
+    status = (abort.grpcStatus or "").upper()
+    number = GRPC_STATUS.index(status) if status in GRPC_STATUS else -1
+    return FaultAbort(percent, grpc_status=number) if number >= 0 else None

@@ -1,0 +1,146 @@
+"""Match conditions of VirtualServices: whether a rule applies to a proxy, and which requests it matches. Pure.
+
+Source: Istio's ``pilot/pkg/networking/core/route/route.go`` (``TranslateRouteMatch``, ``sourceMatchHTTP``).
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+import attrs
+
+from meshd.config.kinds.fields import Map
+from meshd.config.kinds.fields import StringMatch as ApiMatch
+from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest
+from meshd.config.model.hosts import MESH, gateway_name
+from meshd.protocol.snapshot.claims import claim_path
+from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, StringMatch
+from meshd.protocol.snapshot.route import QueryMatch, RouteMatch
+
+CLAIMS = "@request.auth.claims"
+"""The prefix of header names that mean claims of a verified token."""
+
+ANY_PATH = StringMatch(MatchKind.PREFIX, "/")
+
+
+@attrs.frozen
+class Place:
+    """The properties of the proxy that rules can use.
+
+    ``gateways`` is ``("mesh",)`` for a sidecar, else the gateway's ``ns/name``.
+    """
+
+    port: int
+    gateways: tuple[str, ...]
+    namespace: str
+    labels: tuple[tuple[str, str], ...]
+
+
+class SourceMatchFields(Protocol):
+    """The common fields of http, tls and tcp matches."""
+
+    @property
+    def port(self) -> int: ...
+    @property
+    def gateways(self) -> tuple[str, ...]: ...
+    @property
+    def sourceLabels(self) -> Map[str, str]: ...  # noqa: N802 - Istio's spelling
+    @property
+    def sourceNamespace(self) -> str: ...  # noqa: N802 - Istio's spelling
+
+
+def concerns(match: SourceMatchFields, owner: str, place: Place) -> bool:
+    """Whether a match applies to this proxy and port. If it names gateways, only they count."""
+    if match.port and match.port != place.port:
+        return False
+    if match.gateways:
+        return any(gateway_name(name, owner) in place.gateways for name in match.gateways)
+    labels = dict(place.labels)
+    if any(labels.get(key) != value for key, value in match.sourceLabels.items()):
+        return False
+    return match.sourceNamespace in {"", place.namespace}
+
+
+def concerns_connection(match: SourceMatchFields, owner: str, place: Place) -> bool:
+    """Whether a match of a tls or tcp rule applies.
+
+    Unlike in http rules, the gateways are checked in addition to the other fields, and for a gateway the labels of
+    the proxy do not count.
+    """
+    if match.port not in {0, place.port}:
+        return False
+    if match.gateways and not any(gateway_name(name, owner) in place.gateways for name in match.gateways):
+        return False
+    if place.gateways != (MESH,):
+        return True
+    labels = dict(place.labels)
+    ours = all(labels.get(key) == value for key, value in match.sourceLabels.items())
+    return ours and match.sourceNamespace in {"", place.namespace}
+
+
+def string_match(match: ApiMatch, *, ignore_case: bool = False) -> StringMatch:
+    """One comparison; ``{}`` and ``regex: "*"`` check for presence."""
+    if match.presence:
+        return StringMatch(MatchKind.PRESENT)
+    if match.exact is not None:
+        return StringMatch(MatchKind.EXACT, match.exact, ignore_case)
+    if match.prefix is not None:
+        kind = MatchKind.PATH_PREFIX if match.segments else MatchKind.PREFIX
+        return StringMatch(kind, match.prefix, ignore_case)
+    return StringMatch(MatchKind.REGEX, match.regex or "")
+
+
+def route_match(match: HTTPMatchRequest, *, tokens: bool = False) -> RouteMatch | None:
+    """The conditions on a request; None if the match can never apply.
+
+    Args:
+        match: The match.
+        tokens: Whether requests can have claims of a verified token, which is only so at gateways.
+    """
+    if not tokens and any(name.lower().startswith(CLAIMS) for name in match.headers):
+        return None
+    claims = []
+    headers = []
+    for name, each in sorted(match.headers.items()):
+        if name.lower().startswith(CLAIMS):
+            claims.append(_claim(name, each, invert=False))
+        else:
+            headers.append(HeaderMatch(name.lower(), string_match(each)))
+    for name, each in sorted(match.withoutHeaders.items()):
+        if name.lower().startswith(CLAIMS):
+            claims.append(_claim(name, each, invert=True))
+            continue
+        compared = string_match(each)
+        present = compared.kind is MatchKind.PRESENT
+        headers.append(HeaderMatch(name.lower(), compared, invert=True, treat_missing_as_empty=not present))
+    return RouteMatch(
+        path=None if match.uri is None else _path_match(match.uri, ignore_case=match.ignoreUriCase),
+        method=_optional(match.method),
+        authority=_optional(match.authority),
+        scheme=_optional(match.scheme),
+        headers=tuple(headers),
+        query=tuple(QueryMatch(name, string_match(each)) for name, each in sorted(match.queryParams.items())),
+        claims=tuple(claims) if tokens else (),
+    )
+
+
+def _claim(name: str, match: ApiMatch, *, invert: bool) -> HeaderMatch:
+    """The name of a claim, for both notations."""
+    path = "".join(f"[{part}]" for part in claim_path(name[len(CLAIMS) :]))
+    return HeaderMatch(path, string_match(match), invert=invert)
+
+
+def _optional(match: ApiMatch | None) -> StringMatch | None:
+    return None if match is None else string_match(match)
+
+
+def _path_match(match: ApiMatch, *, ignore_case: bool) -> StringMatch | None:
+    compared = string_match(match, ignore_case=ignore_case)
+    return None if compared.kind is MatchKind.PRESENT else compared
+
+
+def catches_all(match: RouteMatch) -> bool:
+    """True if the match applies to every request, so that no later rule is ever used."""
+    path = match.path or ANY_PATH
+    anything = path.value == (".*" if path.kind is MatchKind.REGEX else "/") and path.kind is not MatchKind.EXACT
+    return anything and attrs.evolve(match, path=None) == RouteMatch()

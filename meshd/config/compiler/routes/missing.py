@@ -1,0 +1,99 @@
+"""Explains why a destination of a route does not exist: a missing port or subset of its service, or an invalid reference. Pure.
+
+A gateway's snapshot has only the clusters that its routes use. So the proxy cannot find out the ports of a service by
+itself, and the snapshot contains the reason. Most routes have no such reason, and their snapshots stay the same.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
+
+import attrs
+
+from meshd.config.kinds.networking.virtual_service import Destination
+from meshd.config.model.gateway_api.backends import NOT_A_BACKEND, NOT_PERMITTED, NOT_SUPPORTED
+
+MOST_LISTED: Final = 10
+"""The maximum number of ports or subsets in one text."""
+
+INVALID_REFERENCES: Final = {
+    NOT_PERMITTED: "the route refers to a backend in another namespace, and no ReferenceGrant there allows this: add one",
+    NOT_A_BACKEND: "the route refers to something that cannot be a backend: refer to a Service, with a port",
+    NOT_SUPPORTED: "the backend reference has a filter that proxies do not support: remove the filter",
+}
+"""The reasons for the hosts with which ``gateway_api/backend_references.py`` replaces invalid references."""
+
+
+@attrs.frozen
+class KnownService:
+    """The ports and subsets of a service to which a VirtualService sends requests."""
+
+    host: str
+    """As in the names of its clusters."""
+    ports: tuple[int, ...]
+    subsets: tuple[str, ...]
+
+
+def known_service(
+    host: str, ports: Iterable[int], subsets: Callable[[], Iterable[str]], routed: Iterable[Destination]
+) -> KnownService | None:
+    """The ports and subsets of a service; None if all destinations certainly exist.
+
+    Args:
+        host: The host of the service.
+        ports: Its ports.
+        subsets: Finds its subsets. Most destinations do not need them.
+        routed: The destinations with this host.
+    """
+    numbers = tuple(ports)
+    routed = tuple(routed)
+    clear = all(_number(each) in numbers or (not _number(each) and len(numbers) == 1) for each in routed)
+    if clear and not any(each.subset for each in routed):
+        return None
+    names = tuple(subsets())
+    if clear and all(not each.subset or each.subset in names for each in routed):
+        return None
+    return KnownService(host, numbers, names)
+
+
+def missing_reason(known: KnownService, destination: Destination, port: int) -> str:
+    """Why a destination does not exist, and how to correct it; "" if it exists.
+
+    Args:
+        known: Its service.
+        destination: The destination in the VirtualService.
+        port: The port that applies. If the destination names none, it is that of the listener.
+    """
+    if port not in known.ports:
+        only = f"the service has only {_listed('port', known.ports)}" if known.ports else "the service has no ports"
+        if _number(destination):
+            return (
+                f"{known.host} exists, but the route names port {port}, and {only}: correct the port of the destination"
+            )
+        example = f"add `port: {{number: {known.ports[0]}}}` to the destination" if known.ports else "add a port to it"
+        return (
+            f"{known.host} exists, but the route names no port, so port {port} of the listener applies, and {only}:"
+            f" {example}"
+        )
+    subset = destination.subset
+    if not subset or subset in known.subsets:
+        return ""
+    only = f", only {_listed('subset', known.subsets)}" if known.subsets else ""
+    return (
+        f"{known.host} exists, but no DestinationRule defines its subset {subset}{only}:"
+        " define the subset, or correct the destination"
+    )
+
+
+def _number(destination: Destination) -> int:
+    return destination.port.number or 0 if destination.port else 0
+
+
+def _listed(what: str, items: Sequence[object]) -> str:
+    shown = [str(each) for each in items[:MOST_LISTED]]
+    if len(items) > MOST_LISTED:
+        return f"the {what}s {', '.join(shown)}, ..."
+    if len(shown) == 1:
+        return f"the {what} {shown[0]}"
+    return f"the {what}s {', '.join(shown[:-1])} and {shown[-1]}"

@@ -1,0 +1,239 @@
+"""The servers of all Gateway resources that select a gateway, and the Gateways of the Gateway API that have a running proxy. Pure.
+
+Source: Istio's ``pilot/pkg/model/{gateway,push_context}.go`` (``mergeGateways``, ``resolvePorts``).
+
+Older Gateways have priority. One address and port can have several servers with TLS, which the proxy distinguishes by
+server name. It can also have plain HTTP, or one plain TCP server, for connections without TLS. After a plain-text
+server, only plain HTTP beside plain HTTP can be added. A later server with a conflict is omitted completely; the same
+applies to a TLS server with a host of an earlier one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final
+
+import attrs
+
+from meshd.config.compiler.view import targets_of
+from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSmode
+from meshd.config.model.discovery.membership import Target
+from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_NAMESPACE, GATEWAY_SERVICE, OWN_PROXIES
+from meshd.config.model.gateway_api.infrastructure import balancer_addresses
+from meshd.config.model.hosts import narrower, overlaps
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import GATEWAY, ProxyAttributes
+from meshd.config.model.resource import NamedResource
+from meshd.config.model.routing.rules import VisibleVirtualService
+from meshd.config.yaml.document import Document
+from meshd.protocol.snapshot.chains import is_any
+
+# The servers of a gateway: Gateways that select it, ports as its Service maps them, without conflicts.
+
+PLAIN_HTTP: Final = frozenset({"HTTP", "HTTP2", "GRPC", "GRPC-WEB"})
+PASSED_THROUGH: Final = frozenset({ServerTLSmode.PASSTHROUGH, ServerTLSmode.AUTO_PASSTHROUGH})
+
+HTTP: Final = "http"
+HTTPS: Final = "https"
+TLS: Final = "tls"
+SNI: Final = "sni"
+TCP: Final = "tcp"
+
+
+@attrs.frozen
+class GatewayServerOnPort:
+    """A server with its Gateway, on one port of the proxy."""
+
+    gateway: NamedResource[Gateway]
+    server: Server
+    port: int
+    """The port on which the proxy listens: the server's port, or the one to which the gateway's Service maps it."""
+
+    @property
+    def name(self) -> str:
+        """The name of its Gateway in VirtualServices."""
+        return f"{self.gateway.namespace}/{self.gateway.name}"
+
+    @property
+    def hosts(self) -> tuple[tuple[str, str], ...]:
+        """For each host, the namespace of the accepted VirtualServices (``*`` for any) and the name."""
+        found = []
+        for entry in self.server.hosts:
+            namespace, slash, host = entry.rpartition("/")
+            if namespace == ".":
+                namespace = self.gateway.namespace
+            found.append((namespace if slash else "*", host))
+        # "*/*" accepts everything, whatever the other entries are (Istio).
+        return (("*", "*"),) if "*/*" in self.server.hosts else tuple(found)
+
+    @property
+    def kind(self) -> str:
+        """``http`` (plain), ``https`` (terminated), ``tls`` (terminated, then TCP), ``sni`` (passthrough) or ``tcp``."""
+        protocol = self.server.port.protocol.upper()
+        tls = self.server.tls
+        if protocol in PLAIN_HTTP:
+            return HTTP
+        if tls is None:
+            return TCP
+        if tls.mode in PASSED_THROUGH:
+            return SNI
+        return HTTPS if protocol == "HTTPS" else TLS
+
+    @property
+    def table(self) -> str:
+        """The name of its route table.
+
+        Only HTTP and HTTPS have one; the others use the same form for the names of their chains.
+        """
+        port = self.server.port
+        bind = f".{self.server.bind}" if self.server.bind else ""
+        if self.kind == HTTP:
+            return f"http.{self.port}{bind}"
+        return f"{self.kind}.{port.number}.{port.name}.{self.gateway.name}.{self.gateway.namespace}{bind}"
+
+    @property
+    def server_names(self) -> tuple[str, ...]:
+        """The server names of its TLS connections, () for any."""
+        names = sorted({host.lower() for _, host in self.hosts})
+        return () if "*" in names else tuple(names)
+
+    def takes(self, bound: VisibleVirtualService) -> Iterator[str]:
+        """The hosts of a VirtualService on this server: the more specific of its hosts and those of the server."""
+        for host in self._hosts_for(bound):
+            for own in bound.hosts:
+                found = narrower(host, own)
+                if found is not None:
+                    yield found
+
+    def meets(self, bound: VisibleVirtualService) -> bool:
+        """Whether a VirtualService has any host of this server."""
+        return any(overlaps(host, own) for host in self._hosts_for(bound) for own in bound.hosts)
+
+    def _hosts_for(self, bound: VisibleVirtualService) -> list[str]:
+        return [host for namespace, host in self.hosts if namespace in {"*", bound.rule.namespace}]
+
+
+def servers_of(
+    gateways: Sequence[NamedResource[Gateway]], scope: ProxyAttributes, targets: tuple[Target, ...]
+) -> Iterator[GatewayServerOnPort]:
+    """The servers of all Gateways that select a proxy, older Gateways first.
+
+    Args:
+        gateways: All Gateways of the mesh.
+        scope: The proxy.
+        targets: The services of the proxy's workload.
+    """
+    known = dict(scope.labels)
+    named = {_home(each) for each in gateways if _is_named(each, known)}
+    homes = named & {scope.namespace} or named
+    for gateway in gateways:
+        said = gateway.annotations.get(GATEWAY_SERVICE)
+        if said is not None:
+            hosts = {host.strip() for host in said.split(",")}
+            mine = [each for each in targets if each.service.host in hosts]
+            mine = [each for each in mine if each.service.namespace == _home(gateway)]
+            for server in gateway.resource.servers:
+                for port in sorted({each.number for each in mine if each.port.number == server.port.number}):
+                    yield GatewayServerOnPort(gateway, server, port)
+        elif _home(gateway) in homes if _is_named(gateway, known) else _selects(gateway, known):
+            for server in gateway.resource.servers:
+                yield GatewayServerOnPort(gateway, server, _translated(server.port.number, targets))
+
+
+def _is_named(gateway: NamedResource[Gateway], labels: Mapping[str, str]) -> bool:
+    """Whether a proxy's label names a Gateway of the Gateway API.
+
+    A Gateway in the proxy's own namespace has priority over others with the same name.
+    """
+    name = labels.get(GATEWAY_NAME)
+    return name is not None and gateway.gateway_api and gateway.annotations.get(GATEWAY_NAME) == name
+
+
+def _selects(gateway: NamedResource[Gateway], labels: Mapping[str, str]) -> bool:
+    """Whether a Gateway's selector selects a proxy.
+
+    A proxy with the name of a Gateway serves no other Gateway of the Gateway API. A Gateway for which the control plane
+    has started proxies is not served by any other proxy.
+    """
+    apart = gateway.gateway_api and (GATEWAY_NAME in labels or OWN_PROXIES in gateway.annotations)
+    return not apart and selects(gateway.resource.selector.items(), labels)
+
+
+def _home(gateway: NamedResource[Gateway]) -> str:
+    """The namespace of the Gateway to which the listeners belong, also for those of ListenerSets."""
+    return gateway.annotations.get(GATEWAY_NAMESPACE, gateway.namespace)
+
+
+def _translated(number: int, targets: Iterable[Target]) -> int:
+    """The target port for a port of the proxy's services.
+
+    This is the port itself if no service has it, or if no service wants the translation.
+    """
+    found = (each.number for each in targets if each.port.number == number and each.service.translates_ports)
+    return next(found, number)
+
+
+def merged(placed: Iterable[GatewayServerOnPort]) -> dict[tuple[str, int], list[GatewayServerOnPort]]:
+    """Servers by address and port. In a conflict, the first one counts."""
+    found: dict[tuple[str, int], list[GatewayServerOnPort]] = {}
+    plain: dict[tuple[str, int], GatewayServerOnPort] = {}
+    taken: dict[tuple[str, int], set[tuple[str, str]]] = {}
+    tables: set[str] = set()
+    for each in placed:
+        # Different spellings of an address are the same address, so that each port has only one listener for it.
+        at = ("" if is_any(each.server.bind) else each.server.bind, each.port)
+        if each.server.tls is not None:
+            hosts = taken.setdefault(at, set())
+            if not hosts.isdisjoint(each.hosts):
+                continue
+            hosts.update(each.hosts)
+        if each.kind == HTTPS:
+            if each.table in tables:
+                continue
+            tables.add(each.table)
+        # After a plain-text server, only HTTP can be added to HTTP.
+        if at in plain and not plain[at].kind == each.kind == HTTP:
+            continue
+        if each.kind in {HTTP, TCP}:
+            plain.setdefault(at, each)
+        found.setdefault(at, []).append(each)
+    return found
+
+
+# The Gateways of the Gateway API that have running proxies, and their addresses.
+
+
+def gateways_served(
+    mesh: Mesh, services: Iterable[Document], proxies: Iterable[ProxyAttributes]
+) -> Mapping[tuple[str, str], tuple[str, ...]]:
+    """Addresses by the Gateway's namespace and name.
+
+    Args:
+        mesh: The mesh.
+        services: Its Services, whose load balancers have the addresses that clients use.
+        proxies: All running proxies; only gateways count.
+    """
+    balanced = {(each.namespace, each.name): balancer_addresses(each) for each in services}
+    found: dict[tuple[str, str], dict[str, None]] = {}
+    for scope in proxies:
+        if scope.kind != GATEWAY:
+            continue
+        targets = targets_of(mesh, scope)
+        addresses = _addresses(scope, targets, balanced)
+        for placed in servers_of(mesh.gateways, scope, targets):
+            said = placed.gateway.annotations
+            if placed.gateway.gateway_api:
+                key = (said.get(GATEWAY_NAMESPACE, placed.gateway.namespace), said.get(GATEWAY_NAME, ""))
+                found.setdefault(key, {}).update(dict.fromkeys(addresses))
+    return {key: tuple(sorted(addresses)) for key, addresses in found.items()}
+
+
+def _addresses(
+    scope: ProxyAttributes, targets: Iterable[Target], balanced: Mapping[tuple[str, str], tuple[str, ...]]
+) -> tuple[str, ...]:
+    """The addresses of load balancers for a proxy, else those of its Services, else its own."""
+    services = {(each.service.namespace, each.service.name): each.service for each in targets}
+    outside = tuple(address for key in services for address in balanced.get(key, ()))
+    inside = tuple(address for service in services.values() for address in service.addresses)
+    return outside or inside or ((scope.address,) if scope.address else ())

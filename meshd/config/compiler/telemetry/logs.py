@@ -1,0 +1,245 @@
+"""The access logs of a proxy by MeshConfig and Telemetry resources, and the collectors that receive them. Pure.
+
+Each entry of ``accessLogging`` applies to its providers, else to those of the previous entry, else to the default
+providers of the mesh. Of the Telemetry resources for a workload, the last one that names providers decides which ones
+are used.
+
+If neither a Telemetry nor ``defaultProviders`` names a provider, MeshConfig's ``accessLogFile`` counts. If that is
+not set either, proxies write their own log, as ``--access-log`` says.
+
+Source: Istio's ``pilot/pkg/model/telemetry.go`` (``mergeLogs``) and ``telemetry_logging.go``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+import attrs
+
+from meshd.config.compiler.policies.selection import provider_named
+from meshd.config.compiler.providers import CollectorCluster, find_collector_cluster
+from meshd.config.compiler.view import ProxyView
+from meshd.config.kinds.mesh.config import MeshConfig
+from meshd.config.kinds.mesh.providers import (
+    EnvoyFileAccessLogProvider,
+    EnvoyHttpGrpcV3LogProvider,
+    EnvoyOpenTelemetryLogProvider,
+    EnvoyTcpGrpcV3LogProvider,
+    ExtensionProvider,
+)
+from meshd.config.kinds.telemetry import AccessLogging, Telemetry, WorkloadMode
+from meshd.config.model.providers import PEERS, attributes_of, layout_of
+from meshd.config.model.proxy import GATEWAY, ProxyAttributes
+from meshd.config.model.resource import NamedResource
+from meshd.policy.checks import log_format_error, usable_layout
+from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
+from meshd.protocol.snapshot.root import AccessLog, BothAccessLogs, LogCollector, LogForm, LogTarget
+
+# Access log providers that are services: the data for them, and a cluster for each.
+
+Remote = EnvoyHttpGrpcV3LogProvider | EnvoyTcpGrpcV3LogProvider | EnvoyOpenTelemetryLogProvider
+
+
+@attrs.frozen
+class Logged:
+    """The access logs of one proxy, and the clusters that it needs for them."""
+
+    logs: BothAccessLogs | None
+    clusters: tuple[Cluster, ...] = ()
+    endpoints: tuple[EndpointGroup, ...] = ()
+
+
+def remote_of(provider: ExtensionProvider) -> Remote | None:
+    """The service of a provider, if the provider is one for access logs."""
+    return provider.envoyOtelAls or provider.envoyHttpAls or provider.envoyTcpAls
+
+
+def log_target_of_provider(provider: ExtensionProvider) -> LogTarget:
+    """The settings for an access log service, without its address."""
+    if (otel := provider.envoyOtelAls) is not None:
+        text = (otel.logFormat.text if otel.logFormat is not None else "") or ""
+        labels = tuple(
+            (name, form) for name, form in attributes_of(otel.logFormat) if not log_format_error(AccessLog(layout=form))
+        )
+        collector = LogCollector(provider.name, LogForm.OTLP, otel.logName or "otel_envoy_accesslog", labels=labels)
+        return LogTarget(layout=usable_layout(AccessLog(layout=text)), collector=collector)
+    if (http := provider.envoyHttpAls) is not None:
+        return LogTarget(
+            collector=LogCollector(
+                provider.name,
+                LogForm.ENVOY_HTTP,
+                http.logName or "http_envoy_accesslog",
+                request_headers=http.additionalRequestHeadersToLog,
+                response_headers=http.additionalResponseHeadersToLog,
+                response_trailers=http.additionalResponseTrailersToLog,
+                states=http.filterStateObjectsToLog or PEERS,
+            )
+        )
+    tcp = provider.envoyTcpAls
+    assert tcp is not None
+    name, states = tcp.logName or "tcp_envoy_accesslog", tcp.filterStateObjectsToLog or PEERS
+    return LogTarget(collector=LogCollector(provider.name, LogForm.ENVOY_TCP, name, states=states))
+
+
+def reach_collectors(world: ProxyView, logs: BothAccessLogs | None) -> Logged:
+    """Resolve the access log services, and add their clusters."""
+    if logs is None:
+        return Logged(logs)
+    found: dict[str, CollectorCluster] = {}
+
+    def reached(target: LogTarget) -> LogTarget:
+        told = target.collector
+        if told is None:
+            return target
+        remote = remote_of(provider_named(told.provider, world.config) or ExtensionProvider())
+        assert remote is not None
+        way = found[told.provider] = find_collector_cluster(world, remote.service, remote.port, http2=True)
+        collector = attrs.evolve(
+            told,
+            cluster=way.cluster,
+            host=way.host,
+            own_ports=way.own_ports,
+            node=node_id(world.scope, world.mesh.domain),
+        )
+        return attrs.evolve(target, collector=collector)
+
+    both = BothAccessLogs(tuple(map(reached, logs.client)), tuple(map(reached, logs.server)))
+    return Logged(
+        both,
+        tuple(one for each in found.values() for one in each.clusters),
+        tuple(one for each in found.values() for one in each.endpoints),
+    )
+
+
+def node_id(scope: ProxyAttributes, domain: str) -> str:
+    """Istio's name for a proxy in Envoy's configuration, with which access log services identify the proxy."""
+    kind = "router" if scope.kind == GATEWAY else "sidecar"
+    return f"{kind}~{scope.address}~{scope.name}.{scope.namespace}~{scope.namespace}.svc.{domain}"
+
+
+# The access logs of a proxy, from MeshConfig and Telemetries.
+
+OWN: Final = "/dev/stdout"
+"""The usual file of Envoy's log. It means the proxy's own access log, whatever its file is."""
+BUILT_IN: Final = "envoy"
+"""The provider to which MeshConfig's format applies."""
+
+
+def access_log(config: MeshConfig) -> AccessLog:
+    """The access log with ``accessLogEncoding`` and ``accessLogFormat``.
+
+    If they are not valid, it has Istio's default format, and validation warns about them.
+    """
+    plain = AccessLog(encoding=config.accessLogEncoding.value)
+    if not config.accessLogFormat:
+        return plain
+    wanted = AccessLog(encoding=plain.encoding, layout=config.accessLogFormat)
+    return attrs.evolve(plain, layout=usable_layout(wanted))
+
+
+def compile_access_logs(telemetries: Iterable[NamedResource[Telemetry]], config: MeshConfig) -> BothAccessLogs | None:
+    """The access logs of a workload; None if it writes only its own log, of all requests.
+
+    Args:
+        telemetries: The Telemetries for the workload, the most general first.
+        config: The mesh's settings.
+    """
+    levels = [each.resource.accessLogging for each in telemetries if each.resource.accessLogging]
+    by_file = (LogTarget(_place(config.accessLogFile)),) if config.accessLogFile else ()
+    if not levels and not config.defaultProviders.accessLogging:
+        found = BothAccessLogs(by_file or (LogTarget(),), by_file or (LogTarget(),))
+    else:
+        found = BothAccessLogs(
+            *(_loggers(levels, config, side, by_file) for side in (WorkloadMode.CLIENT, WorkloadMode.SERVER))
+        )
+    return None if found == BothAccessLogs((LogTarget(),), (LogTarget(),)) else found
+
+
+def _place(path: str) -> str:
+    return "" if path == OWN else path
+
+
+def _loggers(
+    levels: Sequence[Sequence[AccessLogging]],
+    config: MeshConfig,
+    side: WorkloadMode,
+    otherwise: tuple[LogTarget, ...],
+) -> tuple[LogTarget, ...]:
+    """The logs of one side; ``otherwise`` is the result if no provider for access logs is configured."""
+    merged = merge_logs(levels, config.defaultProviders.accessLogging, side)
+    listed = [(provider_named(name, config), merged[name]) for name in sorted(merged)]
+    keeping = [(provider, chosen) for provider, chosen in listed if provider is not None and keeps_logs(provider)]
+    if not keeping:
+        return otherwise
+    return tuple(
+        attrs.evolve(_target(provider), condition=chosen.condition)
+        for provider, chosen in keeping
+        if not chosen.disabled
+    )
+
+
+def _target(provider: ExtensionProvider) -> LogTarget:
+    file = provider.envoyFileAccessLog
+    return logger_of(provider.name, file) if file is not None else log_target_of_provider(provider)
+
+
+def keeps_logs(provider: ExtensionProvider) -> bool:
+    """Whether a provider is for access logs."""
+    return provider.envoyFileAccessLog is not None or remote_of(provider) is not None
+
+
+def logger_of(name: str, provider: EnvoyFileAccessLogProvider) -> LogTarget:
+    """The file and format of a provider; Istio's default format if its own is not valid (validation warns about it)."""
+    path, form, omit = _place(provider.path or OWN), provider.logFormat, provider.omitEmptyValues
+    if form is None and name == BUILT_IN and not omit:
+        return LogTarget(path)
+    wanted = layout_of(form)
+    return LogTarget(path, wanted.encoding, usable_layout(wanted), omit)
+
+
+@attrs.frozen
+class Chosen:
+    """The settings for one provider."""
+
+    condition: str = ""
+    disabled: bool = False
+
+
+def merge_logs(
+    levels: Sequence[Sequence[AccessLogging]], default: tuple[str, ...], side: WorkloadMode
+) -> dict[str, Chosen]:
+    """The settings of one side, by the name of the provider.
+
+    Args:
+        levels: The entries of each document that has any, the most general first.
+        default: The mesh's ``defaultProviders``.
+        side: CLIENT or SERVER.
+    """
+    if not levels:
+        return dict.fromkeys(default, Chosen())
+    counting = set(default)
+    # A filter applies to the providers of the same entry. If the entry inherits them, the filter has no effect (Istio).
+    conditions: dict[str, str] = {}
+    for level in levels:
+        entries = [entry for entry in level if _is_for(entry, side)]
+        conditions |= {
+            provider.name: entry.filter.expression if entry.filter is not None else ""
+            for entry in entries
+            for provider in entry.providers
+        }
+        counting = {provider.name for entry in entries for provider in entry.providers} or counting
+    found: dict[str, Chosen] = {}
+    named = default
+    for entry in (entry for level in levels for entry in level):
+        named = tuple(provider.name for provider in entry.providers) or named
+        if _is_for(entry, side):
+            for name in named:
+                if name in counting:
+                    off = bool(entry.disabled)
+                    found[name] = Chosen("" if off else conditions.get(name, ""), off)
+    return found
+
+
+def _is_for(entry: AccessLogging, side: WorkloadMode) -> bool:
+    return entry.match is None or entry.match.mode in {side, WorkloadMode.CLIENT_AND_SERVER}

@@ -1,0 +1,233 @@
+"""The tracing settings of a proxy by Telemetry resources, MeshConfig and ProxyConfig, and the listeners that they apply to. Pure.
+
+Source: Istio's ``pilot/pkg/model/telemetry.go`` (``Tracing``) and ``pilot/pkg/networking/core/tracing.go``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+import attrs
+
+from meshd.config.compiler.names import by_cluster, by_name
+from meshd.config.compiler.policies.selection import provider_named, telemetries_for
+from meshd.config.compiler.providers import TraceCollectorClusters, collector_at, collector_of
+from meshd.config.compiler.view import ProxyView
+from meshd.config.kinds.mesh.providers import ServiceAttributeEnrichment, TraceContextOption
+from meshd.config.kinds.mesh.proxy_config import CustomTag as ProxyTag
+from meshd.config.kinds.mesh.proxy_config import ProxyConfig, TracingServiceName
+from meshd.config.kinds.mesh.proxy_config import Tracing as ProxyTracing
+from meshd.config.kinds.telemetry import CustomTag, WorkloadMode
+from meshd.config.kinds.telemetry import Tracing as Said
+from meshd.config.model.proxy import GATEWAY
+from meshd.policy.checks import log_format_error
+from meshd.protocol.snapshot.listener import FilterChain, Listener
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import AccessLog, Snapshot
+from meshd.protocol.snapshot.tracing import Naming, Propagation, Tag, TagKind, Tracing
+
+# Listeners with tracing.
+
+
+def with_tracing(listener: Listener, specification: Tracing, operations: tuple[tuple[str, str], ...]) -> Listener:
+    """A listener with tracing; ``operations`` are the names of spans, by route table."""
+    known = dict(operations)
+
+    def chain(each: FilterChain) -> FilterChain:
+        if each.http is None:
+            return each
+        own = attrs.evolve(specification, operation=known.get(each.http.route_table, ""))
+        return attrs.evolve(each, http=attrs.evolve(each.http, filters=(own, *each.http.filters)))
+
+    default = chain(listener.default_chain) if listener.default_chain is not None else None
+    return attrs.evolve(listener, chains=tuple(map(chain, listener.chains)), default_chain=default)
+
+
+# Trace settings from Telemetries, ``defaultProviders`` or a ProxyConfig.
+
+USUAL_PERCENT: Final = 1.0
+"""The default share of new traces, in percent (Istio's ``PILOT_TRACE_SAMPLING``)."""
+USUAL_LENGTH: Final = 256
+"""The maximum length of a path in a span, in characters (Envoy)."""
+OF_PROXIES: Final = "zipkin"
+"""The name of the collector from a ProxyConfig, which has none of its own."""
+
+_NAMINGS: Final = {
+    None: Naming.APP_AND_NAMESPACE,
+    TracingServiceName.APP_LABEL_AND_NAMESPACE: Naming.APP_AND_NAMESPACE,
+    TracingServiceName.CANONICAL_NAME_ONLY: Naming.CANONICAL,
+    TracingServiceName.CANONICAL_NAME_AND_NAMESPACE: Naming.CANONICAL_AND_NAMESPACE,
+}
+
+
+@attrs.frozen
+class Side:
+    """The trace settings of a proxy for outbound and for inbound requests."""
+
+    specification: Tracing
+    reached: TraceCollectorClusters
+
+
+def add_tracing_to_snapshot(
+    world: ProxyView, snapshot: Snapshot, sending: Side | None, receiving: Side | None
+) -> Snapshot:
+    """The proxy's own part of the snapshot, with tracing according to ``sides``.
+
+    The shared part gets its tracing when it is compiled.
+    """
+    used = [each.reached for each in (sending, receiving) if each is not None]
+    if not used:
+        return snapshot
+    operations = tuple(
+        (table.name, f"{host.service}:{host.name.rpartition('|')[2]}/*")
+        for table in snapshot.route_tables
+        for host in table.virtual_hosts[:1]
+        if host.service and table.name.startswith("inbound|")
+    )
+
+    def one(listener: Listener) -> Listener:
+        inbound = listener.direction is Direction.INBOUND
+        side = receiving if inbound else sending
+        if side is None:
+            return listener
+        return world.memo.call(with_tracing, listener, side.specification, operations if inbound else ())
+
+    return attrs.evolve(
+        snapshot,
+        listeners=tuple(map(one, snapshot.listeners)),
+        clusters=by_name((*snapshot.clusters, *(one for each in used for one in each.clusters))),
+        endpoints=by_cluster((*snapshot.endpoints, *(one for each in used for one in each.endpoints))),
+    )
+
+
+def sides(world: ProxyView) -> tuple[Side | None, Side | None]:
+    """The settings for requests that a proxy sends, and for those that it receives.
+
+    None means no tracing. For a gateway, the first setting applies to all requests.
+    """
+    scope = world.scope
+    held = telemetries_for(world.mesh.telemetries, scope.namespace, dict(scope.labels), world.mesh.root_namespace)
+    said = [each for telemetry in held for each in telemetry.resource.tracing]
+    if said or world.config.defaultProviders.tracing:
+        return _side(world, said, client=True), _side(world, said, client=False)
+    if not world.config.enableTracing:
+        return None, None
+    return _of_proxies(world, client=True), _of_proxies(world, client=False)
+
+
+def merge(entries: Iterable[Said], *, client: bool) -> Said:
+    """The settings for one side: each field has the value of the last entry that sets it."""
+    other = WorkloadMode.SERVER if client else WorkloadMode.CLIENT
+    found = Said()
+    for each in entries:
+        if each.match is None or each.match.mode is not other:
+            said = {field.name: getattr(each, field.name) for field in attrs.fields(Said) if field.name != "match"}
+            found = attrs.evolve(
+                found, **{name: value for name, value in said.items() if value or value in (False, 0.0)}
+            )
+    return found
+
+
+def _side(world: ProxyView, entries: Iterable[Said], *, client: bool) -> Side | None:
+    """The settings with a provider and Telemetries."""
+    said = merge(entries, client=client)
+    named = [each.name for each in said.providers] or list(world.config.defaultProviders.tracing)
+    provider = provider_named(named[0], world.config) if named and not said.disableSpanReporting else None
+    reached = collector_of(world, provider) if provider is not None else None
+    if provider is None or reached is None:
+        return None
+    share, gateway = said.randomSamplingPercentage, world.scope.kind == GATEWAY
+    made = _base(world, reached, provider.name, said.customTags)
+    made = attrs.evolve(
+        made,
+        client=client and not gateway,
+        tries=gateway,
+        propagates=not said.disableContextPropagation,
+        per_ten_thousand=made.per_ten_thousand if share is None else round(share * 100),
+        by_request_id=said.useRequestIdForTraceSampling is not False,
+        istio_tags=said.enableIstioTags is not False,
+    )
+    if (zipkin := provider.zipkin) is not None:
+        both = zipkin.traceContextOption is TraceContextOption.USE_B3_WITH_W3C_PROPAGATION
+        return Side(
+            attrs.evolve(
+                made,
+                propagation=Propagation.B3_AND_W3C if both else Propagation.B3,
+                long_ids=not zipkin.enable64bitTraceId,
+                longest_path=zipkin.maxTagLength or made.longest_path,
+            ),
+            reached,
+        )
+    telemetry = provider.opentelemetry
+    assert telemetry is not None
+    detectors = telemetry.resourceDetectors
+    conventional = telemetry.serviceAttributeEnrichment is ServiceAttributeEnrichment.OTEL_SEMANTIC_CONVENTIONS
+    return Side(
+        attrs.evolve(
+            made,
+            longest_path=telemetry.maxTagLength or made.longest_path,
+            service=_conventional_name(world) if conventional else "",
+            environment=detectors is not None and detectors.environment is not None,
+        ),
+        reached,
+    )
+
+
+def _of_proxies(world: ProxyView, *, client: bool) -> Side | None:
+    """The settings with only a ProxyConfig: its Zipkin gets spans for requests, but not for attempts."""
+    proxies = world.own_config.defaultConfig
+    own = proxies.tracing or ProxyTracing()
+    reached = collector_at(world, own.zipkin.address, own.tlsSettings) if own.zipkin is not None else None
+    if reached is None:
+        return None
+    made = _base(world, reached, OF_PROXIES, {})
+    istio_tags = own.enableIstioTags is not False
+    return Side(attrs.evolve(made, client=client, propagation=Propagation.B3, istio_tags=istio_tags), reached)
+
+
+def _base(world: ProxyView, reached: TraceCollectorClusters, provider: str, tags: Mapping[str, CustomTag]) -> Tracing:
+    """The settings of a ProxyConfig that apply to all tracing."""
+    proxies = world.own_config.defaultConfig
+    own = proxies.tracing or ProxyTracing()
+    # Istio treats 0, and values that are not a percentage, as unset.
+    share = own.sampling if 0 < own.sampling <= 100 else USUAL_PERCENT
+    return Tracing(
+        provider,
+        reached.collector,
+        per_ten_thousand=round(share * 100),
+        tags=_tags(tags or own.customTags, proxies),
+        longest_path=own.maxPathTagLength or USUAL_LENGTH,
+        mesh=proxies.meshId,
+        naming=_NAMINGS[proxies.tracingServiceName],
+    )
+
+
+def _tags(said: Mapping[str, CustomTag | ProxyTag], proxies: ProxyConfig) -> tuple[Tag, ...]:
+    """Sorted by name. A tag with an invalid format is omitted, and validation warns about it."""
+    found = (_tag(name, each, proxies.proxyMetadata) for name, each in sorted(said.items()))
+    return tuple(each for each in found if each is not None)
+
+
+def _tag(name: str, said: CustomTag | ProxyTag, metadata: Mapping[str, str]) -> Tag | None:
+    if said.literal is not None:
+        return Tag(name, TagKind.LITERAL, said.literal.value)
+    if (variable := said.environment) is not None:
+        if variable.name in metadata:
+            # Istio starts proxies with their metadata as environment variables.
+            return Tag(name, TagKind.LITERAL, metadata[variable.name])
+        return Tag(name, TagKind.ENVIRONMENT, variable.name, variable.defaultValue)
+    if said.header is not None:
+        return Tag(name, TagKind.HEADER, said.header.name, said.header.defaultValue)
+    form = said.formatter.value if isinstance(said, CustomTag) and said.formatter is not None else ""
+    return Tag(name, TagKind.FORMAT, form) if form and not log_format_error(AccessLog(layout=form)) else None
+
+
+def _conventional_name(world: ProxyView) -> str:
+    """The resource attributes, by OpenTelemetry's conventions for Kubernetes.
+
+    Outside of Kubernetes, only some of them are known.
+    """
+    labels = dict(world.scope.labels)
+    found = labels.get("app.kubernetes.io/instance") or labels.get("app.kubernetes.io/name")
+    return found or world.scope.name or "unknown_service"

@@ -1,0 +1,353 @@
+"""TLS settings of clusters and listeners, and the certificates that they refer to. Pure.
+
+For a cluster, a DestinationRule with ``tls`` decides. Without one, a BackendTLSPolicy decides. Without both, mTLS is
+automatic: the client uses it for all endpoints that support it, if the service belongs to the mesh, the mesh enables
+it, and no PeerAuthentication of the service's namespace or of the mesh disables it. Source: Istio's
+``pilot/pkg/networking/core/cluster_tls.go``, ``pilot/pkg/model/push_context.go`` (``BestEffortInferServiceMTLSMode``)
+and, for BackendTLSPolicies, ``pilot/pkg/model/destination_rule.go`` (``mergeBackendPolicyTrafficPolicy``).
+
+Source for listeners: Istio's ``pilot/pkg/networking/core/{gateway,listener}.go`` (``BuildListenerTLSContext``).
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+import attrs
+
+from meshd.config.compiler import names as compiler_names
+from meshd.config.compiler.http import ConnectionSettings, TlsDefaults
+from meshd.config.compiler.policies.authn import Policy, mode_at
+from meshd.config.kinds.kubernetes import Secret
+from meshd.config.kinds.networking.destination_rule import ClientTLSmode, ClientTLSSettings, DestinationRule
+from meshd.config.kinds.networking.proxies import ServerTLSmode, ServerTLSSettings, TLSProtocol
+from meshd.config.kinds.security import MutualTLSMode
+from meshd.config.model.discovery.services import Service
+from meshd.config.model.discovery.workloads import Backends
+from meshd.config.model.gateway_api.annotations import CONFIG_MAP, CREDENTIAL, OWN_CERTIFICATE
+from meshd.config.model.resource import NamedResource
+from meshd.config.model.secrets import CA_SUFFIX, KUBERNETES, secret_at, value_of, version
+from meshd.config.validation.fields import known_curves
+from meshd.protocol.snapshot.cluster import Cluster, TlsMode, UpstreamTls, names_of
+from meshd.protocol.snapshot.listener import DownstreamTls, Listener
+from meshd.protocol.snapshot.matches import single_secrets
+from meshd.protocol.snapshot.root import (
+    FILE_CERTIFICATE,
+    FILE_LISTS,
+    FILE_ROOT,
+    SecretRef,
+    certificate_files,
+    revocation_list_file,
+    root_file,
+)
+
+# References to secrets in a snapshot: with a version, but without their content.
+
+
+def credential(name: str) -> str:
+    """The reference for a ``credentialName``: a Secret in the proxy's own namespace."""
+    return name if "://" in name else f"{KUBERNETES}{name}"
+
+
+def secret_refs(
+    names: Iterable[str], namespace: str, secrets: Mapping[tuple[str, str], Secret]
+) -> tuple[SecretRef, ...]:
+    """References by name to Secrets, and to files on the proxy's machine.
+
+    For a file, and for a missing Secret, the version is "".
+    """
+    found = []
+    for name in sorted({single for each in names for single in single_secrets(each)}):
+        secret = secret_at(secrets, name, namespace)
+        if name.startswith((KUBERNETES, CREDENTIAL, CONFIG_MAP, FILE_CERTIFICATE, FILE_ROOT, FILE_LISTS)):
+            found.append(SecretRef(name, "" if secret is None else version(secret)))
+    return tuple(found)
+
+
+def secret_names_of_listeners(listeners: Iterable[Listener]) -> set[str]:
+    """The secrets that listeners need."""
+    settings: list[DownstreamTls] = [
+        chain.tls for listener in listeners for chain in listener.every_chain if chain.tls is not None
+    ]
+    return {name for tls in settings for name in (tls.certificate, *tls.certificates, tls.validation, tls.revocations)}
+
+
+# The TLS settings of a client for a service, with the reason.
+
+NOT_OF_THE_MESH = "the service is MESH_EXTERNAL"
+SWITCHED_OFF = "automatic mTLS is disabled in the mesh's configuration (enableAutoMtls: false)"
+PLAIN_WORKLOADS = (
+    "requests go to the client's original destination, and not all workloads there are known to support mTLS"
+)
+
+
+@attrs.frozen
+class MtlsSupport:
+    """The reason why clients use plain text for the workloads of a service; "" if mTLS is possible."""
+
+    plain: str = ""
+
+
+def mtls_support_of(policies: tuple[Policy, ...], namespace: str, passthrough: Backends | None) -> MtlsSupport:
+    """Whether the workloads of a service support mTLS, as far as a client can know.
+
+    Args:
+        policies: The PeerAuthentications for the service's namespace.
+        namespace: The namespace of the service.
+        passthrough: Its workloads, if requests go to the client's original
+            destination: then there must be some, and all of them must support mTLS. Else None.
+    """
+    if passthrough is not None:
+        listed = [backend for _, found in passthrough for backend in found]
+        if not listed or not all(backend.mtls for backend in listed):
+            return MtlsSupport(PLAIN_WORKLOADS)
+    if mode_at(tuple(each for each in policies if each.resource.selector is None), namespace, (), 0) is (
+        MutualTLSMode.DISABLE
+    ):
+        return MtlsSupport("a PeerAuthentication for the whole namespace or mesh disables mTLS (DISABLE)")
+    return MtlsSupport()
+
+
+@attrs.frozen
+class TlsClientProperties:
+    """The properties of one client that matter for TLS."""
+
+    trust_domains: tuple[str, ...]
+    auto_mtls: bool
+    credentials: bool
+    """Whether it may use the credentials that a DestinationRule names. Gateways may, and so may sidecars if the rule has
+    a workload selector."""
+    rule: str
+    """The DestinationRule whose policy counts, for the reason."""
+    peers: MtlsSupport = MtlsSupport()
+    tls_defaults: TlsDefaults = TlsDefaults()
+
+
+def upstream_tls(
+    service: Service, port: int, subset: str, settings: ClientTLSSettings | None, reader: TlsClientProperties
+) -> tuple[UpstreamTls | None, str]:
+    """The TLS settings for one cluster, None for plain text, and the reason; the reason is "" for automatic mTLS."""
+    own = tuple(name for each in service.subject_alt_names for name in names_of(each, reader.trust_domains))
+    mesh = UpstreamTls(
+        mode=TlsMode.AUTO,
+        sni=compiler_names.server_name(port, subset, service.host),
+        subject_alt_names=own,
+        trust_domains=reader.trust_domains,
+    )
+    if settings is None:
+        plain = _plain(service, reader)
+        return (None, plain) if plain else (mesh, "")
+    reason = f"{reader.rule} says {settings.mode.value}"
+    if settings.mode is ClientTLSmode.DISABLE:
+        return None, reason
+    sans = settings.subjectAltNames or service.subject_alt_names
+    if settings.mode is ClientTLSmode.ISTIO_MUTUAL:
+        mode = TlsMode.ISTIO_MUTUAL
+        shown = settings.subjectAltNames or own
+        return attrs.evolve(mesh, mode=mode, sni=settings.sni or mesh.sni, subject_alt_names=shown), reason
+    return web_tls(settings, sans, reader.tls_defaults, credentials=reader.credentials), reason
+
+
+def web_tls(
+    settings: ClientTLSSettings, sans: tuple[str, ...], defaults: TlsDefaults, *, credentials: bool
+) -> UpstreamTls:
+    """The settings for SIMPLE or MUTUAL, with certificates from outside of the mesh.
+
+    Args:
+        settings: The settings in the document.
+        sans: The server's certificate must have one of these names; () means the name of the host.
+        defaults: The mesh's settings.
+        credentials: Whether the proxy may use the named Secrets.
+    """
+    mutual = settings.mode is ClientTLSmode.MUTUAL
+    # CA certificates are not secret, so all proxies may use a ConfigMap with them.
+    public = settings.credentialName.startswith(CONFIG_MAP)
+    named = settings.credentialName if credentials and not public else ""
+    trusted = settings.credentialName if public else credential(named) if named else ""
+    return UpstreamTls(
+        mode=TlsMode.MUTUAL if mutual else TlsMode.SIMPLE,
+        sni=settings.sni,
+        subject_alt_names=sans,
+        ca_certificates=settings.caCertificates,
+        client_certificate=settings.clientCertificate if mutual else "",
+        private_key=settings.privateKey if mutual else "",
+        credential=credential(named) if named and mutual else "",
+        insecure_skip_verify=bool(settings.insecureSkipVerify),
+        validation="" if settings.insecureSkipVerify or not trusted else f"{trusted}{CA_SUFFIX}",
+        revocations="" if settings.insecureSkipVerify else settings.caCrl,
+        cipher_suites=defaults.cipher_suites,
+        ecdh_curves=defaults.ecdh_curves,
+    )
+
+
+def _plain(service: Service, reader: TlsClientProperties) -> str:
+    """The reason why automatic mTLS is not possible; "" if it is."""
+    if service.external:
+        return NOT_OF_THE_MESH
+    if not reader.auto_mtls:
+        return SWITCHED_OFF
+    return reader.peers.plain
+
+
+# TLS termination with the settings of a Gateway's server or of a Sidecar's ingress listener.
+
+WORKLOAD: Final = "default"
+MESH_ROOTS: Final = "ROOTCA"
+VERSIONS: Final = {
+    TLSProtocol.TLSV1_0: "TLSv1_0",
+    TLSProtocol.TLSV1_1: "TLSv1_1",
+    TLSProtocol.TLSV1_2: "TLSv1_2",
+    TLSProtocol.TLSV1_3: "TLSv1_3",
+}
+CLIENT_MODES: Final = frozenset({ServerTLSmode.MUTUAL, ServerTLSmode.OPTIONAL_MUTUAL})
+
+
+def downstream_tls(
+    settings: ServerTLSSettings, trust_domains: tuple[str, ...], *, http: bool, edge: ConnectionSettings | None = None
+) -> DownstreamTls:
+    """The settings of a server that terminates TLS, for HTTP or for bytes.
+
+    Args:
+        settings: The settings in the document.
+        trust_domains: The trust domains that ISTIO_MUTUAL accepts.
+        http: Whether the connection contains HTTP.
+        edge: The mesh's defaults.
+    """
+    mesh = edge or ConnectionSettings()
+    alpn = ("h2", "http/1.1") if http else ()
+    if settings.mode is ServerTLSmode.ISTIO_MUTUAL:
+        return _of_mesh(settings, trust_domains, alpn, mesh)
+    clients = settings.mode in CLIENT_MODES
+    certificate, *others = _certificates(settings)
+    anyone = clients and bool(settings.insecureSkipVerify)
+    # As in Envoy, a restriction by name or hash requires a client certificate.
+    listed = settings.subjectAltNames or settings.verifyCertificateHash or settings.verifyCertificateSpki
+    required = settings.mode is ServerTLSmode.MUTUAL or (clients and bool(listed) and not anyone)
+    return DownstreamTls(
+        certificate=certificate,
+        validation=_roots(settings) if clients else "",
+        require_client_certificate=required,
+        alpn=alpn,
+        minimum_version=VERSIONS.get(settings.minProtocolVersion, mesh.least),
+        maximum_version=VERSIONS.get(settings.maxProtocolVersion, "TLSv1_3"),
+        cipher_suites=settings.cipherSuites or mesh.tls_defaults.cipher_suites,
+        ecdh_curves=known_curves(settings.ecdhCurves) or mesh.tls_defaults.ecdh_curves,
+        subject_alt_names=settings.subjectAltNames if clients else (),
+        certificates=tuple(others),
+        revocations=_lists(settings) if clients else "",
+        certificate_hashes=_certificate_hashes(settings) if clients else (),
+        key_hashes=_key_hashes(settings) if clients else (),
+        trust_anyone=anyone,
+    )
+
+
+def _of_mesh(
+    settings: ServerTLSSettings, trust_domains: tuple[str, ...], alpn: tuple[str, ...], mesh: ConnectionSettings
+) -> DownstreamTls:
+    """The settings for ISTIO_MUTUAL."""
+    return DownstreamTls(
+        WORKLOAD,
+        MESH_ROOTS,
+        alpn=alpn,
+        minimum_version=VERSIONS.get(settings.minProtocolVersion, mesh.mesh_least),
+        maximum_version=VERSIONS.get(settings.maxProtocolVersion, "TLSv1_3"),
+        cipher_suites=settings.cipherSuites or mesh.mesh_ciphers,
+        trust_domains=trust_domains,
+        subject_alt_names=settings.subjectAltNames,
+        revocations=revocation_list_file(settings.caCrl) if settings.caCrl else "",
+        certificate_hashes=_certificate_hashes(settings),
+        key_hashes=_key_hashes(settings),
+        trust_anyone=bool(settings.insecureSkipVerify),
+    )
+
+
+def with_revocation_lists(
+    tls: DownstreamTls, secrets: Mapping[tuple[str, str], Secret], namespace: str
+) -> DownstreamTls:
+    """The same settings, with the revocation lists that are in the Secrets of the client CA certificates.
+
+    Args:
+        tls: The settings.
+        secrets: By namespace and name (``Mesh.secrets``).
+        namespace: The namespace of the proxy.
+    """
+    if tls.revocations:
+        return tls
+    found = (secret_at(secrets, name, namespace) for name in single_secrets(tls.validation))
+    listed = any(secret is not None and value_of(secret, "ca.crl", "crl") for secret in found)
+    return attrs.evolve(tls, revocations=tls.validation) if listed else tls
+
+
+def _certificates(settings: ServerTLSSettings) -> list[str]:
+    """The references to the server's certificates; at least one."""
+    if settings.credentialName == OWN_CERTIFICATE:
+        return [WORKLOAD]
+    named = [credential(name) for name in (settings.credentialName, *settings.credentialNames) if name]
+    given = [certificate_files(each.serverCertificate, each.privateKey) for each in settings.tlsCertificates]
+    return named or given or [certificate_files(settings.serverCertificate, settings.privateKey)]
+
+
+def _certificate_hashes(settings: ServerTLSSettings) -> tuple[str, ...]:
+    """Plain hexadecimal. Documents may have capital letters and colons, as OpenSSL prints them."""
+    return tuple(each.replace(":", "").lower() for each in settings.verifyCertificateHash)
+
+
+def _key_hashes(settings: ServerTLSSettings) -> tuple[str, ...]:
+    """Hexadecimal. An invalid value stays unchanged and matches no certificate."""
+    found = []
+    for each in settings.verifyCertificateSpki:
+        try:
+            found.append(base64.b64decode(each, validate=True).hex())
+        except binascii.Error:
+            found.append(each)
+    return tuple(found)
+
+
+def _lists(settings: ServerTLSSettings) -> str:
+    """Revocation lists in a file; those of Secrets are in the Secrets (Istio)."""
+    named = settings.credentialName or settings.credentialNames
+    return revocation_list_file(settings.caCrl) if settings.caCrl and not named else ""
+
+
+def _roots(settings: ServerTLSSettings) -> str:
+    """The CA certificates for clients: a Secret of its own beside that of the certificate, or a file."""
+    if settings.caCertCredentialName:
+        return credential(settings.caCertCredentialName)
+    if settings.credentialName == OWN_CERTIFICATE:
+        return MESH_ROOTS
+    for name in (settings.credentialName, *settings.credentialNames):
+        if name:
+            return credential(name) + CA_SUFFIX
+    if settings.caCertificates:
+        return root_file(settings.caCertificates)
+    return next((root_file(each.caCertificates) for each in settings.tlsCertificates if each.caCertificates), "")
+
+
+# TLS settings from BackendTLSPolicies, for services without TLS settings in a DestinationRule.
+
+_POLICY: Final = "BackendTLSPolicy "
+
+
+def backend_tls(found: Iterable[NamedResource[DestinationRule]], port: int) -> tuple[ClientTLSSettings, str] | None:
+    """The settings for one port, and their policy. A policy for the port has priority over one for all ports."""
+    whole = None
+    for rule in found:
+        policy = rule.resource.trafficPolicy
+        if not rule.gateway_api or policy is None:
+            continue
+        for each in policy.portLevelSettings:
+            if each.tls is not None and each.port is not None and each.port.number == port:
+                return each.tls, str(rule)
+        if whole is None and policy.tls is not None:
+            whole = policy.tls, str(rule)
+    return whole
+
+
+def with_certificate(cluster: Cluster, credential: str) -> Cluster:
+    """The same cluster. If a policy requires TLS, the gateway sends this certificate (``tls.backend`` of its Gateway)."""
+    if cluster.tls is None or cluster.tls.mode is not TlsMode.SIMPLE or not cluster.tls_reason.startswith(_POLICY):
+        return cluster
+    return attrs.evolve(cluster, tls=attrs.evolve(cluster.tls, mode=TlsMode.MUTUAL, credential=credential))

@@ -1,0 +1,538 @@
+"""The mesh as one proxy sees it. Pure.
+
+All parts of a compilation look up services, rules and policies in a ``ProxyView``.
+
+Most proxies of a namespace see the same services in the same way. A ``SharedView`` only contains the properties of a
+proxy that the mesh's rules use, so that proxies with equal views share one compiled outbound side.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from functools import cached_property, partial
+from typing import Final
+
+import attrs
+
+from meshd.config.compiler.cache import CachedLookup, ResultCache
+from meshd.config.compiler.clusters import (
+    Client,
+    balancers,
+    compile_clusters,
+    hashed_clusters,
+    mentions_hash,
+    policies_of,
+    rules_of,
+    uses_locality,
+)
+from meshd.config.compiler.endpoints import Caller, NetworkAccess, compile_endpoints, with_cluster_and_network
+from meshd.config.compiler.http import TlsDefaults, path_normalization
+from meshd.config.compiler.locality import (
+    ProxyLocalitySettings,
+    Viewer,
+    callers,
+    kind_of,
+    mesh_uses_locality,
+    places,
+    view_of,
+    with_zones,
+)
+from meshd.config.compiler.policies import authn
+from meshd.config.compiler.routes.http import Destinations, compile_routes, destinations_by_host, needs_of
+from meshd.config.compiler.routes.matches import Place
+from meshd.config.compiler.routes.missing import KnownService, known_service
+from meshd.config.compiler.tls import MtlsSupport, mtls_support_of
+from meshd.config.compiler.visibility import scope_for, services_of_gateway, services_of_sidecar
+from meshd.config.kinds.fields import Map
+from meshd.config.kinds.mesh.config import MeshConfig
+from meshd.config.kinds.networking.destination_rule import DestinationRule, LoadBalancerSettings
+from meshd.config.kinds.networking.proxies import Sidecar
+from meshd.config.kinds.networking.virtual_service import HTTPRetry, VirtualService
+from meshd.config.model.discovery.localities import (
+    NETWORK,
+    NODE,
+    REGION,
+    SUBZONE,
+    ZONE,
+    TrafficDistribution,
+    locality_of,
+    parts_of,
+    with_place,
+    written,
+)
+from meshd.config.model.discovery.membership import ProxyServiceIndex, Target
+from meshd.config.model.discovery.services import Service, Source
+from meshd.config.model.hosts import domains
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import GATEWAY, ProxyAttributes
+from meshd.config.model.resource import NamedResource
+from meshd.config.model.routing.rules import MESH, DestinationRules
+from meshd.config.model.routing.scope import SidecarScope, sidecar_of
+from meshd.config.model.settings import settings_for
+from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, Zones
+from meshd.protocol.snapshot.listener import HttpManager
+from meshd.protocol.snapshot.route import Route, Session, VirtualHost
+
+# The properties of a proxy on which its outbound side depends.
+
+_PLACES: Final = frozenset({NETWORK, REGION, ZONE, SUBZONE})
+
+
+@attrs.frozen
+class SelectingFields:
+    """The properties that rules use, besides the namespace."""
+
+    labels: frozenset[str]
+    """Names of labels that select proxies."""
+    preferred: frozenset[str]
+    """Names of labels that set the preference of endpoints."""
+    addresses: frozenset[str]
+    """Addresses of workloads on which proxies listen for others, but not for themselves."""
+
+
+@attrs.frozen(cache_hash=True)
+class SharedView:
+    """A proxy, as its outbound side depends on it."""
+
+    scope: ProxyAttributes
+    """Its scope with only the used properties."""
+    viewer: Viewer | None = None
+    """Its locality, if localities count."""
+    zones: Zones | None = None
+    crossing: NetworkAccess | None = None
+
+
+def selecting_fields(mesh: Mesh) -> SelectingFields:
+    """The properties that all rules of a mesh use."""
+    addresses = (
+        backend.host
+        for service in mesh.services
+        if (service.headless or service.source is Source.CLIENT) and (service.places or not service.addresses)
+        for _, backends in mesh.backends[service.host, service.namespace]
+        for backend in backends
+    )
+    return SelectingFields(frozenset(_selecting(mesh)), _PLACES | frozenset(_preferring(mesh)), frozenset(addresses))
+
+
+def _selecting(mesh: Mesh) -> Iterator[str]:
+    for rule in mesh.destination_rules:
+        if rule.resource.workloadSelector is not None:
+            yield from rule.resource.workloadSelector.matchLabels
+    for sidecar in mesh.sidecars:
+        if sidecar.resource.workloadSelector is not None:
+            yield from sidecar.resource.workloadSelector.labels
+    for virtual_service in mesh.virtual_services:
+        spec = virtual_service.resource
+        for matches in (each.match for routes in (spec.http, spec.tls, spec.tcp) for each in routes):
+            for match in matches:
+                yield from match.sourceLabels
+
+
+def _preferring(mesh: Mesh) -> Iterator[str]:
+    if any(service.same_node or service.near is TrafficDistribution.NODE for service in mesh.services):
+        yield NODE
+    config = mesh.config
+    said = [each.loadBalancer for each in policies_of((*mesh.destination_rules, *mesh.backend_tls))]
+    said.append(LoadBalancerSettings(None, None, config.localityLbSetting, config.zoneAwareLbSetting))
+    for each in said:
+        for setting in () if each is None else (each.localityLbSetting, each.zoneAwareLbSetting):
+            for preference in () if setting is None else setting.failoverPriority:
+                yield preference.partition("=")[0]
+
+
+def without_unused_properties(scope: ProxyAttributes, asked: SelectingFields) -> ProxyAttributes:
+    """A proxy without unused properties."""
+    return ProxyAttributes(
+        kind=scope.kind,
+        namespace=scope.namespace,
+        labels=_only(scope.labels, asked.labels),
+        address=scope.address if scope.address in asked.addresses else "",
+        trust_domain=scope.trust_domain,
+    )
+
+
+def reduced_viewer(viewer: Viewer, asked: SelectingFields) -> Viewer:
+    """The locality data without unused properties."""
+    return Viewer(viewer.here, Map(_only(viewer.labels.items(), asked.preferred)))
+
+
+def _only(labels: Iterable[tuple[str, str]] | Mapping[str, str], names: frozenset[str]) -> tuple[tuple[str, str], ...]:
+    pairs = labels.items() if isinstance(labels, Mapping) else labels
+    return tuple(pair for pair in pairs if pair[0] in names)
+
+
+# The services that a proxy's own workload serves, as a function for the cache.
+
+targets_of: Final = CachedLookup("serving", ProxyServiceIndex.targets)
+"""The result for a mesh and a proxy's scope."""
+
+
+# The data for one compilation: one mesh, as one proxy sees it.
+
+DNS_REFRESH: Final = 60.0
+"""The default of ``dnsRefreshRate``. The proxy's own default (``--limit dns-refresh``) is the same and can be changed."""
+MOST_KNOWN: Final = 1 << 14
+"""The maximum number of cached rules; each change of a rule adds one."""
+
+
+@attrs.frozen(cache_hash=True)
+class Naming:
+    """The other data on which the names of a service depend."""
+
+    viewer: str
+    domain: str
+    aliases: tuple[str, ...] = ()
+    """The aliases of the service."""
+
+
+@attrs.define(eq=False)
+class _Surroundings:
+    """A cache that is valid as long as the services, and the rules for them, are the same for a proxy."""
+
+    destinations: dict[int, tuple[NamedResource[VirtualService], Destinations]] = attrs.field(factory=dict)
+    """By the id of the rule object; the entry keeps a reference to it."""
+
+
+@attrs.define
+class ProxyView:
+    """The context of one compilation. It looks up data, so that cached functions get only the values that they read."""
+
+    mesh: Mesh
+    scope: ProxyAttributes
+    memo: ResultCache
+    seen_by: SharedView | None = None
+    """Set if the outbound side is compiled for several proxies at once; ``scope`` is then their common part."""
+    strangers: list[VirtualHost] | None = attrs.field(default=None, init=False)
+    """The result of ``virtual_hosts.strangers``."""
+    _found: dict[str, tuple[NamedResource[DestinationRule], ...]] = attrs.field(factory=dict, init=False)
+    _policies: dict[str, tuple[authn.Policy, ...]] = attrs.field(factory=dict, init=False)
+    _views: dict[str, tuple[tuple[str, ProxyLocalitySettings], ...]] = attrs.field(factory=dict, init=False)
+    _peers: dict[str, MtlsSupport] = attrs.field(factory=dict, init=False)
+
+    def __attrs_post_init__(self) -> None:
+        if self.seen_by is None:
+            self.mesh, self.scope = with_cluster_and_network(self.mesh, self.scope, self.memo)
+
+    @property
+    def at_edge(self) -> bool:
+        """Whether the proxy is a gateway."""
+        return self.scope.kind == GATEWAY
+
+    @cached_property
+    def own_sidecar(self) -> NamedResource[Sidecar] | None:
+        """The Sidecar for the proxy, if any."""
+        return sidecar_of(self.mesh, self.scope.namespace, self.scope.labels)
+
+    @cached_property
+    def sidecar(self) -> SidecarScope | None:
+        """The view of a sidecar; None for a gateway."""
+        return None if self.at_edge else self.memo.call(scope_for, self.mesh, self.own_sidecar, self.scope.namespace)
+
+    @cached_property
+    def _seen(self) -> tuple[dict[str, Service], dict[str, str]]:
+        if self.at_edge:
+            return self.memo.call(services_of_gateway, self.mesh, self.scope.namespace)
+        return self.memo.call(services_of_sidecar, self.mesh, self.own_sidecar, self.scope.namespace, self.memo)
+
+    @cached_property
+    def services(self) -> dict[str, Service]:
+        """The services that the proxy sees, by host. Shared, so it must not be changed."""
+        return self._seen[0]
+
+    @cached_property
+    def aliases(self) -> dict[str, str]:
+        """The target of each ``ExternalName``, by host. Aliases without an existing target have no listener."""
+        return self._seen[1]
+
+    @cached_property
+    def targets(self) -> tuple[Target, ...]:
+        """The services of the proxy's workload."""
+        return self.memo.call(targets_of, self.mesh, self.scope)
+
+    @cached_property
+    def outlook(self) -> SharedView:
+        """The proxy without its specific properties, equal for all proxies that see the same services in the same way."""
+        asked = self.memo.call(selecting_fields, self.mesh)
+        zones = self._zones if self._places_matter and self.memo.call(_mentions_zones, self.mesh) else None
+        viewer = reduced_viewer(self.viewer, asked) if self._places_matter else None
+        return SharedView(without_unused_properties(self.scope, asked), viewer, zones, self._crossing)
+
+    def aliases_of(self, service: Service) -> tuple[str, ...]:
+        """The aliases of a service."""
+        if not self.aliases:
+            return ()
+        return tuple(sorted(alias for alias, host in self.aliases.items() if host == service.host))
+
+    def names_of(self, service: Service) -> tuple[str, ...]:
+        """The server names (SNI) of a service: its own with the short forms that callers use, and those of its aliases.
+
+        Istio accepts no short forms here, but its callers of a service without an address use DNS and not a proxy.
+        """
+        viewer, domain = self.scope.namespace, self.mesh.domain
+        short = (name for name in domains(service.host, viewer, domain) if name not in self.services)
+        also = (name for alias in self.aliases_of(service) for name in domains(alias, viewer, domain))
+        # Server names have no dot at their end.
+        return (service.host, *(name for name in (*short, *also) if not name.endswith(".")))
+
+    @property
+    def config(self) -> MeshConfig:
+        """The settings of the whole mesh."""
+        return self.mesh.config
+
+    @cached_property
+    def own_config(self) -> MeshConfig:
+        """The settings for this proxy, with the changes of ProxyConfigs."""
+        return settings_for(self.scope, self.mesh.config, self.mesh.proxy_configs)
+
+    @property
+    def retries(self) -> HTTPRetry | None:
+        """The retries of routes without settings of their own; None for Istio's default."""
+        return self.config.defaultHttpRetryPolicy
+
+    def manager(self, table: str, *, route_by_port: bool = False) -> HttpManager:
+        """The HTTP settings of a sidecar's outbound chains, from the mesh's settings."""
+        mode = path_normalization(self.config)
+        return HttpManager(route_table=table, route_by_port=route_by_port, path_normalization=mode)
+
+    @cached_property
+    def naming(self) -> Naming:
+        """The properties of this proxy that clusters depend on."""
+        return Naming(self.scope.namespace, self.mesh.domain)
+
+    def place(self, rule: NamedResource[VirtualService], port: int, gateway: str = MESH) -> Place:
+        """The place for which a rule is compiled.
+
+        It has no labels if the rule reads none, so that proxies can share the result.
+        """
+        labels = self.scope.labels if self.memo.call(needs_of, rule, self.mesh.domain).labels else ()
+        return Place(port, (gateway,), self.scope.namespace, labels)
+
+    def destinations(self, rule: NamedResource[VirtualService]) -> Destinations:
+        """The data about services that a rule needs."""
+        known = self._surroundings.destinations
+        found = known.get(id(rule))
+        if found is None or found[0] is not rule:
+            if len(known) >= MOST_KNOWN:
+                known.clear()
+            found = known[id(rule)] = (rule, self._find_destinations(rule))
+        return found[1]
+
+    @cached_property
+    def _surroundings(self) -> _Surroundings:
+        sidecar = None if self.at_edge else self.own_sidecar
+        viewer = (self.scope.namespace, self.scope.labels)
+        return self.memo.call(_surroundings, self.mesh, self.at_edge, sidecar, viewer, self.memo)
+
+    def _find_destinations(self, rule: NamedResource[VirtualService]) -> Destinations:
+        ports: list[tuple[str, int]] = []
+        aliases: list[tuple[str, str]] = []
+        hashed: list[str] = []
+        sessions: list[tuple[str, Session]] = []
+        known: list[KnownService] = []
+        for host, routed in self.memo.call(destinations_by_host, rule, self.mesh.domain):
+            meant = self.aliases.get(host)
+            if meant is not None:
+                aliases.append((host, meant))
+            written = self.services.get(host)
+            if written is not None and written.only_port:
+                ports.append((host, written.only_port))
+            service = self.services.get(meant or host)
+            if service is None:
+                continue
+            hashed += self.hashed(service)
+            if service.session is not None:
+                sessions.append((service.host, service.session))
+            numbers = (port.number for port in service.ports)
+            found = known_service(service.host, numbers, partial(self._subsets, service), routed)
+            if found is not None:
+                known.append(found)
+        return Destinations(
+            self.mesh.domain, tuple(ports), tuple(aliases), tuple(hashed), self.retries, tuple(sessions), tuple(known)
+        )
+
+    def _subsets(self, service: Service) -> Iterator[str]:
+        return (subset.name for subset in rules_of(self.destination_rules(service)).subsets)
+
+    def routes(self, rule: NamedResource[VirtualService], port: int, gateway: str = MESH) -> tuple[Route, ...]:
+        """A VirtualService's routes for one port."""
+        return self.memo.call(compile_routes, rule, self.place(rule, port, gateway), self.destinations(rule))
+
+    def destination_rules(self, service: Service) -> tuple[NamedResource[DestinationRule], ...]:
+        """The DestinationRules for a service."""
+        found = self._found.get(service.host)
+        if found is None:
+            rules = self.memo.call(DestinationRules, self.mesh)
+            found = rules.find(service, self.scope.namespace, self.scope.labels)
+            self._found[service.host] = found
+        return found
+
+    def rules_of_own(self, service: Service) -> tuple[NamedResource[DestinationRule], ...]:
+        """The same for a service that the proxy itself serves. Rules for other workloads do not count."""
+        return self.memo.call(_rules_for, self.mesh, service, self.scope.namespace, self.scope.labels, self.memo)
+
+    def hashed(self, service: Service) -> tuple[str, ...]:
+        """The clusters of a service that select endpoints by a hash of the request."""
+        rules = self.destination_rules(service)
+        return self.memo.call(hashed_clusters, service, rules) if mentions_hash(rules) else ()
+
+    @cached_property
+    def client(self) -> Client:
+        """The properties of this proxy and of the mesh's settings that clusters depend on."""
+        config, default = self.config, self.config.defaultTrafficPolicy
+        return Client(
+            trust_domains=(self.scope.trust_domain, *config.trustDomainAliases),
+            gateway=self.scope.kind == GATEWAY,
+            auto_mtls=config.enableAutoMtls,
+            connect_timeout=config.connectTimeout,
+            upgrade=config.h2UpgradePolicy.value == "UPGRADE",
+            pool=None if default is None else default.connectionPool,
+            outliers=None if default is None else default.outlierDetection,
+            keepalive=config.tcpKeepalive,
+            tls_defaults=TlsDefaults.of(config),
+            dns_refresh=0.0 if config.dnsRefreshRate == DNS_REFRESH else config.dnsRefreshRate,
+        )
+
+    def clusters(self, service: Service) -> tuple[Cluster, ...]:
+        """All clusters of a service."""
+        found = self._clusters(service)
+        least = tuple((name, view.least) for name, view in self.views(service) if view.least is not None)
+        if not least or not self._zones.callers:
+            return found
+        return self.memo.call(with_zones, found, self._zones, least)
+
+    def _clusters(self, service: Service) -> tuple[Cluster, ...]:
+        return self.memo.call(
+            compile_clusters, service, self.destination_rules(service), self.client, self.peers(service)
+        )
+
+    def views(self, service: Service) -> tuple[tuple[str, ProxyLocalitySettings], ...]:
+        """The proxy's locality settings for those clusters of a service that have any."""
+        if not self._places_matter:
+            return ()
+        found = self._views.get(service.host)
+        if found is None:
+            rules = self.destination_rules(service)
+            found = ()
+            if service.near or self._places_count or uses_locality(rules):
+                ejecting = {each.name for each in self._clusters(service) if each.outlier_detection is not None}
+                every = (
+                    (name, view_of(self.viewer, said, service.near, self.config, ejects=name in ejecting))
+                    for name, said in self.memo.call(balancers, service, rules)
+                )
+                found = tuple((name, view) for name, view in every if view is not None)
+            self._views[service.host] = found
+        return found
+
+    @cached_property
+    def _places_matter(self) -> bool:
+        """Whether localities count at all. In most meshes they do not, and this avoids all further checks."""
+        return self._places_count or self.memo.call(_mentions_places, self.mesh)
+
+    @cached_property
+    def _places_count(self) -> bool:
+        return mesh_uses_locality(self.config)
+
+    @cached_property
+    def viewer(self) -> Viewer:
+        """The locality of the proxy: from its labels, else from the documents with its address."""
+        if self.seen_by is not None and self.seen_by.viewer is not None:
+            return self.seen_by.viewer
+        labels = dict(self.scope.labels)
+        known = self.memo.call(places, self.mesh, self.scope.namespace).get(self.scope.address, ("", ""))
+        here = parts_of(locality_of(labels) or known[0])
+        return Viewer(here, with_place(labels, here, labels.get(NODE, "") or known[1]))
+
+    @cached_property
+    def _zones(self) -> Zones:
+        """The locality of the proxy, and the other workloads of its oldest service.
+
+        These workloads send the same kind of requests.
+        """
+        if self.seen_by is not None:
+            return self.seen_by.zones or Zones("", ())
+        here, scope, targets = self.viewer.here, self.scope, self.targets
+        known = self.memo.call(callers, self.mesh, targets[0]) if targets else {}
+        return Zones(written(*here), known.get(kind_of(dict(scope.labels), scope.name, scope.namespace, here), ()))
+
+    def peers(self, service: Service) -> MtlsSupport:
+        """Whether any workload of a service can accept the mesh's mTLS."""
+        namespace = service.namespace
+        policies = self.policies(namespace)
+        if service.source is Source.CLIENT:
+            return self.memo.call(mtls_support_of, policies, namespace, self.mesh.backends[service.host, namespace])
+        found = self._peers.get(namespace)
+        if found is None:
+            found = self._peers[namespace] = self.memo.call(mtls_support_of, policies, namespace, None)
+        return found
+
+    @cached_property
+    def _crossing(self) -> NetworkAccess | None:
+        if self.seen_by is not None:
+            return self.seen_by.crossing
+        networks, scope = self.mesh.networks, self.scope
+        # The proxy's labels already contain its network.
+        return NetworkAccess(networks.network_of(dict(scope.labels), ""), networks) if networks else None
+
+    def endpoints(self, service: Service, *, leads_in: bool = False) -> tuple[EndpointGroup, ...]:
+        """The endpoints of all clusters of a service; ``leads_in``: for clients from another network."""
+        crossing = self._crossing
+        if crossing is not None and leads_in:
+            crossing = attrs.evolve(crossing, leads_in=True)
+        subsets = tuple(
+            (subset.name, tuple(sorted(subset.labels.items())))
+            for subset in rules_of(self.destination_rules(service)).subsets
+        )
+        backends = self.mesh.backends[service.host, service.namespace]
+        node = self.viewer.labels.get(NODE, "") if service.same_node else ""
+        return self.memo.call(
+            compile_endpoints,
+            service,
+            backends,
+            subsets,
+            self.policies(service.namespace),
+            Caller(self.scope.trust_domain, self.views(service), crossing, node),
+        )
+
+    def policies(self, namespace: str) -> tuple[authn.Policy, ...]:
+        """The PeerAuthentications that may apply to a workload of a namespace."""
+        found = self._policies.get(namespace)
+        if found is None:
+            root = self.mesh.root_namespace
+            found = authn.peer_authentications_for(self.mesh.peer_authentications, namespace, root)
+            self._policies[namespace] = found
+        return found
+
+
+def _surroundings(
+    mesh: Mesh,
+    at_edge: bool,  # noqa: FBT001 - a memo's arguments are positional
+    sidecar: NamedResource[Sidecar] | None,
+    viewer: tuple[str, tuple[tuple[str, str], ...]],
+    memo: ResultCache,
+) -> _Surroundings:
+    """Computed again whenever one of these changes: everything that ``_find_destinations`` reads is read here."""
+    if at_edge:
+        memo.call(services_of_gateway, mesh, viewer[0])
+    else:
+        memo.call(services_of_sidecar, mesh, sidecar, viewer[0], memo)
+    memo.call(DestinationRules, mesh)
+    for name in ("config", "domain"):
+        getattr(mesh, name)
+    return _Surroundings()
+
+
+def _mentions_places(mesh: Mesh) -> bool:
+    return uses_locality(mesh.destination_rules) or any(service.near or service.same_node for service in mesh.services)
+
+
+def _mentions_zones(mesh: Mesh) -> bool:
+    said = (each.loadBalancer for each in policies_of(mesh.destination_rules))
+    return mesh.config.zoneAwareLbSetting is not None or any(
+        each is not None and each.zoneAwareLbSetting is not None for each in said
+    )
+
+
+def _rules_for(
+    mesh: Mesh, service: Service, viewer: str, labels: tuple[tuple[str, str], ...], memo: ResultCache
+) -> tuple[NamedResource[DestinationRule], ...]:
+    return memo.call(DestinationRules, mesh).find(service, viewer, labels)

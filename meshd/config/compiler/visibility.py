@@ -1,0 +1,108 @@
+"""The services that a proxy can see, and the changes of VirtualServices that do not affect this. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+import attrs
+
+from meshd.config.compiler.cache import IncrementalFunction, ResultCache
+from meshd.config.compiler.routes.http import destination_hosts, needs_of
+from meshd.config.kinds.networking.proxies import Sidecar
+from meshd.config.kinds.networking.virtual_service import VirtualService
+from meshd.config.model.discovery.services import Service
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.resource import NamedResource
+from meshd.config.model.routing.rules import VisibleVirtualService, virtual_services
+from meshd.config.model.routing.scope import Egress, SidecarScope, scope_of
+from meshd.protocol.snapshot.diff import Replaced, replaced
+
+# Updates of what proxies see, after changes that only affect the routes of VirtualServices.
+
+MOST: Final = 32
+"""The maximum number of changed rules or services; with more, everything is compiled again."""
+
+Rule = NamedResource[VirtualService]
+Rules = tuple[Rule, ...]
+
+
+def other_routes(before: Rules, after: Rules, domain: str) -> Replaced[Rule] | None:
+    """The rules whose http routes changed but still lead to the same services; None if there are other changes."""
+    news = replaced(before, after)
+    if news is None or len(news) > MOST or not all(_serve_alike(*pair, domain) for pair in news):
+        return None
+    return news
+
+
+def _serve_alike(old: Rule, new: Rule, domain: str) -> bool:
+    # The routes of delegates and of the Gateway API come from several documents.
+    if old.http_origins or new.http_origins or old.gateway_api:
+        return False
+    same = attrs.evolve(new, resource=attrs.evolve(new.resource, http=old.resource.http))
+    return same == old and needs_of(old, domain) == needs_of(new, domain)
+
+
+def with_rules(scope: SidecarScope, news: Replaced[Rule]) -> SidecarScope:
+    """The same view with the new versions of some rules."""
+    new_ones = {id(old): new for old, new in news}
+
+    def renewed(bound: VisibleVirtualService) -> VisibleVirtualService:
+        new = new_ones.get(id(bound.rule))
+        return bound if new is None else VisibleVirtualService(new, bound.hosts)
+
+    def listening(egress: Egress) -> Egress:
+        return attrs.evolve(egress, rules=tuple(map(renewed, egress.rules)))
+
+    return attrs.evolve(scope, egress=tuple(map(listening, scope.egress)))
+
+
+# The services that a proxy sees, and their names.
+
+
+def services_of_sidecar(
+    mesh: Mesh, sidecar: NamedResource[Sidecar] | None, namespace: str, memo: ResultCache
+) -> tuple[dict[str, Service], dict[str, str]]:
+    """Services by host, and the target of each alias among them."""
+    return _with_aliases(memo.call(scope_for, mesh, sidecar, namespace).services)
+
+
+def services_of_gateway(mesh: Mesh, namespace: str) -> tuple[dict[str, Service], dict[str, str]]:
+    """The same for a gateway."""
+    return _with_aliases(mesh.visible_services(namespace))
+
+
+def _with_aliases(listed: Iterable[Service]) -> tuple[dict[str, Service], dict[str, str]]:
+    """Services by host, together with the targets of their aliases."""
+    services = {each.host: each for each in listed}
+    return services, {each.host: _meant(each, services) for each in services.values() if each.alias}
+
+
+def _meant(alias: Service, services: Mapping[str, Service]) -> str:
+    """The host for which an alias stands, possibly through other aliases, whether this service exists or not."""
+    seen: set[str] = set()
+    found = alias
+    while found.host not in seen:
+        seen.add(found.host)
+        behind = services.get(found.alias)
+        if behind is None or not behind.alias:
+            return found.alias
+        found = behind
+    return ""
+
+
+def _find_scope(mesh: Mesh, sidecar: NamedResource[Sidecar] | None, namespace: str) -> SidecarScope:
+    """The services that a sidecar sees."""
+    rules = virtual_services(mesh, namespace)
+    return scope_of(mesh, sidecar, namespace, rules, lambda rule: destination_hosts(rule, mesh.domain))
+
+
+def _routed_anew(
+    scope: SidecarScope, rules: Rules, mesh: Mesh, _sidecar: NamedResource[Sidecar] | None, _namespace: str
+) -> SidecarScope | None:
+    news = other_routes(rules, mesh.virtual_services, mesh.domain)
+    return None if news is None else with_rules(scope, news)
+
+
+scope_for: Final = IncrementalFunction(_find_scope, "virtual_services", _routed_anew)
+"""The scope of a sidecar, from the mesh, the Sidecar that applies to it, and its namespace."""

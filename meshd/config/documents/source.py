@@ -1,0 +1,158 @@
+"""The complete set of documents of one source, valid and invalid ones, and the interface of sources. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable
+from functools import cached_property
+from typing import Final, Protocol
+
+import attrs
+
+from meshd.config.documents.substitute import restrictive_policy
+from meshd.config.kinds.problems import NO_OBJECT, Level
+from meshd.config.model.findings import Finding, of_loading, of_problem
+from meshd.config.validation.registry import validate
+from meshd.config.yaml.document import Document, Key
+from meshd.config.yaml.loader import Loaded, Loader
+
+_SLASH = re.compile("/")
+
+MADE: Final = 0.0
+"""The priority of objects that meshd created itself."""
+SHARED: Final = 0.5
+"""The priority of objects from a registry. If several registries have the same service, it is one service, and no error."""
+WRITTEN: Final = 1.0
+"""The priority of objects that an operator wrote."""
+
+
+@attrs.frozen
+class Entry:
+    """One object of a source.
+
+    ``document`` is None if it cannot be used; ``findings`` have the reason. ``key`` is None if even its name is
+    unknown. ``file`` is its position.
+    """
+
+    key: Key | None = None
+    document: Document | None = None
+    findings: tuple[Finding, ...] = ()
+    rank: float = MADE
+    """The priority if an object exists twice: ``MADE``, ``SHARED``, ``WRITTEN``, or more."""
+    file: str = ""
+    refused: Document | None = None
+    """The document if it violates a rule; without its resource if that could not be read."""
+    readable: Document | None = None
+    """For an object with unknown fields, the object as Istio would read it. It is only for analyses and is never in
+    force."""
+    stand_in: Document | None = None
+    """The substitute for an invalid object without a valid version (``substitute.py``)."""
+    creates: Key | None = None
+    """See ``Loaded``."""
+
+
+@attrs.frozen
+class SourceSet:
+    """Everything that a source has now.
+
+    ``unsure``: files and directories (ending in ``/``) that could not be read completely. An object that came from
+    there and is missing now was not deleted.
+    """
+
+    name: str
+    entries: tuple[Entry, ...] = ()
+    findings: tuple[Finding, ...] = ()
+    unsure: tuple[str, ...] = ()
+    remembered: tuple[Entry, ...] = attrs.field(default=(), eq=False)
+    """The objects that were in force before the process restarted. Sent only once, at the start, and only if they still
+    matter."""
+    gathered: bool = attrs.field(default=False, eq=False)
+    """Whether the source has already waited for all changes that belong together."""
+    cluster: str | None = None
+    """The name of its Kubernetes cluster, "" for the control plane's own; None for other sources."""
+    listed: bool = False
+    """Whether it has all Pods and Services of that cluster, from the API server."""
+
+    def is_unsure_of(self, file: str) -> bool:
+        """Whether an object from this file may still exist."""
+        places = self._unsure
+        if not places:
+            return False
+        return file in places or any(file[: slash.end()] in places for slash in _SLASH.finditer(file))
+
+    @cached_property
+    def _unsure(self) -> frozenset[str]:
+        # This runs for each file that has disappeared, and there may be as many uncertain files.
+        return frozenset(self.unsure)
+
+    @classmethod
+    def of(cls, name: str, documents: Iterable[Document]) -> SourceSet:
+        """A set of documents that meshd created itself."""
+        return cls(name, tuple(Entry(document.key, document, file=document.origin.file) for document in documents))
+
+
+@attrs.frozen
+class ListedClusters:
+    """The clusters whose Pods and Services are known now. An object that is missing there was deleted."""
+
+    names: frozenset[str] = frozenset()
+    complete: bool = False
+    """Whether no other source may be a cluster."""
+
+
+class Source(Protocol):
+    """A source of documents.
+
+    It may fail. Then the last published set stays in force, and the supervisor calls ``run`` again after a pause
+    (``control/sources/supervisor.py``).
+    """
+
+    name: str
+    """Its name; it must be unique within a process."""
+
+    async def run(self, publish: Callable[[SourceSet], None]) -> None:
+        """Publish the complete set now, and again after every change, until cancelled.
+
+        Publishing an unchanged set takes little time. Objects that are missing in the set are deleted, so a source
+        that cannot read everything must fail, or name the uncertain files in ``unsure``.
+
+        Raises:
+            MeshdError: The source cannot continue for now; the message has the position and the reason.
+            OSError: Likewise.
+        """
+
+
+def read_entries(loader: Loader, text: bytes | str, file: str, rank: float = WRITTEN) -> tuple[Entry, ...]:
+    """Read and validate all objects of a text."""
+    return tuple(entry_of(loader, loaded, rank) for loaded in loader.load(text, file))
+
+
+def entry_of(loader: Loader, loaded: Loaded, rank: float = WRITTEN) -> Entry:
+    """Validate an object that was read."""
+    findings = of_loading(loaded)
+    document, refused = loaded.document, loaded.shell
+    if document is not None:
+        judged = validate(document, loader.without_certificate)
+        findings += tuple(of_problem(problem, document) for problem in judged)
+        if any(finding.level is Level.ERROR for finding in findings):
+            document, refused = None, document
+    closed = restrictive_policy(loader, loaded) if document is None else None
+    return Entry(
+        loaded.key, document, findings, rank, loaded.origin.file, refused, loaded.readable, closed, loaded.creates
+    )
+
+
+def downgrade_foreign_file_findings(entry: Entry) -> Entry:
+    """Files of other tools in a configuration directory are not errors."""
+    if not any(finding.code == NO_OBJECT for finding in entry.findings):
+        return entry
+    return attrs.evolve(entry, findings=tuple(attrs.evolve(each, level=Level.INFO) for each in entry.findings))
+
+
+def uncertain_files(entries: Iterable[Entry]) -> tuple[str, ...]:
+    """Files with a vanished object of unknown name. What has no kind now may have been an object before."""
+
+    def unknown(entry: Entry) -> bool:
+        return any(finding.level is Level.ERROR or not finding.resource for finding in entry.findings)
+
+    return tuple(sorted({entry.file for entry in entries if entry.key is None and unknown(entry)}))

@@ -1,0 +1,307 @@
+"""A restrictive substitute for a resource that could refuse requests, has errors, and has no previous valid version. Pure.
+
+The parts with errors must restrict access too: an ALLOW rule with an error matches nothing, a DENY or CUSTOM rule
+matches as if the wrong part were missing, an unreadable mode of mutual TLS is STRICT, and a route with an error
+refuses its requests. Other kinds stay plain data, and ``config/model/losses`` refuses all traffic that they select.
+
+A selector with an error counts with the labels that it has. If it has no readable label, there is no substitute:
+a typing error must not block a whole namespace.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping
+from difflib import get_close_matches
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.kinds.fields import TRUE, Map, UntypedResource, freeze
+from meshd.config.kinds.mesh.reader import NAME, NAMESPACE
+from meshd.config.kinds.problems import Level
+from meshd.config.kinds.registry import (
+    CORE,
+    EXTENSIONS,
+    GATEWAY_API,
+    INGRESS,
+    MESHD,
+    MIXER,
+    NETWORKING,
+    SECURITY,
+    UNSUPPORTED_PROTECTIONS,
+    is_attached_kind,
+)
+from meshd.config.model.losses.ingress import Reach, reaches
+from meshd.config.model.losses.loss import ACCEPT, BODY, STATUS
+from meshd.config.model.mixer.rules import CHECKING, PERMISSION_DENIED
+from meshd.config.validation.registry import validate
+from meshd.config.validation.security import DRY_RUN
+from meshd.config.validation.selectors import TARGETS
+from meshd.config.yaml.document import Document, Key, Path
+from meshd.config.yaml.loader import ENVELOPE, Loaded, Loader
+
+WHOM: Final = ("selector", "targetRef", "targetRefs", "workloadSelector")
+NOBODY: Final = {"to": [{"operation": {"ports": ["0"]}}]}
+"""A rule that matches nothing, because no connection has port 0."""
+
+_SELECTOR_NAMES: Final = (*WHOM, "matchLabels", "workloadLabels", "labels")
+_LENIENT: Final = ("UNSET", "PERMISSIVE", "DISABLE")
+_REGISTRY_ONLY: Final = re.compile(r"^[^#\n]*REGISTRY_ONLY", re.MULTILINE)
+_REFUSING_RULE: Final = re.compile(r"'status': '?[45][0-9][0-9]|'abort'|'externalAuth'|'extensionRef'")
+"""Finds a route that refuses requests in the ``repr`` of plain data, whose structure may be wrong."""
+
+Spec = Mapping[str, Any]
+
+
+def restrictive_policy(loader: Loader, loaded: Loaded) -> Document | None:
+    """The substitute that applies until the operator corrects a resource; None if there is none."""
+    key, value = loaded.key, loaded.value
+    if key is None or value is None:
+        return None
+    annotations = _annotations(value)
+    tried = key.kind == "AuthorizationPolicy" and annotations.get(DRY_RUN, "false") != "false"
+    if tried or annotations.get(ACCEPT) in TRUE:
+        return None
+    kind = (key.group, key.kind)
+    if kind == (CORE, "ConfigMap"):
+        settings = (
+            _text(_fields(value.get("data")).get("mesh")) if (key.namespace, key.name) == (NAMESPACE, NAME) else ""
+        )
+        return _plain(loaded, {}) if _REGISTRY_ONLY.search(settings) else None
+    if kind not in _FORMS and kind not in _PLAIN and not is_attached_kind(*kind):
+        return None
+    # Fields beside ``spec`` have the wrong indentation. ``labels`` belongs to the metadata.
+    outside = {name: each for name, each in value.items() if name not in (*ENVELOPE, "spec", "labels")}
+    written = {**outside, **_fields(value.get("spec"))}
+    selects = key.group not in (GATEWAY_API, INGRESS, MIXER) and kind not in UNSUPPORTED_PROTECTIONS
+    spec = _with_selector(written, key.kind) if selects and key.kind != "VirtualService" else written
+    if not spec and (spec is None or "spec" not in value):
+        return None
+    if kind not in _FORMS:
+        return _plain(loaded, spec) if _protects(key, spec, annotations) else None
+    _, paths = _read(loader, loaded, spec)
+    forms = (_read(loader, loaded, each)[0] for each in _FORMS[kind](spec, paths))
+    return next(filter(None, forms), None)
+
+
+def _protects(key: Key, spec: Spec, annotations: Mapping[str, str]) -> bool:
+    """Whether an invalid resource that stays plain data could refuse a request."""
+    if key.kind == "Sidecar":
+        return "REGISTRY_ONLY" in repr(spec)
+    if key.kind == "Ingress":
+        return any(reach is not Reach.NOTHING for _, reach in reaches(annotations))
+    return (key.group, key.kind) in _PLAIN or "targetRefs" in spec
+
+
+def _annotations(value: Mapping[str, Any]) -> dict[str, str]:
+    return {str(name): _text(each) for name, each in _fields(value["metadata"].get("annotations")).items()}
+
+
+def _plain(loaded: Loaded, spec: Spec) -> Document:
+    key, value = loaded.key, loaded.value
+    assert key is not None
+    assert value is not None
+    resource, annotations = UntypedResource(freeze({"spec": spec})), Map(_annotations(value))
+    document = Document(key.kind, value["apiVersion"], key.namespace, key.name, resource, loaded.origin)
+    return attrs.evolve(document, annotations=annotations, marks=loaded.marks, stands_in=True)
+
+
+def _read(loader: Loader, loaded: Loaded, spec: Spec) -> tuple[Document | None, set[Path]]:
+    """The substitute with this content if it is valid, and the paths of its errors."""
+    key, value = loaded.key, loaded.value
+    assert key is not None
+    assert value is not None
+    metadata = {"name": key.name, "namespace": key.namespace}
+    again = loader.load_again(
+        loaded, {"apiVersion": value["apiVersion"], "kind": key.kind, "metadata": metadata, "spec": spec}
+    )
+    # The marks belong to the original document: they are correct for lines, but not for the presence of fields.
+    judged = () if again.document is None else validate(attrs.evolve(again.document, marks=None))
+    errors = (each.path for each in (*again.problems, *judged) if each.level is Level.ERROR)
+    paths = {path for path in errors if path[:1] != ("metadata",)}
+    if paths or again.document is None:
+        return None, paths
+    created = "" if loaded.shell is None else loaded.shell.creation_timestamp
+    return attrs.evolve(again.document, stands_in=True, creation_timestamp=created), paths
+
+
+def _fields(value: object) -> Mapping[str, Any]:
+    return value if isinstance(value, dict) else {}
+
+
+def _text(value: object) -> str:
+    """A label or an annotation that may lack its quotes."""
+    return str(value).lower() if isinstance(value, bool) else "" if value is None else str(value)
+
+
+# Selectors.
+
+
+def _with_selector(spec: Spec, kind: str) -> Spec | None:
+    """The content with a valid selector or valid targets; None if it has one that cannot be read."""
+    names = [name for name in spec if get_close_matches(str(name), _SELECTOR_NAMES, n=1, cutoff=0.75)]
+    given = [name for name in names if spec[name] not in (None, {}, [], {"matchLabels": {}}, {"labels": {}})]
+    # More labels would select fewer workloads, so a field with a correct name counts alone.
+    written = [spec[name] for name in [each for each in given if each in WHOM] or given]
+    rest = {name: each for name, each in spec.items() if name not in names}
+    if not written:
+        return rest
+    listed = [one for each in written for one in (each if isinstance(each, list) else (each,))]
+    groups = {name: group for group, name in reversed(TARGETS)}
+    targets = [
+        {"group": groups.get(each["kind"], GATEWAY_API), "kind": each["kind"], "name": each["name"]}
+        for each in map(_fields, listed)
+        if isinstance(each.get("kind"), str) and isinstance(each.get("name"), str)
+    ]
+    if targets:
+        return {**rest, "targetRefs": targets}
+    labels = dict(pair for each in listed if "kind" not in _fields(each) for pair in _labels(each))
+    if not labels:
+        return None
+    if kind in ("EnvoyFilter", "Sidecar"):
+        return {**rest, "workloadSelector": {"labels": labels}}
+    return {**rest, "selector": {"matchLabels": labels}}
+
+
+def _labels(selector: object) -> Iterator[tuple[str, str]]:
+    """The labels at any depth of a selector. Without one that has a wildcard, it selects more."""
+    for name, each in _fields(selector).items():
+        if isinstance(each, dict):
+            yield from _labels(each)
+        elif isinstance(each, str | int | float) and name not in _SELECTOR_NAMES and "*" not in f"{name}{each}":
+            yield str(name), _text(each)
+
+
+# The substitutes of each kind.
+
+
+def _authorization(spec: Spec, paths: set[Path]) -> Iterator[Spec]:
+    """Possible substitutes for an AuthorizationPolicy; the first valid one is used."""
+    whom = {name: spec[name] for name in WHOM if name in spec}
+    action = spec.get("action") or "ALLOW"
+    if action == "AUDIT" or (action in ("DENY", "CUSTOM") and not spec.get("rules")):
+        # Such policies never reject requests, with or without errors.
+        return
+    of_rules = {path for path in paths if path[:2] == ("spec", "rules")}
+    around = {path for path in paths - of_rules if path != ("spec",) and path[:2] != ("spec", "provider")}
+    if action in ("ALLOW", "DENY", "CUSTOM") and not around:
+        rules = _rules(spec.get("rules"), of_rules, allow=action == "ALLOW")
+        if paths == of_rules and rules is not None:
+            yield {**spec, "rules": rules}
+        elif action != "ALLOW":
+            # The authorizer is not known.
+            yield {**whom, "action": "DENY", "rules": rules}
+    yield whom
+
+
+def _rules(rules: object, paths: set[Path], *, allow: bool) -> list[Any] | None:
+    if not isinstance(rules, list) or ("spec", "rules") in paths:
+        return None if allow else [{}]
+    wrong: dict[int, list[Path]] = {}
+    for _, _, index, *rest in paths:
+        wrong.setdefault(int(index), []).append(tuple(rest))
+    if allow:
+        return [NOBODY if index in wrong else rule for index, rule in enumerate(rules)]
+    return [_wider(rule, wrong[index]) if index in wrong else rule for index, rule in enumerate(rules)]
+
+
+def _wider(rule: object, paths: list[Path]) -> dict[Any, Any]:
+    """A rule without its wrong parts."""
+    if not isinstance(rule, dict) or () in paths:
+        return {}
+    conditions = {path[1] for path in paths if path[0] == "when" and len(path) > 1}
+    gone = {path[0] for path in paths if path[0] != "when" or len(path) == 1}
+    wider = {name: part for name, part in rule.items() if name not in gone}
+    if conditions and "when" in wider:
+        wider["when"] = [each for index, each in enumerate(wider["when"]) if index not in conditions]
+        if not wider["when"]:
+            del wider["when"]
+    return wider
+
+
+def _mutual_tls(spec: Spec, _paths: set[Path]) -> Iterator[Spec]:
+    """A PeerAuthentication in which every mode is STRICT unless it clearly is another one."""
+
+    def mode(settings: object) -> dict[str, str]:
+        written = _fields(settings).get("mode")
+        return {"mode": written if written in _LENIENT else "STRICT"}
+
+    whom = {"selector": spec["selector"]} if "selector" in spec else {}
+    unsaid = "mtls" not in spec and set(spec) <= {"selector", "portLevelMtls"}
+    own = {"mode": "UNSET"} if unsaid else mode(spec.get("mtls"))
+    ports = {port: mode(each) for port, each in _fields(spec.get("portLevelMtls")).items()}
+    if {"mode": "STRICT"} not in (own, *ports.values()) and "STRICT" not in repr(spec):
+        return
+    if ports:
+        yield {**whom, "mtls": own, "portLevelMtls": ports}
+    yield {**whom, "mtls": {"mode": "STRICT"}}
+
+
+def _routes(field: str, match: str, refusal: Spec) -> Callable[[Spec, set[Path]], Iterator[Spec]]:
+    """For routes of which some refuse requests: without them, a less specific route would serve these requests."""
+
+    def forms(spec: Spec, paths: set[Path]) -> Iterator[Spec]:
+        rules = spec.get(field)
+        if not isinstance(rules, list) or not _REFUSING_RULE.search(repr(rules)):
+            return
+        wrong = {path[2] for path in paths if path[:2] == ("spec", field) and len(path) > 2}
+        unreadable = {path[2] for path in paths if path[:2] == ("spec", field) and path[3:4] == (match,)}
+
+        def refusing(index: int) -> Spec:
+            matches = None if index in unreadable else _fields(rules[index]).get(match)
+            return {**refusal, match: matches} if matches else refusal
+
+        yield {**spec, field: [refusing(index) if index in wrong else rule for index, rule in enumerate(rules)]}
+        # Validation sees the errors of a readable document only after those of its structure are gone.
+        yield {**spec, field: [refusal]}
+
+    return forms
+
+
+def _mixer_rule(spec: Spec, paths: set[Path]) -> Iterator[Spec]:
+    """The actions of a rule, for all requests if its condition has an error."""
+    listed = spec.get("actions")
+    actions = [
+        {"handler": each["handler"], "instances": each.get("instances") or ["missing"]}
+        for each in map(_fields, listed if isinstance(listed, list) else ())
+        if isinstance(each.get("handler"), str)
+    ]
+    if actions and ("spec", "match") not in paths and "match" in spec:
+        yield {"match": spec["match"], "actions": actions}
+    if actions:
+        yield {"actions": actions}
+
+
+def _mixer_handler(spec: Spec, _paths: set[Path]) -> Iterator[Spec]:
+    """A handler that refuses every request, instead of one that refuses some."""
+    if _text(spec.get("compiledAdapter")) in CHECKING:
+        status = {"code": PERMISSION_DENIED, "message": "this handler is invalid or not supported"}
+        yield {"compiledAdapter": "denier", "params": {"status": status}}
+
+
+_FORMS: Final[Mapping[tuple[str, str], Callable[[Spec, set[Path]], Iterator[Spec]]]] = {
+    (SECURITY, "AuthorizationPolicy"): _authorization,
+    (SECURITY, "PeerAuthentication"): _mutual_tls,
+    (NETWORKING, "VirtualService"): _routes(
+        "http", "match", {"directResponse": {"status": STATUS, "body": {"string": BODY}}}
+    ),
+    (GATEWAY_API, "HTTPRoute"): _routes("rules", "matches", {}),
+    (GATEWAY_API, "GRPCRoute"): _routes("rules", "matches", {}),
+    (MIXER, "rule"): _mixer_rule,
+    (MIXER, "handler"): _mixer_handler,
+}
+_PLAIN: Final = frozenset(
+    {
+        (SECURITY, "RequestAuthentication"),
+        (MESHD, "AccessList"),
+        (MESHD, "Adapter"),
+        (NETWORKING, "Sidecar"),
+        (NETWORKING, "EnvoyFilter"),
+        (EXTENSIONS, "WasmPlugin"),
+        (EXTENSIONS, "TrafficExtension"),
+        (INGRESS, "Ingress"),
+        *UNSUPPORTED_PROTECTIONS,
+    }
+)
+"""The kinds whose substitute is plain data."""

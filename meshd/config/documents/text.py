@@ -1,0 +1,336 @@
+"""Resources as text and as plain data: the original YAML with its comments, and output in which the values of Secrets are hidden. Pure.
+
+An operator who applies an object gets the same text back. If a field of its metadata must change (its namespace is
+added, its stamp removed), only one line changes. If that is not possible, the text is written again from the data.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+from bisect import bisect_right
+from collections import Counter
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from functools import cache, cached_property
+from typing import Any, Final, cast
+
+import attrs
+import yaml
+
+from meshd.config.documents.source import Entry, entry_of
+from meshd.config.kinds.fields import Map, Metadata, UntypedResource
+from meshd.config.kinds.registry import kind_of
+from meshd.config.yaml.document import Document, Key, Origin
+from meshd.config.yaml.loader import Loaded, Loader
+from meshd.config.yaml.parser import parse, parts
+from meshd.durations import format_duration
+from meshd.text import NotText, read_text
+
+# Objects with their original text, including comments.
+
+STAMP: Final = "resourceVersion"
+"""The field of metadata with the version of the object that the operator has seen, as in Kubernetes."""
+OURS: Final = "meshd-"
+"""The beginning of meshd's stamps. Others, from a cluster from which the object was copied, have no meaning here."""
+_START: Final = re.compile(r"---[ \t]*\n")
+_FIELD: Final = re.compile(r"""["']?\w+["']?:\s*(?:"[^"]*"|'[^']*'|[^\s,{}]*),?[ \t]*""")
+"""A one-word field within a line."""
+_NOTES: Final = Metadata.BOOKKEEPING
+
+
+@attrs.frozen
+class WrittenResource:
+    """An object of a text.
+
+    ``value`` is its plain data, ``text`` its own part of the text, and ``entry`` the result: a document, or findings
+    with the reason why there is none.
+    """
+
+    key: Key
+    value: Mapping[str, Any] = attrs.field(repr=False)
+    text: str = attrs.field(repr=False)
+    origin: Origin
+    entry: Entry = attrs.field(repr=False)
+
+    @cached_property
+    def essence(self) -> dict[str, Any]:
+        """Its content, independent of the text: with its namespace, and without the fields that Kubernetes maintains."""
+        return _essence_of(self.key, self.value)
+
+    @cached_property
+    def stamp(self) -> str:
+        """A stamp that changes whenever the object does."""
+        return _stamp_of(self.essence)
+
+    @property
+    def seen(self) -> str:
+        """The stamp of the version that the author has seen; "" if the text has none."""
+        metadata = self.value.get("metadata")
+        said = metadata.get(STAMP) if isinstance(metadata, dict) else None
+        return said if isinstance(said, str) and said.startswith(OURS) else ""
+
+    def with_metadata(self, name: str, value: str) -> str:
+        """Its text with another value for a field of its metadata; "" removes the field."""
+        metadata = self.value.get("metadata")
+        told = {each: said for each, said in metadata.items() if each != name} if isinstance(metadata, dict) else {}
+        if value:
+            told[name] = value
+        wanted = {**self.value, "metadata": told}
+        edited = _with_line(self.text, name, value)
+        return edited if edited is not None and _value_of(edited) == wanted else to_yaml(wanted)
+
+
+def _essence_of(key: Key, value: Mapping[str, Any]) -> dict[str, Any]:
+    metadata = value.get("metadata")
+    told = {name: each for name, each in metadata.items() if name not in _NOTES} if isinstance(metadata, dict) else {}
+    if key.namespace:
+        told["namespace"] = key.namespace
+    return {**value, "metadata": told}
+
+
+def _stamp_of(essence: Mapping[str, Any]) -> str:
+    said = json.dumps(essence, sort_keys=True, default=str).encode("utf-8", "surrogatepass")
+    return OURS + hashlib.sha256(said).hexdigest()[:16]
+
+
+def read_written(
+    loader: Loader, source: bytes | str, file: str
+) -> tuple[tuple[WrittenResource, ...], tuple[Entry, ...]]:
+    """All objects of a text, and findings for the parts that are not objects.
+
+    Args:
+        loader: Reads the text; sets the namespace of objects that name none.
+        source: The text.
+        file: The name of the file in origins.
+    """
+    found = loader.load(source, file)
+    try:
+        cut = [(line + 1, part) for line, part in parts(read_text(source))]
+    except NotText:
+        cut = []
+    starts = [line for line, _ in cut]
+    places = [bisect_right(starts, loaded.origin.line) - 1 for loaded in found]
+    counts = Counter(places)
+    listed = _ListedTexts(cut)
+    objects: list[WrittenResource] = []
+    others: list[Entry] = []
+    for loaded, place in zip(found, places, strict=True):
+        entry = entry_of(loader, loaded)
+        if loaded.key is None or loaded.value is None:
+            others.append(entry)
+            continue
+        alone = counts[place] == 1 and not _is_listed(loaded, cut[place][1])
+        text = _tidy(cut[place][1]) if alone else listed.text_of(loaded, place) or to_yaml(loaded.value)
+        objects.append(WrittenResource(loaded.key, loaded.value, text, loaded.origin, entry))
+    return tuple(objects), tuple(others)
+
+
+@attrs.define
+class _ListedTexts:
+    """The texts of the items of lists, with their comments. To write them again takes several times as long."""
+
+    documents: Sequence[tuple[int, str]]
+    """The first line and the text of each document."""
+    _lines: dict[int, list[str]] = attrs.field(factory=dict)
+
+    def text_of(self, item: Loaded, document: int) -> str:
+        """The text of an item as a document of its own; "" if it cannot be cut out of the list."""
+        first_line, text = self.documents[document]
+        if document not in self._lines:
+            # Only the lines of one document are needed at a time.
+            self._lines = {document: text.split("\n")}
+        lines, at = self._lines[document], item.origin.line - first_line
+        width = item.origin.column - 1
+        if not width or not _FIRST_FIELD.fullmatch(lines[at], 0, width):
+            return ""
+        margin = " " * width
+        found = [lines[at][width:]]
+        for number in range(at + 1, len(lines)):
+            line = lines[number]
+            if not line.startswith(margin) and line.strip():
+                break
+            found.append(line[width:])
+        cut = "\n".join(found).rstrip() + "\n"
+        return cut if _value_of(cut) == item.value else ""
+
+
+_FIRST_FIELD = re.compile(r" *- +")
+
+
+def to_yaml(value: object, *, ordered: bool = False) -> str:
+    """Plain data as readable YAML.
+
+    Args:
+        value: The data.
+        ordered: Sort the names alphabetically, so that texts can be compared.
+    """
+    options: Any = {"sort_keys": ordered, "default_flow_style": False, "allow_unicode": True, "width": 120}
+    text: str = yaml.dump(value, Dumper=_Dumper, **options)
+    # libyaml writes emojis as escapes, which are hard to read.
+    return yaml.dump(value, Dumper=_SlowDumper, **options) if "\\U" in text else text
+
+
+class _ReadableText:
+    """The rules of both dumpers: text of several lines stays readable, and there are no aliases."""
+
+    def ignore_aliases(self, _data: Any) -> bool:
+        return True
+
+
+class _SlowDumper(_ReadableText, yaml.SafeDumper):
+    """The dumper of PyYAML itself."""
+
+
+class _Dumper(_ReadableText, getattr(yaml, "CSafeDumper", yaml.SafeDumper)):  # type: ignore[misc]
+    """The dumper of libyaml, which takes an eighth of the time."""
+
+
+def _text(dumper: Any, text: str) -> yaml.ScalarNode:
+    node: yaml.ScalarNode = dumper.represent_scalar("tag:yaml.org,2002:str", text, style="|" if "\n" in text else None)
+    return node
+
+
+for _each in (_SlowDumper, _Dumper):
+    _each.add_representer(str, _text)
+
+
+def _tidy(part: str) -> str:
+    """The text of a document as a file of its own."""
+    start = _START.match(part)
+    return (part[start.end() :] if start else part).strip("\n") + "\n"
+
+
+def _is_listed(loaded: Loaded, part: str) -> bool:
+    """Whether an object is an item of a ``kind: List``, so that its document contains more."""
+    return "List" in part and _value_of(part) != loaded.value
+
+
+def _value_of(text: str) -> object:
+    trees = parse(text).trees
+    return trees[0].value if len(trees) == 1 else None
+
+
+def _with_line(text: str, name: str, value: str) -> str | None:
+    """The text with another field in ``metadata``; None if its position is not clear."""
+    trees = parse(text).trees
+    if len(trees) != 1:
+        return None
+    marks, lines = trees[0].marks, text.split("\n")
+    if marks.has(("metadata", name)):
+        line, column = marks.locate(("metadata", name))
+        before, rest = lines[line - 1][: column - 1], _FIELD.sub("", lines[line - 1][column - 1 :], count=1)
+        if before.strip() or rest.strip():
+            lines[line - 1] = before + rest
+        else:
+            del lines[line - 1]
+    if value:
+        # Line by line, or within braces.
+        line, column = trees[0].marks.locate(("metadata", "name"))
+        before, rest = lines[line - 1][: column - 1], lines[line - 1][column - 1 :]
+        if not before.strip():
+            lines.insert(line - 1, f"{before}{name}: {value}")
+        else:
+            quote = '"' if rest.startswith('"') else ""
+            lines[line - 1] = f"{before}{quote}{name}{quote}: {quote}{value}{quote}, {rest}"
+    return "\n".join(lines)
+
+
+# Conversion of resources to plain data, for objects that were not read from text.
+
+
+def as_object(document: Document) -> dict[str, Any]:
+    """A document as data for JSON, without fields that have their default value."""
+    metadata: dict[str, Any] = {"name": document.name}
+    if document.namespace:
+        metadata["namespace"] = document.namespace
+    for name in ("labels", "annotations"):
+        if said := plain(getattr(document, name)):
+            metadata[name] = said
+    found = {"apiVersion": document.api_version, "kind": document.kind, "metadata": metadata}
+    if isinstance(document.resource, UntypedResource):
+        return found | cast("dict[str, Any]", plain(document.resource.content))
+    body = plain(document.resource)
+    return found | ({"spec": body} if kind_of(document.resource).in_spec else body)
+
+
+def stamp_of(document: Document) -> str:
+    """The stamp of a document without a text, as its output has after ``meshd get -o yaml``."""
+    return _stamp_of(_essence_of(document.key, as_object(document)))
+
+
+def plain(value: Any) -> Any:
+    """A resource as data for JSON, without fields that have their default value."""
+    if isinstance(value, Map):
+        return {str(name): plain(each) for name, each in value.items()}
+    if isinstance(value, tuple):
+        return [plain(each) for each in value]
+    if not attrs.has(type(value)):
+        return value
+    said: dict[str, Any] = {}
+    for name, shown, default, is_duration in _fields(cast("Hashable", type(value))):
+        each = getattr(value, name)
+        if each != default:
+            said[shown] = format_duration(each) if is_duration and isinstance(each, float) else plain(each)
+    return said
+
+
+@cache
+def _fields(kind: Any) -> tuple[tuple[str, str, Any, bool], ...]:
+    """Name, name in JSON, default value, and whether it is a duration; without derived fields."""
+    return tuple(
+        (field.name, field.name.removesuffix("_"), field.default, "Duration" in str(field.type))
+        for field in attrs.fields(kind)
+        if not field.metadata.get("derived")
+    )
+
+
+# Removal of secret values from objects that operators see.
+
+HIDDEN: Final = "(hidden)"
+CHANGED: Final = "(hidden, changed)"
+FIELDS: Final = ("data", "stringData")
+LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
+"""The annotation in which kubectl stores the whole object."""
+
+
+def without_secrets(value: Mapping[str, Any], before: Mapping[str, Any] | None = None) -> Mapping[str, Any]:
+    """The object without its secret values.
+
+    Args:
+        value: Its plain data.
+        before: Its previous data, to show whether a secret value changed.
+    """
+    if value.get("kind") != "Secret":
+        return value
+    shown = dict(value)
+    for name in FIELDS:
+        held = value.get(name)
+        if isinstance(held, dict):
+            was = (before or {}).get(name)
+            old = was if isinstance(was, dict) else held
+            shown[name] = {key: HIDDEN if old.get(key, each) == each else CHANGED for key, each in held.items()}
+        elif held is not None:
+            shown[name] = HIDDEN
+    metadata = value.get("metadata")
+    annotations = metadata.get("annotations") if isinstance(metadata, dict) else None
+    if isinstance(metadata, dict) and isinstance(annotations, dict) and LAST_APPLIED in annotations:
+        left = {key: each for key, each in annotations.items() if key != LAST_APPLIED}
+        shown["metadata"] = {**metadata, "annotations": left}
+    return shown
+
+
+def is_hidden(value: Mapping[str, Any]) -> bool:
+    """Whether this is the output of ``without_secrets``, and not a real Secret."""
+    return value.get("kind") == "Secret" and any(each in (HIDDEN, CHANGED) for each in _values(value))
+
+
+def is_same_secret(shown: WrittenResource, real: WrittenResource) -> bool:
+    """Whether the output of ``meshd get`` for a Secret is unchanged, so that applying it has no effect."""
+    return is_hidden(shown.value) and without_secrets(real.essence) == shown.essence
+
+
+def _values(value: Mapping[str, Any]) -> Iterator[object]:
+    for name in FIELDS:
+        held = value.get(name)
+        yield from held.values() if isinstance(held, dict) else (held,)

@@ -1,0 +1,132 @@
+"""The version of a configuration (a digest of all documents), and the difference between two sets of documents. Pure.
+
+The version is computed from the meaning of the documents, not from their text: comments, file names, the order of
+fields and explicit default values do not change it.
+
+Most events change little or nothing: a file is saved without changes, a comment changes, a proxy registers again.
+Unchanged parts of the mesh are not built again. An unchanged document stays the same object, so that caches can find
+their results by the identity of the object.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Iterable, Mapping
+from enum import IntEnum
+from typing import Final
+
+import attrs
+
+from meshd.config.documents.text import plain
+from meshd.config.kinds.fields import Map
+from meshd.config.kinds.registry import CORE, DISCOVERY, GATEWAY_API
+from meshd.config.model.cache import IncrementalCache, replace_objects
+from meshd.config.model.gateway_api.annotations import OWN_PROXIES
+from meshd.config.model.gateway_api.status.conditions import decided_own_proxies
+from meshd.config.yaml.document import Document, Origin
+from meshd.protocol.snapshot.diff import Replaced, replaced
+
+# The version of a configuration: equal documents have the same version, whatever their position.
+
+SHORT: Final = 12
+"""The number of digits of a version. With thousands of objects, the chance of two equal versions is one in a hundred
+million."""
+MARK: Final = 16
+"""The number of digits for one object."""
+CLUSTER: Final = "kubernetes://"
+MOVING: Final = frozenset({(DISCOVERY, "EndpointSlice"), (CORE, "Endpoints"), (CORE, "Pod")})
+"""Fields that the controllers of a cluster update all the time: they describe the state, not the configuration."""
+
+
+def marks_of(documents: Iterable[Document], kept: IncrementalCache) -> dict[str, str]:
+    """All configured objects, each with a digest of its content.
+
+    Args:
+        documents: The documents in force, without the registrations of proxies.
+        kept: The results for the previous documents.
+    """
+    kept.turn()
+    return {
+        identify(document): kept.call(_mark, document)
+        for document in documents
+        if not (document.origin.file.startswith(CLUSTER) and (document.key.group, document.kind) in MOVING)
+    }
+
+
+def version_of(marks: Mapping[str, str]) -> str:
+    """The version of a configuration, from the digests of its objects."""
+    lines = "\n".join(f"{name} {mark}" for name, mark in sorted(marks.items()))
+    return hashlib.sha256(lines.encode()).hexdigest()[:SHORT]
+
+
+def identify(document: Document) -> str:
+    """The unique name of an object: ``networking.istio.io/VirtualService/default/reviews``."""
+    key = document.key
+    return f"{key.group}/{key.kind}/{key.namespace}/{key.name}"
+
+
+def _mark(document: Document) -> str:
+    # Default values are omitted, so that a new field in a later release does not change the version.
+    said = (plain(document.resource), plain(document.labels), plain(document.annotations), document.stands_in)
+    return hashlib.sha256(json.dumps(said, sort_keys=True, default=str).encode()).hexdigest()[:MARK]
+
+
+# The difference between a new set of documents and the previous one.
+
+
+class Change(IntEnum):
+    """The size of a difference; each value includes the ones before it."""
+
+    NOTHING = 0
+    PLACES = 1
+    """The same documents have other lines or files, or another status. Findings about them may change, but their effect
+    does not."""
+    CONTENT = 2
+
+
+def compare(before: tuple[Document, ...], after: tuple[Document, ...]) -> tuple[tuple[Document, ...], Change]:
+    """The new documents, with the old objects for unchanged documents, and the size of the difference.
+
+    Args:
+        before: The documents in force until now, each object once.
+        after: The documents from now on, each object once; a different order does not count.
+    """
+    pairs = replaced(before, after)
+    olds, news = (before, after) if pairs is None else ([old for old, _ in pairs], [new for _, new in pairs])
+    held = set(map(id, olds))
+    fresh = [document for document in news if id(document) not in held]
+    if not fresh:
+        return (before, Change.NOTHING) if len(before) == len(after) else (after, Change.CONTENT)
+    stay = set(map(id, news))
+    gone = {document.key: document for document in olds if id(document) not in stay}
+    change = Change.NOTHING if len(before) == len(after) else Change.CONTENT
+    same: Replaced[Document] = []
+    for document in fresh:
+        old = gone.get(document.key)
+        difference = Change.CONTENT if old is None else _compare(old, document)
+        if old is not None and difference is Change.NOTHING:
+            same.append((document, old))
+        change = max(change, difference)
+    if change is Change.NOTHING:
+        return before, change
+    return (replace_objects(after, same) or after) if same else after, change
+
+
+def _compare(old: Document, new: Document) -> Change:
+    # The comparison of documents ignores marks.
+    if old == new and old.marks == new.marks:
+        return Change.NOTHING
+    return Change.PLACES if _placeless(old) == _placeless(new) else Change.CONTENT
+
+
+def _placeless(document: Document) -> Document:
+    """The document as the mesh reads it.
+
+    The status and the generation of the Gateway API's objects are only for operators, except whether a Gateway has its
+    own proxies.
+    """
+    status = document.status
+    if document.key.group == GATEWAY_API:
+        status = Map({OWN_PROXIES: decided_own_proxies(document) is True})
+    return attrs.evolve(document, origin=Origin(), status=status, generation=0)

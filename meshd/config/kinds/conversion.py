@@ -1,0 +1,559 @@
+"""Converts plain data to the classes of `meshd.config.kinds`. The conversion is strict and reports all errors at once. Pure.
+
+Each type has a function that converts the value of the document to the value of the resource. The function checks the
+most frequent case first and raises ``ValueError`` with a message for the author of the document. With ``protobuf``,
+values may be written as in the JSON of protocol buffers, for text that no schema of Kubernetes has checked: numbers
+may be quoted.
+
+Every type of field has a *shape* that reads a value in two ways. ``check`` is authoritative: it knows the position,
+collects all errors and warnings, and continues after an error. ``make`` is several times faster, but accepts only
+values without any finding and raises ``ValueError`` for all others; the converter then calls ``check``. For every
+value that ``make`` accepts, ``check`` returns the same result and no finding.
+
+A class that is converted here may have attributes that are text, ``int``, ``float``, ``bool``, the annotated types of
+``meshd.config.kinds.fields``, an enumeration, another such class, ``tuple[X, ...]``, ``Map[str, X]``, ``Any`` for
+unchanged plain data, and ``X | None`` of these.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import difflib
+import re
+import types
+from collections.abc import Callable, Collection, Iterable
+from enum import StrEnum
+from typing import Annotated, Any, Final, Protocol, TypeAlias, TypeVar, Union, get_args, get_origin
+
+import attrs
+
+from meshd.config.kinds.fields import Duration, Encoded, IntOrString, Map, Range, freeze
+from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, Level, Problem, error, info, warning
+from meshd.config.yaml.document import Path
+from meshd.durations import parse_duration
+
+# Conversion of values that contain no others: text, numbers, durations, enumerations. Strict.
+
+Parse: TypeAlias = Callable[[object], Any]
+
+_WIDEST = Range(-(2**63), 2**63 - 1)
+
+_LONGEST_NUMBER = 20
+"""The number of digits of the largest number in protocol buffers."""
+
+
+def suggestion(word: str, known: Iterable[str]) -> str:
+    """``; did you mean "weight"?``, or the list of choices if it is short, or ""."""
+    choices = sorted(known)
+    lower = {choice.lower(): choice for choice in choices}
+    flat = word.replace("_", "").replace("-", "").lower()
+    close = [lower[flat]] if flat in lower else difflib.get_close_matches(word[:_LONGEST_WORD], choices, n=1)
+    if close:
+        return f'; did you mean "{close[0]}"?'
+    if 0 < len(choices) <= 6:
+        return f"; known here: {', '.join(choices)}"
+    return ""
+
+
+_LONGEST_WORD = 64
+"""The number of characters that are compared for a suggestion. This limits the time of the comparison."""
+
+
+def describe(value: object) -> str:
+    """A value as part of a sentence: ``the number 5``, ``a list``. Long text is shortened."""
+    match value:
+        case None:
+            return "nothing"
+        case bool():
+            return f"the boolean {str(value).lower()}"
+        case int() | float():
+            return f"the number {value}"
+        case str():
+            return f'the text "{value if len(value) <= 40 else value[:37] + "..."}"'
+        case list():
+            return "a list"
+        case dict():
+            return "a mapping"
+        case _:  # pragma: no cover  YAML gives nothing else
+            return type(value).__name__
+
+
+def leaf(cls: Any, *, protobuf: bool = False) -> tuple[Parse, str]:
+    """The function that reads a field of this type, and a description of the expected value.
+
+    Raises:
+        TypeError: The type is not one of these.
+    """
+    if cls is str:
+        return text, "text"
+    if cls is bool:
+        return boolean, "true or false"
+    if cls is float:
+        return (_protobuf_number if protobuf else number), "a number"
+    if cls is Duration:
+        return duration, "a duration such as 2s"
+    if cls == IntOrString:
+        return int_or_string, "a number or a name"
+    if cls is int:
+        return _integer(_WIDEST, protobuf=protobuf), "a whole number"
+    if isinstance(cls, type) and issubclass(cls, StrEnum):
+        return _enumeration(cls), f"one of {', '.join(cls)}"
+    if get_origin(cls) is Annotated:
+        _, note = get_args(cls)
+        if isinstance(note, Range):
+            return _integer(note, protobuf=protobuf), "a whole number"
+        if isinstance(note, Encoded):
+            return encoded, "text"
+    raise TypeError(f"no field can be of the type {cls}")
+
+
+def text(value: object) -> str:
+    """Text. Numbers and booleans are errors."""
+    if type(value) is str:
+        return value
+    remedy = ""
+    if isinstance(value, bool):
+        remedy = " (so are yes, no, on, off, y and n); put it in quotes"
+    elif isinstance(value, int | float):
+        remedy = "; put it in quotes"
+    raise ValueError(f"expected text, found {describe(value)}{remedy}")
+
+
+def boolean(value: object) -> bool:
+    """True or false. The text ``"false"`` is an error."""
+    if type(value) is bool:
+        return value
+    remedy = "; remove the quotes" if value in ("true", "false") else ""
+    raise ValueError(f"expected true or false, found {describe(value)}{remedy}")
+
+
+def number(value: object) -> float:
+    """A number."""
+    if type(value) is float or type(value) is int:
+        try:
+            return float(value)
+        except OverflowError:
+            raise ValueError("this number is too large") from None
+    raise ValueError(f"expected a number, found {describe(value)}")
+
+
+def _protobuf_number(value: object) -> float:
+    if isinstance(value, str) and len(value) <= 2 * _LONGEST_NUMBER:
+        try:
+            return float(value)
+        except ValueError:
+            pass
+    return number(value)
+
+
+def duration(value: object) -> Duration:
+    """Seconds."""
+    if type(value) is str:
+        return Duration(parse_duration(value))
+    remedy = f"; write {value}s for seconds" if isinstance(value, int) and not isinstance(value, bool) else ""
+    raise ValueError(f"expected a duration such as 2s or 100ms, found {describe(value)}{remedy}")
+
+
+def int_or_string(value: object) -> int | str:
+    """The number or the name of a port."""
+    if type(value) is str or (type(value) is int and _WIDEST.least <= value <= _WIDEST.greatest):
+        return value
+    raise ValueError(f"expected a number or a name, found {describe(value)}")
+
+
+def encoded(value: object) -> str:
+    """Text in base64, returned in one line.
+
+    The document may have line breaks, as in Kubernetes, because the tool ``base64`` adds them.
+    """
+    found = text(value)
+    if "\n" in found or "\r" in found:
+        found = found.replace("\r", "").replace("\n", "")
+    try:
+        base64.b64decode(found, validate=True)
+    except (binascii.Error, ValueError):
+        remedy = "encode the value, or use a field for plain text if there is one"
+        if re.fullmatch(r"[A-Za-z0-9+/]+(?: [A-Za-z0-9+/]+)*={0,2} ?", found):
+            remedy = 'it has spaces, because YAML replaces line breaks with spaces: write "|" before the text, or write it in one line'
+        raise ValueError(f"expected base64; {remedy}") from None
+    return found
+
+
+def _integer(allowed: Range, *, protobuf: bool) -> Parse:
+    least, greatest = allowed.least, allowed.greatest
+
+    def parse(value: object) -> int:
+        if type(value) is int and least <= value <= greatest:
+            return value
+        return _unusual_integer(value, allowed, protobuf=protobuf)
+
+    return parse
+
+
+def _unusual_integer(value: object, allowed: Range, *, protobuf: bool) -> int:
+    quoted = isinstance(value, str) and len(value) <= _LONGEST_NUMBER and value.removeprefix("-").isdecimal()
+    if quoted and protobuf:
+        value = int(str(value))
+    if isinstance(value, float) and value.is_integer():  # In JSON, and for kubectl, 1.0 is the same as 1.
+        value = int(value)
+    if not isinstance(value, int) or isinstance(value, bool):
+        remedy = "; remove the quotes" if quoted else ""
+        raise ValueError(f"expected a whole number, found {describe(value)}{remedy}")  # noqa: TRY004
+    if value > allowed.greatest:
+        raise ValueError(f"this number is too large: the maximum is {allowed.greatest}")
+    if value < allowed.least:
+        raise ValueError(f"this number is too small: the minimum is {allowed.least}")
+    return value
+
+
+def _enumeration(cls: type[StrEnum]) -> Parse:
+    members: dict[object, StrEnum] = {member.value: member for member in cls}
+
+    def parse(value: object) -> StrEnum:
+        if type(value) is str and value in members:
+            return members[value]
+        hint = suggestion(value, members) if isinstance(value, str) else ""  # type: ignore[arg-type]
+        if "did you mean" not in hint:
+            hint = f"; it must be one of {', '.join(cls)}"
+        raise ValueError(f"unknown value: {describe(value)}{hint}")
+
+    return parse
+
+
+# Conversion of plain values to the classes of ``meshd.config.kinds``: strict, and with all mistakes at once.
+
+__all__ = ["Converter", "describe", "suggestion"]
+
+T = TypeVar("T")
+
+UNKNOWN_FIELD: Final = "unknown field"
+"""The message for an unknown field, without the suggestion."""
+
+_DROP = object()
+"""The result of ``check`` for a value that cannot be used."""
+
+
+class Converter:
+    """Converts plain values to resources. Create one converter and reuse it: it prepares each class only once.
+
+    Args:
+        protobuf: Read the values as the JSON of protocol buffers, for text that no
+            schema of Kubernetes has checked before: original field names (``trust_domain``) and
+            quoted numbers are accepted too.
+    """
+
+    def __init__(self, *, protobuf: bool = False) -> None:
+        self._protobuf = protobuf
+        # The only mutable state: the shapes of the types that were converted so far.
+        self._shapes: dict[Any, _Shape] = {}
+
+    def structure(self, value: object, cls: type[T], path: Path = ()) -> tuple[T | None, tuple[Problem, ...]]:
+        """Convert plain values to a ``cls``.
+
+        Args:
+            value: The value that the document has at ``path``; None counts as ``{}``.
+            cls: A class of ``meshd.config.kinds``.
+            path: The position of the value in the document.
+
+        Returns:
+            The object, or None if there is any error; and all problems.
+        """
+        shape = self._shapes.get(cls) or self._shape(cls)
+        value = {} if value is None else value
+        try:
+            return shape.make(value), ()
+        except ValueError:
+            pass
+        problems: list[Problem] = []
+        result = shape.check(value, path, problems)
+        if result is _DROP or any(problem.level is Level.ERROR for problem in problems):
+            return None, tuple(problems)
+        return result, tuple(problems)
+
+    def known_part(self, value: object, cls: type[T]) -> T | None:
+        """The object without its unknown fields; None if there is another error, or if a name may be misspelt."""
+        problems: list[Problem] = []
+        result = self._shape(cls).check({} if value is None else value, (), problems)
+        errors = [problem for problem in problems if problem.level is Level.ERROR]
+        alien = all(each.message.startswith(UNKNOWN_FIELD) and "did you mean" not in each.message for each in errors)
+        return result if alien and result is not _DROP else None
+
+    def _shape(self, cls: Any) -> _Shape:
+        cls = _without_none(cls)
+        known = self._shapes.get(cls)
+        if known is None:
+            known = self._shapes[cls] = self._compile(cls)
+        return known
+
+    def _compile(self, cls: Any) -> _Shape:
+        origin = get_origin(cls)
+        if cls is Any:
+            return _Plain()
+        if origin is tuple:
+            return _List(self._shape(get_args(cls)[0]))
+        if origin is Map:
+            return _Map(self._shape(get_args(cls)[1]))
+        if attrs.has(cls):
+            return self._compile_class(cls)
+        return _Leaf(*leaf(cls, protobuf=self._protobuf))
+
+    def _compile_class(self, cls: type) -> _Class:
+        attrs.resolve_types(cls)
+        nulls: frozenset[str] = getattr(cls, "NULL_ITEMS", frozenset())
+        fields: dict[str, _Field] = {}
+        for each in attrs.fields(cls):
+            if not each.init or each.metadata.get("derived"):
+                continue
+            shape = self._shape(each.type)
+            name = _json_name(each.name)
+            if name in nulls and isinstance(shape, _List):
+                shape = attrs.evolve(shape, nulls=True)
+            fields[name] = _Field(each.name, shape, each.default)
+        return _Class.of(cls, fields, protobuf=self._protobuf)
+
+
+class _Shape(Protocol):
+    """The reader of one type of field."""
+
+    def make(self, value: object) -> Any:
+        """Convert the value.
+
+        Raises:
+            ValueError: There is a finding about the value; ``check`` reports it.
+        """
+
+    def check(self, value: object, path: Path, problems: list[Problem]) -> Any:
+        """The converted value, or ``_DROP``; all findings are added to ``problems``."""
+
+
+class _Leaf:
+    """A value that contains no other values."""
+
+    def __init__(self, make: Parse, wanted: str) -> None:
+        self.make = make
+        self._wanted = wanted
+
+    def check(self, value: object, path: Path, problems: list[Problem]) -> Any:
+        if isinstance(value, dict | list):
+            problems.append(error(path, f"expected {self._wanted}, found {describe(value)}"))
+            return _DROP
+        try:
+            return self.make(value)
+        except ValueError as wrong:
+            problems.append(error(path, str(wrong)))
+            return _DROP
+
+
+class _Plain:
+    """Plain data, unchanged."""
+
+    def make(self, value: object) -> Any:
+        return freeze(value)
+
+    def check(self, value: object, _path: Path, _problems: list[Problem]) -> Any:
+        return freeze(value)
+
+
+@attrs.frozen
+class _List:
+    """A list. With ``nulls``, an item that is null counts as an empty one."""
+
+    item: _Shape
+    nulls: bool = False
+
+    def make(self, value: object) -> tuple[Any, ...]:
+        if type(value) is not list:
+            raise ValueError
+        make = self.item.make
+        return tuple([make(each) for each in value])
+
+    def check(self, value: object, path: Path, problems: list[Problem]) -> Any:
+        if not isinstance(value, list):
+            remedy = '; write it as an item: "- ..."' if not isinstance(value, dict) else ""
+            problems.append(error(path, f"expected a list, found {describe(value)}{remedy}"))
+            return _DROP
+        found = []
+        for index, each in enumerate(value):
+            here = (*path, index)
+            if each is None and self.nulls:
+                problems.append(info(here, "an empty item matches everything"))
+            found.append(self.item.check({} if each is None and self.nulls else each, here, problems))
+        return _DROP if any(each is _DROP for each in found) else tuple(found)
+
+
+@attrs.frozen
+class _Map:
+    item: _Shape
+
+    def make(self, value: object) -> Map[str, Any]:
+        if type(value) is not dict:
+            raise ValueError
+        make = self.item.make
+        return Map({key: make(each) for key, each in value.items()})
+
+    def check(self, value: object, path: Path, problems: list[Problem]) -> Any:
+        if not isinstance(value, dict):
+            problems.append(error(path, _no_mapping(value)))
+            return _DROP
+        return Map({key: self.item.check(each, (*path, key), problems) for key, each in value.items()})
+
+
+@attrs.frozen
+class _Field:
+    """One attribute: its name in Python, and its shape."""
+
+    attribute: str
+    shape: _Shape
+    default: Any
+
+    @property
+    def required(self) -> bool:
+        """Whether a document must set it."""
+        return self.default is attrs.NOTHING
+
+
+@attrs.frozen
+class _Class:
+    """The fields of a class by their names in JSON."""
+
+    resource: type[Any]
+    fields: dict[str, _Field]
+    remarked: dict[str, Problem]
+    """Findings about fields that are set; the path is added later."""
+    silent: frozenset[str]
+    old_names: Map[str, str]
+    protobuf: bool
+    quick: dict[str, tuple[str, Parse]]
+    """Fields that cause no finding."""
+    required: tuple[str, ...]
+    """Attributes of the class."""
+
+    @classmethod
+    def of(cls, resource: type, fields: dict[str, _Field], *, protobuf: bool) -> _Class:
+        remarked = {
+            **_irrelevant(getattr(resource, "IRRELEVANT", ())),
+            **dict.fromkeys(getattr(resource, "UNSUPPORTED", ()), _NOT_SUPPORTED),
+            **{name: _partly(what) for name, what in getattr(resource, "PARTLY", Map()).items()},
+            **dict.fromkeys(getattr(resource, "REFUSED", ()), _REFUSED),
+        }
+        return cls(
+            resource,
+            fields,
+            remarked,
+            frozenset(getattr(resource, "BOOKKEEPING", ())),
+            getattr(resource, "OLD_NAMES", Map()),
+            protobuf,
+            {name: (each.attribute, each.shape.make) for name, each in fields.items() if name not in remarked},
+            tuple(each.attribute for each in fields.values() if each.required),
+        )
+
+    def make(self, value: object) -> Any:
+        if type(value) is not dict:
+            raise ValueError
+        quick = self.quick
+        found: dict[str, Any] = {}
+        for key, each in value.items():
+            known = quick.get(key)
+            if known is None:
+                if key in self.silent:
+                    continue
+                raise ValueError
+            if each is not None:  # As in the JSON of Kubernetes, null means that the field is absent.
+                found[known[0]] = known[1](each)
+        for attribute in self.required:
+            if attribute not in found:
+                raise ValueError
+        return self.resource(**found)
+
+    def check(self, value: object, path: Path, problems: list[Problem]) -> Any:
+        if not isinstance(value, dict):
+            problems.append(error(path, _no_mapping(value, self.fields)))
+            return _DROP
+        found: dict[str, Any] = {}
+        whole = True
+        for key, each in value.items():
+            name = self._name(key)
+            here = (*path, key)
+            field = self.fields.get(name)
+            if field is None or each is None:
+                self._judge(name, each, here, problems)
+                continue
+            said = len(problems)
+            made = found[field.attribute] = field.shape.check(each, here, problems)
+            whole = whole and made is not _DROP
+            if field.required or made != field.default:  # A default value changes nothing, so it needs no finding.
+                before: list[Problem] = []
+                self._judge(name, each, here, before)
+                problems[said:said] = before
+        for name, field in self.fields.items():
+            if field.required and field.attribute not in found:
+                problems.append(error(path, f'the field "{name}" is missing'))
+                whole = False
+        return self.resource(**found) if whole else _DROP
+
+    def _name(self, key: str) -> str:
+        """The name of a field in JSON; with protocol buffers, a document may also use the original name."""
+        if "_" not in key:
+            return key
+        if not self.protobuf:
+            return self.old_names.get(key, key)
+        flat = key.replace("_", "").lower()
+        return next((name for name in self.fields if name.lower() == flat), key)
+
+    def _judge(self, name: str, value: object, path: Path, problems: list[Problem]) -> None:
+        """Report the findings about a field that is set."""
+        remark = self.remarked.get(name)
+        if remark is not None:
+            if value is not None:
+                problems.append(attrs.evolve(remark, path=path))
+        elif name not in self.fields and name not in self.silent:
+            known = self.fields.keys() | self.remarked.keys()
+            problems.append(error(path, f"{UNKNOWN_FIELD}{suggestion(name, known)}", at_value=False))
+
+
+LONGEST_EXAMPLE: Final = 40
+"""The longest value, in characters, that a suggested fix repeats."""
+
+
+def _no_mapping(value: object, fields: Collection[str] = ()) -> str:
+    remedy = '; put a space after ":"' if isinstance(value, str) and re.match(r"[\w.-]+:\S", value) else ""
+    meant = "exact" if "exact" in fields else next(iter(fields), "") if len(fields) == 1 else ""
+    scalar = isinstance(value, str | int | float) and not isinstance(value, bool)
+    if meant and not remedy and scalar and 0 < len(str(value)) <= LONGEST_EXAMPLE:
+        # ``percentage: 50`` and ``end-user: jason`` are frequent first attempts.
+        remedy = f"; write {{{meant}: {value}}}"
+    return f"expected a mapping, found {describe(value)}{remedy}"
+
+
+_NO_MEANING = info((), "this field has no effect in a mesh")
+
+_NOT_SUPPORTED = warning((), "meshd does not support this field yet: it has no effect", code=FIELD_NOT_SUPPORTED)
+_REFUSED = error(
+    (),
+    "meshd does not support this field yet; without it, meshd would allow more than this document allows",
+    at_value=False,
+    code=FIELD_NOT_SUPPORTED,
+)
+
+
+def _irrelevant(names: Collection[str] | Map[str, str]) -> dict[str, Problem]:
+    if isinstance(names, Map):
+        return {name: info((), f"this field has no effect: {why}") for name, why in names.items()}
+    return dict.fromkeys(names, _NO_MEANING)
+
+
+def _partly(what: str) -> Problem:
+    return warning((), f"meshd supports this field only in part: {what}", code=FIELD_NOT_SUPPORTED)
+
+
+def _json_name(attribute: str) -> str:
+    return attribute.removesuffix("_")
+
+
+def _without_none(cls: Any) -> Any:
+    """``X`` of ``X | None``; ``IntOrString`` is returned unchanged."""
+    if get_origin(cls) in (Union, types.UnionType):
+        rest = tuple(each for each in get_args(cls) if each is not type(None))
+        return rest[0] if len(rest) == 1 else IntOrString
+    return cls

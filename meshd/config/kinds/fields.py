@@ -1,0 +1,298 @@
+"""Types of fields that several kinds share, such as maps, durations, string matches and selectors, and the type of resources that are kept as plain data. Pure.
+
+Rules of this package:
+
+- The names of classes and attributes are exactly those of Istio's or
+  Kubernetes' JSON. A Python keyword gets a trailing underscore (``from_``).
+- An absent field is ``None`` if its absence has a meaning, else Istio's default value.
+- ``UNSUPPORTED`` names fields that meshd knows but does not implement: a
+  document that sets one gets a warning. Some of them are attributes all the
+  same, so that the compiler can see that they were set.
+- ``PARTLY`` names fields that meshd implements in part, and describes which part. They
+  get a warning too.
+- ``REFUSED`` names known fields that restrict access and that meshd does
+  not enforce: a document that sets one is rejected, because without
+  the field more requests would be allowed than the document asks for.
+  Neither applies to a field that is set to its default value.
+- ``IRRELEVANT`` names fields that Istio does not read either, and fields that
+  concern only Istio's own programs. As a ``Map`` it also gives the reason.
+- ``OLD_NAMES`` maps old names of fields, which Istio's schemas still accept, to the current names.
+- ``NULL_ITEMS`` names lists in which an item that is null counts as ``{}``.
+- Any other field is an error with a suggestion.
+
+A host name may end with a dot, such as ``api.example.com.``. The dot means that the name is complete (RFC 1034,
+section 3.1). It is not part of the name: certificates, SNI and most requests omit it.
+
+``UntypedResource`` is the type of resources that are kept as plain data. For example, a Deployment contains the
+labels of its pods, a webhook selects the pods that get a sidecar, and an EnvoyFilter describes a patch. Analyses read
+these objects, the compiler does not. Only Ingresses have an effect, see ``config/model/routing/ingress.py``. The
+content is frozen: mappings are ``Map``, lists are tuples.
+"""
+
+from __future__ import annotations
+
+from collections.abc import ItemsView, Iterable, Iterator, KeysView, Mapping, ValuesView
+from typing import Annotated, Any, ClassVar, Final, NewType, TypeVar, overload
+
+import attrs
+
+# Types that all kinds share: names, maps, string matches, selectors, durations.
+
+K = TypeVar("K")
+V = TypeVar("V")
+T = TypeVar("T")
+
+Duration = NewType("Duration", float)
+"""Seconds. Documents write them in Go's form: ``1h30m``, ``2.5s``, ``100ms``."""
+
+
+@attrs.frozen
+class Range:
+    """The smallest and the largest whole number that a field can hold."""
+
+    least: int
+    greatest: int
+
+
+@attrs.frozen
+class Encoded:
+    """Marks text that must be base64."""
+
+
+Int32 = Annotated[int, Range(-(2**31), 2**31 - 1)]
+Natural = Annotated[int, Range(0, 2**31 - 1)]
+"""An ``int32`` that Istio's schemas forbid to be negative."""
+UInt32 = Annotated[int, Range(0, 2**32 - 1)]
+Int64 = Annotated[int, Range(-(2**63), 2**63 - 1)]
+UInt64 = Annotated[int, Range(0, 2**64 - 1)]
+Base64 = Annotated[str, Encoded()]
+"""Protobuf's ``bytes``, as JSON writes them: still encoded."""
+
+IntOrString = int | str
+"""The number or the name of a port (Kubernetes)."""
+
+TRUE: Final = frozenset({"true", "True", "TRUE", "t", "T", "1"})
+FALSE: Final = frozenset({"false", "False", "FALSE", "f", "F", "0"})
+"""The two values of boolean annotations, as Go parses them."""
+
+DEFAULT_NAMESPACE = "default"
+
+
+class Map(Mapping[K, V]):
+    """An immutable, hashable mapping that keeps its order.
+
+    Two maps with the same content are equal, whatever their order, as with ``dict``.
+    """
+
+    __slots__ = ("_hash", "_items")
+
+    def __init__(self, items: Mapping[K, V] | Iterable[tuple[K, V]] = ()) -> None:
+        self._items: dict[K, V] = dict(items._items if isinstance(items, Map) else items)
+        self._hash: int | None = None
+
+    def __getitem__(self, key: K) -> V:
+        return self._items[key]
+
+    def __iter__(self) -> Iterator[K]:
+        return iter(self._items)
+
+    def __len__(self) -> int:
+        return len(self._items)
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._items
+
+    # ``Mapping`` would do the same with ``__getitem__``, but takes ten times as long.
+
+    @overload
+    def get(self, key: K, /) -> V | None: ...
+    @overload
+    def get(self, key: K, /, default: V | T) -> V | T: ...
+    def get(self, key: K, /, default: T | None = None) -> V | T | None:
+        return self._items.get(key, default)
+
+    def keys(self) -> KeysView[K]:
+        return self._items.keys()
+
+    def values(self) -> ValuesView[V]:
+        return self._items.values()
+
+    def items(self) -> ItemsView[K, V]:
+        return self._items.items()
+
+    def __eq__(self, other: object) -> bool:
+        if isinstance(other, Map):
+            return self._items == other._items
+        if isinstance(other, Mapping):
+            return self._items == dict(other)
+        return NotImplemented
+
+    def __hash__(self) -> int:
+        if self._hash is None:
+            self._hash = hash(frozenset(self._items.items()))
+        return self._hash
+
+    def __repr__(self) -> str:
+        return f"Map({self._items!r})"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return (Map, (self._items,))
+
+
+Labels = Map[str, str]
+
+
+@attrs.frozen
+class Metadata:
+    """``metadata`` of every document: the fields that a mesh reads."""
+
+    name: str = ""
+    generateName: str = ""
+    namespace: str = ""
+    labels: Labels = Map()
+    annotations: Labels = Map()
+    creationTimestamp: str = ""
+    generation: int = 0
+
+    BOOKKEEPING: ClassVar[frozenset[str]] = frozenset(
+        {
+            "clusterName",
+            "deletionGracePeriodSeconds",
+            "deletionTimestamp",
+            "finalizers",
+            "managedFields",
+            "ownerReferences",
+            "resourceVersion",
+            "selfLink",
+            "uid",
+        }
+    )
+    """Fields that Kubernetes maintains for itself. They cause no finding."""
+
+
+@attrs.frozen
+class StringMatch:
+    """Exactly one of the three fields. Without any (``{}``) it means "the value is present".
+
+    ``regex`` is RE2 and must match the whole string.
+    """
+
+    exact: str | None = None
+    prefix: str | None = None
+    regex: str | None = None
+    segments: bool = attrs.field(default=False, metadata={"derived": True})
+    """For the ``prefix`` of a path: it matches whole segments only. Only the Gateway API can set this."""
+
+    @property
+    def presence(self) -> bool:
+        """True for ``{}`` and ``regex: "*"``, which match any value."""
+        return (self.exact is None and self.prefix is None and self.regex is None) or self.regex == "*"
+
+
+@attrs.frozen
+class PortSelector:
+    """``port: {number: N}``."""
+
+    number: UInt32 = 0
+
+
+@attrs.frozen
+class Percent:
+    """A percentage from 0.0 to 100.0."""
+
+    value: float = 0.0
+
+
+@attrs.frozen
+class WorkloadSelector:
+    """``istio.type.v1beta1``: workloads that have all of these labels."""
+
+    matchLabels: Labels = Map()
+
+
+@attrs.frozen
+class LabelsSelector:
+    """``istio.networking.v1alpha3.WorkloadSelector``: the same with another field name."""
+
+    labels: Labels = Map()
+
+
+@attrs.frozen
+class PolicyTargetReference:
+    """The object that a policy applies to, instead of a selector."""
+
+    kind: str
+    name: str
+    group: str = ""
+    namespace: str = ""
+
+
+# Host names in the form in which meshd compares them.
+
+
+def full_name(host: str) -> str:
+    """A host without the final dot. A text that is not such a name stays unchanged, so that validation can report it."""
+    return host[:-1] if host.endswith(".") and host[-2:-1] not in {"", ".", "*", "/"} else host
+
+
+def full_names(hosts: tuple[str, ...]) -> tuple[str, ...]:
+    """The same for a list of hosts. A list with both forms, which Envoy needs, becomes one host."""
+    if not any(host.endswith(".") for host in hosts):
+        return hosts
+    written = set(hosts)
+    return tuple(full_name(host) for host in hosts if full_name(host) == host or full_name(host) not in written)
+
+
+# Kinds that configure no proxy, kept as plain data for the analyses.
+
+
+@attrs.frozen
+class UntypedResource:
+    """``content`` has all fields except ``apiVersion``, ``kind``, ``metadata`` and ``status``."""
+
+    content: Map[str, Any] = Map()
+
+    def get(self, *path: str | int) -> Any:
+        """The value at a path, ``get("spec", "template", "metadata", "labels")``; None if there is none."""
+        return look_up(self.content, *path)
+
+
+def look_up(value: Any, *path: str | int) -> Any:
+    """The value at a path in frozen plain data; None if there is none."""
+    for step in path:
+        if isinstance(value, Map):
+            value = value.get(step)
+        elif isinstance(value, tuple) and isinstance(step, int) and 0 <= step < len(value):
+            value = value[step]
+        else:
+            return None
+    return value
+
+
+def freeze(value: Any) -> Any:
+    """Plain data, made immutable and hashable.
+
+    The parser has limited the depth of the document, so the recursion is limited too.
+    """
+    kind = type(value)
+    if kind is dict:
+        # A large file has some 100,000 of them, so no content is copied twice.
+        frozen = Map.__new__(Map)
+        frozen._items = {key: freeze(each) if type(each) in _PLAIN else each for key, each in value.items()}
+        frozen._hash = None
+        return frozen
+    if kind is list:
+        return tuple([freeze(each) if type(each) in _PLAIN else each for each in value])
+    return value
+
+
+_PLAIN = frozenset({dict, list})
+
+
+def thaw(value: Any) -> Any:
+    """The opposite of ``freeze``: plain data that can be written as JSON."""
+    if isinstance(value, Map):
+        return {key: thaw(each) for key, each in value.items()}
+    if isinstance(value, tuple):
+        return [thaw(each) for each in value]
+    return value

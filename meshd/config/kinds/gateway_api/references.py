@@ -1,0 +1,229 @@
+"""References between resources of the Gateway API, the kind ReferenceGrant, and other types that its kinds share. Pure.
+
+Sources: ``apis/v1/{shared_types,object_reference_types,httproute_types}.go`` and
+``apis/v1beta1/referencegrant_types.go`` of the Gateway API.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Annotated, ClassVar, Final
+
+import attrs
+
+from meshd.config.kinds.fields import Duration, Int32, Labels, Map, Natural, Range
+
+# Types that the kinds of the Gateway API share: references and header changes.
+
+GROUP = "gateway.networking.k8s.io"
+
+NO_EXTENSIONS: Final = "meshd supports no filters of other vendors, so it answers requests that need one with 500"
+"""The warning for the ``extensionRef`` of a route."""
+
+Weight = Annotated[int, Range(0, 1_000_000)]
+
+
+class DefaultScope(StrEnum):
+    """Whether a route that names no Gateway belongs to all Gateways."""
+
+    ALL = "All"
+    NONE = "None"
+
+
+@attrs.frozen
+class ParentReference:
+    """The parent of a route: the listeners of a Gateway, or, for requests within the mesh, a Service.
+
+    The ``kind`` ServiceEntry of ``networking.istio.io`` is an extension by Istio.
+    """
+
+    name: str
+    group: str = GROUP
+    kind: str = "Gateway"
+    namespace: str | None = None
+    sectionName: str | None = None
+    port: Int32 | None = None
+
+
+@attrs.frozen
+class BackendObjectReference:
+    """The destination of requests: a Service or a host.
+
+    The host (kind Hostname of ``networking.istio.io``) is an extension by Istio.
+    """
+
+    name: str
+    group: str = ""
+    kind: str = "Service"
+    namespace: str | None = None
+    port: Int32 | None = None
+
+
+@attrs.frozen
+class BackendRef:
+    """One destination of a connection; with a weight of 0 it gets no connections."""
+
+    name: str
+    group: str = ""
+    kind: str = "Service"
+    namespace: str | None = None
+    port: Int32 | None = None
+    weight: Weight = 1
+
+
+@attrs.frozen
+class SecretObjectReference:
+    """A reference to a Secret. A Secret in another namespace needs a ReferenceGrant there."""
+
+    name: str
+    group: str = ""
+    kind: str = "Secret"
+    namespace: str | None = None
+
+
+@attrs.frozen
+class ObjectReference:
+    """A reference to an object. An object in another namespace needs a ReferenceGrant there."""
+
+    group: str
+    kind: str
+    name: str
+    namespace: str | None = None
+
+
+@attrs.frozen
+class LocalObjectReference:
+    """A reference to an object of the same namespace."""
+
+    group: str
+    kind: str
+    name: str
+
+
+@attrs.frozen
+class HTTPHeader:
+    """A header and its value."""
+
+    name: str
+    value: str
+
+
+@attrs.frozen
+class HTTPHeaderFilter:
+    """Changes of headers: set, add, remove."""
+
+    set: tuple[HTTPHeader, ...] = ()
+    add: tuple[HTTPHeader, ...] = ()
+    remove: tuple[str, ...] = ()
+
+
+@attrs.frozen
+class Fraction:
+    """The fraction ``numerator`` / ``denominator``."""
+
+    numerator: Natural
+    denominator: Int32 = 100
+
+
+@attrs.frozen
+class HTTPRequestMirrorFilter:
+    """A mirror: copies a share of the requests; without a share, all requests."""
+
+    backendRef: BackendObjectReference
+    percent: Natural | None = None
+    fraction: Fraction | None = None
+
+
+class SessionPersistenceType(StrEnum):
+    """Whether a cookie or a header identifies the session."""
+
+    COOKIE = "Cookie"
+    HEADER = "Header"
+
+
+class CookieLifetimeType(StrEnum):
+    """Whether a client deletes the cookie when its own session ends."""
+
+    SESSION = "Session"
+    PERMANENT = "Permanent"
+
+
+@attrs.frozen
+class CookieConfig:
+    """The cookie of a session. If it has no name, meshd generates one for each rule."""
+
+    name: str | None = None
+    path: str = "/"
+    lifetimeType: CookieLifetimeType = CookieLifetimeType.SESSION
+
+
+@attrs.frozen
+class HeaderConfig:
+    """The header that identifies a session: the first response sets it, and the client repeats it."""
+
+    name: str
+
+
+@attrs.frozen
+class SessionPersistence:
+    """Session persistence: all requests of one session go to the same endpoint.
+
+    ``sessionName`` and ``cookieConfig`` are the fields of the Gateway API up to 1.6; ``cookie`` and ``header`` are
+    the fields of later versions.
+    """
+
+    sessionName: str | None = None
+    absoluteTimeout: Duration | None = None
+    idleTimeout: Duration | None = None
+    type: SessionPersistenceType = SessionPersistenceType.COOKIE
+    cookieConfig: CookieConfig | None = None
+    cookie: CookieConfig | None = None
+    header: HeaderConfig | None = None
+
+    IRRELEVANT: ClassVar[Map[str, str]] = Map({"idleTimeout": "the Gateway API has removed it"})
+
+
+@attrs.frozen
+class LabelSelectorRequirement:
+    """One condition on labels: In, NotIn, Exists or DoesNotExist."""
+
+    key: str
+    operator: str
+    values: tuple[str, ...] = ()
+
+
+@attrs.frozen
+class LabelSelector:
+    """Labels that an object must have; all conditions must hold."""
+
+    matchLabels: Labels = Map()
+    matchExpressions: tuple[LabelSelectorRequirement, ...] = ()
+
+
+# ``gateway.networking.k8s.io`` ReferenceGrant: permission to refer to objects of this namespace.
+
+
+@attrs.frozen
+class ReferenceGrantFrom:
+    """The kind and namespace of the objects that may refer."""
+
+    group: str
+    kind: str
+    namespace: str
+
+
+@attrs.frozen
+class ReferenceGrantTo:
+    """The target of the references: one object, or all objects of the kind."""
+
+    group: str
+    kind: str
+    name: str | None = None
+
+
+@attrs.frozen
+class ReferenceGrant:
+    """All objects of ``from`` may refer to all objects of ``to``."""
+
+    from_: tuple[ReferenceGrantFrom, ...]
+    to: tuple[ReferenceGrantTo, ...]

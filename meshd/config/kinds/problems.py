@@ -1,0 +1,109 @@
+"""Problems: errors, warnings and infos about single fields of a document. Pure.
+
+A problem does not contain the name of the file. ``meshd.config.model.findings`` adds it.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+import attrs
+
+from meshd.config.kinds.registry import Kind
+from meshd.config.yaml.document import Path, format_path
+from meshd.text import printable
+
+
+class Level(StrEnum):
+    """The severity. Only an Error prevents the use of a document."""
+
+    ERROR = "Error"
+    WARNING = "Warning"
+    INFO = "Info"
+
+
+@attrs.frozen
+class Problem:
+    """One finding about one field.
+
+    ``at_value``: report the position of the value instead of the key.
+    """
+
+    code: str
+    level: Level
+    path: Path
+    message: str
+    at_value: bool = False
+
+    @property
+    def text(self) -> str:
+        """``spec.http[0].timeout: what is wrong``."""
+        where = format_path(self.path)
+        return printable(f"{where}: {self.message}" if where else self.message)
+
+
+SCHEMA_ERROR = "IST0106"
+SCHEMA_WARNING = "IST0133"
+SYNTAX_ERROR = "MD0001"
+FIELD_NOT_SUPPORTED = "MD0002"
+KIND_NOT_SUPPORTED = "MD0003"
+KIND_OF_NO_CONCERN = "MD0004"
+FIELD_WITHOUT_EFFECT = "MD0005"
+NO_OBJECT = "MD0067"
+LARGE_TABLE = "MD0069"
+
+
+def error(path: Path, message: str, *, at_value: bool = True, code: str = SCHEMA_ERROR) -> Problem:
+    """A field that cannot be used."""
+    return Problem(code, Level.ERROR, path, message, at_value)
+
+
+def warning(path: Path, message: str, *, at_value: bool = False, code: str = SCHEMA_WARNING) -> Problem:
+    """A field that is usable but may not do what its author expects."""
+    return Problem(code, Level.WARNING, path, message, at_value)
+
+
+def info(path: Path, message: str, *, code: str = FIELD_WITHOUT_EFFECT) -> Problem:
+    """A finding for information only."""
+    return Problem(code, Level.INFO, path, message)
+
+
+MOST_ERRORS = 100
+"""The maximum number of errors that are reported for one document."""
+
+
+def discreet(kind: Kind, problems: list[Problem]) -> list[Problem]:
+    """The findings of a Secret without the secret values."""
+    if kind.name != "Secret":
+        return problems
+    return [
+        attrs.evolve(problem, message="expected text; put it in quotes")
+        if len(problem.path) > 1 and problem.path[0] in ("data", "stringData") and "found" in problem.message
+        else problem
+        for problem in problems
+    ]
+
+
+def condensed(problems: list[Problem]) -> list[Problem]:
+    """The findings, with equal warnings for the items of a list reported once, and a limited number of errors."""
+    alike: dict[object, int] = {}
+    kept: list[Problem] = []
+    errors = 0
+    for problem in problems:
+        if problem.level is Level.ERROR:
+            errors += 1
+            if errors <= MOST_ERRORS:
+                kept.append(problem)
+            continue
+        shape = (problem.code, tuple(0 if isinstance(step, int) else step for step in problem.path), problem.message)
+        alike[shape] = alike.get(shape, 0) + 1
+        if alike[shape] == 1:
+            kept.append(problem)
+    if errors > MOST_ERRORS:
+        kept.append(error((), f"there are {errors - MOST_ERRORS} more mistakes", at_value=False))
+    return kept
+
+
+def any_error(problems: list[Problem]) -> bool:
+    """Whether there is an error, so that the document cannot be used."""
+    return any(problem.level is Level.ERROR for problem in problems)

@@ -1,0 +1,122 @@
+"""Converts simple conditions on requests into rules of an AuthorizationPolicy. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from meshd.config.migration.expressions import Comparison, Condition
+from meshd.config.migration.results import NotConvertible
+
+SECURITY: Final = "security.istio.io/v1"
+
+SOURCE: Final = {
+    "source.account": "serviceAccounts",
+    "source.principal": "principals",
+    "source.user": "principals",
+    "source.namespace": "namespaces",
+    "source.ip": "ipBlocks",
+    "origin.ip": "remoteIpBlocks",
+    "request.auth.principal": "requestPrincipals",
+}
+OPERATION: Final = {
+    "request.method": "methods",
+    "request.url_path": "paths",
+    "request.host": "hosts",
+    "destination.port": "ports",
+}
+WHEN: Final = {
+    "request.path": "request.headers[:path]",
+    "request.scheme": "request.headers[:scheme]",
+    "request.useragent": "request.headers[user-agent]",
+    "request.referer": "request.headers[referer]",
+    "request.api_key": "request.headers[x-api-key]",
+    "request.auth.audiences": "request.auth.audiences",
+    "request.auth.presenter": "request.auth.presenter",
+    "connection.requested_server_name": "connection.sni",
+}
+ADDRESSES: Final = frozenset({"source.ip", "origin.ip"})
+OF_CONNECTIONS: Final = frozenset(
+    {"source.account", "source.principal", "source.user", "source.namespace", "source.ip", "origin.ip"}
+)
+"""Attributes that are known without HTTP."""
+
+
+def rule_of(facts: Iterable[Condition]) -> dict[str, Any]:
+    """A rule that matches if all facts are true.
+
+    Raises:
+        Cannot: An AuthorizationPolicy does not support one of them.
+    """
+    source: dict[str, list[str]] = {}
+    operation: dict[str, list[str]] = {}
+    when: list[dict[str, Any]] = []
+    for fact in facts:
+        name = fact.attribute
+        if name == "connection.mtls":
+            _add(source, "principals", ["*"], holds=fact.holds == (fact.values in {("true",), ()}))
+        elif name in SOURCE:
+            _add(source, SOURCE[name], _values(fact), holds=fact.holds)
+        elif name in OPERATION:
+            _add(operation, OPERATION[name], _values(fact), holds=fact.holds)
+        else:
+            when.append({"key": _key(name), "values" if fact.holds else "notValues": _values(fact)})
+    if "serviceAccounts" in source and any("rincipals" in name or "amespaces" in name for name in source):
+        raise NotConvertible("it uses both the labels and the identity of a caller")
+    found: dict[str, Any] = {}
+    if source:
+        found["from"] = [{"source": source}]
+    if operation:
+        found["to"] = [{"operation": operation}]
+    return {**found, "when": when} if when else found
+
+
+def _key(attribute: str) -> str:
+    if attribute.startswith(("request.headers[", "request.auth.claims[")):
+        return attribute
+    if attribute not in WHEN:
+        raise NotConvertible(f"an AuthorizationPolicy does not support {attribute}")
+    return WHEN[attribute]
+
+
+def _add(fields: dict[str, list[str]], name: str, values: list[str], *, holds: bool) -> None:
+    """A field. It can have one positive condition, and any number of negative ones."""
+    name = name if holds else f"not{name[0].upper()}{name[1:]}"
+    if name not in fields:
+        fields[name] = values
+    elif not holds:
+        fields[name] += values
+    elif fields[name] == ["*"] or values == ["*"]:
+        # If the attribute must have a value, it also exists.
+        fields[name] = fields[name] if values == ["*"] else values
+    else:
+        raise NotConvertible(f"it has two conditions on {name}")
+
+
+def _values(fact: Condition) -> list[str]:
+    if fact.how is Comparison.THERE:
+        return ["*"]
+    if fact.attribute in ADDRESSES and fact.how is not Comparison.EQUAL:
+        raise NotConvertible("it compares an address as text")
+    if any("*" in (value[:1], value[-1:]) for value in fact.values):
+        raise NotConvertible("it compares with a literal *, which is a wildcard in an AuthorizationPolicy")
+    if not all(fact.values):
+        raise NotConvertible("an AuthorizationPolicy does not support empty values")
+    before, after = {Comparison.PREFIX: ("", "*"), Comparison.SUFFIX: ("*", "")}.get(fact.how, ("", ""))
+    return [f"{before}{value}{after}" for value in fact.values]
+
+
+def needs_http(facts: Iterable[Condition]) -> bool:
+    """Whether some fact needs data of a request."""
+    return any(fact.attribute not in {*OF_CONNECTIONS, "connection.mtls", "destination.port"} for fact in facts)
+
+
+def exclude_tcp_ports(rule: dict[str, Any], ports: Iterable[int]) -> dict[str, Any]:
+    """A DENY rule that does not apply to connections without HTTP. Otherwise it would refuse all of them."""
+    numbers = [str(port) for port in ports]
+    if not numbers or "ports" in rule.get("to", [{"operation": {}}])[0]["operation"]:
+        return rule
+    operation = dict(rule.get("to", [{"operation": {}}])[0]["operation"])
+    operation["notPorts"] = sorted({*operation.get("notPorts", []), *numbers})
+    ordered = {"from": rule.get("from"), "to": [{"operation": operation}], "when": rule.get("when")}
+    return {name: value for name, value in ordered.items() if value}

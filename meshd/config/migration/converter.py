@@ -1,0 +1,219 @@
+"""The entry point of the conversion: old resources are the input, and today's resources are the output. Pure.
+
+The result has the effect of the original. Resources that current kinds cannot replace stay unchanged, and meshd
+continues to apply them. Resources that meshd does not support either are reported as lost. Current resources in the
+input provide data about the mesh.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.kinds.kubernetes import Service as KubernetesService
+from meshd.config.kinds.problems import Level
+from meshd.config.kinds.registry import MIXER, OLD_SECURITY
+from meshd.config.migration.results import (
+    ConversionEffect,
+    ConversionMessage,
+    ConvertedResources,
+    NotConvertible,
+    OldResource,
+    PlainResource,
+)
+from meshd.config.migration.rules import RuleConverter
+from meshd.config.migration.security import SecurityConverter
+from meshd.config.migration.selectors import MeshWorkloads
+from meshd.config.model.discovery.kubernetes import known_of
+from meshd.config.model.discovery.services import from_kubernetes
+from meshd.config.model.mixer.rules import Mixer, find
+from meshd.config.model.resource import NamedResource
+from meshd.config.validation.registry import validate
+from meshd.config.yaml.document import Document, Origin
+from meshd.config.yaml.loader import Loader
+from meshd.config.yaml.parser import parse
+
+QUOTA_KINDS: Final = ("QuotaSpec", "QuotaSpecBinding")
+
+
+@attrs.frozen
+class Text:
+    """The location in a file."""
+
+    name: str
+    text: bytes | str
+
+
+@attrs.frozen
+class Conversion:
+    """The result of a conversion. ``read``: the number of old resources."""
+
+    documents: tuple[PlainResource, ...]
+    remarks: tuple[ConversionMessage, ...]
+    read: int
+
+    @property
+    def exact(self) -> bool:
+        """Whether current kinds replace everything, and every request gets the same status."""
+        return all(remark.weight is ConversionEffect.NOTE for remark in self.remarks)
+
+
+def convert(texts: Iterable[Text], *, namespace: str, root_namespace: str) -> Conversion:
+    """Converts all old resources in these texts.
+
+    Args:
+        texts: Files with YAML.
+        namespace: The namespace for resources without one.
+        root_namespace: The namespace whose rules apply to the whole mesh.
+    """
+    loader = Loader(namespace=namespace)
+    old: list[OldResource] = []
+    services = []
+    pods = []
+    broken: list[ConversionMessage] = []
+    for text in texts:
+        loaded = loader.load(text.text, text.name)
+        broken += [
+            ConversionMessage(ConversionEffect.LOST, each.origin_of(problem), "this text", problem.message)
+            for each in loaded
+            for problem in each.problems
+            if each.document is None and not each.named and problem.level is Level.ERROR
+        ]
+        usable = [each.document for each in loaded if each.document is not None]
+        pods += [pod for each in usable if (pod := known_of(each)) is not None]
+        services += [from_kubernetes(each) for each in usable if isinstance(each.resource, KubernetesService)]
+        known = {each.origin: each for each in loaded}
+        for value, origin in _objects(text):
+            if _group(value) in {MIXER, *OLD_SECURITY}:
+                found = known.get(origin)
+                trouble = "" if found is None else "; ".join(_errors(found.problems))
+                old.append(_old(value, origin, None if found is None else found.document, namespace, trouble))
+    around = MeshWorkloads(tuple(services), tuple(pods), root_namespace)
+    documents, remarks = _convert_mixer([each for each in old if _group(each.value) == MIXER], around)
+    security = SecurityConverter([each for each in old if _group(each.value) != MIXER], around)
+    security.convert()
+    return Conversion(
+        tuple(_named_apart((*documents, *security.documents))), (*broken, *remarks, *security.remarks), len(old)
+    )
+
+
+def _objects(text: Text) -> Iterator[tuple[PlainResource, Origin]]:
+    """Every resource of a text, also those in lists."""
+    for tree in parse(text.text).trees:
+        value = tree.value
+        if isinstance(value, dict) and isinstance(value.get("items"), list) and str(value.get("kind")).endswith("List"):
+            for index, item in enumerate(value["items"]):
+                yield item, Origin(text.name, *tree.marks.locate(("items", index), value=True))
+        elif isinstance(value, dict):
+            yield value, Origin(text.name, *tree.place)
+
+
+def _group(value: Any) -> str:
+    return str(value.get("apiVersion", "")).rpartition("/")[0] if isinstance(value, dict) else ""
+
+
+def _old(value: PlainResource, origin: Origin, document: Document | None, namespace: str, trouble: str) -> OldResource:
+    metadata = value.get("metadata")
+    metadata = metadata if isinstance(metadata, dict) else {}
+    if document is not None:
+        trouble = "; ".join(_errors(validate(document)))
+    named = str(metadata.get("name", "")), str(metadata.get("namespace") or namespace)
+    return OldResource(value, origin, str(value.get("kind", "")), *named, document, trouble)
+
+
+def _errors(problems: Iterable[Any]) -> Iterator[str]:
+    return (problem.message for problem in problems if problem.level is Level.ERROR)
+
+
+def _convert_mixer(
+    old: list[OldResource], around: MeshWorkloads
+) -> tuple[list[PlainResource], list[ConversionMessage]]:
+    kinds: dict[str, list[NamedResource[Any]]] = defaultdict(list)
+    for each in old:
+        if each.document is not None:
+            kinds[each.kind].append(NamedResource(each.kind, each.namespace, each.name, each.document.resource))
+    mixer = Mixer.of(kinds)
+    converter = RuleConverter(mixer, around)
+    by_name = {(each.kind, each.namespace, each.name): each for each in old}
+    documents: list[PlainResource] = []
+    remarks: list[ConversionMessage] = []
+    used: set[int] = set()
+    stay: dict[int, OldResource] = {}
+    for each in old:
+        if each.kind != "rule":
+            continue
+        parts = [each] if each.document is None else [each, *_parts(each, mixer, by_name)]
+        used |= {id(part) for part in parts}
+        try:
+            made = _made(converter, each)
+        except NotConvertible as cannot:
+            trouble = next((f"{part.resource}: {part.trouble}" for part in parts if part.trouble), "")
+            weight, more = (
+                (ConversionEffect.LOST, f"; meshd does not support it either: {trouble}")
+                if trouble
+                else (ConversionEffect.STAYS, "")
+            )
+            remarks.append(ConversionMessage(weight, each.origin, each.resource, f"{cannot}{more}"))
+            if not trouble:
+                stay |= {id(part): part for part in parts}
+            continue
+        documents += made.documents
+        remarks += [ConversionMessage(weight, each.origin, each.resource, message) for weight, message in made.remarks]
+    remarks += [
+        ConversionMessage(
+            ConversionEffect.NOTE, each.origin, each.resource, "no rule uses it, so it has no effect and is omitted"
+        )
+        for each in old
+        if id(each) not in used and each.kind not in QUOTA_KINDS
+    ]
+    return [*documents, *(each.value for each in old if id(each) in stay)], remarks
+
+
+def _made(converter: RuleConverter, rule: OldResource) -> ConvertedResources:
+    if rule.document is None:
+        raise NotConvertible(rule.trouble or "it is not readable")
+    return converter.convert(NamedResource(rule.kind, rule.namespace, rule.name, rule.document.resource))
+
+
+def _parts(
+    rule: OldResource, mixer: Mixer, by_name: Mapping[tuple[str, str, str], OldResource]
+) -> Iterator[OldResource]:
+    """The resources to which a rule refers, and those that define the charges of its quotas."""
+    assert rule.document is not None
+    quota = False
+    for action in rule.document.resource.actions:
+        named = [("handler", mixer.handlers, action.handler)]
+        named += [("instance", mixer.instances, reference) for reference in action.instances]
+        for general, parts, reference in named:
+            found = find(parts, reference, rule.namespace)
+            quota = quota or (found is not None and found.kind == "quota")
+            # Mixer's parts do not contain resources of an unknown adapter.
+            name, space = (
+                (reference.partition(".")[0], rule.namespace) if found is None else (found.name, found.namespace)
+            )
+            kind = found.kind if found is not None and found.said.count(".") > 1 else general
+            if (kind, space, name) in by_name:
+                yield by_name[kind, space, name]
+    if quota:
+        yield from (each for each in by_name.values() if each.kind in QUOTA_KINDS)
+
+
+def _named_apart(documents: Iterable[PlainResource]) -> Iterator[PlainResource]:
+    """Gives resources of one kind and namespace unique names."""
+    seen: dict[tuple[str, str, str], int] = {}
+    for document in documents:
+        metadata = document["metadata"]
+        key = (document["kind"], str(metadata.get("namespace", "")), metadata["name"])
+        seen[key] = seen.get(key, 0) + 1
+        name = metadata["name"] if seen[key] == 1 else f"{metadata['name']}-{seen[key]}"
+        yield _copied({**document, "metadata": {**metadata, "name": name}})
+
+
+def _copied(value: Any) -> Any:
+    """Copies parts that appear twice, which YAML would write as anchors."""
+    if isinstance(value, Mapping):
+        return {key: _copied(each) for key, each in value.items()}
+    return [_copied(each) for each in value] if isinstance(value, (list, tuple)) else value

@@ -1,0 +1,232 @@
+"""Converts Mixer's quotas into RateLimits. Pure.
+
+A quota counts by dimensions, which are expressions. The first limit whose dimensions match an instance applies. The
+value of a dimension at one service is either known (a label of the called workload) or differs for each request.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.kinds.mixer import BoundService, MemQuota, QuotaInstance
+from meshd.config.migration.conditions import rule_of
+from meshd.config.migration.expressions import Clause, Clauses, Comparison, Condition, attribute_of, constant_of
+from meshd.config.migration.results import NotConvertible
+from meshd.config.migration.selectors import MeshWorkloads, SelectedWorkloads
+from meshd.config.model.mixer.rules import HandlerOrInstance, Mixer
+from meshd.policy.mixer.language.parser import Call, Node, parse
+
+UNITS: Final = {"second": 1, "minute": 60, "hour": 3600}
+BY: Final = {
+    "source.principal": "source.principal",
+    "source.user": "source.principal",
+    "source.ip": "source.ip",
+    "origin.ip": "remote.ip",
+    "request.url_path": "request.path",
+}
+"""The attributes by which a RateLimit counts, besides headers."""
+
+
+@attrs.frozen
+class Dimension:
+    """The value of a dimension at a workload: one value, or an attribute of each request."""
+
+    value: str | None = None
+    """"" means an unknown value that is the same for all of its requests."""
+    by: str = ""
+    attribute: str = ""
+
+
+@attrs.frozen
+class Rate:
+    """An amount and its duration in seconds, in the form of a RateLimit."""
+
+    requests: int
+    per: str
+    burst: int
+
+    @classmethod
+    def of(cls, amount: int, seconds: float) -> Rate:
+        """The unit with a whole number, else the longest one, rounded down.
+
+        Raises:
+            Cannot: A RateLimit does not support the rate.
+        """
+        if not seconds:
+            raise NotConvertible("its limit never recovers")
+        if amount < 1:
+            raise NotConvertible("it allows no requests: use an AuthorizationPolicy")
+        for unit, length in UNITS.items():
+            requests = amount * length / seconds
+            if requests >= 1 and requests == int(requests):
+                return cls(int(requests), unit, amount)
+        requests = int(amount * UNITS["hour"] / seconds)
+        if not requests:
+            raise NotConvertible("it allows less than one request per hour")
+        return cls(requests, "hour", amount)
+
+    def written(self) -> dict[str, Any]:
+        """``burst``, if it is not the default."""
+        found = {"requests": self.requests, "per": self.per}
+        return found if self.burst == self.requests else {**found, "burst": self.burst}
+
+
+@attrs.frozen
+class Bound:
+    """Workloads whose requests use a quota, and the amount for each request."""
+
+    place: SelectedWorkloads
+    charge: int
+
+
+def bound_places(mixer: Mixer, quota: str, namespace: str, around: MeshWorkloads) -> tuple[Bound, ...]:
+    """The workloads whose requests use a quota.
+
+    Raises:
+        Cannot: Only some of their requests do.
+    """
+    charges: dict[SelectedWorkloads, int] = {}
+    for binding in mixer.bindings:
+        amount = 0
+        for reference in binding.resource.quotaSpecs:
+            wanted = (reference.name, reference.namespace or binding.namespace)
+            for spec in mixer.specs:
+                for rule in spec.resource.rules if (spec.name, spec.namespace) == wanted else ():
+                    taken = sum(each.charge for each in rule.quotas if each.quota.lower() == quota.lower())
+                    if taken and rule.match:
+                        raise NotConvertible(f"QuotaSpec {spec.namespace}/{spec.name} charges only some requests")
+                    amount += taken
+        for service in binding.resource.services if amount else ():
+            place = _bound(service, binding.namespace, namespace, around)
+            charges[place] = charges.get(place, 0) + amount
+    return tuple(Bound(place, charge) for place, charge in charges.items())
+
+
+def _bound(service: BoundService, namespace: str, rule_namespace: str, around: MeshWorkloads) -> SelectedWorkloads:
+    if service.service == "*":
+        return SelectedWorkloads(rule_namespace)
+    name, _, rest = (service.service or service.name).partition(".")
+    return around.of_service(name, rest.partition(".")[0] or service.namespace or namespace)
+
+
+def narrowed(clauses: Clauses, place: SelectedWorkloads) -> Clauses:
+    """The remaining conditions of a rule's match for a known called workload.
+
+    Raises:
+        Cannot: A condition needs unknown data of the workload.
+    """
+    labels = dict(place.labels)
+    found = []
+    for clause in clauses:
+        rest = []
+        for fact in clause:
+            known = _known(fact, labels, place.namespace)
+            if known is None:
+                rest.append(fact)
+            elif not known:
+                break
+        else:
+            found.append(frozenset(rest))
+    return tuple(found)
+
+
+def _known(fact: Condition, labels: Mapping[str, str], namespace: str) -> bool | None:
+    """Whether a fact about the server is true; None for facts about requests."""
+    if not fact.attribute.startswith("destination.") or fact.attribute == "destination.port":
+        return None
+    key = fact.attribute.removeprefix("destination.labels[").removesuffix("]")
+    value = namespace if fact.attribute == "destination.namespace" else labels.get(key)
+    if value is None:
+        raise NotConvertible(
+            f"it has a condition on {fact.attribute}, which the selector of a service does not contain"
+        )
+    tests = {Comparison.EQUAL: value in fact.values, Comparison.THERE: True}
+    tests[Comparison.PREFIX] = value.startswith(fact.values)
+    tests[Comparison.SUFFIX] = value.endswith(fact.values)
+    return tests[fact.how] is fact.holds
+
+
+def dimension(node: Node, place: SelectedWorkloads) -> Dimension:
+    """The value of an expression at a workload.
+
+    Raises:
+        Cannot: A RateLimit cannot count by it.
+    """
+    constant = constant_of(node)
+    if constant is not None:
+        return Dimension(constant)
+    if isinstance(node, Call) and node.name == "|":
+        first = attribute_of(node.arguments[0])
+        if first.startswith("destination.labels["):
+            value = dict(place.labels).get(first[len("destination.labels[") : -1])
+            return Dimension(value or "")
+        # Requests without a value share one limit, whatever their default value is.
+        return dimension(node.arguments[0], place)
+    name = attribute_of(node)
+    if name.startswith("destination."):
+        key = name.removeprefix("destination.labels[").removesuffix("]")
+        return Dimension(dict(place.labels).get(key, ""))
+    if name.startswith("request.headers["):
+        return Dimension(by=name, attribute=name)
+    if name in BY:
+        return Dimension(by=BY[name], attribute=name)
+    raise NotConvertible(f"a RateLimit cannot count by {name or 'the result of a function'}")
+
+
+def limits_of(settings: MemQuota, instance: HandlerOrInstance, bound: Bound, clause: Clause) -> list[dict[str, Any]]:
+    """The ``limits`` for one workload.
+
+    Raises:
+        Cannot: A RateLimit cannot express them.
+    """
+    assert isinstance(instance.settings, QuotaInstance)
+    dimensions = {name: dimension(parse(text), bound.place) for name, text in instance.settings.dimensions.items()}
+    by = sorted({each.by for each in dimensions.values() if each.by})
+    found = []
+    others: list[Condition] = []
+    for amount, seconds, wanted in _limits(settings, instance):
+        asked = _asked(dimensions, wanted)
+        if asked is None:
+            continue
+        if amount % bound.charge:
+            raise NotConvertible("each request uses several units, and the amount is not a multiple of that")
+        limit = Rate.of(amount // bound.charge, seconds).written()
+        if by:
+            limit["by"] = [*by]
+        found.append({**limit, **rule_of([*sorted(clause, key=str), *asked, *others])})
+        if not asked:
+            return found
+        if len(asked) > 1:
+            raise NotConvertible("a limit for two dimensions of requests cannot be separated from the limits after it")
+        others.append(~asked[0])
+    raise NotConvertible(f"it has no limit for {instance.name}")
+
+
+def _asked(dimensions: Mapping[str, Dimension], wanted: Iterable[tuple[str, str]]) -> list[Condition] | None:
+    """The conditions on requests for a limit; None if it never applies."""
+    asked = []
+    for name, value in wanted:
+        known = dimensions.get(name, Dimension(""))
+        if known.by:
+            asked.append(Condition(known.attribute, Comparison.EQUAL, (value,)))
+        elif known.value == "":
+            raise NotConvertible(f"it has a limit for {name} {value}, but the workload with this value is unknown")
+        elif known.value != value:
+            return None
+    return asked
+
+
+def _limits(
+    settings: MemQuota, instance: HandlerOrInstance
+) -> Iterator[tuple[int, float, tuple[tuple[str, str], ...]]]:
+    where = f"{instance.name}.{instance.namespace}"
+    names = {instance.name, where, f"{instance.name}.{instance.kind}.{instance.namespace}"}
+    names.add(f"{instance.name}.instance.{instance.namespace}")
+    for limit in settings.quotas:
+        if limit.name in names:
+            for other in limit.overrides:
+                yield other.maxAmount, other.validDuration, tuple(sorted(other.dimensions.items()))
+            yield limit.maxAmount, limit.validDuration, ()

@@ -1,0 +1,388 @@
+"""Converts rules of Mixer, with their header operations, into AuthorizationPolicies, RateLimits and HeaderPolicies. Pure."""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+from meshd.config.kinds import mixer as api
+from meshd.config.kinds.mixer import HeaderOperation, Operation
+from meshd.config.migration.conditions import SECURITY, exclude_tcp_ports, needs_http, rule_of
+from meshd.config.migration.expressions import (
+    Clause,
+    Clauses,
+    Comparison,
+    Condition,
+    attribute_of,
+    conditions_by_attribute,
+    constant_of,
+    either,
+    when_among,
+    when_true,
+)
+from meshd.config.migration.quotas import BY, bound_places, limits_of, narrowed
+from meshd.config.migration.results import ConversionEffect, ConvertedResources, NotConvertible, PlainResource
+from meshd.config.migration.selectors import ACCOUNT, MeshWorkloads, SelectedWorkloads, of_callers, place_of
+from meshd.config.model.mixer.rules import HandlerOrInstance, Mixer, find
+from meshd.config.model.resource import NamedResource
+from meshd.durations import format_duration
+from meshd.net.grpc.wire import Code
+from meshd.policy.headers.filter import immutable_header_reason
+from meshd.policy.mixer.language.parser import Call, Node, parse
+
+# Converts a rule's operations on headers to a HeaderPolicy.
+
+FIELDS: Final = {
+    "request.url_path": "uri",
+    "request.method": "method",
+    "request.host": "authority",
+    "request.scheme": "scheme",
+}
+OPERATORS: Final = {
+    "request.path": "%REQ(:PATH)%",
+    "request.method": "%REQ(:METHOD)%",
+    "request.host": "%REQ(:AUTHORITY)%",
+    "request.scheme": "%REQ(:SCHEME)%",
+    "request.useragent": "%REQ(USER-AGENT)%",
+    "request.referer": "%REQ(REFERER)%",
+    "request.id": "%REQ(X-REQUEST-ID)%",
+    "source.ip": "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%",
+    "origin.ip": "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%",
+    "connection.requested_server_name": "%REQUESTED_SERVER_NAME%",
+}
+PATH: Final = (":path",)
+HOST: Final = (":authority", "host")
+_HEADER: Final = re.compile(r"request\.headers\[(.+)\]")
+
+
+def matches_of(clauses: Clauses) -> list[dict[str, Any]]:
+    """The ``match`` of a rule; [] means every request.
+
+    Raises:
+        Cannot: A HeaderPolicy does not support a fact.
+    """
+    found = [_match(clause) for clause in clauses]
+    return [] if {} in found else found
+
+
+def _match(clause: Clause) -> dict[str, Any]:
+    match: dict[str, Any] = {}
+    for name, facts in conditions_by_attribute(clause).items():
+        for fact in facts:
+            header = _HEADER.fullmatch(name)
+            if header is not None:
+                field = match.setdefault("headers" if fact.holds else "withoutHeaders", {})
+                key = header[1]
+            else:
+                if name not in FIELDS or not fact.holds:
+                    raise NotConvertible(f"a HeaderPolicy does not support this condition on {name}")
+                field, key = match, FIELDS[name]
+            if key in field:
+                raise NotConvertible(f"it requires two values of {name}")
+            field[key] = _compared(fact)
+    return match
+
+
+def _compared(fact: Condition) -> dict[str, str]:
+    if fact.how is Comparison.THERE:
+        return {}
+    if len(fact.values) == 1 and fact.how is not Comparison.SUFFIX:
+        return {"exact" if fact.how is Comparison.EQUAL else "prefix": fact.values[0]}
+    before, after = {Comparison.PREFIX: ("", ".*"), Comparison.SUFFIX: (".*", "")}.get(fact.how, ("", ""))
+    return {"regex": f"{before}({'|'.join(map(re.escape, fact.values))}){after}"}
+
+
+def rewrite_of(operations: tuple[HeaderOperation, ...]) -> dict[str, Any]:
+    """The rewrite for operations on HTTP/2's pseudo-headers for path and host; {} if there are none.
+
+    Raises:
+        Cannot: The new path is not the same for all requests.
+    """
+    found: dict[str, Any] = {}
+    for operation in operations:
+        if operation.name.lower() not in {*PATH, *HOST}:
+            continue
+        if operation.operation is not Operation.REPLACE or len(operation.values) != 1:
+            raise NotConvertible(f"a request has only one {operation.name}")
+        text = text_of(parse(operation.values[0]))
+        if operation.name.lower() in HOST:
+            found["authority"] = text
+        elif "%" in text:
+            raise NotConvertible("it computes a path from several values")
+        else:
+            found["uriRegexRewrite"] = {"match": "^.*$", "rewrite": text.replace("\\", "\\\\")}
+    return found
+
+
+def edits_of(operations: tuple[HeaderOperation, ...], *, request: bool) -> dict[str, Any]:
+    """``set``, ``add`` and ``remove``.
+
+    Raises:
+        Cannot: A value cannot be written with operators, or the mesh itself needs the header.
+    """
+    found: dict[str, Any] = {}
+    for operation in operations:
+        name = operation.name.lower()
+        if request and name in {*PATH, *HOST}:
+            continue
+        why = immutable_header_reason(name, request=request)
+        if why:
+            raise NotConvertible(f"a HeaderPolicy cannot change {name}: it {why}")
+        if any(name in found.get(verb, ()) for verb in ("set", "add", "remove")):
+            raise NotConvertible(f"it changes {name} twice")
+        values = [] if operation.operation is Operation.REMOVE else [text_of(parse(each)) for each in operation.values]
+        if len(values) > 1:
+            raise NotConvertible(f"it sets several values of {name}")
+        if operation.operation is Operation.APPEND:
+            found.setdefault("add", {})[name] = values[0] if values else ""
+        elif not values or "%" in values[0].replace("%%", ""):
+            # If the new value does not exist, the old one must not remain.
+            found.setdefault("remove", []).append(name)
+            if values:
+                found.setdefault("add", {})[name] = values[0]
+        else:
+            found.setdefault("set", {})[name] = values[0]
+    return found
+
+
+def text_of(node: Node) -> str:
+    """An expression as the value of a header, with Envoy's operators.
+
+    Raises:
+        Cannot: No operator has this value.
+    """
+    constant = constant_of(node)
+    if constant is not None:
+        return constant.replace("%", "%%")
+    if isinstance(node, Call) and node.name == "+":
+        return "".join(map(text_of, node.arguments))
+    if isinstance(node, Call) and node.name == "|":
+        headers = [_HEADER.fullmatch(attribute_of(each)) for each in node.arguments]
+        if headers[0] is not None and headers[1] is not None:
+            return f"%REQ({headers[0][1]}?{headers[1][1]})%"
+        if constant_of(node.arguments[1]) == "":
+            return text_of(node.arguments[0])
+        raise NotConvertible("the value of a header cannot have a default")
+    name = attribute_of(node)
+    header = _HEADER.fullmatch(name)
+    if header is not None:
+        return f"%REQ({header[1]})%"
+    if name not in OPERATORS:
+        raise NotConvertible(f"the value of a header cannot be {name or 'the result of a function'}")
+    return OPERATORS[name]
+
+
+# Converts a rule of Istio 1.4's Mixer to current kinds.
+
+MESHD: Final = "meshd.dev/v1"
+NOT_HTTP: Final = (
+    "on ports without HTTP, every connection is refused: add these ports to notPorts, or also pass the Services"
+)
+WORDS: Final = "refused callers get the text `RBAC: access denied` instead of {}"
+
+
+class RuleConverter:
+    """Converts the rules of one mesh."""
+
+    def __init__(self, mixer: Mixer, around: MeshWorkloads) -> None:
+        self._mixer = mixer
+        self._around = around
+
+    def convert(self, rule: NamedResource[api.Rule]) -> ConvertedResources:
+        """The current resources for one rule.
+
+        Raises:
+            Cannot: No current kind has the same effect.
+        """
+        said = rule.resource
+        clauses = tuple(clause for clause in when_true(said.match) if _is_inbound(clause))
+        found: list[PlainResource] = []
+        remarks: list[tuple[ConversionEffect, str]] = []
+        for action in said.actions:
+            handler = find(self._mixer.handlers, action.handler, rule.namespace)
+            if handler is None:
+                raise NotConvertible(
+                    f"the handler {action.handler} does not exist, or its adapter does not decide about requests"
+                )
+            for reference in action.instances:
+                instance = find(self._mixer.instances, reference, rule.namespace)
+                if instance is None:
+                    raise NotConvertible(f"its instance {reference} does not exist")
+                made = self._action(rule, clauses, handler, instance)
+                found += made.documents
+                remarks += made.remarks
+        if said.requestHeaderOperations or said.responseHeaderOperations:
+            made = self._headers(rule, clauses)
+            found += made.documents
+            remarks += made.remarks
+        return ConvertedResources(tuple(found), tuple(dict.fromkeys(remarks)))
+
+    def _action(
+        self, rule: NamedResource[api.Rule], clauses: Clauses, handler: HandlerOrInstance, instance: HandlerOrInstance
+    ) -> ConvertedResources:
+        settings = handler.settings
+        if isinstance(settings, api.Denier):
+            code = settings.status.code
+            if not code:
+                return ConvertedResources(
+                    remarks=((ConversionEffect.NOTE, f"{handler.said} refuses no requests, because its status is OK"),)
+                )
+            if code != Code.PERMISSION_DENIED:
+                raise NotConvertible(
+                    f"it refuses requests with gRPC's code {code}, but an AuthorizationPolicy with "
+                    f"{Code.PERMISSION_DENIED:d} (403)"
+                )
+            words = f"`{settings.status.message}`" if settings.status.message else "the adapter's text"
+            return self._denials(rule, clauses, words)
+        if isinstance(settings, api.ListChecker) and settings.providerUrl:
+            return self._fetched(rule, clauses, settings, instance)
+        if isinstance(settings, api.ListChecker):
+            listed = _listed(settings, instance)
+            refused = listed if settings.blacklist else ~listed
+            return self._denials(rule, tuple(clause | {refused} for clause in clauses), "the compared value")
+        if isinstance(settings, api.MemQuota):
+            return self._limits(rule, clauses, settings, instance)
+        if isinstance(settings, api.RedisQuota):
+            raise NotConvertible(
+                "its counter in Redis applies to all proxies together, but each proxy counts a RateLimit separately"
+            )
+        raise NotConvertible(f"{handler.said} only reports requests and decides nothing")
+
+    def _denials(self, rule: NamedResource[api.Rule], clauses: Clauses, words: str) -> ConvertedResources:
+        """Refuses every matching request."""
+        rules: dict[SelectedWorkloads, list[dict[str, Any]]] = {}
+        remarks = [(ConversionEffect.NOTE, WORDS.format(words))]
+        for clause in sorted(clauses, key=lambda each: sorted(map(str, each))):
+            place, facts = place_of(sorted(clause, key=str), rule.namespace, self._around)
+            place, facts = of_callers(facts, place, self._around)
+            found = rule_of(facts)
+            accounts = [", ".join(fact.values) for fact in facts if fact.attribute == ACCOUNT]
+            remarks += [
+                (ConversionEffect.NOTE, f"callers are identified by their service account: {each}") for each in accounts
+            ]
+            if needs_http(facts) and not _is_gateway(place):
+                ports = self._around.opaque_ports(place)
+                if ports is None:
+                    remarks.append((ConversionEffect.DIFFERS, NOT_HTTP))
+                found = exclude_tcp_ports(found, ports or ())
+            if place.why:
+                remarks.append((ConversionEffect.DIFFERS, place.why))
+            rules.setdefault(place, []).append(found)
+        documents = tuple(
+            place.policy(SECURITY, "AuthorizationPolicy", rule.name, {"action": "DENY", "rules": each})
+            for place, each in rules.items()
+        )
+        if any(_is_gateway(place) for place in rules):
+            remarks.append(
+                (ConversionEffect.NOTE, "the gateway itself refuses the requests, not the workload behind it")
+            )
+        return ConvertedResources(documents, tuple(remarks))
+
+    def _fetched(
+        self, rule: NamedResource[api.Rule], clauses: Clauses, settings: api.ListChecker, instance: HandlerOrInstance
+    ) -> ConvertedResources:
+        """Converts a list that proxies load to an AccessList, which applies to every request of a workload."""
+        fact = when_among(instance.settings.value, Comparison.EQUAL, settings.overrides)
+        by = BY.get(fact.attribute, fact.attribute if fact.attribute.startswith("request.headers[") else "")
+        if not by or settings.entryType not in {api.EntryType.STRINGS, api.EntryType.IP_ADDRESSES}:
+            raise NotConvertible(
+                f"an AccessList does not support {fact.attribute} for entries of type {settings.entryType}"
+            )
+        spec: dict[str, Any] = {"action": "DENY" if settings.blacklist else "ALLOW", "by": by}
+        if settings.overrides:
+            spec["entries"] = [*settings.overrides]
+        spec |= {"url": settings.providerUrl, "refresh": format_duration(settings.refreshInterval)}
+        found = []
+        for clause in clauses:
+            place, facts = place_of(sorted(clause, key=str), rule.namespace, self._around)
+            if facts:
+                raise NotConvertible(
+                    "its list is loaded from a URL, and an AccessList with a URL applies to every request of a workload"
+                )
+            found.append(place.policy(MESHD, "AccessList", rule.name, spec))
+        remarks = [
+            (
+                ConversionEffect.DIFFERS,
+                "before the list is loaded, an AccessList refuses requests with 403 or allows them, instead of 503",
+            )
+        ]
+        if not settings.blacklist:
+            remarks.append(
+                (
+                    ConversionEffect.DIFFERS,
+                    "if a workload has several such lists, a caller needs to be on only one of them",
+                )
+            )
+        return ConvertedResources(tuple(found), tuple(remarks))
+
+    def _limits(
+        self, rule: NamedResource[api.Rule], clauses: Clauses, settings: api.MemQuota, instance: HandlerOrInstance
+    ) -> ConvertedResources:
+        remarks: list[tuple[ConversionEffect, str]] = []
+        found = []
+        bounds = bound_places(self._mixer, instance.name, rule.namespace, self._around)
+        if not bounds:
+            why = f"no QuotaSpecBinding charges requests for {instance.name}, so it limits nothing"
+            return ConvertedResources(remarks=((ConversionEffect.NOTE, why),))
+        for bound in bounds:
+            asked = narrowed(clauses, bound.place)
+            if not asked:
+                continue
+            if len(asked) > 1:
+                raise NotConvertible("its match has alternatives, and each would have a separate limit")
+            limits = limits_of(settings, instance, bound, asked[0])
+            found.append(bound.place.policy(MESHD, "RateLimit", rule.name, {"limits": limits}))
+            if bound.place.why:
+                remarks.append((ConversionEffect.DIFFERS, bound.place.why))
+        evenly = "the limit recovers continuously, request by request, instead of completely after its duration"
+        return ConvertedResources(tuple(found), (*remarks, (ConversionEffect.DIFFERS, evenly)) if found else ())
+
+    def _headers(self, rule: NamedResource[api.Rule], clauses: Clauses) -> ConvertedResources:
+        said = rule.resource
+        edits = {
+            "request": edits_of(said.requestHeaderOperations, request=True),
+            "response": edits_of(said.responseHeaderOperations, request=False),
+        }
+        changes = {"headers": {side: each for side, each in edits.items() if each}}
+        changes["rewrite"] = rewrite_of(said.requestHeaderOperations)
+        places: dict[SelectedWorkloads, list[Clause]] = {}
+        for clause in clauses:
+            place, facts = place_of(sorted(clause, key=str), rule.namespace, self._around)
+            places.setdefault(place, []).append(frozenset(facts))
+        found = []
+        for place, rest in places.items():
+            match = matches_of(either(tuple(rest)))
+            rule_of_place = {name: each for name, each in {"match": match, **changes}.items() if each}
+            spec = {"rules": [rule_of_place]}
+            found.append(place.policy(MESHD, "HeaderPolicy", rule.name, spec))
+        early = "policies see the changed headers; Mixer changed them after all policies"
+        remarks = [(ConversionEffect.NOTE, early)] if edits["request"] or changes["rewrite"] else []
+        if "uriRegexRewrite" in changes["rewrite"]:
+            remarks.append((ConversionEffect.DIFFERS, "the new path keeps the query of the request"))
+        return ConvertedResources(tuple(found), tuple(remarks))
+
+
+def _is_inbound(clause: Clause) -> bool:
+    """Whether it can be true at the server, where meshd applies the rules."""
+    kinds = [fact for fact in clause if fact.attribute == "context.reporter.kind"]
+    return all(("inbound" in fact.values) is fact.holds for fact in kinds if fact.how is Comparison.EQUAL)
+
+
+def _is_gateway(place: SelectedWorkloads) -> bool:
+    return any(key == "istio" for key, _ in place.labels)
+
+
+def _listed(settings: api.ListChecker, instance: HandlerOrInstance) -> Condition:
+    """The fact that a list contains a value."""
+    assert isinstance(instance.settings, api.ListEntry)
+    if settings.entryType is api.EntryType.REGEX:
+        raise NotConvertible("its list has regular expressions, which current policies do not support")
+    fact = when_among(instance.settings.value, Comparison.EQUAL, settings.overrides)
+    addresses = fact.attribute in {"source.ip", "origin.ip"}
+    if addresses is not (settings.entryType is api.EntryType.IP_ADDRESSES):
+        raise NotConvertible(f"it compares {fact.attribute} with entries of type {settings.entryType}")
+    if settings.entryType is api.EntryType.CASE_INSENSITIVE_STRINGS:
+        raise NotConvertible("its list ignores case")
+    if not fact.values:
+        raise NotConvertible("its list is empty")
+    return fact

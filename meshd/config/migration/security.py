@@ -1,0 +1,401 @@
+"""Converts the old security kinds (Policy, MeshPolicy, ServiceRole, ServiceRoleBinding, ClusterRbacConfig) into PeerAuthentication, RequestAuthentication and AuthorizationPolicy. Pure.
+
+Sources: ``authentication/v1alpha1/policy.proto`` and ``rbac/v1alpha1/rbac.proto`` of Istio.
+
+If a ClusterRbacConfig enables roles, callers without a role are refused. The result is a policy that allows nothing,
+and one policy for each role and its subjects. Otherwise roles have no effect, and a policy would refuse all other
+callers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from itertools import product
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.migration.conditions import SECURITY, exclude_tcp_ports
+from meshd.config.migration.results import (
+    ConversionEffect,
+    ConversionMessage,
+    ConvertedResources,
+    NotConvertible,
+    OldResource,
+    PlainResource,
+)
+from meshd.config.migration.selectors import MeshWorkloads, SelectedWorkloads
+
+# Converts authentication ``Policy`` and ``MeshPolicy`` to PeerAuthentication and RequestAuthentication.
+
+KNOWN: Final = frozenset({"targets", "peers", "peerIsOptional", "origins", "originIsOptional", "principalBinding"})
+JWT_FIELDS: Final = frozenset({"issuer", "audiences", "jwksUri", "jwks", "jwtHeaders", "jwtParams", "triggerRules"})
+
+
+@attrs.frozen
+class Target:
+    """Workloads, and the ports of them to which a policy applies; () means all."""
+
+    place: SelectedWorkloads
+    ports: tuple[int, ...] = ()
+
+
+def convert_policy(name: str, namespace: str, spec: Mapping[str, Any], around: MeshWorkloads) -> ConvertedResources:
+    """The current resources for one policy. ``namespace`` is the root namespace for a MeshPolicy.
+
+    Raises:
+        Cannot: No current kind has the same effect.
+    """
+    unknown = sorted(spec.keys() - KNOWN)
+    if unknown:
+        raise NotConvertible(f"it has the unknown fields {', '.join(unknown)}")
+    documents: list[PlainResource] = []
+    remarks: list[tuple[ConversionEffect, str]] = []
+    for target in _targets(spec, namespace, around):
+        mode = {"mode": _mode(spec)}
+        mtls: dict[str, Any] = {"mtls": mode}
+        if target.ports:
+            mtls = {"portLevelMtls": {str(port): mode for port in target.ports}}
+        documents.append(target.place.policy(SECURITY, "PeerAuthentication", name, mtls))
+        if target.place.why:
+            remarks.append((ConversionEffect.DIFFERS, target.place.why))
+        if spec.get("origins"):
+            made = _tokens(name, spec, target, around)
+            documents += made.documents
+            remarks += made.remarks
+    return ConvertedResources(tuple(documents), tuple(dict.fromkeys(remarks)))
+
+
+def _mode(spec: Mapping[str, Any]) -> str:
+    peers = spec.get("peers") or []
+    if not peers:
+        return "DISABLE"
+    if any("mtls" not in peer for peer in peers):
+        raise NotConvertible("its peers do not use mutual TLS for authentication")
+    mtls = peers[0]["mtls"] or {}
+    optional = spec.get("peerIsOptional") or mtls.get("allowTls") or mtls.get("mode") == "PERMISSIVE"
+    return "PERMISSIVE" if optional else "STRICT"
+
+
+def _targets(spec: Mapping[str, Any], namespace: str, around: MeshWorkloads) -> Iterator[Target]:
+    if not spec.get("targets"):
+        yield Target(SelectedWorkloads(namespace))
+    for target in spec.get("targets") or ():
+        place = around.of_service(target["name"], namespace)
+        numbers = [port.get("number") for port in target.get("ports") or ()]
+        if None in numbers:
+            raise NotConvertible("it refers to a port by its name")
+        yield Target(place, tuple(around.workload_port(target["name"], namespace, number) for number in numbers))
+
+
+def _tokens(name: str, spec: Mapping[str, Any], target: Target, around: MeshWorkloads) -> ConvertedResources:
+    """Verifies tokens, and requires one in each request."""
+    rules, operations = [], []
+    for origin in spec["origins"]:
+        jwt = origin.get("jwt") or {}
+        unknown = sorted(jwt.keys() - JWT_FIELDS)
+        if unknown:
+            raise NotConvertible(f"its tokens have the unknown fields {', '.join(unknown)}")
+        rule = {key: jwt[key] for key in ("issuer", "audiences", "jwksUri", "jwks") if jwt.get(key)}
+        if jwt.get("jwtHeaders"):
+            rule["fromHeaders"] = [{"name": header} for header in jwt["jwtHeaders"]]
+        if jwt.get("jwtParams"):
+            rule["fromParams"] = jwt["jwtParams"]
+        rules.append({**rule, "forwardOriginalToken": True})
+        operations += [*map(_operation, jwt.get("triggerRules") or [{}])]
+    documents = [target.place.policy(SECURITY, "RequestAuthentication", name, {"jwtRules": rules})]
+    remarks = []
+    if any(operations):
+        remarks.append(
+            (ConversionEffect.DIFFERS, "an invalid token is refused for every path, not only for the paths of the rule")
+        )
+    if not spec.get("originIsOptional"):
+        needed = {"from": [{"source": {"notRequestPrincipals": ["*"]}}]}
+        listed = [] if {} in operations else operations
+        denials = [{**needed, "to": [{"operation": each}]} for each in listed] or [needed]
+        ports = {"ports": [str(port) for port in target.ports]}
+        if target.ports:
+            denials = [{**needed, "to": [{"operation": {**each, **ports}}]} for each in listed or [{}]]
+        opaque = around.opaque_ports(target.place)
+        denials = [exclude_tcp_ports(each, opaque or ()) for each in denials]
+        documents.append(
+            target.place.policy(SECURITY, "AuthorizationPolicy", f"{name}-token", {"action": "DENY", "rules": denials})
+        )
+        remarks.append((ConversionEffect.DIFFERS, "a request without a token gets 403 instead of 401"))
+    return ConvertedResources(tuple(documents), tuple(remarks))
+
+
+def _operation(trigger: Mapping[str, Any]) -> dict[str, Any]:
+    """The paths that require a token."""
+    found = {}
+    for field, name in (("includedPaths", "paths"), ("excludedPaths", "notPaths")):
+        if trigger.get(field):
+            found[name] = [_path(each) for each in trigger[field]]
+    return found
+
+
+def _path(match: Mapping[str, str]) -> str:
+    if "regex" in match:
+        raise NotConvertible("it selects paths with regular expressions")
+    return match.get("exact") or (f"{match['prefix']}*" if "prefix" in match else f"*{match['suffix']}")
+
+
+# Converts Istio 1.4's roles (``rbac.istio.io``) to AuthorizationPolicies.
+
+OPERATION: Final = {
+    "methods": "methods",
+    "notMethods": "notMethods",
+    "paths": "paths",
+    "notPaths": "notPaths",
+    "hosts": "hosts",
+    "notHosts": "notHosts",
+    "ports": "ports",
+    "notPorts": "notPorts",
+}
+SUBJECT: Final = {
+    "names": "principals",
+    "notNames": "notPrincipals",
+    "namespaces": "namespaces",
+    "notNamespaces": "notNamespaces",
+    "ips": "ipBlocks",
+    "notIps": "notIpBlocks",
+}
+PROPERTIES: Final = {
+    "source.principal": "principals",
+    "source.namespace": "namespaces",
+    "source.ip": "ipBlocks",
+    "request.auth.principal": "requestPrincipals",
+}
+MODES: Final = ("OFF", "ON", "ON_WITH_INCLUSION", "ON_WITH_EXCLUSION")
+DRY_RUN: Final = {"istio.io/dry-run": "true"}
+
+
+@attrs.frozen
+class Scope:
+    """The workloads for which roles are enabled."""
+
+    everywhere: bool = False
+    places: tuple[SelectedWorkloads, ...] = ()
+    """The listed places. With ``everywhere``, these are the exceptions."""
+
+    def within(self, place: SelectedWorkloads) -> Iterator[SelectedWorkloads]:
+        """Those of some workloads for which roles are enabled."""
+        near = [each for each in self.places if each.namespace == place.namespace]
+        if self.everywhere:
+            if not any(set(each.labels) <= set(place.labels) for each in near):
+                yield place
+            return
+        for each in near:
+            labels = {**dict(each.labels), **dict(place.labels)}
+            if all(labels[key] == value for key, value in each.labels):
+                yield attrs.evolve(place, labels=tuple(sorted(labels.items())))
+
+
+def scope_of(spec: Mapping[str, Any], around: MeshWorkloads) -> Scope:
+    """The scope of a ClusterRbacConfig.
+
+    Raises:
+        Cannot: It refers to services by patterns, or its mode is invalid.
+    """
+    said = spec.get("mode", "OFF")
+    # YAML takes a bare ON for "yes": without the policies of this kind everybody would be let in.
+    mode = ("ON" if said else "OFF") if isinstance(said, bool) else said
+    if mode not in MODES:
+        raise NotConvertible(f"{mode!r} is not a valid mode: use {', '.join(MODES)}")
+    side = {"ON_WITH_INCLUSION": "inclusion", "ON_WITH_EXCLUSION": "exclusion"}.get(mode, "")
+    target = spec.get(side) or {}
+    places = [SelectedWorkloads(namespace) for namespace in target.get("namespaces") or ()]
+    places += [_of_host(host, "", around) for host in target.get("services") or ()]
+    return Scope(mode in {"ON", "ON_WITH_EXCLUSION"}, tuple(places))
+
+
+def deny_callers_without_role(name: str, scope: Scope, around: MeshWorkloads) -> Iterator[PlainResource]:
+    """Refuses callers without a role where roles are enabled, and no callers elsewhere."""
+    if scope.everywhere:
+        yield SelectedWorkloads(around.root_namespace).policy(SECURITY, "AuthorizationPolicy", f"{name}-roles-only", {})
+    for place in scope.places:
+        suffix = "-".join(value for _, value in place.labels)
+        what = "no-roles" if scope.everywhere else "roles-only"
+        spec: dict[str, Any] = {"rules": [{}]} if scope.everywhere else {}
+        yield place.policy(SECURITY, "AuthorizationPolicy", "-".join(filter(None, (name, what, suffix))), spec)
+
+
+def convert_binding(
+    binding: OldResource, role: OldResource | None, scope: Scope, around: MeshWorkloads
+) -> ConvertedResources:
+    """Allows the subjects of a role its operations.
+
+    Raises:
+        Cannot: An AuthorizationPolicy does not support a condition, or the role does not exist.
+    """
+    name, spec = binding.name, binding.spec
+    rules = [*((role.spec.get("rules") or ()) if role is not None else ()), *(spec.get("actions") or ())]
+    if not rules:
+        raise NotConvertible("its role does not exist")
+    found: dict[SelectedWorkloads, list[dict[str, Any]]] = {}
+    remarks: list[tuple[ConversionEffect, str]] = []
+    subjects = [_subject(each) for each in spec.get("subjects") or ()]
+    for rule in rules:
+        for wanted, operation, when in _access(rule, binding.namespace, around):
+            places = list(dict.fromkeys(scope.within(wanted)))
+            if not places:
+                remarks.append(
+                    (ConversionEffect.NOTE, f"roles are not enabled for {_named(wanted)}, so it has no effect there")
+                )
+            for place in places:
+                found.setdefault(place, []).extend(_rules(subjects, operation, when))
+            if wanted.why:
+                remarks.append((ConversionEffect.DIFFERS, wanted.why))
+    documents = []
+    for at, (place, allowed) in enumerate(found.items()):
+        document = place.policy(
+            SECURITY, "AuthorizationPolicy", name if not at else f"{name}-{at + 1}", {"rules": allowed}
+        )
+        if spec.get("mode") == "PERMISSIVE":
+            document["metadata"]["annotations"] = DRY_RUN
+        documents.append(document)
+    return ConvertedResources(tuple(documents), tuple(dict.fromkeys(remarks)))
+
+
+def _named(place: SelectedWorkloads) -> str:
+    labels = ", ".join(f"{key}={value}" for key, value in place.labels)
+    return f"{labels} of namespace {place.namespace}" if labels else f"namespace {place.namespace}"
+
+
+def _rules(
+    subjects: Iterable[tuple[dict[str, Any], list[Any]]], operation: dict[str, Any], when: list[Any]
+) -> Iterator[dict[str, Any]]:
+    for source, conditions in subjects:
+        rule: dict[str, Any] = {}
+        if source:
+            rule["from"] = [{"source": source}]
+        if operation:
+            rule["to"] = [{"operation": operation}]
+        if conditions or when:
+            rule["when"] = [*conditions, *when]
+        yield rule
+
+
+def _access(
+    rule: Mapping[str, Any], namespace: str, around: MeshWorkloads
+) -> Iterator[tuple[SelectedWorkloads, dict[str, Any], list[dict[str, Any]]]]:
+    """The operations for each group of workloads, with their conditions."""
+    unknown = sorted(rule.keys() - OPERATION.keys() - {"services", "constraints"})
+    if unknown:
+        raise NotConvertible(f"an AuthorizationPolicy does not support {', '.join(unknown)}")
+    operation = {name: [str(value) for value in rule[field]] for field, name in OPERATION.items() if rule.get(field)}
+    operation = {name: values for name, values in operation.items() if values != ["*"]}
+    labels: list[list[tuple[str, str]]] = []
+    when = []
+    for constraint in rule.get("constraints") or ():
+        key, values = constraint["key"], [str(value) for value in constraint["values"]]
+        if key.startswith("destination.labels["):
+            labels.append([(key[len("destination.labels[") : -1], value) for value in values])
+        elif key == "destination.port":
+            operation["ports"] = values
+        elif key.startswith("request.headers[") or key == "destination.ip":
+            when.append({"key": key, "values": values})
+        else:
+            raise NotConvertible(f"an AuthorizationPolicy does not support a condition on {key}")
+    for host in rule.get("services") or ("*",):
+        place = _of_host(host, namespace, around)
+        for chosen in product(*labels):
+            yield attrs.evolve(place, labels=tuple(sorted({*place.labels, *chosen}))), operation, when
+
+
+def _of_host(host: str, namespace: str, around: MeshWorkloads) -> SelectedWorkloads:
+    """The workloads of ``details.default.svc.cluster.local``; ``*`` means every service of the role's namespace."""
+    if host == "*" and namespace:
+        return SelectedWorkloads(namespace)
+    name, _, rest = host.partition(".")
+    if "*" in host:
+        raise NotConvertible(f"it refers to services by a pattern: {host}")
+    return around.of_service(name, rest.partition(".")[0] or namespace)
+
+
+def _subject(subject: Mapping[str, Any]) -> tuple[dict[str, Any], list[dict[str, Any]]]:
+    """The subject of a role: a source, and conditions."""
+    unknown = sorted(subject.keys() - SUBJECT.keys() - {"user", "properties"})
+    if unknown:
+        raise NotConvertible(f"an AuthorizationPolicy does not support {', '.join(unknown)} of a subject")
+    source = {name: [*subject[field]] for field, name in SUBJECT.items() if subject.get(field)}
+    if subject.get("user", "*") != "*":
+        source["principals"] = [subject["user"]]
+    when = []
+    for key, value in (subject.get("properties") or {}).items():
+        if key in PROPERTIES:
+            source[PROPERTIES[key]] = [value]
+        elif key.startswith(("request.headers[", "request.auth.")):
+            when.append({"key": key, "values": [value]})
+        else:
+            raise NotConvertible(f"an AuthorizationPolicy does not support a condition on {key}")
+    return source, when
+
+
+# Converts the resources of ``authentication.istio.io`` and ``rbac.istio.io``.
+
+CONFIGS: Final = ("ClusterRbacConfig", "RbacConfig")
+NO_CONFIG: Final = "there is no ClusterRbacConfig, which enables roles: the result assumes that roles are enabled"
+
+
+class SecurityConverter:
+    """Converts the resources.
+
+    A resource that cannot be converted is reported as lost, because meshd does not read it.
+    """
+
+    def __init__(self, old: Sequence[OldResource], around: MeshWorkloads) -> None:
+        self._old = old
+        self._around = around
+        self.documents: list[PlainResource] = []
+        self.remarks: list[ConversionMessage] = []
+
+    def convert(self) -> None:
+        """Converts all of them."""
+        for each in self._old:
+            if each.kind in {"Policy", "MeshPolicy"}:
+                namespace = each.namespace if each.kind == "Policy" else self._around.root_namespace
+                self._take(each, partial(convert_policy, each.name, namespace, each.spec, self._around))
+        configs = [each for each in self._old if each.kind in CONFIGS]
+        scope: Scope | None = Scope(everywhere=True)
+        for each in configs:
+            scope = None
+            for found in self._scopes(each):
+                scope = found
+                self.documents += deny_callers_without_role(each.name, found, self._around)
+        roles = {(each.namespace, each.name): each for each in self._old if each.kind == "ServiceRole"}
+        used = set()
+        for each in self._old:
+            if each.kind != "ServiceRoleBinding" or scope is None:
+                continue
+            reference = each.spec.get("roleRef") or {}
+            role = roles.get((each.namespace, str(reference.get("name") or each.spec.get("role"))))
+            used.add(id(role))
+            if not configs:
+                self._say(each, ConversionEffect.DIFFERS, NO_CONFIG)
+            self._take(each, partial(convert_binding, each, role, scope, self._around))
+        for role in roles.values():
+            if id(role) not in used:
+                self._say(role, ConversionEffect.NOTE, "no subject has this role, so it has no effect and is omitted")
+
+    def _scopes(self, config: OldResource) -> Iterator[Scope]:
+        try:
+            yield scope_of(config.spec, self._around)
+        except NotConvertible as cannot:
+            self._say(config, ConversionEffect.LOST, f"{cannot}; roles are omitted, too")
+
+    def _take(self, old: OldResource, make: Callable[[], ConvertedResources]) -> None:
+        try:
+            made = make()
+        except NotConvertible as cannot:
+            self._say(old, ConversionEffect.LOST, str(cannot))
+        except (KeyError, TypeError, AttributeError, ValueError):
+            self._say(old, ConversionEffect.LOST, "it does not match the definition of this kind in Istio 1.4")
+        else:
+            self.documents += made.documents
+            for weight, message in made.remarks:
+                self._say(old, weight, message)
+
+    def _say(self, old: OldResource, weight: ConversionEffect, message: str) -> None:
+        self.remarks.append(ConversionMessage(weight, old.origin, old.resource, message))

@@ -1,0 +1,169 @@
+"""The workloads to which an old policy applies, as today's selectors. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.migration.expressions import Comparison, Condition
+from meshd.config.migration.results import NotConvertible
+from meshd.config.model.discovery.kubernetes import KnownWorkload
+from meshd.config.model.discovery.services import Protocol, Service
+
+ACCOUNT: Final = "source.account"
+"""A caller as ``namespace/name``. Mixer has no such attribute; it replaces conditions on labels."""
+GATEWAY: Final = ("istio", "ingressgateway")
+"""The label of Istio's ingress gateway."""
+
+
+@attrs.frozen
+class SelectedWorkloads:
+    """Workloads of a namespace with these labels. The root namespace means all namespaces."""
+
+    namespace: str
+    labels: tuple[tuple[str, str], ...] = ()
+    why: str = ""
+    """The assumption with which it was found."""
+
+    def policy(self, api_version: str, kind: str, name: str, spec: Mapping[str, Any]) -> dict[str, Any]:
+        """A resource for these workloads."""
+        selector = {"selector": {"matchLabels": dict(self.labels)}} if self.labels else {}
+        metadata = {"name": name, "namespace": self.namespace}
+        return {"apiVersion": api_version, "kind": kind, "metadata": metadata, "spec": {**selector, **spec}}
+
+
+@attrs.frozen
+class MeshWorkloads:
+    """The known data of the policy's mesh."""
+
+    services: tuple[Service, ...] = ()
+    pods: tuple[KnownWorkload, ...] = ()
+    root_namespace: str = "istio-system"
+
+    def of_service(self, name: str, namespace: str) -> SelectedWorkloads:
+        """The workloads of a service."""
+        for service in self.services:
+            if (service.name, service.namespace) == (name, namespace) and service.selector:
+                return SelectedWorkloads(namespace, service.selector)
+        return SelectedWorkloads(
+            namespace,
+            (("app", name),),
+            f"the result assumes that the workloads of service {namespace}/{name} have the label app={name}: "
+            "also pass the Service to use its selector",
+        )
+
+    def workload_port(self, name: str, namespace: str, number: int) -> int:
+        """The workload port of a service's port; the same number if it is unknown."""
+        for service in self.services:
+            port = service.port(number) if (service.name, service.namespace) == (name, namespace) else None
+            if port is not None and isinstance(port.target, int):
+                return port.target
+        return number
+
+    def opaque_ports(self, place: SelectedWorkloads) -> tuple[int, ...] | None:
+        """Ports of these workloads without HTTP; None if no service of them is known."""
+        wanted = set(place.labels)
+        everywhere = place.namespace == self.root_namespace
+        found = [
+            service
+            for service in self.services
+            if (everywhere or service.namespace == place.namespace)
+            and service.selector
+            and (wanted <= set(service.selector) or set(service.selector) <= wanted)
+        ]
+        if not found:
+            return None
+        ports = {port.target for service in found for port in service.ports if not port.protocol.http}
+        sniffed = {port.target for service in found for port in service.ports if port.protocol is Protocol.AUTO}
+        return tuple(sorted(port for port in ports - sniffed if isinstance(port, int)))
+
+
+def place_of(
+    facts: Iterable[Condition], namespace: str, around: MeshWorkloads
+) -> tuple[SelectedWorkloads, tuple[Condition, ...]]:
+    """The workloads from the facts about the server, and the remaining facts.
+
+    Raises:
+        Cannot: A selector cannot express the facts.
+    """
+    labels: dict[str, str] = {}
+    rest: list[Condition] = []
+    why = ""
+    for fact in facts:
+        name, _, key = fact.attribute.partition("[")
+        if name == "context.reporter.kind":
+            continue
+        if not name.startswith("destination.") or name == "destination.port":
+            rest.append(fact)
+            continue
+        only = fact.values[0] if len(fact.values) == 1 and fact.how is Comparison.EQUAL and fact.holds else None
+        if fact.how is Comparison.THERE and fact.holds:
+            continue
+        if only is None:
+            raise NotConvertible(f"a selector cannot express the condition on {fact.attribute}")
+        if name == "destination.labels":
+            labels[key[:-1]] = only
+        elif name == "destination.namespace" and namespace in {only, around.root_namespace}:
+            namespace = only
+        elif name in {"destination.service", "destination.service.host", "destination.service.name"}:
+            parts = only.split(".")
+            if len(parts) == 1 and namespace == around.root_namespace:
+                raise NotConvertible(f"it refers to service {only} of every namespace")
+            found = around.of_service(parts[0], parts[1] if len(parts) > 1 else namespace)
+            labels |= dict(found.labels)
+            namespace, why = found.namespace, found.why
+        else:
+            raise NotConvertible(f"a selector cannot express the condition on {fact.attribute}")
+    return SelectedWorkloads(namespace, tuple(sorted(labels.items())), why), tuple(rest)
+
+
+def of_callers(
+    facts: tuple[Condition, ...], place: SelectedWorkloads, around: MeshWorkloads
+) -> tuple[SelectedWorkloads, tuple[Condition, ...]]:
+    """Converts labels of callers: to the ingress gateway itself, which knows its own requests, or to service accounts.
+
+    Raises:
+        Cannot: The callers have other labels, or the gateway cannot decide the other facts.
+    """
+    labelled = [fact for fact in facts if fact.attribute.startswith("source.labels")]
+    if not labelled:
+        return place, facts
+    key, value = GATEWAY
+    rest = tuple(fact for fact in facts if fact not in labelled)
+    if labelled != [Condition(f"source.labels[{key}]", Comparison.EQUAL, (value,))]:
+        return place, (*rest, _by_account(labelled, around))
+    if place != SelectedWorkloads(around.root_namespace) or any(fact.attribute.startswith("source.") for fact in rest):
+        raise NotConvertible(
+            "only the called workload can decide it, but it does not know that a caller is the gateway"
+        )
+    return SelectedWorkloads(around.root_namespace, (GATEWAY,)), rest
+
+
+def _by_account(labelled: list[Condition], around: MeshWorkloads) -> Condition:
+    """The service accounts of callers with these labels, if no other workloads have the same accounts.
+
+    Raises:
+        Cannot: Other workloads have them, or the accounts are unknown.
+    """
+    remedy = (
+        f"it identifies callers by {labelled[0].attribute}, but current policies identify them by "
+        "service account: give these workloads their own account"
+    )
+    if not any(fact.holds for fact in labelled):
+        raise NotConvertible(remedy)
+    accounts: dict[str, set[bool]] = {}
+    for pod in around.pods:
+        account = pod.spec.get("serviceAccountName")
+        among = all((pod.labels.get(fact.attribute[14:-1]) in fact.values) is fact.holds for fact in labelled)
+        if among and (not account or any(fact.how is not Comparison.EQUAL for fact in labelled)):
+            raise NotConvertible(remedy)
+        accounts.setdefault(f"{pod.namespace}/{account or 'default'}", set()).add(among)
+    found = tuple(sorted(account for account, among in accounts.items() if True in among))
+    shared = [account for account in found if False in accounts[account]]
+    if shared:
+        raise NotConvertible(f"{remedy} (other workloads also have {shared[0]})")
+    if not found:
+        raise NotConvertible(f"{remedy}, and also pass their Deployments")
+    return Condition(ACCOUNT, Comparison.EQUAL, found)

@@ -1,0 +1,466 @@
+"""Workloads from Kubernetes: Pods, the pod templates of Deployments, Endpoints and EndpointSlices. Pure.
+
+A Deployment stands for the pods that it will have, because files contain no others. The ingress gateway is always
+there, although no document describes it, because every installation has one (Istio's ``AddDefaultResources``).
+
+As in Istio, the label ``security.istio.io/tlsMode: istio``, which the injection sets, means that a pod accepts mutual
+TLS. Callers use plain text for pods without it. Source: Istio's ``pilot/pkg/serviceregistry/kube``
+(``endpoint_builder.go``, ``pod.go``, ``getPodLocality``) and ``GetWorkloadMetaFromPod``.
+
+An endpoint whose pod is not known yet is not used: without the identity of the pod, callers would use plain text.
+Source: ``EndpointConditions`` of ``discovery.k8s.io`` for the selection of endpoints, and Istio's
+``endpointslice.go`` for the data of the pod.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from functools import cached_property
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.kinds.fields import Labels, Map, UntypedResource, look_up
+from meshd.config.kinds.kubernetes import EndpointConditions, Endpoints, EndpointSlice, ObjectReference
+from meshd.config.kinds.kubernetes import EndpointPort as KubernetesPort
+from meshd.config.kinds.networking.entries import WorkloadEntry
+from meshd.config.model.discovery.localities import CLUSTER, REGION, SUBZONE, ZONE, locality_of, written
+from meshd.config.model.discovery.services import Service
+from meshd.config.model.discovery.workloads import TLS_MODE, Backend, Backends, Workload, in_order, selects
+from meshd.config.yaml.document import Document, Path
+
+# The workloads that documents describe: pods, pod templates and WorkloadEntries.
+
+GATEWAY_LABELS: Final = Map({"app": "istio-ingressgateway", "istio": "ingressgateway"})
+GATEWAY_NAMESPACE: Final = "istio-system"
+GATEWAY_ACCOUNT: Final = "istio-ingressgateway-service-account"
+"""The service account of the gateway in Istio's installation."""
+
+PROXY: Final = "istio-proxy"
+"""The name of the sidecar container."""
+
+TEMPLATES: Final[Mapping[str, Path]] = Map(
+    {
+        "Deployment": ("spec", "template"),
+        "DaemonSet": ("spec", "template"),
+        "StatefulSet": ("spec", "template"),
+        "ReplicaSet": ("spec", "template"),
+        "Job": ("spec", "template"),
+        "CronJob": ("spec", "jobTemplate", "spec", "template"),
+    }
+)
+"""The position of the pod template in kinds that create pods."""
+
+
+@attrs.frozen(eq=False)
+class KnownWorkload:
+    """One workload.
+
+    ``path`` is the position of the pod's specification in the document. ``document`` is None for the default ingress
+    gateway.
+    """
+
+    namespace: str
+    name: str
+    labels: Labels
+    annotations: Labels = Map()
+    document: Document | None = None
+    path: Path = ()
+    spec: Map[str, Any] = Map()
+
+    @property
+    def is_pod(self) -> bool:
+        """Whether it is a Pod, or counts as one."""
+        return self.document is None or self.document.kind in {"Pod", "WorkloadEntry"}
+
+    @cached_property
+    def containers(self) -> tuple[Map[str, Any], ...]:
+        """Its containers."""
+        return _maps(self.spec.get("containers"))
+
+    @cached_property
+    def init_containers(self) -> tuple[Map[str, Any], ...]:
+        """Its init containers, which may include a native sidecar."""
+        return _maps(self.spec.get("initContainers"))
+
+    @property
+    def has_proxy(self) -> bool:
+        """Whether the sidecar was injected."""
+        both = (*self.containers, *self.init_containers)
+        return any(each.get("name") == PROXY and each.get("image") for each in both)
+
+
+@attrs.frozen(eq=False)
+class PodFacts:
+    """The known workloads."""
+
+    everything: tuple[KnownWorkload, ...]
+
+    @classmethod
+    def of(cls, documents: Iterable[Document]) -> PodFacts:
+        """Collect the workloads of all documents."""
+        found = [known for document in documents if (known := known_of(document)) is not None]
+        if not any(selects((("istio", "ingressgateway"),), each.labels) for each in found):
+            spec = Map({"serviceAccountName": GATEWAY_ACCOUNT})
+            found.append(KnownWorkload(GATEWAY_NAMESPACE, "istio-ingressgateway", GATEWAY_LABELS, spec=spec))
+        return cls(tuple(found))
+
+    @cached_property
+    def pods(self) -> tuple[KnownWorkload, ...]:
+        """The Pods, without templates of future pods."""
+        return tuple(each for each in self.everything if each.document is not None and each.document.kind == "Pod")
+
+    def select(self, selector: Mapping[str, str], namespace: str | None = None) -> tuple[KnownWorkload, ...]:
+        """The workloads with all of these labels; an empty selector matches all.
+
+        ``namespace`` None means all namespaces.
+        """
+        if not selector:
+            return self.everything if namespace is None else self.by_namespace.get(namespace, ())
+        candidates = min((self._by_label.get(pair, ()) for pair in selector.items()), key=len)
+        return tuple(
+            each
+            for each in candidates
+            if (namespace is None or each.namespace == namespace) and selects(selector.items(), each.labels)
+        )
+
+    @cached_property
+    def by_namespace(self) -> dict[str, tuple[KnownWorkload, ...]]:
+        """All of them by namespace."""
+        found: dict[str, list[KnownWorkload]] = {}
+        for each in self.everything:
+            found.setdefault(each.namespace, []).append(each)
+        return {namespace: tuple(all_of_it) for namespace, all_of_it in found.items()}
+
+    @cached_property
+    def _by_label(self) -> dict[tuple[str, str], list[KnownWorkload]]:
+        found: dict[tuple[str, str], list[KnownWorkload]] = {}
+        for each in self.everything:
+            for pair in each.labels.items():
+                found.setdefault(pair, []).append(each)
+        return found
+
+
+def known_of(document: Document) -> KnownWorkload | None:
+    """The workload that a document or its template describes; None if it describes none."""
+    resource = document.resource
+    if isinstance(resource, WorkloadEntry):
+        labels = Map({**resource.labels, **document.labels})
+        return KnownWorkload(document.namespace, document.name, labels, document.annotations, document)
+    if not isinstance(resource, UntypedResource):
+        return None
+    if document.kind == "Pod":
+        spec = _map(resource.get("spec"))
+        return KnownWorkload(
+            document.namespace, document.name, document.labels, document.annotations, document, ("spec",), spec
+        )
+    path = TEMPLATES.get(document.kind)
+    template = resource.get(*path) if path is not None else None
+    if path is None or not isinstance(template, Map):
+        return None
+    return KnownWorkload(
+        document.namespace,
+        document.name,
+        _texts(look_up(template, "metadata", "labels")),
+        _texts(look_up(template, "metadata", "annotations")),
+        document,
+        (*path, "spec"),
+        _map(template.get("spec")),
+    )
+
+
+def is_istiod(document: Document) -> bool:
+    """Whether it is a pod of Istio's control plane in the control plane's own cluster."""
+    return document.kind == "Pod" and document.labels.get("app") == "istiod" and not document.cluster
+
+
+def service_account_of(spec: Any) -> str:
+    """The service account in a pod's specification. Kubernetes gives pods without one the account "default"."""
+    return str(look_up(spec, "serviceAccountName") or look_up(spec, "serviceAccount") or "default")
+
+
+def _map(value: Any) -> Map[str, Any]:
+    return value if isinstance(value, Map) else Map()
+
+
+def _maps(value: Any) -> tuple[Map[str, Any], ...]:
+    return tuple(each for each in value if isinstance(each, Map)) if isinstance(value, tuple) else ()
+
+
+def _texts(value: Any) -> Labels:
+    return Map({str(key): str(each) for key, each in _map(value).items()})
+
+
+def labels_text(selector: Mapping[str, str]) -> str:
+    """``app=reviews,version=v1``."""
+    return ",".join(f"{key}={value}" for key, value in sorted(selector.items()))
+
+
+# Workloads from pods: their identity, their node, and whether they have a sidecar.
+
+WORKLOAD_NAME: Final = "service.istio.io/workload-name"
+OLD_REGION: Final = "failure-domain.beta.kubernetes.io/region"
+OLD_ZONE: Final = "failure-domain.beta.kubernetes.io/zone"
+
+_TEMPLATE: Final = ("pod-template-hash", "rollouts-pod-template-hash")
+"""Labels whose value is in the name of a pod, between the name of its Deployment or Rollout and the random part."""
+_REVISION: Final = "controller-revision-hash"
+_DRAWN: Final = re.compile(r"-(?:[a-z0-9]{5}|\d+)$")
+"""The end of the name that a DaemonSet or a StatefulSet gives to a pod."""
+_SCHEDULED: Final = re.compile(r"-[0-9]{8,10}$")
+"""The end of the name that a CronJob gives to a Job. Source: Istio's ``cronJobNameRegexp``."""
+
+
+def place_of_node(node: Document) -> str:
+    """The locality of the pods on a node."""
+    labels = node.labels
+    return written(
+        labels.get(REGION, labels.get(OLD_REGION, "")),
+        labels.get(ZONE, labels.get(OLD_ZONE, "")),
+        labels.get(SUBZONE, ""),
+    )
+
+
+def from_pod(pod: Document, place: str = "") -> Workload:
+    """The workload of a pod. ``place`` is the locality of its node, which counts if the pod has no locality labels.
+
+    A pod without an address is not an endpoint.
+    """
+    labels, spec = pod.labels, pod.resource.get("spec")
+    return Workload(
+        name=labels.get(WORKLOAD_NAME) or controller_of(pod.name, labels),
+        namespace=pod.namespace,
+        address=str(pod.status.get("podIP") or ""),
+        ports=_named_ports(spec),
+        labels=labels,
+        service_account=service_account_of(spec),
+        mtls=labels.get(TLS_MODE) == "istio",
+        locality=locality_of(labels) or place,
+        unwell=_unwell(pod),
+        node=str(look_up(spec, "nodeName") or ""),
+        pod=pod.name,
+        cluster=pod.cluster,
+    )
+
+
+def controller_of(name: str, labels: Mapping[str, str]) -> str:
+    """The name of the controller of a pod, from the labels of the pod.
+
+    For example, ``reviews-v1`` created ``reviews-v1-7d4b9c-x2x5q``.
+    """
+    if job := labels.get("batch.kubernetes.io/job-name") or labels.get("job-name"):
+        return _SCHEDULED.sub("", job)
+    for label in _TEMPLATE:
+        made, found, _ = name.rpartition(f"-{labels[label]}-") if labels.get(label) else ("", "", "")
+        if found:
+            return made
+    return _DRAWN.sub("", name) if _REVISION in labels else name
+
+
+def _unwell(pod: Document) -> str:
+    if pod.status.get("phase") in {"Succeeded", "Failed"}:
+        return f"the pod {pod.name} has ended"
+    for condition in pod.status.get("conditions") or ():
+        if isinstance(condition, Map) and condition.get("type") == "Ready" and condition.get("status") == "True":
+            return ""
+    return f"the pod {pod.name} is not ready"
+
+
+def _named_ports(spec: Any) -> Map[str, int]:
+    """The TCP ports that the containers name. If two have the same name, the first one counts (Kubernetes)."""
+    initial = look_up(spec, "initContainers") or ()
+    staying = (each for each in initial if look_up(each, "restartPolicy") == "Always")
+    found: dict[str, int] = {}
+    for container in (*(look_up(spec, "containers") or ()), *staying):
+        for port in look_up(container, "ports") or ():
+            name, number = look_up(port, "name"), look_up(port, "containerPort")
+            if isinstance(name, str) and isinstance(number, int) and look_up(port, "protocol") in {None, "TCP"}:
+                found.setdefault(name, number)
+    return Map(found)
+
+
+@attrs.frozen(eq=False)
+class Pods:
+    """The pods of a mesh by namespace and name."""
+
+    by_name: Mapping[tuple[str, str], Workload] = attrs.field(factory=dict)
+    namespaces: frozenset[str] = frozenset()
+    """The clusters whose pods are known. An endpoint there without a pod has a pod that is not known yet."""
+    home: str = ""
+    """The name of the cluster of the control plane."""
+
+    @classmethod
+    def of(cls, pods: Iterable[Workload], home: str = "") -> Pods:
+        """Index them."""
+        by_name = {(each.namespace, each.pod): each for each in pods}
+        return cls(by_name, frozenset(namespace for namespace, _ in by_name), home)
+
+
+def unite(entries: Iterable[Workload], pods: Iterable[Workload]) -> tuple[Workload, ...]:
+    """All workloads, each of them once: a pod and the registration of its sidecar are one workload.
+
+    The cluster decides whether the pod is ready, and the sidecar sets the inbound port. A registration with the
+    address of a pod but another service account or cluster is a different workload.
+    """
+    registered: dict[tuple[str, str, str], list[Workload]] = {}
+    others: list[Workload] = []
+    for each in entries:
+        if each.registered:
+            registered.setdefault((each.namespace, each.address, each.service_account), []).append(each)
+        else:
+            others.append(each)
+    for pod in pods:
+        alike = registered.get((pod.namespace, pod.address, pod.service_account), [])
+        own = [each for each in alike if each.labels.get(CLUSTER, "") in {"", pod.labels.get(CLUSTER, "")}]
+        others += [_with_sidecar(pod, each) for each in own] or [pod]
+        for each in own:
+            alike.remove(each)
+    return (*others, *(each for alike in registered.values() for each in alike))
+
+
+def _with_sidecar(pod: Workload, sidecar: Workload) -> Workload:
+    return attrs.evolve(
+        pod,
+        # If no document declares its service, only a label of the registration names it.
+        labels=Map({**sidecar.labels, **pod.labels}),
+        inbound_port=sidecar.inbound_port,
+        app_port=sidecar.app_port,
+    )
+
+
+# Endpoints from EndpointSlices and Endpoints of Kubernetes, with their pods.
+
+_SILENT = EndpointConditions()
+
+
+@attrs.frozen
+class _Row:
+    """One address with its ports. ``leaving``: the pod is terminating but still serves requests."""
+
+    address: str
+    ports: tuple[KubernetesPort, ...]
+    hostname: str = ""
+    locality: str = ""
+    node: str = ""
+    pod: Workload | None = None
+    leaving: bool = False
+    cluster: str = ""
+    labels: Map[str, str] = Map()
+    """The locality of an endpoint without a pod."""
+
+
+def backends_of_slices(service: Service, slices: Iterable[EndpointSlice], pods: Pods = Pods()) -> Backends:
+    """The ready addresses of a Service's EndpointSlices.
+
+    If there are none, the result is those that are terminating but still serving. kube-proxy does the same, so that
+    no request fails while the last pods of a Deployment end.
+    """
+    rows = list(_one_family(service, [row for part in slices for row in _rows_of(service, part, pods)]))
+    ready = [row for row in rows if not row.leaving]
+    return _backends_of_rows(service, ready or rows)
+
+
+def backends_of_endpoints(
+    service: Service, endpoints: Endpoints, pods: Pods = Pods(), *, not_ready: bool = False
+) -> Backends:
+    """The addresses of a Service's Endpoints; with those that are not ready only if this is requested."""
+    rows = []
+    for subset in endpoints.subsets:
+        for address in (*subset.addresses, *(subset.notReadyAddresses if not_ready else ())):
+            pod, waits = _pod_of(service, address.targetRef, pods)
+            if not waits:
+                rows.append(_Row(address.ip, subset.ports, address.hostname, pod=pod))
+    return _backends_of_rows(service, rows)
+
+
+def _rows_of(service: Service, part: EndpointSlice, pods: Pods) -> Iterator[_Row]:
+    cluster = part.cluster or pods.home
+    labels = Map({CLUSTER: cluster}) if cluster else Map[str, str]()
+    for endpoint in part.endpoints:
+        conditions = endpoint.conditions or _SILENT
+        ready = conditions.ready is not False
+        leaving = not ready and conditions.terminating is True and conditions.serving is not False
+        pod, waits = _pod_of(service, endpoint.targetRef, pods)
+        if waits or not (ready or leaving):
+            continue
+        row = _Row(
+            "",
+            part.ports,
+            endpoint.hostname,
+            f"/{endpoint.zone}" if endpoint.zone else "",
+            endpoint.nodeName,
+            pod,
+            leaving,
+            part.cluster,
+            labels,
+        )
+        yield from (attrs.evolve(row, address=address) for address in endpoint.addresses)
+
+
+def _pod_of(service: Service, reference: ObjectReference | None, pods: Pods) -> tuple[Workload | None, bool]:
+    """The pod of an endpoint, and whether the endpoint must wait for it."""
+    if reference is None or reference.kind != "Pod":
+        return None, False
+    namespace = reference.namespace or service.namespace
+    pod = pods.by_name.get((namespace, reference.name))
+    return pod, pod is None and namespace in pods.namespaces
+
+
+def _one_family(service: Service, rows: list[_Row]) -> Iterator[_Row]:
+    """One endpoint for each pod.
+
+    If a pod has addresses of both IP families, the endpoint has that of the Service's first family.
+    """
+    preferred = ":" in next(iter(service.addresses), "")
+    first = {row.pod.pod for row in rows if row.pod is not None and (":" in row.address) is preferred}
+    for row in rows:
+        if row.pod is None or row.pod.pod not in first or (":" in row.address) is preferred:
+            yield row
+
+
+def _backends_of_rows(service: Service, rows: list[_Row]) -> Backends:
+    found = []
+    for port in service.ports:
+        backends = [
+            _backend(service, row, joined.port)
+            for row in rows
+            for joined in row.ports
+            if joined.port
+            and (joined.name == port.name or (len(row.ports) == 1 and not joined.name and service.only_port))
+        ]
+        found.append((port.number, in_order(backends)))
+    return tuple(found)
+
+
+def _backend(service: Service, row: _Row, port: int) -> Backend:
+    pod = row.pod
+    if pod is None:
+        return Backend(
+            row.address,
+            port,
+            port,
+            namespace=service.namespace,
+            labels=row.labels,
+            locality=row.locality,
+            node=row.node,
+            hostname=row.hostname,
+            cluster=row.cluster,
+        )
+    # Without traffic capture, the sidecar has an inbound port of its own, which serves only one port of the
+    # application.
+    beside = pod.inbound_port > 0 and pod.app_port == port
+    return Backend(
+        row.address,
+        pod.inbound_port if beside else port,
+        port,
+        name=pod.name,
+        namespace=pod.namespace,
+        labels=pod.labels,
+        service_account=pod.service_account,
+        mtls=pod.mtls or beside,
+        locality=pod.locality or row.locality,
+        node=pod.node or row.node,
+        hostname=row.hostname,
+        cluster=pod.cluster,
+    )

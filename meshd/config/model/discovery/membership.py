@@ -1,0 +1,143 @@
+"""The services that a proxy's own workload belongs to, and the ports at which it serves them. Pure.
+
+The search uses an index and caches its results, because each change repeats it for every proxy.
+
+Source: Istio's ``pilot/pkg/model/context.go`` (``SetServiceTargets``) and the registries' ``GetProxyServiceTargets``:
+by the selector of a service of the proxy's own namespace, or by an endpoint with the proxy's address.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import Final
+
+import attrs
+
+from meshd.config.model.discovery.services import Port, Service
+from meshd.config.model.discovery.workloads import Backends, app_port, selects
+from meshd.config.model.proxy import ProxyAttributes
+
+MOST_REMEMBERED: Final = 20_000
+"""The maximum number of proxies in the cache."""
+
+Placed = tuple[int, Service]
+"""A service, and its position among all services: the oldest first, then by host."""
+
+
+@attrs.frozen
+class Target:
+    """One port of a service, and the workload's port that serves it."""
+
+    service: Service
+    port: Port
+    number: int
+
+
+@attrs.frozen
+class _Index:
+    """The services by one label of each selector, and by the addresses of their endpoints."""
+
+    places: tuple[Placed, ...]
+    by_label: Mapping[tuple[str, str, str], list[Placed]]
+    by_address: Mapping[tuple[str, str], tuple[Placed, ...]]
+
+
+@attrs.define
+class ProxyServiceIndex:
+    """The search for services. It is created with a mesh, and builds its index at the first use."""
+
+    _services: tuple[Service, ...]
+    _backends: Mapping[tuple[str, str], Backends]
+    _found: _Index | None = attrs.field(default=None, init=False, eq=False, repr=False)
+    _targets: dict[ProxyAttributes, tuple[frozenset[tuple[str, str]], tuple[Target, ...]]] = attrs.field(
+        factory=dict, init=False, eq=False, repr=False
+    )
+    """The results by proxy, each with the services that were checked."""
+
+    def targets(self, scope: ProxyAttributes) -> tuple[Target, ...]:
+        """The services of a proxy's workload, the oldest first, then by host.
+
+        Services of other namespaces do not count. Otherwise every namespace could take over the ports of a workload.
+        """
+        known = self._targets.get(scope)
+        if known is None:
+            if len(self._targets) >= MOST_REMEMBERED:
+                self._targets.clear()
+            candidates = self.candidates(scope.namespace, scope.labels, scope.address)
+            found = tuple(
+                Target(service, port, number)
+                for service in candidates
+                for port in service.ports
+                for number in sorted(self._claimed(scope, service, port))
+            )
+            known = self._targets[scope] = (frozenset((each.host, each.namespace) for each in candidates), found)
+        return known[1]
+
+    def _claimed(self, scope: ProxyAttributes, service: Service, port: Port) -> set[int]:
+        """The workload's ports that serve a service's port, by its selector and by its endpoints."""
+        found = set()
+        if service.selector and selects(service.selector, dict(scope.labels)):
+            served = app_port(service, port, {}, scope.app_ports)
+            if served is not None and (not scope.app_ports or served in scope.app_ports):
+                found.add(served)
+        if scope.address:
+            for backend in dict(self._backends[service.host, service.namespace]).get(port.number, ()):
+                mine = not scope.app_ports or backend.app_port in scope.app_ports
+                if backend.host == scope.address and mine:
+                    found.add(backend.app_port)
+        return found
+
+    def candidates(self, namespace: str, labels: Iterable[tuple[str, str]], address: str) -> list[Service]:
+        """The services of a namespace that select a workload with these labels, or have an endpoint at its address.
+
+        Each appears once, the oldest first, then by host. Some may need other labels that the workload does not have.
+        """
+        index = self._index()
+        found = {at: service for pair in labels for at, service in index.by_label.get((namespace, *pair), ())}
+        found.update(index.by_address.get((namespace, address), ()) if address else ())
+        return [service for _, service in sorted(found.items(), key=lambda each: each[0])]
+
+    def moved(
+        self, backends: Mapping[tuple[str, str], Backends], concerned: Collection[tuple[str, str]]
+    ) -> ProxyServiceIndex:
+        """The same services after changes in the endpoints of these (by host and namespace)."""
+        after = ProxyServiceIndex(self._services, backends)
+        reached = {(namespace, host) for name, namespace in concerned for host in _hosts(backends[name, namespace])}
+        after._targets = {
+            scope: known
+            for scope, known in self._targets.items()
+            if known[0].isdisjoint(concerned) and (scope.namespace, scope.address) not in reached
+        }
+        if self._found is not None:
+            by_address = {**self._found.by_address}
+            for placed in self._found.places:
+                service = placed[1]
+                key = (service.host, service.namespace)
+                if key in concerned:
+                    for host in _hosts(self._backends[key]):
+                        at = (service.namespace, host)
+                        by_address[at] = tuple(each for each in by_address[at] if each[0] != placed[0])
+                    for host in _hosts(backends[key]):
+                        at = (service.namespace, host)
+                        by_address[at] = (*by_address.get(at, ()), placed)
+            after._found = attrs.evolve(self._found, by_address=by_address)
+        return after
+
+    def _index(self) -> _Index:
+        if self._found is None:
+            by_label: dict[tuple[str, str, str], list[Placed]] = {}
+            by_address: dict[tuple[str, str], list[Placed]] = {}
+            own = (each for each in self._services if not each.alias)
+            places = tuple(enumerate(sorted(own, key=lambda each: (each.seniority[0], each.host))))
+            for placed in places:
+                service = placed[1]
+                if service.selector:
+                    by_label.setdefault((service.namespace, *service.selector[0]), []).append(placed)
+                for host in _hosts(self._backends[service.host, service.namespace]):
+                    by_address.setdefault((service.namespace, host), []).append(placed)
+            self._found = _Index(places, by_label, {at: tuple(each) for at, each in by_address.items()})
+        return self._found
+
+
+def _hosts(backends: Backends) -> set[str]:
+    return {backend.host for _, listed in backends for backend in listed}

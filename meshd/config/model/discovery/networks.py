@@ -1,0 +1,450 @@
+"""Meshes with several networks or Kubernetes clusters: the gateways between networks, the location of workloads, and the Secrets with access to remote clusters. Pure.
+
+The network of a workload comes from its field ``network`` or its label, else from its cluster (the label of the
+cluster's system namespace, or MeshNetworks), else from its address, if MeshNetworks has the address ranges.
+MeshNetworks also names the gateways, or they are Kubernetes Services with the label of a network. Source: Istio's
+``pilot/pkg/model/network.go`` and ``pilot/pkg/serviceregistry/kube/controller/network.go``.
+
+A service that exists in several clusters is one service with the endpoints of all of them. It has one address in each
+cluster, and clients use the address of their own cluster. Cluster-local services (MeshConfig's ``serviceSettings``)
+only use endpoints of the same cluster. Source: Istio's ``aggregate/controller.go``, ``GetAddressForProxy`` and
+``cluster_local.go``.
+
+The format of the Secrets with access to remote clusters is that of Istio's
+``pkg/kube/multicluster/secretcontroller.go``.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import json
+import math
+from collections.abc import Iterable, Iterator, Mapping
+from functools import cache
+from sys import intern
+from typing import Any, Final
+from zlib import crc32
+
+import attrs
+
+from meshd.config.kinds.fields import Map
+from meshd.config.kinds.gateway_api.gateway import Listener
+from meshd.config.kinds.kubernetes import Service as KubernetesService
+from meshd.config.kinds.mesh.config import MeshNetworks, ServiceSettings
+from meshd.config.kinds.registry import GATEWAY_API
+from meshd.config.model.cache import IncrementalCache
+from meshd.config.model.discovery.localities import CLUSTER, NETWORK
+from meshd.config.model.discovery.services import Service
+from meshd.config.model.discovery.workloads import Backend, Backends, Workload
+from meshd.config.model.hosts import DOMAIN, covers, is_wildcard
+from meshd.config.model.secrets import value_of
+from meshd.config.yaml.document import Document
+
+# The networks of a mesh. Workloads of different networks reach each other only through gateways.
+
+GATEWAY_PORT: Final = 15443
+"""The port of the gateways between networks in Istio's installation."""
+PORT_LABEL: Final = "networking.istio.io/gatewayPort"
+NODE_SELECTOR: Final = "traffic.istio.io/nodeSelector"
+"""Annotation of a gateway's Service of type NodePort: labels of its nodes, as JSON; ``{}`` selects all."""
+LISTENER_MODE: Final = "gateway.istio.io/listener-protocol"
+AUTO_PASSTHROUGH: Final = "auto-passthrough"
+"""The value of a listener option of the Gateway API that marks a listener for clients of other networks."""
+SYSTEM_NAMESPACES: Final = ("istio-system", "meshd-system")
+"""The system namespace, whose label sets the network of a whole cluster."""
+ADDRESSES: Final = "meshd-gateway-addresses"
+"""The ConfigMap in the root namespace with the resolved addresses of gateways. The control plane creates it."""
+UNNAMED: Final = "Kubernetes"
+"""The name of a cluster without a configured name (Istio)."""
+
+NetworkGateway = tuple[str, int]
+"""Address and port of a gateway."""
+
+
+@attrs.frozen(cache_hash=True)
+class Networks:
+    """The networks; empty if all workloads reach each other directly."""
+
+    gateways: tuple[tuple[str, tuple[NetworkGateway, ...]], ...] = ()
+    """The gateways of each network."""
+    blocks: tuple[tuple[str, str], ...] = ()
+    """Address ranges (CIDR) with their network, the smallest first."""
+    clusters: tuple[tuple[str, str], ...] = ()
+    """Clusters that are in one network, with this network; "" is the cluster of the control plane."""
+    nearer: tuple[tuple[tuple[str, str], tuple[NetworkGateway, ...]], ...] = ()
+    """The gateways that a cluster has to another network, by cluster and network."""
+
+    def __bool__(self) -> bool:
+        return bool(self.gateways)
+
+    def ways_into(self, network: str, cluster: str = "") -> tuple[NetworkGateway, ...]:
+        """The gateways to a network: those in the cluster of the workload, if there are any."""
+        own = (ways for (name, owner), ways in self.nearer if (name, owner) == (network, cluster))
+        return next(own, ()) or next((ways for name, ways in self.gateways if name == network), ())
+
+    @property
+    def scale(self) -> int:
+        """The factor for weights, so that each can be divided among the gateways of its network."""
+        return math.lcm(*(len(ways) for _, ways in (*self.gateways, *self.nearer)))
+
+    def network_of(self, labels: Mapping[str, str], address: str, cluster: str = "") -> str:
+        """The network of a workload; "" if it is unknown."""
+        if said := labels.get(NETWORK, ""):
+            return said
+        if self.clusters and (said := next((name for owner, name in self.clusters if owner == cluster), "")):
+            return said
+        return _in_block(self.blocks, address) if self.blocks and address else ""
+
+
+@cache
+def _parsed(block: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
+    return ipaddress.ip_network(block, strict=False)
+
+
+def _in_block(blocks: tuple[tuple[str, str], ...], address: str) -> str:
+    try:
+        found = ipaddress.ip_address(address)
+    except ValueError:
+        return ""
+    return next((name for block, name in blocks if found in _parsed(block)), "")
+
+
+def networks_of(
+    said: MeshNetworks | None,
+    services: Iterable[Document],
+    *,
+    namespaces: Iterable[Document] = (),
+    home: str = "",
+    known: Mapping[str, str] = Map(),
+    gateways: Iterable[Document] = (),
+    nodes: Iterable[Document] = (),
+) -> Networks:
+    """The networks from the mesh's settings, the clusters' system namespaces and the Services of gateways.
+
+    Args:
+        said: The settings.
+        services: The Services of all clusters.
+        namespaces: The namespaces of all clusters.
+        home: The name of the control plane's cluster.
+        known: The resolved names of gateways, each with its addresses, separated by spaces; unresolved names are
+            omitted.
+        gateways: Gateways of the Gateway API.
+        nodes: The nodes of all clusters.
+    """
+    networks = said.networks if said is not None else Map[str, Any]()
+    ways: dict[tuple[str, str], set[NetworkGateway]] = {}
+    named: dict[str, list[_Named]] = {}
+    blocks: list[tuple[str, str]] = []
+    clusters: dict[str, str] = {}
+    for name, network in networks.items():
+        blocks += [(each.fromCidr, name) for each in network.endpoints if each.fromCidr and _is_block(each.fromCidr)]
+        registries = (each.fromRegistry for each in network.endpoints if each.fromRegistry)
+        listed = frozenset("" if each == (home or UNNAMED) else each for each in registries)
+        clusters |= {cluster: name for cluster in sorted(listed) if cluster not in clusters}
+        for gateway in network.gateways:
+            if gateway.address:
+                found = ((address, gateway.port) for address in _addresses(gateway.address, known))
+                ways.setdefault((name, ""), set()).update(found)
+            elif gateway.registryServiceName:
+                # If the control plane's cluster has no configured name, any registry name can mean it.
+                owners = listed if home else listed and listed | {""}
+                named.setdefault(gateway.registryServiceName, []).append(_Named(name, gateway.port, owners))
+    clusters |= dict(_by_namespace(namespaces))
+    for service in _everywhere(services):
+        for network_name, port in _entered_by(service, named):
+            found = ((address, port) for each in _outside(service) for address in _addresses(each, known))
+            ways.setdefault((network_name, service.cluster), set()).update(found)
+            ways[network_name, service.cluster].update(_at_nodes(service, port, nodes))
+    for gateway in gateways:
+        for place, port in _listening(gateway):
+            found = ((address, port) for address in _addresses(place, known))
+            ways.setdefault((gateway.labels[NETWORK], gateway.cluster), set()).update(found)
+    return Networks(
+        _by_network(ways),
+        tuple(sorted(blocks, key=lambda each: (-_parsed(each[0]).prefixlen, each))),
+        tuple(sorted(clusters.items())),
+        _by_cluster(ways),
+    )
+
+
+@attrs.frozen
+class _Named:
+    """A gateway that MeshNetworks names as a Service, in these clusters or in any."""
+
+    network: str
+    port: int
+    clusters: frozenset[str]
+
+
+def _everywhere(documents: Iterable[Document]) -> Iterator[Document]:
+    for document in documents:
+        yield document
+        yield from document.elsewhere
+
+
+def _by_namespace(namespaces: Iterable[Document]) -> Iterator[tuple[str, str]]:
+    """The networks of clusters from the labels of their system namespaces; Istio's namespace has priority over meshd's."""
+    found = [each for each in _everywhere(namespaces) if each.name in SYSTEM_NAMESPACES and each.labels.get(NETWORK)]
+    for each in sorted(found, key=lambda each: SYSTEM_NAMESPACES.index(each.name), reverse=True):
+        yield each.cluster, each.labels[NETWORK]
+
+
+def _by_network(
+    ways: Mapping[tuple[str, str], set[NetworkGateway]],
+) -> tuple[tuple[str, tuple[NetworkGateway, ...]], ...]:
+    together: dict[str, set[NetworkGateway]] = {}
+    for (network, _), found in ways.items():
+        together.setdefault(network, set()).update(found)
+    return tuple((network, tuple(sorted(found))) for network, found in sorted(together.items()) if found)
+
+
+def _by_cluster(
+    ways: Mapping[tuple[str, str], set[NetworkGateway]],
+) -> tuple[tuple[tuple[str, str], tuple[NetworkGateway, ...]], ...]:
+    """Only for networks with gateways in several clusters; for others, all gateways are the same."""
+    owners: dict[str, int] = {}
+    for (network, _), found in ways.items():
+        owners[network] = owners.get(network, 0) + bool(found)
+    return tuple((at, tuple(sorted(found))) for at, found in sorted(ways.items()) if found and owners[at[0]] > 1)
+
+
+def _entered_by(service: Document, named: Mapping[str, list[_Named]]) -> Iterator[tuple[str, int]]:
+    """The networks whose gateway a Service is, and its port."""
+    label = service.labels.get(NETWORK, "")
+    if not label:
+        for each in named.get(f"{service.name}.{service.namespace}.svc.{DOMAIN}", ()):
+            if not each.clusters or service.cluster in each.clusters:
+                yield each.network, each.port
+        return
+    said = service.labels.get(PORT_LABEL, "")
+    port = int(said) if said.isascii() and said.isdigit() else GATEWAY_PORT
+    spec: KubernetesService = service.resource
+    if any(each.port == port for each in spec.ports):
+        yield label, port
+
+
+def _outside(service: Document) -> Iterator[str]:
+    """The addresses and names with which other networks reach a Service."""
+    spec: KubernetesService = service.resource
+    yield from spec.externalIPs
+    balancer = service.status.get("loadBalancer")
+    listed = balancer.get("ingress") if isinstance(balancer, Map) else None
+    for each in listed if isinstance(listed, tuple) else ():
+        if isinstance(each, Map) and (said := each.get("ip") or each.get("hostname")):
+            yield str(said)
+
+
+def _at_nodes(service: Document, port: int, nodes: Iterable[Document]) -> Iterator[NetworkGateway]:
+    """The addresses of a Service without a load balancer: the nodes of its cluster that its annotation selects."""
+    wanted = service.annotations.get(NODE_SELECTOR)
+    number = next((each.nodePort for each in service.resource.ports if each.port == port), 0)
+    if wanted is None or not number or service.resource.type != "NodePort":
+        return
+    try:
+        selector = json.loads(wanted or "{}")
+    except ValueError:
+        return
+    for node in nodes if isinstance(selector, dict) else ():
+        if node.cluster == service.cluster and selector.items() <= node.labels.items():
+            yield from ((address, number) for address in _addresses_of(node))
+
+
+def _addresses_of(node: Document) -> Iterable[str]:
+    """The external addresses of a node; if it has none, its internal ones."""
+    listed = node.status.get("addresses") or ()
+    by_type: dict[str, list[str]] = {}
+    for each in listed if isinstance(listed, tuple) else ():
+        if isinstance(each, Map) and _is_address(str(each.get("address"))):
+            by_type.setdefault(str(each.get("type")), []).append(str(each["address"]))
+    return by_type.get("ExternalIP") or by_type.get("InternalIP") or ()
+
+
+def is_network_gateway_listener(listener: Listener, labels: Mapping[str, str]) -> bool:
+    """Whether a listener of the Gateway API is an entry into its network, by the labels of its Gateway."""
+    if listener.tls is None:
+        return False
+    port = labels.get(PORT_LABEL, str(GATEWAY_PORT))
+    return listener.tls.options.get(LISTENER_MODE) == AUTO_PASSTHROUGH or (
+        NETWORK in labels and str(listener.port) == port
+    )
+
+
+def _listening(gateway: Document) -> Iterator[tuple[str, int]]:
+    """The addresses of a Gateway that is an entry into a network."""
+    for listener in gateway.resource.listeners if gateway.labels.get(NETWORK) else ():
+        if is_network_gateway_listener(listener, gateway.labels):
+            yield from ((each.value, listener.port) for each in gateway.resource.addresses if each.value)
+
+
+def _addresses(said: str, known: Mapping[str, str]) -> Iterable[str]:
+    return (said,) if _is_address(said) else known.get(said, "").split()
+
+
+def names_of_gateways(documents: Iterable[Document]) -> frozenset[str]:
+    """The host names of gateways between networks, which the control plane resolves."""
+    found: set[str] = set()
+    for document in documents:
+        if document.kind == "Service" and NETWORK in document.labels:
+            found.update(_outside(document))
+        elif document.kind == "Gateway" and document.key.group == GATEWAY_API:
+            found.update(said for said, _ in _listening(document))
+        elif document.kind == "ConfigMap" and (said := getattr(document.resource, "meshNetworks", None)) is not None:
+            found.update(gateway.address or "" for each in said.networks.values() for gateway in each.gateways)
+    return frozenset(each for each in found if each and not _is_address(each))
+
+
+def _is_address(text: str) -> bool:
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    return True
+
+
+def _is_block(text: str) -> bool:
+    try:
+        _parsed(text)
+    except ValueError:
+        return False
+    return True
+
+
+# Meshes of several clusters: the cluster of each workload, and the differences between their views.
+
+LOCAL: Final = tuple(
+    f"{name}.svc.{DOMAIN}"
+    for name in ("*.kube-system", "kubernetes.default", "istiod.istio-system", "meshd-control.meshd-system")
+)
+"""Services that are cluster-local by default."""
+
+Services = tuple[Service, ...]
+Endpoints = Mapping[tuple[str, str], Backends]
+
+
+def located(workloads: Iterable[Workload], networks: Networks, home: str, kept: IncrementalCache) -> Iterator[Workload]:
+    """Workloads with the labels of their cluster and network.
+
+    Args:
+        workloads: The workloads.
+        networks: The networks of the mesh.
+        home: The name of the control plane's cluster; "" if it is in none.
+        kept: See ``Mesh.of``.
+    """
+    tells = bool(networks.clusters or networks.blocks)
+    for each in workloads:
+        # The cluster of a pod is known; a sidecar sends its cluster when it registers.
+        named = each.cluster or ("" if each.pod else each.labels.get(CLUSTER, "")) or home
+        network = networks.network_of(each.labels, each.address, "" if named == home else named) if tells else ""
+        if named or network:
+            yield kept.call(_placed, each, intern(named), intern(network), home)
+        else:
+            yield each
+
+
+def _placed(workload: Workload, cluster: str, network: str, home: str) -> Workload:
+    known = {name: value for name, value in ((CLUSTER, cluster), (NETWORK, network)) if value}
+    return attrs.evolve(workload, labels=Map({**workload.labels, **known}), cluster="" if cluster == home else cluster)
+
+
+def is_local(host: str, settings: Iterable[ServiceSettings]) -> bool:
+    """Whether each cluster only uses its own endpoints for a service: the most specific pattern that matches decides."""
+    said = [
+        (pattern, each.settings is not None and each.settings.clusterLocal)
+        for each in settings
+        for pattern in each.hosts
+    ]
+    open_ones = [pattern for pattern, local in said if not local]
+    usual = [(each, True) for each in LOCAL if not any(covers(each, pattern) for pattern in open_ones)]
+    found = [
+        (not is_wildcard(pattern), len(pattern), local) for pattern, local in (*usual, *said) if covers(pattern, host)
+    ]
+    return max(found, default=(False, 0, False))[2]
+
+
+def as_seen_from(
+    cluster: str, services: Services, backends: Endpoints, settings: tuple[ServiceSettings, ...]
+) -> tuple[Services, Endpoints]:
+    """The services as one cluster sees them: with its own addresses, and without the cluster-local endpoints of others.
+
+    A service that this cluster does not have keeps its address from another cluster. If that address belongs to
+    another service here, the service gets an unused one, because a service without an address would match all traffic
+    to its port.
+    """
+    own = {address for each in services for address in each.addresses_in(cluster)}
+    seen = tuple(_at_home(each, cluster, own) for each in services)
+    called = {**backends}
+    for service in services:
+        key = (service.host, service.namespace)
+        if service.registry and is_local(service.host, settings):
+            called[key] = tuple(
+                (port, tuple(each for each in listed if each.cluster == cluster)) for port, listed in backends[key]
+            )
+        elif service.headless:
+            called[key] = tuple((port, _named_once(listed, cluster)) for port, listed in backends[key])
+    return seen, called
+
+
+def _named_once(listed: tuple[Backend, ...], cluster: str) -> tuple[Backend, ...]:
+    """Both clusters may have a ``db-0`` of a headless service; the name then means the one of the client's cluster."""
+    own = {each.hostname for each in listed if each.cluster == cluster} - {""}
+    return tuple(
+        attrs.evolve(each, hostname="") if each.cluster != cluster and each.hostname in own else each for each in listed
+    )
+
+
+def _at_home(service: Service, cluster: str, own: set[str]) -> Service:
+    if not service.everywhere:
+        return service
+    addresses = service.addresses_in(cluster)
+    if not addresses and service.addresses:
+        addresses = tuple(each for each in service.addresses if each not in own) or (_made_up(service.host),)
+    return service if addresses == service.addresses else attrs.evolve(service, addresses=addresses)
+
+
+def _made_up(host: str) -> str:
+    """An address besides those that the proxies' DNS allocates (``proxy/capture/records.py``).
+
+    The same host always gets the same address.
+    """
+    drawn = crc32(host.encode())
+    return f"240.241.{drawn >> 8 & 255}.{drawn & 255}"
+
+
+# Remote clusters from Secrets, as ``istioctl create-remote-secret`` writes them.
+
+LABEL: Final = "istio/multiCluster"
+
+
+@attrs.frozen
+class RemoteCluster:
+    """A remote cluster that has joined."""
+
+    name: str
+    secret: str
+    """The name of the Secret, for messages."""
+    kubeconfig: str = attrs.field(repr=False)
+
+
+def is_remote_cluster_secret(kind: str, namespace: str, labels: object) -> bool:
+    """Whether an object is such a Secret. It must be in a system namespace, because it can add workloads to the mesh."""
+    return (
+        kind == "Secret"
+        and namespace in SYSTEM_NAMESPACES
+        and isinstance(labels, Mapping)
+        and labels.get(LABEL) == "true"
+    )
+
+
+def remote_clusters(documents: Iterable[Document], home: str) -> tuple[RemoteCluster, ...]:
+    """All remote clusters, by name.
+
+    Operators may apply the same Secrets in all clusters, so the function ignores that of the control plane's own
+    cluster (``home``). If two Secrets name the same cluster, the older one counts.
+    """
+    secrets = [each for each in documents if is_remote_cluster_secret(each.kind, each.namespace, each.labels)]
+    found: dict[str, RemoteCluster] = {}
+    for secret in sorted(secrets, key=lambda each: each.seniority):
+        for name in sorted({*secret.resource.data, *secret.resource.stringData}):
+            if name != home and name not in found:
+                found[name] = RemoteCluster(name, str(secret.key), value_of(secret.resource, name))
+    return tuple(found[name] for name in sorted(found))

@@ -1,0 +1,396 @@
+"""Services from Kubernetes Services and ServiceEntries, with the protocols of their ports and their session persistence. Pure.
+
+A ``Service`` comes from a Kubernetes Service or from one host of a ServiceEntry. Its endpoints are separate
+(``workloads.py``), because they change often and most parts of the compiler do not need them.
+
+Source for session persistence: Istio's ``pilot/pkg/networking/util/util.go``
+(``MaybeBuildStatefulSessionFilterConfig``) and the Gateway API's GEP-1619. Istio only reads the labels if
+``PILOT_ENABLE_PERSISTENT_SESSION_FILTER`` is set; meshd always does.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Mapping, Sequence
+from enum import StrEnum
+from typing import Final
+
+import attrs
+
+from meshd.config.kinds.fields import Map
+from meshd.config.kinds.gateway_api.references import (
+    CookieConfig,
+    CookieLifetimeType,
+    SessionPersistence,
+    SessionPersistenceType,
+)
+from meshd.config.kinds.kubernetes import Service as KubernetesService
+from meshd.config.kinds.kubernetes import ServicePort as KubernetesPort
+from meshd.config.kinds.networking.entries import Location, Resolution, ServiceEntry
+from meshd.config.model.discovery.localities import TrafficDistribution, traffic_distribution
+from meshd.config.model.hosts import DOMAIN, service_host, visible
+from meshd.config.yaml.document import Document
+from meshd.protocol.snapshot.route import Session
+
+# Session persistence, from the labels of services and from rules of the Gateway API.
+
+COOKIE: Final = "istio.io/persistent-session"
+"""Label of a service: the name of the cookie. (Istio reads a path after a colon, but labels cannot contain colons.)"""
+HEADER: Final = "istio.io/persistent-session-header"
+
+TOKEN: Final = re.compile(r"[A-Za-z0-9!#$%&'*+\-.^_`|~]{1,256}")
+"""The valid names of cookies and headers."""
+
+
+def of_labels(labels: Mapping[str, str]) -> Session | None:
+    """The session settings from the labels of a service."""
+    cookie, header = labels.get(COOKIE, ""), labels.get(HEADER, "")
+    if not TOKEN.fullmatch(cookie or header):
+        return None
+    return Session(cookie=cookie) if cookie else Session(header=header.lower())
+
+
+def named(said: SessionPersistence, route: str, rule: int) -> SessionPersistence:
+    """The same with a name.
+
+    If a rule sets none, its generated name is the same at all proxies, and different from those of other rules.
+    """
+    if said.sessionName:
+        return said
+    own = hashlib.sha256(f"{route} {rule}".encode()).hexdigest()[:10]
+    return attrs.evolve(said, sessionName=f"session-{own}")
+
+
+def of_rule(said: SessionPersistence) -> Session:
+    """The session settings of a rule of the Gateway API, after ``named``."""
+    name, lifetime = said.sessionName or "", said.absoluteTimeout or 0.0
+    if said.type is SessionPersistenceType.HEADER:
+        return Session(header=(said.header.name if said.header is not None else name).lower(), lifetime=lifetime)
+    cookie = said.cookie or said.cookieConfig or CookieConfig()
+    return Session(
+        cookie=cookie.name or name,
+        path=cookie.path or "/",
+        lifetime=lifetime,
+        permanent=cookie.lifetimeType is CookieLifetimeType.PERMANENT,
+        guarded=True,
+    )
+
+
+# The services of the mesh, with their ports and protocols.
+
+EXPORT_TO = "networking.istio.io/exportTo"
+"""Annotation of a Service: the namespaces that see it, separated by commas."""
+
+CONNECT_STRATEGY = "istio.io/connect-strategy"
+RACE = "RACE_FIRST_TCP_CONNECT"
+"""The value for ServiceEntries whose addresses belong to one host; the proxy connects to the first one that responds."""
+
+UNTRANSLATED = "experimental.istio.io/disable-gateway-port-translation"
+"""Label of a Service: the ports of Gateways are the ports of its workloads, not its own ports."""
+
+HEADLESS = "None"
+
+ANYWHERE: Final = ""
+"""The address for the ports of a service that has none."""
+
+SERVER_FIRST_PORTS: Final = frozenset({25, 53, 3306, 27017})
+"""Ports on which the server usually sends first, so that protocol detection would wait for ever (Istio)."""
+
+
+class Protocol(StrEnum):
+    """The protocol of a service's port."""
+
+    HTTP = "HTTP"
+    HTTP2 = "HTTP2"
+    GRPC = "GRPC"
+    GRPC_WEB = "GRPC-WEB"
+    HTTPS = "HTTPS"
+    TLS = "TLS"
+    TCP = "TCP"
+    AUTO = "AUTO"
+    """Not declared: the proxy detects the protocol of each connection."""
+
+    @property
+    def http(self) -> bool:
+        """Whether it is HTTP that a proxy can read."""
+        return self in {Protocol.HTTP, Protocol.HTTP2, Protocol.GRPC, Protocol.GRPC_WEB}
+
+    @property
+    def http2(self) -> bool:
+        """Whether the proxy uses HTTP/2 for it to the server."""
+        return self in {Protocol.HTTP2, Protocol.GRPC, Protocol.GRPC_WEB}
+
+    @property
+    def grpc(self) -> bool:
+        """Whether it is a form of gRPC."""
+        return self in {Protocol.GRPC, Protocol.GRPC_WEB}
+
+    @property
+    def tls(self) -> bool:
+        """Whether it is TLS of the application itself."""
+        return self in {Protocol.HTTPS, Protocol.TLS}
+
+
+_BY_NAME: Final = {
+    "http": Protocol.HTTP,
+    "http2": Protocol.HTTP2,
+    "grpc": Protocol.GRPC,
+    "grpc-web": Protocol.GRPC_WEB,
+    "https": Protocol.HTTPS,
+    "tls": Protocol.TLS,
+    "tcp": Protocol.TCP,
+    # Istio reads these three protocols only if this is enabled; otherwise it forwards the bytes.
+    "mongo": Protocol.TCP,
+    "redis": Protocol.TCP,
+    "mysql": Protocol.TCP,
+}
+ANY_HTTP: Final = "meshd.dev/http"
+"""The ``appProtocol`` of an HTTP port if the application does not declare the version."""
+_BY_APP_PROTOCOL: Final = {
+    ANY_HTTP: Protocol.HTTP,
+    "kubernetes.io/h2c": Protocol.HTTP2,
+    "kubernetes.io/ws": Protocol.HTTP,
+    "kubernetes.io/wss": Protocol.HTTPS,
+}
+
+
+def protocol_of(number: int, name: str, said: str = "") -> Protocol:
+    """The protocol of a port: from ``appProtocol``, else from its name, else it is detected.
+
+    In both, only the part before the first ``-`` counts, so ``http-admin`` is HTTP. Istio's own kinds have the field
+    ``protocol`` instead, and there the name does not count: pass none.
+    """
+    word = (said or name).lower()
+    if said and word in _BY_APP_PROTOCOL:
+        return _BY_APP_PROTOCOL[word]
+    if word.startswith("grpc-web"):
+        return Protocol.GRPC_WEB
+    unknown = Protocol.TCP if number in SERVER_FIRST_PORTS else Protocol.AUTO
+    return _BY_NAME.get(word.partition("-")[0], unknown)
+
+
+def _alone(name: str, said: str = "") -> str:
+    word = (said or name).lower().partition("-")[0]
+    return word if word in {"mongo", "mysql"} else ""
+
+
+@attrs.frozen
+class Port:
+    """A port of a service. ``target`` is the port of the workload: a number, or a name."""
+
+    number: int
+    name: str
+    protocol: Protocol
+    target: int | str
+    alone: str = ""
+    """Whether it is ``mongo`` or ``mysql``. If its address also had a port with another protocol, the proxy would have
+    to detect the protocol, which these do not support."""
+    any_version: bool = False
+    """Whether it is HTTP, and clients know the version."""
+
+    @property
+    def http2(self) -> bool:
+        """Whether the proxy uses HTTP/2 to the servers. For a port with protocol detection, its name may declare this."""
+        return self.protocol.http2 or (self.protocol is Protocol.AUTO and protocol_of(0, self.name).http2)
+
+
+class Source(StrEnum):
+    """How the proxy gets the endpoints of a service."""
+
+    WORKLOADS = "workloads"
+    """From the addresses of workloads."""
+    DNS = "dns"
+    """From DNS."""
+    CLIENT = "client"
+    """The original destination of the client's connection."""
+
+
+@attrs.frozen(cache_hash=True)
+class Service:
+    """One host to which requests can be sent, without its endpoints."""
+
+    host: str
+    name: str
+    namespace: str
+    ports: tuple[Port, ...]
+    addresses: tuple[str, ...] = ()
+    """Virtual IP addresses and CIDRs."""
+    source: Source = Source.WORKLOADS
+    external: bool = False
+    export_to: tuple[str, ...] = ()
+    subject_alt_names: tuple[str, ...] = ()
+    headless: bool = False
+    """Whether it is a Kubernetes Service without an address; clients connect to the addresses of its workloads."""
+    alias: str = ""
+    """The target host of an ExternalName."""
+    selector: tuple[tuple[str, str], ...] = ()
+    """The labels that select its workloads; () if it selects none."""
+    registry: bool = True
+    """Whether it is a Kubernetes Service, which has priority over a ServiceEntry with the same host."""
+    seniority: tuple[str, str, str] = ("~", "", "")
+    """Its creation time, its name (for a ServiceEntry, the host) and its namespace. In a conflict, the first one counts."""
+    translates_ports: bool = True
+    """Whether a gateway behind it listens on the target ports instead of the ports of the Gateway."""
+    near: TrafficDistribution = TrafficDistribution.ANYBODY
+    """The endpoints that its callers prefer."""
+    same_node: bool = False
+    """Whether callers use only endpoints on their own node (``internalTrafficPolicy: Local``)."""
+    logical: bool = False
+    """Whether each connection uses the next address of a name. The addresses are not separate endpoints."""
+    dynamic: bool = False
+    """Whether the proxy resolves the host of each request."""
+    session: Session | None = None
+    """The settings for session persistence."""
+    everywhere: tuple[tuple[str, tuple[str, ...]], ...] = ()
+    """Its addresses in each cluster that has it, if this is not only the control plane's cluster."""
+    places: tuple[tuple[int, tuple[str, ...]], ...] = ()
+    """See ``addresses_at``, by port; () if all ports have all addresses."""
+
+    def addresses_in(self, cluster: str) -> tuple[str, ...]:
+        """The addresses that a cluster has assigned."""
+        if not self.everywhere:
+            return () if cluster else self.addresses
+        return next((addresses for name, addresses in self.everywhere if name == cluster), ())
+
+    def addresses_at(self, port: int) -> tuple[str, ...]:
+        """The addresses of a port; "" means any address."""
+        return dict(self.places).get(port, self.addresses or (ANYWHERE,))
+
+    def port(self, number: int) -> Port | None:
+        """The port of this number."""
+        return next((port for port in self.ports if port.number == number), None)
+
+    @property
+    def only_port(self) -> int:
+        """The number of its only port, else 0."""
+        return self.ports[0].number if len(self.ports) == 1 else 0
+
+
+def hidden_host_reason(services: Sequence[Service], viewer: str, default: tuple[str, ...] = ()) -> str:
+    """Why a namespace cannot use an existing host, with the field that decides this; "" if it can, or without services.
+
+    Args:
+        services: The services with this host.
+        viewer: The namespace of the caller.
+        default: The mesh's ``defaultServiceExportTo``.
+    """
+    if not services or any(visible(each.export_to, each.namespace, viewer) for each in services):
+        return ""
+    owner = services[0]
+    resource = f"Service {owner.namespace}/{owner.name}" if owner.registry else "its ServiceEntry"
+    field = f"the annotation {EXPORT_TO} of {resource}" if owner.registry else f"exportTo of {resource}"
+    if owner.export_to == default:
+        field += " (or defaultServiceExportTo of the mesh)"
+    return (
+        f"{owner.host} exists in the namespace {owner.namespace}, but it is not visible in the namespace {viewer}: "
+        f'{field} contains only "{", ".join(owner.export_to)}"; add "{viewer}"'
+    )
+
+
+def from_kubernetes(
+    document: Document, export_to: tuple[str, ...] = (), domain: str = DOMAIN, around: Map[str, str] = Map()
+) -> Service:
+    """The service for a Kubernetes Service. Proxies do not handle its UDP and SCTP ports.
+
+    ``export_to`` and the annotations of its namespace (``around``) are the defaults.
+    """
+    spec: KubernetesService = document.resource
+    alias = spec.type == "ExternalName"
+    return Service(
+        host=service_host(document.name, document.namespace, domain),
+        name=document.name,
+        namespace=document.namespace,
+        ports=tuple(_kubernetes_port(port) for port in spec.ports if port.protocol.upper() in {"", "TCP"}),
+        addresses=_cluster_ips(spec),
+        source=Source.DNS if alias else Source.WORKLOADS,
+        external=alias,
+        headless=spec.clusterIP == HEADLESS,
+        alias=spec.externalName if alias else "",
+        export_to=_export_to(document.annotations) or export_to,
+        selector=() if alias else tuple(sorted(spec.selector.items())),
+        seniority=document.seniority,
+        translates_ports=UNTRANSLATED not in document.labels,
+        near=traffic_distribution(spec.trafficDistribution, document.annotations, around),
+        # Kubernetes applies the policy only to the address of a Service.
+        same_node=spec.internalTrafficPolicy == "Local" and not alias and spec.clusterIP != HEADLESS,
+        session=of_labels(document.labels),
+        everywhere=tuple((each.cluster, _cluster_ips(each.resource)) for each in (document, *document.elsewhere))
+        if document.cluster or document.elsewhere
+        else (),
+    )
+
+
+def _kubernetes_port(port: KubernetesPort) -> Port:
+    protocol = protocol_of(port.port, port.name, port.appProtocol)
+    target = port.port if port.targetPort is None else port.targetPort
+    alone = _alone(port.name, port.appProtocol)
+    return Port(port.port, port.name, protocol, target, alone, any_version=port.appProtocol == ANY_HTTP)
+
+
+def _cluster_ips(spec: KubernetesService) -> tuple[str, ...]:
+    addresses = dict.fromkeys((spec.clusterIP, *spec.clusterIPs))
+    return tuple(address for address in addresses if address and address != HEADLESS)
+
+
+def _export_to(annotations: Map[str, str]) -> tuple[str, ...]:
+    entries = (entry.strip() for entry in annotations.get(EXPORT_TO, "").split(","))
+    return tuple(entry for entry in entries if entry)
+
+
+def _address(written: str) -> str:
+    """An address or a CIDR; a CIDR with only one address becomes this address."""
+    host, slash, bits = written.partition("/")
+    whole = "128" if ":" in host else "32"
+    return host if slash and bits == whole else written
+
+
+_SOURCES: Final = {
+    Resolution.NONE: Source.CLIENT,
+    Resolution.STATIC: Source.WORKLOADS,
+    Resolution.DNS: Source.DNS,
+    Resolution.DNS_ROUND_ROBIN: Source.DNS,
+    Resolution.DYNAMIC_DNS: Source.CLIENT,
+}
+
+
+def from_service_entry(
+    document: Document, export_to: tuple[str, ...] = (), around: Map[str, str] = Map()
+) -> tuple[Service, ...]:
+    """One service for each host of a ServiceEntry; ``export_to`` and ``around`` as in ``from_kubernetes``."""
+    spec: ServiceEntry = document.resource
+    races = document.annotations.get(CONNECT_STRATEGY, "").upper() == RACE
+    selector = tuple(sorted(spec.workloadSelector.labels.items())) if spec.workloadSelector else ()
+    ports = tuple(
+        Port(
+            port.number,
+            port.name,
+            protocol_of(port.number, "", port.protocol),
+            port.targetPort or port.number,
+            _alone("", port.protocol),
+        )
+        for port in spec.ports
+        if port.protocol.upper() != "UDP"
+    )
+    return tuple(
+        Service(
+            host=host,
+            name=host,
+            namespace=document.namespace,
+            ports=ports,
+            addresses=tuple(_address(each) for each in spec.addresses),
+            source=_SOURCES[spec.resolution],
+            external=spec.location is Location.MESH_EXTERNAL,
+            export_to=spec.exportTo or export_to,
+            subject_alt_names=spec.subjectAltNames,
+            selector=selector,
+            registry=False,
+            seniority=(document.seniority[0], host, document.namespace),
+            translates_ports=UNTRANSLATED not in document.labels,
+            near=traffic_distribution("", document.annotations, around),
+            logical=spec.resolution is Resolution.DNS_ROUND_ROBIN or (spec.resolution is Resolution.DNS and races),
+            dynamic=spec.resolution is Resolution.DYNAMIC_DNS,
+            session=of_labels(document.labels),
+        )
+        for host in spec.hosts
+    )

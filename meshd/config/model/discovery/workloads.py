@@ -1,0 +1,315 @@
+"""Workloads, and the endpoints that they provide for the ports of services. Pure.
+
+A ``Workload`` is one running application: a WorkloadEntry (written by an operator, or registered by its sidecar), a
+pod, or an endpoint of a ServiceEntry. A ``Backend`` is the address of one port of a service on a workload.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+import attrs
+
+from meshd.config.kinds.fields import TRUE, Map
+from meshd.config.kinds.networking.entries import ServiceEntry, WorkloadEntry
+from meshd.config.model.discovery.localities import NETWORK, locality_of
+from meshd.config.model.discovery.services import Port, Service
+from meshd.config.yaml.document import Document
+
+INBOUND_PORT: Final = "meshd.dev/inbound-port"
+"""Annotation of a registered workload: the real port of its sidecar's inbound listener."""
+APP_PORT: Final = "meshd.dev/app-port"
+"""Annotation of a registered workload: the application's port."""
+HOSTNAME: Final = "meshd.dev/hostname"
+"""Annotation of a registered workload: the host name of its machine."""
+LAST_CHOICE: Final = "meshd.dev/last-choice"
+"""Annotation of a registered workload: it gets requests only if its service or subset has no other endpoint."""
+CLOSED_IN: Final = "meshd.dev/closed-in"
+"""Label of a generated entry: the service with this host must not use its address and ``APP_PORT`` in plain text."""
+TLS_MODE: Final = "security.istio.io/tlsMode"
+SERVICE_NAME: Final = "kubernetes.io/service-name"
+HEALTH_CHECKED: Final = "proxy.istio.io/health-checks-enabled"
+"""Annotation of a WorkloadEntry: it gets requests only while its condition ``Healthy`` is true (Istio)."""
+HEALTHY: Final = "Healthy"
+
+
+@attrs.frozen(cache_hash=True)
+class Workload:
+    """One running application. ``inbound_port`` and ``app_port`` are 0 unless its sidecar registered it."""
+
+    name: str
+    namespace: str
+    address: str
+    ports: Map[str, int] = Map()
+    labels: Map[str, str] = Map()
+    service_account: str = ""
+    mtls: bool = False
+    weight: int = 1
+    locality: str = ""
+    inbound_port: int = 0
+    app_port: int = 0
+    hostname: str = ""
+    """Its host name below the name of a headless service."""
+    unwell: str = ""
+    """The reason why it gets no requests; "" if it gets them."""
+    node: str = ""
+    """The name of the node in Kubernetes."""
+    pod: str = ""
+    """The name of its pod (``config/model/discovery/kubernetes.py``)."""
+    cluster: str = ""
+    """Its cluster; "" for that of the control plane."""
+    last_choice: bool = False
+    """See ``LAST_CHOICE``."""
+
+    @property
+    def registered(self) -> bool:
+        """Whether its sidecar registered it, and no operator wrote it."""
+        return self.inbound_port > 0 and not self.pod
+
+
+@attrs.frozen(cache_hash=True)
+class Backend:
+    """One port of a service on one workload.
+
+    ``port`` is the port for connections, ``app_port`` the port of the application, which policies use. Without a
+    sidecar of the mesh in between, both are the same.
+    """
+
+    host: str
+    port: int
+    app_port: int
+    name: str = ""
+    namespace: str = ""
+    labels: Map[str, str] = Map()
+    service_account: str = ""
+    mtls: bool = False
+    weight: int = 1
+    locality: str = ""
+    node: str = ""
+    """The name of the node in Kubernetes."""
+    hostname: str = ""
+    cluster: str = ""
+    """As in ``Workload``: two clusters may each have a workload with this address."""
+    last_choice: bool = False
+    """See ``LAST_CHOICE``."""
+
+
+Backends = tuple[tuple[int, tuple[Backend, ...]], ...]
+"""The backends for each port number of a service."""
+
+
+def from_document(document: Document) -> Workload:
+    """The workload of a WorkloadEntry. The labels of its metadata have priority over those of its spec (Istio)."""
+    annotations = document.annotations
+    found = _workload(
+        document.resource,
+        document.name,
+        document.namespace,
+        labels=document.labels,
+        inbound_port=_port(annotations.get(INBOUND_PORT, "")),
+        app_port=_port(annotations.get(APP_PORT, "")),
+        hostname=annotations.get(HOSTNAME, document.name).partition(".")[0],
+    )
+    if document.cluster:
+        found = attrs.evolve(found, cluster=document.cluster)
+    if annotations.get(LAST_CHOICE, "") in TRUE:
+        found = attrs.evolve(found, last_choice=True)
+    unwell = _unwell(document) if annotations.get(HEALTH_CHECKED, "") in TRUE else ""
+    return attrs.evolve(found, unwell=unwell) if unwell else found
+
+
+def _unwell(document: Document) -> str:
+    for condition in document.status.get("conditions") or ():
+        if isinstance(condition, Map) and condition.get("type") == HEALTHY:
+            return "" if condition.get("status") == "True" else str(condition.get("message") or "its probe fails")
+    return "it has not been probed yet"
+
+
+def from_endpoint(entry: WorkloadEntry, document: Document) -> Workload:
+    """An endpoint inside a ServiceEntry; it has no name of its own."""
+    return _workload(entry, "", document.namespace)
+
+
+def _workload(
+    entry: WorkloadEntry,
+    name: str,
+    namespace: str,
+    *,
+    labels: Map[str, str] = Map(),
+    inbound_port: int = 0,
+    app_port: int = 0,
+    hostname: str = "",
+) -> Workload:
+    merged = Map({**entry.labels, **labels, **({NETWORK: entry.network} if entry.network else {})})
+    said = merged.get(TLS_MODE)
+    return Workload(
+        name=name,
+        namespace=namespace,
+        address=entry.address,
+        ports=entry.ports,
+        labels=merged,
+        service_account=entry.serviceAccount,
+        # A workload with an identity is in the mesh, unless its label excludes it.
+        mtls=said == "istio" if said is not None else bool(entry.serviceAccount),
+        weight=entry.weight or 1,
+        locality=entry.locality or locality_of(merged),
+        inbound_port=inbound_port,
+        app_port=app_port,
+        hostname=hostname,
+    )
+
+
+def _port(text: str) -> int:
+    return int(text) if text.isascii() and text.isdigit() and 0 < len(text) <= 5 and int(text) < 65536 else 0
+
+
+def selects(selector: Iterable[tuple[str, str]], labels: Mapping[str, str]) -> bool:
+    """Whether ``labels`` contain every pair of ``selector``."""
+    return all(labels.get(key) == value for key, value in selector)
+
+
+class WorkloadIndex:
+    """The workloads of a mesh by namespace and label, for a fast selection. Immutable."""
+
+    def __init__(self, workloads: Iterable[Workload]) -> None:
+        self._by_label: dict[tuple[str, str, str], list[Workload]] = {}
+        for workload in workloads:
+            for key, value in workload.labels.items():
+                self._by_label.setdefault((workload.namespace, key, value), []).append(workload)
+
+    def moved(self, pairs: Iterable[tuple[Workload, Workload]]) -> WorkloadIndex:
+        """The same with new versions of some workloads whose labels did not change."""
+        found = WorkloadIndex(())
+        found._by_label = {**self._by_label}
+        for was, now in pairs:
+            for key, value in was.labels.items():
+                at = (was.namespace, key, value)
+                found._by_label[at] = [
+                    now if each.name == was.name and each == was else each for each in found._by_label[at]
+                ]
+        return found
+
+    def select(self, namespace: str, selector: tuple[tuple[str, str], ...]) -> list[Workload]:
+        """The workloads of ``namespace`` that a selector matches; an empty selector matches none."""
+        if not selector:
+            return []
+        candidates = min((self._by_label.get((namespace, *pair), []) for pair in selector), key=len)
+        return [workload for workload in candidates if selects(selector, workload.labels)]
+
+
+def app_port(service: Service, port: Port, named: Mapping[str, int], own: tuple[int, ...]) -> int | None:
+    """The port of a workload that serves a service's port.
+
+    Args:
+        service: The service.
+        port: One of its ports.
+        named: The workload's ports by name (WorkloadEntry's ``ports``).
+        own: The application's ports if they are known, else ().
+
+    Returns:
+        Istio's order: the port with this name, else ``targetPort``, else the same
+        number. If the application's ports are known, it must be one of them. A
+        workload with one port serves a service with one port, whatever the
+        number. None: this workload does not serve it.
+    """
+    found = named.get(port.name) if port.name else None
+    if found is None:
+        found = port.target if isinstance(port.target, int) else named.get(port.target, port.number)
+    if not own or found in own:
+        return found
+    return own[0] if len(own) == 1 and len(service.ports) == 1 else None
+
+
+def backends_of_workloads(service: Service, workloads: Iterable[Workload]) -> Backends:
+    """The addresses of each port of a service on these workloads."""
+    found: list[tuple[int, tuple[Backend, ...]]] = []
+    listed = [
+        workload
+        for workload in workloads
+        if workload.address and not workload.unwell and not workload.address.startswith("unix:")
+    ]
+    for port in service.ports:
+        backends = []
+        for workload in listed:
+            own = (workload.app_port,) if workload.app_port else ()
+            served = app_port(service, port, workload.ports, own)
+            if served is not None:
+                backends.append(_backend(workload, workload.inbound_port or served, served))
+        found.append((port.number, in_order(backends)))
+    return tuple(found)
+
+
+def _backend(workload: Workload, port: int, served: int) -> Backend:
+    return Backend(
+        host=workload.address,
+        port=port,
+        app_port=served,
+        name=workload.name,
+        namespace=workload.namespace,
+        labels=workload.labels,
+        service_account=workload.service_account,
+        # The sidecar of a pod registered its inbound port.
+        mtls=workload.mtls or bool(workload.pod and workload.inbound_port),
+        weight=workload.weight,
+        locality=workload.locality,
+        node=workload.node,
+        hostname=workload.hostname,
+        cluster=workload.cluster,
+        last_choice=workload.last_choice,
+    )
+
+
+def in_order(backends: Iterable[Backend]) -> tuple[Backend, ...]:
+    """The backends sorted, one for each address of a cluster."""
+    found: dict[tuple[str, int, str], Backend] = {}
+    for backend in sorted(backends, key=lambda each: (each.host, each.port, each.cluster, each.namespace, each.name)):
+        found.setdefault((backend.host, backend.port, backend.cluster), backend)
+    return tuple(found.values())
+
+
+def backends_of_names(service: Service, hosts: Iterable[str]) -> Backends:
+    """For a DNS service without endpoints, the names themselves."""
+    names = tuple(host for host in hosts if not host.startswith("*"))
+    return tuple(
+        (port.number, tuple(Backend(name, _target(port), _target(port), namespace=service.namespace) for name in names))
+        for port in service.ports
+    )
+
+
+def _target(port: Port) -> int:
+    return port.target if isinstance(port.target, int) else port.number
+
+
+def join(parts: Iterable[Backends]) -> Backends:
+    """The backends of several declarations of one service."""
+    numbers: dict[int, list[Backend]] = {}
+    for part in parts:
+        for number, backends in part:
+            numbers.setdefault(number, []).extend(backends)
+    return tuple((number, in_order(backends)) for number, backends in sorted(numbers.items()))
+
+
+def is_plain(backend: Backend) -> bool:
+    """Whether callers in its own cluster use plain text, although its label does not ask for this."""
+    return not backend.mtls and not backend.cluster and backend.labels.get(TLS_MODE) != "disabled"
+
+
+def without_closed(backends: Backends, closed: Iterable[Workload]) -> Backends:
+    """The backends without those that these entries close (``CLOSED_IN``)."""
+    places = {(each.address, each.app_port) for each in closed}
+    return tuple(
+        (number, tuple(each for each in listed if not (is_plain(each) and (each.host, each.port) in places)))
+        for number, listed in backends
+    )
+
+
+def backends_of_entry(
+    service: Service, spec: ServiceEntry, document: Document, selected: Iterable[Workload]
+) -> Backends:
+    """The backends of a ServiceEntry: its endpoints, the workloads that it selects, or its names."""
+    if spec.endpoints:
+        return backends_of_workloads(service, (from_endpoint(entry, document) for entry in spec.endpoints))
+    if service.selector:
+        return backends_of_workloads(service, selected)
+    return backends_of_names(service, (service.host,))

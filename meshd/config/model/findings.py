@@ -1,0 +1,91 @@
+"""Findings: errors, warnings and infos about configuration, with a stable code and a position. Pure."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import attrs
+
+from meshd.config.kinds.problems import Level, Problem
+from meshd.config.model.codes import CODES, documentation_url
+from meshd.config.yaml.document import Document, Origin, format_path
+from meshd.config.yaml.loader import Loaded
+from meshd.text import printable
+
+DEFINED_TWICE = "MD0006"
+CANNOT_BE_READ = "MD0007"
+LAST_GOOD_IN_FORCE = "MD0008"
+NOTHING_FOUND = "MD0070"
+CLOSED = "MD0083"
+
+_ORDER = {Level.ERROR: 0, Level.WARNING: 1, Level.INFO: 2}
+
+
+@attrs.frozen
+class Finding:
+    """One finding about one position.
+
+    ``resource``: ``VirtualService default/reviews``, "" if the object is not known. ``message`` is one line, and
+    describes how to correct the problem if that is not obvious. ``path``: the field, ``spec.http[0].timeout``, or "".
+    """
+
+    code: str
+    level: Level
+    message: str = attrs.field(converter=printable)
+    resource: str = attrs.field(default="", converter=printable)
+    origin: Origin = Origin()
+    path: str = attrs.field(default="", converter=printable)
+
+    @property
+    def name(self) -> str:
+        """The name of the code: ``ReferencedResourceNotFound``."""
+        known = CODES.get(self.code)
+        return known.name if known is not None else ""
+
+    @property
+    def sort_key(self) -> tuple[Any, ...]:
+        """A sort key: errors first, then by position."""
+        origin = self.origin
+        # Plain tuples are faster, because attrs creates two tuples for every comparison of origins.
+        place = (origin.file, origin.line, origin.column)
+        return (_ORDER[self.level], place, self.code, self.resource, self.path, self.message)
+
+    def __str__(self) -> str:
+        head = f"{self.level.lower()} {self.code}"
+        if self.resource:
+            head = f"{head} {self.resource}"
+        where = printable(str(self.origin))
+        text = f"{self.path}: {self.message}" if self.path else self.message
+        return f"{where}: {head}: {text}" if where else f"{head}: {text}"
+
+    def to_json(self) -> dict[str, str]:
+        """The finding in the format of ``istioctl analyze -o json``."""
+        return {
+            "code": self.code,
+            "level": self.level.value,
+            "message": f"{self.path}: {self.message}" if self.path else self.message,
+            "origin": self.resource,
+            "reference": printable(str(self.origin)),
+            "documentationUrl": documentation_url(self.code),
+        }
+
+
+def of_problem(problem: Problem, document: Document) -> Finding:
+    """The finding for a problem in a document."""
+    origin = document.origin_of(problem.path, value=problem.at_value)
+    return Finding(problem.code, problem.level, problem.message, str(document.key), origin, format_path(problem.path))
+
+
+def of_loading(loaded: Loaded) -> tuple[Finding, ...]:
+    """The findings from reading a document."""
+    return tuple(
+        Finding(
+            problem.code,
+            problem.level,
+            problem.message,
+            loaded.named,
+            loaded.origin_of(problem),
+            format_path(problem.path),
+        )
+        for problem in loaded.problems
+    )

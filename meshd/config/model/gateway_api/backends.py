@@ -1,0 +1,153 @@
+"""Backends that routes refer to, and the ReferenceGrants that permit references to other namespaces. Pure.
+
+A ReferenceGrant is in the namespace of the target (Gateway API).
+
+An invalid reference keeps its share of the requests, and the proxy answers them with 500: its destination is a host
+that cannot exist. Source: Istio's ``pilot/pkg/config/kube/gateway/conversion.go`` (``buildDestination``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final, Protocol
+
+import attrs
+
+from meshd.config.kinds.fields import Percent, PortSelector
+from meshd.config.kinds.gateway_api.references import (
+    GROUP,
+    BackendObjectReference,
+    HTTPRequestMirrorFilter,
+    ReferenceGrant,
+)
+from meshd.config.kinds.networking.virtual_service import Destination, HTTPMirrorPolicy, RouteDestination
+from meshd.config.kinds.registry import NETWORKING
+from meshd.config.model.hosts import service_host
+from meshd.config.yaml.document import Document
+
+# Permissions to refer to objects of other namespaces.
+
+
+@attrs.frozen
+class Referrer:
+    """An object of the Gateway API that refers to others."""
+
+    kind: str
+    namespace: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.namespace}/{self.name}"
+
+
+@attrs.frozen
+class Target:
+    """The target of a reference."""
+
+    group: str
+    kind: str
+    namespace: str
+    name: str
+
+
+class Grants:
+    """The ReferenceGrants by namespace. Immutable."""
+
+    def __init__(self, documents: Iterable[Document] = ()) -> None:
+        self._grants: dict[str, list[ReferenceGrant]] = {}
+        for document in documents:
+            self._grants.setdefault(document.namespace, []).append(document.resource)
+
+    def permit(self, referrer: Referrer, target: Target) -> bool:
+        """Whether a reference is permitted; within a namespace, all references are."""
+        if referrer.namespace == target.namespace:
+            return True
+        return any(_covers(grant, referrer, target) for grant in self._grants.get(target.namespace, ()))
+
+
+def _covers(grant: ReferenceGrant, referrer: Referrer, target: Target) -> bool:
+    by = any(
+        (each.group, each.kind, each.namespace) == (GROUP, referrer.kind, referrer.namespace) for each in grant.from_
+    )
+    return by and any(
+        (each.group, each.kind) == (target.group, target.kind) and each.name in {None, "", target.name}
+        for each in grant.to
+    )
+
+
+# Conversion of references to Services and hosts to destinations of routes.
+
+NOT_PERMITTED: Final = "not-permitted.invalid"
+"""The destination for a reference into another namespace without a ReferenceGrant there."""
+NOT_A_BACKEND: Final = "not-a-backend.invalid"
+"""The destination for a reference to an unsupported kind, or without a port."""
+NOT_SUPPORTED: Final = "filter-not-supported.invalid"
+"""The destination for a reference with an unsupported filter."""
+
+
+class Reference(Protocol):
+    """The fields that all references to backends have."""
+
+    @property
+    def name(self) -> str: ...
+    @property
+    def group(self) -> str: ...
+    @property
+    def kind(self) -> str: ...
+    @property
+    def namespace(self) -> str | None: ...
+    @property
+    def port(self) -> int | None: ...
+
+
+class Weighted(Reference, Protocol):
+    """A reference with a weight."""
+
+    @property
+    def weight(self) -> int: ...
+
+
+@attrs.frozen(eq=False)
+class Backends:
+    """Resolves references.
+
+    ``enforced``: check ReferenceGrants. This is not necessary for requests within the mesh, where a route applies to
+    the clients of its own namespace (Istio).
+    """
+
+    grants: Grants
+    domain: str
+    enforced: bool
+
+    def destination(self, reference: Reference, referrer: Referrer) -> Destination:
+        """The destination for a reference to a backend."""
+        port = None if reference.port is None else PortSelector(reference.port)
+        if (reference.group, reference.kind) == (NETWORKING, "Hostname"):
+            usable = port is not None and not reference.namespace
+            return Destination(reference.name, port=port) if usable else Destination(NOT_A_BACKEND)
+        if (reference.group or "core", reference.kind) != ("core", "Service") or port is None:
+            return Destination(NOT_A_BACKEND, port=port)
+        namespace = reference.namespace or referrer.namespace
+        target = Target("", "Service", namespace, reference.name)
+        if self.enforced and not self.grants.permit(referrer, target):
+            return Destination(NOT_PERMITTED, port=port)
+        return Destination(service_host(reference.name, namespace, self.domain), port=port)
+
+    def mirror(self, mirror: HTTPRequestMirrorFilter, referrer: Referrer) -> HTTPMirrorPolicy | None:
+        """The mirror of a route; None if its destination is invalid."""
+        share: float = 100.0
+        if mirror.percent is not None:
+            share = float(mirror.percent)
+        elif mirror.fraction is not None:
+            share = 100.0 * mirror.fraction.numerator / (mirror.fraction.denominator or 100)
+        reference: BackendObjectReference = mirror.backendRef
+        destination = self.destination(reference, referrer)
+        if destination.host in {NOT_PERMITTED, NOT_A_BACKEND}:
+            return None
+        return HTTPMirrorPolicy(destination, Percent(share))
+
+    def streams(self, references: Sequence[Weighted], referrer: Referrer) -> tuple[RouteDestination, ...]:
+        """The destinations of a connection, without those that have weight 0."""
+        return tuple(
+            RouteDestination(self.destination(each, referrer), each.weight) for each in references if each.weight
+        )

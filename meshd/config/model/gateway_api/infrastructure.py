@@ -1,0 +1,136 @@
+"""The infrastructure of a Gateway: the Service, the service account and the proxies that a controller creates for it. Pure.
+
+Routes, policies and commands refer to these objects by their names and labels. ``meshd control`` creates them
+(``control/kubernetes/gateways``), and other commands use the names for configuration that is not in a cluster.
+
+Sources: Istio's ``pilot/pkg/config/kube/gatewaycommon`` (``IsManaged``, ``GetDefaultName``, ``extractServicePorts``,
+``extractInfrastructureMetadata``) and its template ``kube-gateway.yaml``; GEP-1762 of the Gateway API.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from hashlib import sha256
+from typing import Any, Final
+
+from meshd.config.kinds.fields import Labels, Map
+from meshd.config.kinds.gateway_api.gateway import Gateway, GatewayClass, GatewayInfrastructure, Listener
+from meshd.config.kinds.gateway_api.references import GROUP
+from meshd.config.kinds.kubernetes import Service, ServicePort
+from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
+from meshd.config.model.gateway_api.listeners import ROUTES, serves_gateway_class
+from meshd.config.yaml.document import Document
+
+ACCOUNT: Final = "gateway.istio.io/service-account"
+OVERRIDE: Final = "gateway.istio.io/name-override"
+"""Annotations of a Gateway: other names for the service account, and for the other objects."""
+OLDER_NAME: Final = "istio.io/gateway-name"
+"""The label with the name of the Gateway up to Istio 1.21; policies still use it."""
+CLASS_NAME: Final = f"{GROUP}/gateway-class-name"
+MANAGED: Final = "gateway.istio.io/managed"
+"""The label of objects that a controller has created; it names the controller."""
+MANAGED_BY: Final = "meshd.dev-gateway-controller"
+OF_PROXY: Final = "sidecar.istio.io/"
+"""The prefix of annotations of a Gateway with settings of its proxies."""
+STATUS_PORT: Final = 15021
+STATUS_PORT_NAME: Final = "status-port"
+LONGEST_PORT_NAME: Final = 63
+LONGEST_SERVICE_NAME: Final = 63
+_NOT_COPIED: Final = (f"{GROUP}/", "kubectl.kubernetes.io/", "argocd.argoproj.io/", "gateway.istio.io/")
+"""Prefixes of labels and annotations that belong only to the Gateway itself."""
+
+
+def is_deployed(gateway: Document) -> bool:
+    """Whether a controller creates proxies for a Gateway. A Gateway with a host name as address uses existing ones."""
+    addresses = gateway.resource.addresses
+    return len(addresses) < 2 and all(each.type == "IPAddress" for each in addresses)
+
+
+def infrastructure_name(gateway: Document) -> str:
+    """The name of the Service and the Deployment."""
+    return gateway.annotations.get(OVERRIDE) or _usual(gateway)
+
+
+def account(gateway: Document) -> str:
+    """The service account of the proxies."""
+    return gateway.annotations.get(ACCOUNT) or _usual(gateway)
+
+
+def _usual(gateway: Document) -> str:
+    name = f"{gateway.name}-{gateway.resource.gatewayClassName}"
+    if len(name) <= LONGEST_SERVICE_NAME and "." not in name:
+        return name
+    # A Service cannot have this name. The digest distinguishes names with the same beginning.
+    suffix = f"-{sha256(name.encode()).hexdigest()[:8]}"
+    return name.replace(".", "-")[: LONGEST_SERVICE_NAME - len(suffix)].rstrip("-") + suffix
+
+
+def object_labels(gateway: Document) -> Labels:
+    """The author's labels for all objects: those of ``infrastructure``, else those of the Gateway itself."""
+    return _copied(_infrastructure(gateway).labels or gateway.labels)
+
+
+def object_annotations(gateway: Document) -> Labels:
+    """The author's annotations for all objects, as ``object_labels``."""
+    return _copied(_infrastructure(gateway).annotations or gateway.annotations)
+
+
+def proxy_labels(gateway: Document) -> Labels:
+    """The labels of the proxies.
+
+    Istio also copies the labels of the Gateway itself. But with a label such as ``app: web``, the proxies would get the
+    requests for the application ``web``.
+    """
+    own = {GATEWAY_NAME: gateway.name, OLDER_NAME: gateway.name, CLASS_NAME: gateway.resource.gatewayClassName}
+    return Map({**_copied(_infrastructure(gateway).labels), **own})
+
+
+def proxy_annotations(gateway: Document) -> Labels:
+    """The annotations of the proxies. Those of the Gateway itself change often, and each change would restart the proxies."""
+    settings = {name: value for name, value in gateway.annotations.items() if name.startswith(OF_PROXY)}
+    return Map({**settings, **_copied(_infrastructure(gateway).annotations)})
+
+
+def _infrastructure(gateway: Document) -> GatewayInfrastructure:
+    return gateway.resource.infrastructure or GatewayInfrastructure()
+
+
+def _copied(said: Mapping[str, str]) -> Labels:
+    return Map({name: value for name, value in said.items() if not name.startswith(_NOT_COPIED)})
+
+
+def service_ports(listeners: Iterable[Listener]) -> tuple[ServicePort, ...]:
+    """The ports of the Service: each port of a listener once, with a unique name."""
+    found: dict[int, ServicePort] = {}
+    taken = {STATUS_PORT_NAME}
+    for each in listeners:
+        if each.port in found or each.port == STATUS_PORT or each.protocol not in ROUTES:
+            continue
+        name = each.name.replace(".", "-")[:LONGEST_PORT_NAME].rstrip("-")
+        if name in taken:
+            suffix = f"-{each.port}"
+            name = name[: LONGEST_PORT_NAME - len(suffix)] + suffix
+        taken.add(name)
+        found[each.port] = ServicePort(each.port, name, appProtocol=each.protocol.lower())
+    return tuple(found.values())
+
+
+def services(documents: Iterable[Document]) -> Iterator[Document]:
+    """The Services of the proxies of Gateways, except those that documents declare."""
+    found = tuple(documents)
+    classes = {each.name: each.resource for each in found if isinstance(each.resource, GatewayClass)}
+    written = {(each.namespace, each.name) for each in found if each.kind == "Service"}
+    for document in found:
+        if not isinstance(document.resource, Gateway) or not is_deployed(document):
+            continue
+        name = infrastructure_name(document)
+        if (document.namespace, name) not in written and serves_gateway_class(document.resource, classes):
+            service = Service(service_ports(document.resource.listeners), Map({GATEWAY_NAME: document.name}))
+            yield Document.of(service, name, namespace=document.namespace, origin=document.origin)
+
+
+def balancer_addresses(service: Document) -> tuple[str, ...]:
+    """The addresses of a Service's load balancer."""
+    balancer: Any = service.status.get("loadBalancer") or Map()
+    entries = balancer.get("ingress") or ()
+    return tuple(str(each.get("ip") or each.get("hostname")) for each in entries if isinstance(each, Map) and each)

@@ -1,0 +1,221 @@
+"""Whether a Gateway has proxies that the control plane starts for it alone, and the conditions about them. Pure.
+
+Other gateways can serve a Gateway, too: those that its operator has started. The control plane decides once which of
+the two applies, and writes the decision into the Gateway's status as the condition ``meshd.dev/OwnProxies``. So a
+Gateway that was served before the control plane could start proxies does not change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from datetime import datetime
+from typing import Final
+
+import attrs
+
+from meshd.config.kinds.gateway_api.gateway import Gateway
+from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, OWN_PROXIES
+from meshd.config.model.gateway_api.infrastructure import (
+    CLASS_NAME,
+    MANAGED,
+    MANAGED_BY,
+    balancer_addresses,
+    infrastructure_name,
+    is_deployed,
+)
+from meshd.config.model.gateway_api.listeners import gateway_service_hosts
+from meshd.config.model.gateway_api.status.conditions import Condition, condition_in_status, decided_own_proxies
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import GATEWAY, ProxyAttributes
+from meshd.config.yaml.document import Document
+
+SERVED: Final = "a gateway serves it"
+"""The message of the condition Programmed. Releases that did not start proxies also wrote it."""
+ADDRESS_TYPE: Final = "networking.istio.io/address-type"
+"""Annotation of a Gateway: the type of its address if it has no load balancer, ``Hostname`` (default) or ``IPAddress``."""
+LATE_CLASS: Final = 300.0
+"""Seconds. If a GatewayClass is this much younger than a Gateway, the Gateway worked without the class."""
+BAD_PARAMETERS: Final = "InvalidParameters"
+PARAMETERS: Final = ("serviceAccount", "service", "deployment", "horizontalPodAutoscaler", "podDisruptionBudget")
+"""The keys of a ConfigMap with parameters: the objects that they change (Istio)."""
+GatewayName = tuple[str, str]
+"""Namespace and name of a Gateway."""
+Addresses = Mapping[GatewayName, tuple[str, ...]]
+"""The addresses of the proxies of Gateways."""
+
+
+@attrs.frozen
+class DeploymentFault:
+    """The reason why the objects of a Gateway cannot be created, as in a condition."""
+
+    reason: str
+    message: str
+
+
+@attrs.frozen
+class GatewayDeployments:
+    """The proxies that the control plane has started for Gateways, and those of operators."""
+
+    enabled: bool = False
+    """Whether the control plane starts proxies."""
+    own: frozenset[GatewayName] = frozenset()
+    """The Gateways with running proxies that the control plane has started."""
+    others: frozenset[GatewayName] = frozenset()
+    """The Gateways with running proxies that operators have started only for them."""
+    faults: Mapping[GatewayName, DeploymentFault] = attrs.field(factory=dict)
+
+
+NO_DEPLOYMENTS: Final = GatewayDeployments()
+"""For a control plane that does not start proxies."""
+
+
+@attrs.frozen
+class ProxiesStatus:
+    """The state of the proxies of a Gateway."""
+
+    running: bool
+    addresses: tuple[str, ...]
+    programmed: Condition
+    more: tuple[Condition, ...] = ()
+    """The condition with the decision, if there is one."""
+
+
+class Proxies:
+    """The proxies of all Gateways; immutable."""
+
+    def __init__(
+        self,
+        serving: Addresses,
+        deployments: GatewayDeployments,
+        documents: Mapping[str, Iterable[Document]],
+        mesh: Mesh,
+    ) -> None:
+        """Prepare the evaluation.
+
+        Args:
+            serving: The Gateways that any running proxy serves.
+            deployments: The proxies that serve only one Gateway.
+            documents: The Services and GatewayClasses of the cluster, by kind.
+            mesh: The mesh that they describe.
+        """
+        self._serving = serving
+        self._deployments = deployments
+        self._services = {(each.namespace, each.name): each for each in documents.get("Service", ())}
+        self._classes = {each.name: each for each in documents.get("GatewayClass", ())}
+        self._mesh = mesh
+
+    def invalid_parameters(self, gateway: Document) -> str | None:
+        """The error in the parameters of a Gateway; None if there is none."""
+        fault = self._deployments.faults.get((gateway.namespace, gateway.name))
+        return fault.message if fault is not None and fault.reason == BAD_PARAMETERS else None
+
+    def unsupported_address(self, gateway: Document) -> str | None:
+        """The reason why the requested addresses are not possible; None if they are."""
+        if is_deployed(gateway) or all(each.type == "Hostname" for each in gateway.resource.addresses):
+            return None
+        return "its addresses must be one IP address, or the names of Services in its namespace"
+
+    def of(self, gateway: Document) -> ProxiesStatus:
+        """The state of the proxies of one Gateway."""
+        own = self._decide(gateway)
+        more = () if own is None else (own,)
+        if own is not None and own.holds:
+            running = (gateway.namespace, gateway.name) in self._deployments.own
+            service = self._services.get((gateway.namespace, infrastructure_name(gateway)))
+            addresses = () if service is None else _addresses(gateway, service, self._mesh.domain)
+            return ProxiesStatus(running, addresses, self._own_programmed(gateway, service, addresses), more)
+        found = self._serving.get((gateway.namespace, gateway.name))
+        if unknown := [each for each in gateway_service_hosts(gateway) if each not in self._mesh.by_host]:
+            message = f"there is no Service for its address {unknown[0]}"
+            unusable = Condition("Programmed", "AddressNotUsable", message, holds=False)
+            return ProxiesStatus(found is not None, found or (), unusable, more)
+        if found is not None:
+            return ProxiesStatus(True, found, Condition("Programmed", "Programmed", SERVED), more)  # noqa: FBT003
+        message = (
+            "no gateway of the mesh is running for it: start one with"
+            f" --label {GATEWAY_NAME}={gateway.name} in the namespace {gateway.namespace}"
+        )
+        return ProxiesStatus(False, (), Condition("Programmed", "NoResources", message, holds=False), more)  # noqa: FBT003
+
+    def _decide(self, gateway: Document) -> Condition | None:
+        """The condition with the decision; None if there is nothing to decide."""
+        before = decided_own_proxies(gateway)
+        key = (gateway.namespace, gateway.name)
+        if not condition_in_status(gateway, OWN_PROXIES) and not (self._deployments.enabled and is_deployed(gateway)):
+            return None
+        if not is_deployed(gateway):
+            return Condition(OWN_PROXIES, "OtherAddresses", "its addresses name an existing gateway", holds=False)
+        if not self._deployments.enabled and key not in self._deployments.own:
+            return Condition(OWN_PROXIES, "Disabled", "the control plane starts no proxies", holds=False)
+        if before is None:
+            before = key not in self._deployments.others and not self._was_served(gateway)
+        if before:
+            return Condition(OWN_PROXIES, "Deployed", "the control plane starts proxies only for this Gateway")
+        message = "gateways of the operator serve it; delete and create the Gateway again to get its own proxies"
+        return Condition(OWN_PROXIES, "NotDeployed", message, holds=False)
+
+    def _was_served(self, gateway: Document) -> bool:
+        """Whether gateways of the operator served the Gateway before the control plane could start proxies for it."""
+        programmed = condition_in_status(gateway, "Programmed")
+        if programmed.get("status") == "True" and programmed.get("message") == SERVED:
+            return True
+        # Gateways also serve a Gateway whose class does not exist. Then it has no status.
+        owner = self._classes.get(gateway.resource.gatewayClassName)
+        if (gateway.namespace, gateway.name) not in self._serving or owner is None:
+            return False
+        return _seconds(owner.creation_timestamp) - _seconds(gateway.creation_timestamp) > LATE_CLASS
+
+    def _own_programmed(self, gateway: Document, service: Document | None, addresses: tuple[str, ...]) -> Condition:
+        key, name = (gateway.namespace, gateway.name), infrastructure_name(gateway)
+        fault = self._deployments.faults.get(key)
+        if addresses and key in self._deployments.own:
+            # They serve the Gateway, although their objects cannot be changed.
+            message = "its own proxies serve it"
+            return Condition("Programmed", "Programmed", f"{message}, but {fault.message}" if fault else message)
+        if fault is not None and fault.reason != BAD_PARAMETERS:
+            return Condition("Programmed", fault.reason, fault.message, holds=False)
+        if not addresses:
+            reason = f"its Service {name} does not exist yet"
+            if service is not None:
+                reason = f"the load balancer of its Service {name} has no address yet"
+            message = f"{reason}: kubectl -n {gateway.namespace} describe service {name}"
+            return Condition("Programmed", "AddressNotAssigned", message, holds=False)
+        message = (
+            f"no proxy of its Deployment {name} is ready: kubectl -n {gateway.namespace} describe deployment {name}"
+        )
+        return Condition("Programmed", "Pending", message, holds=False)
+
+
+def _seconds(timestamp: str) -> float:
+    return datetime.fromisoformat(timestamp).timestamp() if timestamp else 0.0
+
+
+def _addresses(gateway: Document, service: Document, domain: str) -> tuple[str, ...]:
+    outside = (*balancer_addresses(service), *service.resource.externalIPs)
+    if outside or service.resource.type == "LoadBalancer":
+        return outside
+    if gateway.resource.addresses or gateway.annotations.get(ADDRESS_TYPE) == "IPAddress":
+        return service.resource.clusterIPs or tuple(filter(None, (service.resource.clusterIP,)))
+    return (f"{service.name}.{service.namespace}.svc.{domain}",)
+
+
+def proxies_of_single_gateways(
+    documents: Iterable[Document], proxies: Iterable[ProxyAttributes]
+) -> tuple[frozenset[GatewayName], frozenset[GatewayName]]:
+    """The Gateways with running proxies that serve no other Gateway: those of the control plane, and those of operators."""
+    classes = {
+        (each.namespace, each.name): each.resource.gatewayClassName
+        for each in documents
+        if isinstance(each.resource, Gateway)
+    }
+    own, others = set(), set()
+    for proxy in proxies:
+        labels = dict(proxy.labels)
+        key = (proxy.namespace, labels.get(GATEWAY_NAME, ""))
+        if proxy.kind != GATEWAY or key not in classes:
+            continue
+        if labels.get(MANAGED) != MANAGED_BY:
+            others.add(key)
+        elif labels.get(CLASS_NAME) == classes[key]:
+            own.add(key)
+    return frozenset(own), frozenset(others)

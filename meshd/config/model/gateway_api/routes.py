@@ -1,0 +1,233 @@
+"""Converts routes to VirtualServices, for each parent of a route: a Gateway, a Service or a ServiceEntry. Pure.
+
+A route of a Service or ServiceEntry applies to clients of its own namespace. If the service is in the same namespace,
+the route applies to all clients. The routes of several HTTPRoutes of one namespace for one host and port form one
+list, with the most specific first.
+
+Source: Istio's ``pilot/pkg/config/kube/gateway/conversion.go`` (``buildHTTPVirtualServices``,
+``buildTLSVirtualService``, ``buildTCPVirtualService``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+
+import attrs
+
+from meshd.config.kinds.gateway_api.references import GROUP, DefaultScope, ParentReference
+from meshd.config.kinds.networking.proxies import ServerTLSmode
+from meshd.config.kinds.networking.virtual_service import (
+    L4MatchAttributes,
+    TCPRoute,
+    TLSMatchAttributes,
+    TLSRoute,
+    VirtualService,
+)
+from meshd.config.kinds.registry import NETWORKING
+from meshd.config.model.gateway_api.backends import Backends, Referrer
+from meshd.config.model.gateway_api.http_routes import Rule, at_port, http_rules, in_order
+from meshd.config.model.gateway_api.listeners import ATTACHABLE, Place
+from meshd.config.model.hosts import MESH, covers, narrower, service_host
+from meshd.config.model.resource import NamedResource
+from meshd.config.yaml.document import Document
+
+# Collection of all routes for one host and listener, to build one VirtualService.
+
+
+@attrs.define
+class VirtualServiceBuilder:
+    """The collected routes. They are added in order of age; ``first`` is the oldest."""
+
+    first: Document
+    host: str
+    gateway: str
+    port: int = 0
+    """The only port of the routes; 0 for all ports."""
+    rules: list[Rule] = attrs.field(factory=list)
+
+    def made(self, export_to: tuple[str, ...]) -> NamedResource[VirtualService]:
+        """The VirtualService, with the name of its oldest route."""
+        rules = in_order(self.rules)
+        spec = VirtualService((self.host,), (self.gateway,), http=tuple(rule.http for rule in rules))
+        # This is Istio's name. It decides the order of VirtualServices of equal age: those for one port come before
+        # those for all.
+        place = "~".join((self.first.namespace, *((str(self.port),) if self.port else ()), self.host))
+        return NamedResource(
+            self.first.kind,
+            self.first.namespace,
+            self.first.name,
+            spec,
+            (self.first.seniority[0], place, self.first.namespace),
+            export_to=export_to,
+            gateway_api=True,
+            http_origins=tuple(rule.origin for rule in rules),
+            http_matches=tuple(rule.match for rule in rules),
+        )
+
+
+# Routes with a Gateway as parent.
+
+
+def parent_gateway(parent: ParentReference) -> bool:
+    """Whether a parent is a Gateway of the Gateway API, or a ListenerSet of one."""
+    return parent.group == GROUP and parent.kind in ATTACHABLE
+
+
+def attached_listeners(route: Document, places: Iterable[Place]) -> tuple[Place, ...]:
+    """The listeners that a route is attached to, each once."""
+    parents = [each for each in route.resource.parentRefs if parent_gateway(each)]
+    anywhere = route.resource.useDefaultGateways is DefaultScope.ALL
+    return tuple(
+        place
+        for place in places
+        if any(
+            (parent.kind, parent.namespace or route.namespace, parent.name)
+            == (place.owner.kind, place.owner.namespace, place.owner.name)
+            and place.takes(route, parent)
+            for parent in parents
+        )
+        or (anywhere and is_default_gateway(place.owner) and place.takes(route, ParentReference(place.owner.name)))
+    )
+
+
+def is_default_gateway(gateway: Document) -> bool:
+    """Whether a Gateway (or a ListenerSet) accepts routes that name no Gateway."""
+    return gateway.kind == "Gateway" and gateway.resource.defaultScope is DefaultScope.ALL
+
+
+def gateway_http_virtual_services(
+    routes: Iterable[Document], places: tuple[Place, ...], backends: Backends
+) -> Iterator[NamedResource[VirtualService]]:
+    """The VirtualServices of gateways for HTTPRoutes and GRPCRoutes, the oldest first: one for each listener and host."""
+    found: dict[tuple[str, str], VirtualServiceBuilder] = {}
+    for document in routes:
+        mine = attached_listeners(document, places)
+        rules = http_rules(document, backends) if mine else ()
+        if not rules:
+            continue
+        for place in mine:
+            for host in dict.fromkeys(place.hosts_of(document.resource.hostnames)):
+                found.setdefault((place.bound, host), VirtualServiceBuilder(document, host, place.bound)).rules.extend(
+                    rules
+                )
+    yield from (each.made(()) for each in found.values())
+    hosts: dict[str, list[str]] = {}
+    for bound, host in found:
+        hosts.setdefault(bound, []).append(host)
+    for place in places:
+        alone = not any(covers(host, place.host) for host in hosts.get(place.bound, ()))
+        if place.listener.protocol == "HTTP" and place.apart and alone:
+            yield VirtualServiceBuilder(place.owner, place.host, place.bound).made(())
+
+
+def gateway_tcp_virtual_services(
+    routes: Iterable[Document], places: tuple[Place, ...], backends: Backends
+) -> Iterator[NamedResource[VirtualService]]:
+    """The VirtualServices of gateways for TLSRoutes and TCPRoutes, the oldest first."""
+    for document in routes:
+        for place in attached_listeners(document, places):
+            spec = _gateway_stream(document, place, backends)
+            if spec is not None:
+                yield NamedResource(
+                    document.kind, document.namespace, document.name, spec, document.seniority, gateway_api=True
+                )
+
+
+def _gateway_stream(document: Document, place: Place, backends: Backends) -> VirtualService | None:
+    referrer = Referrer(document.kind, document.namespace, document.name)
+    hosts = ["*"]
+    if document.kind == "TLSRoute":
+        found = (narrower(place.host, host) for host in place.hosts_of(document.resource.hostnames))
+        hosts = [host for host in found if host is not None]
+    if not hosts:
+        return None
+    targets = [backends.streams(rule.backendRefs, referrer) for rule in document.resource.rules[:1]]
+    empty = VirtualService(tuple(hosts), (place.bound,))
+    tls = place.tls
+    if place.listener.protocol == "TLS" and tls is not None and tls.mode is ServerTLSmode.PASSTHROUGH:
+        match = (TLSMatchAttributes(tuple(hosts)),)
+        return attrs.evolve(empty, tls=tuple(TLSRoute(match, each) for each in targets))
+    return attrs.evolve(empty, tcp=tuple(TCPRoute((), each) for each in targets))
+
+
+# Routes with a Service or a ServiceEntry as parent, for requests that sidecars send.
+
+
+def parent_service(parent: ParentReference) -> bool:
+    """Whether a parent is a service of the mesh."""
+    return (parent.group, parent.kind) in {("", "Service"), ("core", "Service"), (NETWORKING, "ServiceEntry")}
+
+
+def sidecar_http_virtual_services(
+    routes: Iterable[Document],
+    entries: Mapping[tuple[str, str], tuple[str, ...]],
+    backends: Backends,
+    export_to: tuple[str, ...],
+) -> Iterator[NamedResource[VirtualService]]:
+    """The VirtualServices of sidecars.
+
+    Args:
+        routes: HTTPRoutes and GRPCRoutes, the oldest first.
+        entries: The hosts of ServiceEntries by namespace and name.
+        backends: The destinations.
+        export_to: The default visibility of VirtualServices.
+    """
+    found: dict[tuple[str, int, str], VirtualServiceBuilder] = {}
+    for document in routes:
+        parents = [each for each in document.resource.parentRefs if parent_service(each)]
+        if not parents:
+            continue
+        rules = http_rules(document, backends)
+        for parent in dict.fromkeys(parents):
+            port = parent.port or 0
+            mine = tuple(at_port(rules, port)) if port else rules
+            for host in _hosts(parent, document.namespace, entries, backends.domain):
+                key = (document.namespace, port, host)
+                found.setdefault(key, VirtualServiceBuilder(document, host, MESH, port)).rules.extend(mine)
+    return (each.made(export_to) for each in found.values())
+
+
+def _hosts(
+    parent: ParentReference, owner: str, entries: Mapping[tuple[str, str], tuple[str, ...]], domain: str
+) -> tuple[str, ...]:
+    namespace = parent.namespace or owner
+    if parent.kind == "ServiceEntry":
+        return entries.get((namespace, parent.name), ())
+    return (service_host(parent.name, namespace, domain),)
+
+
+def sidecar_tcp_virtual_services(
+    routes: Iterable[Document],
+    entries: Mapping[tuple[str, str], tuple[str, ...]],
+    backends: Backends,
+    export_to: tuple[str, ...],
+) -> Iterator[NamedResource[VirtualService]]:
+    """The VirtualServices of sidecars for TCPRoutes and TLSRoutes.
+
+    The arguments are those of ``sidecar_http_virtual_services``.
+    """
+    for document in routes:
+        parents = [each for each in document.resource.parentRefs if parent_service(each)]
+        for parent in dict.fromkeys(parents):
+            for host in _hosts(parent, document.namespace, entries, backends.domain):
+                spec = _sidecar_stream(document, host, parent.port or 0, backends)
+                yield NamedResource(
+                    document.kind,
+                    document.namespace,
+                    document.name,
+                    spec,
+                    document.seniority,
+                    export_to=export_to,
+                    gateway_api=True,
+                )
+
+
+def _sidecar_stream(document: Document, host: str, port: int, backends: Backends) -> VirtualService:
+    referrer = Referrer(document.kind, document.namespace, document.name)
+    targets = [backends.streams(rule.backendRefs, referrer) for rule in document.resource.rules[:1]]
+    if document.kind == "TLSRoute":
+        names = document.resource.hostnames or (host,)
+        tls = tuple(TLSRoute((TLSMatchAttributes(names, port=port),), each) for each in targets)
+        return VirtualService((host,), (MESH,), tls=tls)
+    match = (L4MatchAttributes(port=port),) if port else ()
+    return VirtualService((host,), (MESH,), tcp=tuple(TCPRoute(match, each) for each in targets))

@@ -1,0 +1,469 @@
+"""Computes the status of Gateway API resources: whether they are accepted, attached and served, and the reason. Pure.
+
+As in Istio, the last of several errors in the references of a route is reported, unless one of them disables the
+whole route; then that one is reported.
+
+Source: Istio's ``pilot/pkg/config/kube/gateway`` (``buildListener``, ``referenceAllowed``, ``createRouteStatus``;
+``convertHTTPRoute``, ``convertGRPCRoute`` and ``buildDestination`` in ``conversion.go``; ``conditions.go`` for the
+choice of the reasons) and ``gatewaycommon/conversion.go``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.kinds.gateway_api.gateway import Listener
+from meshd.config.kinds.gateway_api.references import LocalObjectReference, ParentReference
+from meshd.config.kinds.registry import GATEWAY_API, NETWORKING
+from meshd.config.model.gateway_api.backends import Grants, Reference, Referrer, Target
+from meshd.config.model.gateway_api.conversion import parents_of
+from meshd.config.model.gateway_api.features import SUPPORTED_FEATURES
+from meshd.config.model.gateway_api.listeners import (
+    ROUTES,
+    Place,
+    allows,
+    gateway_of_listener_set,
+    merge_listener_sets,
+    taken_kinds,
+)
+from meshd.config.model.gateway_api.own_proxies import (
+    BAD_PARAMETERS,
+    NO_DEPLOYMENTS,
+    PARAMETERS,
+    Addresses,
+    GatewayDeployments,
+    Proxies,
+)
+from meshd.config.model.gateway_api.routes import parent_gateway, parent_service
+from meshd.config.model.gateway_api.status.backends import PolicyContext, backend_policy_statuses
+from meshd.config.model.gateway_api.status.conditions import (
+    INSECURE_MODE,
+    OWN_CONTROLLER,
+    Condition,
+    ListenerStatus,
+    ResourceStatus,
+)
+from meshd.config.model.gateway_api.tls import (
+    BAD_AUTHORITY,
+    BAD_AUTHORITY_KIND,
+    NOT_PERMITTED,
+    Fault,
+    accepts_invalid_certificates,
+    backend_fault,
+    listener_fault,
+)
+from meshd.config.model.hosts import overlaps, service_host
+from meshd.config.model.mesh import Mesh
+from meshd.config.yaml.document import Document
+
+INSECURE: Final = Condition(
+    INSECURE_MODE, "ConfigurationChanged", "clients without a valid certificate can connect (AllowInsecureFallback)"
+)
+
+# The conditions of a listener, and those that listeners cause for a route.
+
+NOT_VALID: Final = "ListenersNotValid"
+NO_PARENT: Final = "NoMatchingParent"
+NO_HOSTNAME: Final = "NoMatchingListenerHostname"
+NOT_ALLOWED: Final = "NotAllowedByListeners"
+UNSUPPORTED: Final = "UnsupportedProtocol"
+
+NEAREST: Final = ("", NOT_ALLOWED, NO_HOSTNAME, NO_PARENT)
+"""The reasons, from the closest to an accepted route to the farthest. If several listeners reject a route, the closest
+one counts."""
+
+WORDS: Final = {
+    NO_PARENT: "no usable listener has this name and port",
+    NO_HOSTNAME: "no listener has one of its hostnames",
+    NOT_ALLOWED: "no listener for its hostnames accepts a {kind} of the namespace {namespace} (allowedRoutes)",
+}
+
+
+@attrs.frozen
+class ListenerResult:
+    """The conditions of a listener, and whether it can be served."""
+
+    standing: ListenerStatus
+    valid: bool
+
+
+def evaluate_listener(
+    listener: Listener, *, fault: Fault | None, conflict: str, of_a_set: bool, served: bool, routes: int
+) -> ListenerResult:
+    """The status of a listener.
+
+    Args:
+        listener: The listener as its author wrote it.
+        fault: The error in its certificates.
+        conflict: The reason why another listener has its port; "" if there is no conflict.
+        of_a_set: Whether it belongs to a ListenerSet.
+        served: Whether a proxy serves its Gateway.
+        routes: The number of attached routes.
+    """
+    kinds = taken_kinds(listener)
+    asked = listener.allowedRoutes.kinds
+    conditions: tuple[Condition, ...]
+    if conflict:
+        message = "another listener uses its port for the same host or for another protocol"
+        refused_by = (Condition(each, conflict, message, holds=False) for each in ("Accepted", "Programmed"))
+        conditions = (*refused_by, Condition("Conflicted", conflict, message))
+        valid = False
+    else:
+        without = of_a_set and listener.tls is None and listener.protocol in {"HTTPS", "TLS"}
+        valid = fault is None and listener.protocol in ROUTES and not without
+        conditions = tuple(_conditions(listener, fault, without=without, served=served))
+    if asked and len(kinds) != len(asked):
+        wrong = Condition(
+            "ResolvedRefs", "InvalidRouteKinds", "it cannot accept all kinds of routes that it lists", holds=False
+        )
+        conditions = (*(each for each in conditions if each.type != "ResolvedRefs"), wrong)
+    return ListenerResult(ListenerStatus(listener.name, tuple(sorted(kinds)), routes, conditions), valid)
+
+
+def _conditions(listener: Listener, fault: Fault | None, *, without: bool, served: bool) -> Iterator[Condition]:
+    if listener.protocol not in ROUTES:
+        yield refused(UNSUPPORTED, f"meshd does not serve {listener.protocol}")
+    elif without:
+        yield refused(UNSUPPORTED, f"{listener.protocol} needs a tls section")
+    elif fault is not None and fault.reason in {BAD_AUTHORITY, BAD_AUTHORITY_KIND, NOT_PERMITTED}:
+        yield refused("NoValidCACertificate", fault.message)
+    else:
+        yield Condition("Accepted", "Accepted", "the listener is valid")
+    yield Condition("Conflicted", "NoConflicts", "it has no conflict with other listeners", holds=False)
+    yield resolved_refs_condition(fault)
+    if fault is not None or without:
+        yield Condition("Programmed", "Invalid", "it has no usable certificate", holds=False)
+    elif served:
+        yield Condition("Programmed", "Programmed", "a gateway serves it")
+    else:
+        yield Condition("Programmed", "Pending", "no gateway of the mesh is running for it", holds=False)
+
+
+def resolved_refs_condition(fault: Fault | None) -> Condition:
+    """The condition ResolvedRefs: whether the referenced objects exist."""
+    if fault is None:
+        return Condition("ResolvedRefs", "ResolvedRefs", "all referenced objects exist")
+    return Condition("ResolvedRefs", fault.reason, fault.message, holds=False)
+
+
+def refused(reason: str, message: str) -> Condition:
+    """The condition for a rejected object."""
+    return Condition("Accepted", reason, message, holds=False)
+
+
+def accepted_by(places: Iterable[Place], route: Document, parent: ParentReference) -> Condition:
+    """The condition of a route for one parent. It is accepted if any listener of the parent accepts it."""
+    why = min((not_attached_reason(place, route, parent) for place in places), key=NEAREST.index)
+    if not why:
+        return Condition("Accepted", "Accepted", "the route is in force")
+    return refused(why, WORDS[why].format(kind=route.kind, namespace=route.namespace))
+
+
+def not_attached_reason(place: Place, route: Document, parent: ParentReference) -> str:
+    """The reason why a route is not attached to a listener; "" if it is attached."""
+    if parent.port not in {None, place.listener.port} or parent.sectionName not in {None, "", place.listener.name}:
+        return NO_PARENT
+    hostnames = getattr(route.resource, "hostnames", ()) or ("*",)
+    if not any(overlaps(place.host, host) for host in hostnames):
+        return NO_HOSTNAME
+    allowed = place.namespaces is None or route.namespace in place.namespaces
+    return "" if allowed and route.kind in taken_kinds(place.listener) else NOT_ALLOWED
+
+
+# Checks of the references of routes: whether the target exists, and whether the reference is permitted.
+
+BACKEND_NOT_FOUND: Final = "BackendNotFound"
+BAD_KIND: Final = "InvalidKind"
+BAD_DESTINATION: Final = "InvalidDestination"
+BAD_FILTER: Final = "InvalidFilter"
+
+OF_HEADERS: Final = ("requestHeaderModifier", "responseHeaderModifier")
+KNOWN: Final = (*OF_HEADERS, "requestRedirect", "requestMirror", "urlRewrite", "cors")
+"""The supported types of filters."""
+SERVICES: Final = frozenset({("", "Service"), ("core", "Service"), ("multicluster.x-k8s.io", "ServiceImport")})
+
+
+@attrs.frozen(eq=False)
+class References:
+    """Resolves the references of routes. ``by_host`` has the mesh's services."""
+
+    by_host: Mapping[str, Any]
+    grants: Grants
+    domain: str
+
+    def fault(self, route: Document, *, enforced: bool) -> Fault | None:
+        """The error in the references of a route; ``enforced`` as for ``Backends``."""
+        referrer = Referrer(route.kind, route.namespace, route.name)
+        return _last(fault for rule in route.resource.rules for fault in self._of_rule(rule, referrer, enforced))
+
+    def _of_rule(self, rule: Any, referrer: Referrer, enforced: bool) -> Iterator[Fault | None]:  # noqa: FBT001 - goes with the referrer
+        """The errors of one rule; those of mirrors count only if its destinations have none."""
+        filters = getattr(rule, "filters", ())
+        mirrors: Fault | None = None
+        for each in filters:
+            if not _is_any(each, KNOWN):
+                yield Fault(BAD_FILTER, f"meshd has no filter {each.type}", whole=True)
+            elif each.requestMirror is not None:
+                found = self._of_reference(each.requestMirror.backendRef, referrer, enforced)
+                if found is not None and referrer.kind == "GRPCRoute":
+                    found = attrs.evolve(found, whole=True)
+                mirrors = found or mirrors
+        yield mirrors
+        for each in rule.backendRefs:
+            if each.weight:
+                yield self._of_reference(each, referrer, enforced)
+                for one in getattr(each, "filters", ()):
+                    if not _is_any(one, OF_HEADERS):
+                        yield Fault(
+                            BAD_FILTER, f"a filter {one.type} is not possible for a single destination", whole=True
+                        )
+
+    def _of_reference(self, reference: Reference, referrer: Referrer, enforced: bool) -> Fault | None:  # noqa: FBT001
+        group, kind = reference.group or "", reference.kind
+        namespace = reference.namespace or referrer.namespace
+        named = f"{kind} {namespace}/{reference.name}"
+        target = Target("" if group == "core" else group, kind, namespace, reference.name)
+        if enforced and not self.grants.permit(referrer, target):
+            return Fault(NOT_PERMITTED, f"no ReferenceGrant allows the reference to the {named}")
+        if (group, kind) == (NETWORKING, "Hostname"):
+            if reference.namespace:
+                return Fault(BAD_DESTINATION, f"the host {reference.name} cannot have a namespace", whole=True)
+            host = reference.name
+        elif (group, kind) in SERVICES:
+            host = service_host(reference.name, namespace, self.domain)
+        else:
+            return Fault(BAD_KIND, f"the {named} cannot be a destination of requests")
+        if reference.port is None:
+            return Fault(BAD_DESTINATION, f"the port of the {named} is missing", whole=True)
+        return None if host in self.by_host else Fault(BACKEND_NOT_FOUND, f"there is no {named}")
+
+
+def _last(faults: Iterable[Fault | None]) -> Fault | None:
+    found: Fault | None = None
+    for fault in faults:
+        if fault is not None:
+            found = fault
+            if fault.whole:
+                break
+    return found
+
+
+def _is_any(each: Any, fields: Iterable[str]) -> bool:
+    return any(getattr(each, field, None) is not None for field in fields)
+
+
+# The status of objects of the Gateway API: whether they are served or attached, and the reason.
+
+ROUTE_KINDS: Final = ("HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute")
+
+
+def resource_statuses(
+    documents: Iterable[Document], mesh: Mesh, serving: Addresses, deployments: GatewayDeployments = NO_DEPLOYMENTS
+) -> tuple[ResourceStatus, ...]:
+    """The status of all objects that belong to a GatewayClass of meshd; empty if there is no such class.
+
+    Args:
+        documents: All documents.
+        mesh: The mesh that they describe.
+        serving: The Gateways that a running proxy serves.
+        deployments: The proxies that the control plane has started for single Gateways.
+    """
+    kinds: dict[str, list[Document]] = {}
+    others: dict[str, list[Document]] = {}
+    for document in documents:
+        (kinds if document.key.group == GATEWAY_API else others).setdefault(document.kind, []).append(document)
+    classes = [each for each in kinds.get("GatewayClass", ()) if each.resource.controllerName == OWN_CONTROLLER]
+    if not classes:
+        return ()
+    for each in kinds.values():
+        each.sort(key=lambda document: document.seniority)
+    ours = {each.name for each in classes}
+    gateways = {
+        (each.namespace, each.name): each for each in kinds.get("Gateway", ()) if each.resource.gatewayClassName in ours
+    }
+    judge = _Judge(kinds, others, mesh, gateways, Proxies(serving, deployments, others | kinds, mesh))
+    accepted = Condition("Accepted", "Accepted", "meshd serves this class")
+    return (
+        *(ResourceStatus(each, (accepted,), features=SUPPORTED_FEATURES) for each in classes),
+        *(judge.gateway(each) for each in gateways.values()),
+        *filter(None, map(judge.listener_set, kinds.get("ListenerSet", ()))),
+        *filter(None, (judge.route(each) for kind in ROUTE_KINDS for each in kinds.get(kind, ()))),
+        *judge.backend_policies(kinds.get("BackendTLSPolicy", ())),
+    )
+
+
+class _Judge:
+    """The data for one evaluation; immutable."""
+
+    def __init__(
+        self,
+        kinds: Mapping[str, Sequence[Document]],
+        others: Mapping[str, Sequence[Document]],
+        mesh: Mesh,
+        gateways: Mapping[tuple[str, str], Document],
+        proxies: Proxies,
+    ) -> None:
+        self._mesh = mesh
+        self._proxies = proxies
+        self._gateways = gateways
+        self._others = others
+        self._labels = {each.name: each.labels for each in others.get("Namespace", ())}
+        self._sets = kinds.get("ListenerSet", ())
+        self._grants = Grants(kinds.get("ReferenceGrant", ()))
+        self._places: dict[tuple[str, str, str], list[Place]] = {}
+        for place in parents_of(kinds, others.get("Namespace", ())):
+            owner = place.owner
+            # Istio does not report listeners of a ListenerSet that cannot be served.
+            fault = listener_fault(place.listener, owner, place.gateway, self._grants, mesh.secrets)
+            if owner.kind != "ListenerSet" or (place.usable and fault is None):
+                self._places.setdefault((owner.kind, owner.namespace, owner.name), []).append(place)
+        self._routes = [each for kind in ROUTE_KINDS for each in kinds.get(kind, ())]
+        self._references = References(mesh.by_host, self._grants, mesh.domain)
+
+    def gateway(self, document: Document) -> ResourceStatus:
+        """The status of a Gateway, with its own listeners."""
+        listeners = self._listeners(document, document)
+        fault = backend_fault(document, self._grants, self._mesh.secrets)
+        service = self._proxies.of(document)
+        return ResourceStatus(
+            document,
+            (
+                self._accepted(document, [each.valid for each in listeners]),
+                service.programmed,
+                resolved_refs_condition(fault),
+                *((INSECURE,) if accepts_invalid_certificates(document.resource.tls) else ()),
+                *service.more,
+            ),
+            service.addresses,
+            tuple(each.standing for each in listeners),
+            listener_sets=sum(self._is_accepted_set(each, document) for each in self._sets),
+        )
+
+    def _is_accepted_set(self, listener_set: Document, gateway: Document) -> bool:
+        if gateway_of_listener_set(listener_set) != (gateway.namespace, gateway.name):
+            return False
+        status = self.listener_set(listener_set)
+        return status is not None and any(each.type == "Accepted" and each.holds for each in status.conditions)
+
+    def listener_set(self, document: Document) -> ResourceStatus | None:
+        """The status of a ListenerSet."""
+        parent = gateway_of_listener_set(document)
+        gateway = self._gateways.get(parent) if parent is not None else None
+        if gateway is None:
+            return None
+        if not allows(gateway, document.namespace, self._labels):
+            message = f"{gateway.key} accepts no listeners of the namespace {document.namespace} (allowedListeners)"
+            refused = (Condition(each, "NotAllowed", message, holds=False) for each in ("Accepted", "Programmed"))
+            return ResourceStatus(document, tuple(refused), listeners=())
+        listeners = self._listeners(document, gateway)
+        told = tuple(each.standing for each in listeners)
+        if not any(each.valid for each in listeners):
+            message = "none of its listeners can be served"
+            refused = (Condition(each, NOT_VALID, message, holds=False) for each in ("Accepted", "Programmed"))
+            return ResourceStatus(document, tuple(refused), listeners=told)
+        accepted = Condition("Accepted", "Accepted", "its Gateway has accepted the listeners")
+        return ResourceStatus(document, (accepted, self._proxies.of(gateway).programmed), listeners=told)
+
+    def _accepted(self, gateway: Document, valid: Sequence[bool]) -> Condition:
+        """A Gateway is accepted if at least one of its listeners can be served (Istio)."""
+        infrastructure = gateway.resource.infrastructure
+        asked = infrastructure.parametersRef if infrastructure is not None else None
+        if asked is not None and not self._is_config_map(asked, gateway.namespace):
+            message = (
+                f"the ConfigMap {gateway.namespace}/{asked.name} of its parametersRef does not exist, or has none of the keys "
+                f"{', '.join(PARAMETERS)}"
+            )
+            return Condition("Accepted", BAD_PARAMETERS, message, holds=False)
+        if (unsupported := self._proxies.unsupported_address(gateway)) is not None:
+            return Condition("Accepted", "UnsupportedAddress", unsupported, holds=False)
+        if (invalid := self._proxies.invalid_parameters(gateway)) is not None:
+            return Condition("Accepted", BAD_PARAMETERS, invalid, holds=False)
+        if all(valid):
+            return Condition("Accepted", "Accepted", "all of its listeners can be served")
+        if any(valid):
+            return Condition("Accepted", NOT_VALID, "some of its listeners cannot be served")
+        return Condition("Accepted", NOT_VALID, "none of its listeners can be served", holds=False)
+
+    def _is_config_map(self, reference: LocalObjectReference, namespace: str) -> bool:
+        known = ((each.namespace, each.name) for each in self._others.get("ConfigMap", ()))
+        return (reference.group, reference.kind) == ("", "ConfigMap") and (namespace, reference.name) in known
+
+    def _listeners(self, owner: Document, gateway: Document) -> list[ListenerResult]:
+        places = {each.index: each for each in self._places.get((owner.kind, owner.namespace, owner.name), ())}
+        lost = merge_listener_sets(gateway, self._sets, self._labels).lost
+        served = self._proxies.of(gateway).running
+        return [
+            evaluate_listener(
+                listener,
+                fault=listener_fault(listener, owner, gateway, self._grants, self._mesh.secrets),
+                conflict=lost.get((owner.key, index), ""),
+                of_a_set=owner is not gateway,
+                served=served,
+                routes=sum(self._is_attached(route, places.get(index)) for route in self._routes),
+            )
+            for index, listener in enumerate(owner.resource.listeners)
+        ]
+
+    @staticmethod
+    def _is_attached(route: Document, place: Place | None) -> bool:
+        if place is None:
+            return False
+        owner = (place.owner.kind, place.owner.namespace, place.owner.name)
+        return any(
+            parent_gateway(parent)
+            and (parent.kind, parent.namespace or route.namespace, parent.name) == owner
+            and not not_attached_reason(place, route, parent)
+            for parent in route.resource.parentRefs
+        )
+
+    def route(self, document: Document) -> ResourceStatus | None:
+        """The status of a route for each parent that belongs to meshd; None if it has none and never had one."""
+        parents = tuple(
+            (
+                parent,
+                (accepted, resolved_refs_condition(self._references.fault(document, enforced=parent_gateway(parent)))),
+            )
+            for parent in dict.fromkeys(document.resource.parentRefs)
+            if (accepted := self._accepts(document, parent)) is not None
+        )
+        had = any(each.get("controllerName") == OWN_CONTROLLER for each in document.status.get("parents") or ())
+        return ResourceStatus(document, parents=parents) if parents or had else None
+
+    def backend_policies(self, policies: Sequence[Document]) -> Iterator[ResourceStatus]:
+        """The status of BackendTLSPolicies."""
+        callers: dict[tuple[str, str], set[tuple[str, str]]] = {}
+        for route in self._routes if policies else ():
+            gateways = set(self._accepting_gateways(route))
+            for reference in (each for rule in route.resource.rules for each in rule.backendRefs):
+                if gateways and (reference.group or "", reference.kind) in SERVICES:
+                    service = (reference.namespace or route.namespace, reference.name)
+                    callers.setdefault(service, set()).update(gateways)
+        context = PolicyContext(self._others, self._mesh.secrets, self._mesh.domain, callers)
+        return backend_policy_statuses(policies, context)
+
+    def _accepting_gateways(self, route: Document) -> Iterator[tuple[str, str]]:
+        """Namespace and name of the Gateways that have accepted a route."""
+        for parent in route.resource.parentRefs:
+            accepted = self._accepts(route, parent) if parent_gateway(parent) else None
+            if accepted is not None and accepted.holds:
+                place = self._places[parent.kind, parent.namespace or route.namespace, parent.name][0]
+                yield place.gateway.namespace, place.gateway.name
+
+    def _accepts(self, route: Document, parent: ParentReference) -> Condition | None:
+        """The status for one parent; None if the parent does not belong to meshd."""
+        namespace = parent.namespace or route.namespace
+        if parent_service(parent):
+            entries = ((each.namespace, each.name) for each in self._others.get("ServiceEntry", ()))
+            host = service_host(parent.name, namespace, self._mesh.domain)
+            if (namespace, parent.name) in entries if parent.kind == "ServiceEntry" else host in self._mesh.by_host:
+                return Condition("Accepted", "Accepted", "the sidecars of callers apply it")
+            return refused(NO_PARENT, f"there is no {parent.kind} {namespace}/{parent.name}")
+        places = self._places.get((parent.kind, namespace, parent.name), ())
+        if not parent_gateway(parent) or not places:
+            return None
+        if (places[0].gateway.namespace, places[0].gateway.name) not in self._gateways:
+            return None
+        return accepted_by(places, route, parent)

@@ -1,0 +1,186 @@
+"""The losses of EnvoyFilters, WasmPlugins and TrafficExtensions, with the traffic that each one selects. Pure.
+
+A condition that meshd cannot evaluate counts as true: the version and metadata of a proxy, and the presence of the
+filter beside which a patch inserts its own. Source: Istio's ``pilot/pkg/networking/core/envoyfilter`` and
+``pilot/pkg/model/extensions.go``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.kinds.fields import look_up
+from meshd.config.model.losses.envoy_values import (
+    disabled_filters,
+    field,
+    filter_protection,
+    protection,
+    script_protects,
+)
+from meshd.config.model.losses.loss import (
+    EVERYWHERE,
+    INBOUND,
+    OUTBOUND,
+    Chains,
+    Clusters,
+    Loss,
+    Routes,
+    Selection,
+    Traffic,
+    fields,
+    items,
+    number,
+    text,
+)
+from meshd.config.model.losses.targets import Targets
+from meshd.config.validation.fields import regex
+from meshd.config.yaml.document import Document
+from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
+
+INSTEAD: Final = "an AuthorizationPolicy, an external authorizer or a Python filter"
+
+_CONTEXTS: Final = {"SIDECAR_INBOUND": INBOUND, "SIDECAR_OUTBOUND": OUTBOUND, "GATEWAY": frozenset({Direction.GATEWAY})}
+_MODES: Final = {"SERVER": INBOUND, "CLIENT": EVERYWHERE - INBOUND}
+"""For Istio, a gateway is a client."""
+_FILTERS: Final = ("HTTP_FILTER", "NETWORK_FILTER", "LISTENER_FILTER")
+_ROUTES: Final = ("ROUTE_CONFIGURATION", "VIRTUAL_HOST", "HTTP_ROUTE")
+_ADDING: Final = ("ADD", "INSERT_FIRST", "INSERT_BEFORE", "INSERT_AFTER")
+_PATHS: Final = {"prefix": MatchKind.PREFIX, "path": MatchKind.EXACT, "pathseparatedprefix": MatchKind.PATH_PREFIX}
+_FIELDS: Final = frozenset({"workloadSelector", "targetRefs", "priority"})
+"""The fields of an EnvoyFilter without patches."""
+
+
+def filter_losses(document: Document, targets: Targets) -> Iterator[Loss]:
+    """The patches of an EnvoyFilter that protect. The warning about the kind covers the others."""
+    spec = document.resource.get("spec")
+    patches = items(look_up(spec, "configPatches"))
+    if not patches and document.stands_in and any(each for name, each in fields(spec).items() if name not in _FIELDS):
+        yield Loss(("spec",), "the patches", selections=targets.select(document, EVERYWHERE, Chains()))
+    discovered = {
+        text(look_up(each, "patch", "value", "name")): look_up(each, "patch", "value")
+        for each in patches
+        if look_up(each, "applyTo") == "EXTENSION_CONFIG"
+    }
+    for index, patch in enumerate(patches):
+        if what := _protection(patch, discovered):
+            selections = targets.select(document, _directions(patch), _traffic(patch))
+            name = text(look_up(patch, "patch", "value", "name")) if _part(patch) == "HTTP_FILTER" else ""
+            yield Loss(("spec", "configPatches", index), what, selections=selections, filter=name, instead=INSTEAD)
+
+
+def exemptions(document: Document, targets: Targets) -> Iterator[tuple[str, Selection]]:
+    """The routes on which an EnvoyFilter disables a filter, each with the name of the filter."""
+    for patch in items(document.resource.get("spec", "configPatches")):
+        # In doubt, a filter stays enabled.
+        certain = look_up(patch, "patch", "operation") == "MERGE" and not look_up(patch, "match", "proxy")
+        if certain and _part(patch) in _ROUTES and look_up(patch, "match", "context") != "WAYPOINT":
+            for name in disabled_filters(look_up(patch, "patch", "value")):
+                yield from ((name, each) for each in targets.select(document, _directions(patch), _traffic(patch)))
+
+
+def _part(patch: Any) -> str:
+    """The type of the part that a patch changes."""
+    return text(look_up(patch, "applyTo"))
+
+
+def _protection(patch: Any, discovered: Mapping[str, Any]) -> str:
+    part, operation, value = _part(patch), look_up(patch, "patch", "operation"), look_up(patch, "patch", "value")
+    if operation == "REMOVE":
+        return "" if part in _FILTERS else f"the removal of a {part}"
+    if part in ("EXTENSION_CONFIG", "BOOTSTRAP") or (part in ("CLUSTER", "LISTENER") and operation in _ADDING):
+        # No traffic of meshd reaches these parts. A filter that uses them has its own patch.
+        return ""
+    if part not in _FILTERS and not (field(value, "name") and field(value, "typedconfig")):
+        return protection(value)
+    if field(value, "configdiscovery") is not None:
+        value = discovered.get(text(field(value, "name")), value)
+    matched = look_up(patch, "match", "listener", "filterChain", "filter")
+    name = look_up(matched, "subFilter", "name") if part == "HTTP_FILTER" else look_up(matched, "name")
+    return filter_protection(value, "" if operation in _ADDING else text(name))
+
+
+def _directions(patch: Any) -> frozenset[Direction]:
+    return _CONTEXTS.get(text(look_up(patch, "match", "context")), EVERYWHERE)
+
+
+def _traffic(patch: Any) -> Traffic:
+    part, match = _part(patch), look_up(patch, "match")
+    added = look_up(patch, "patch", "value") if look_up(patch, "patch", "operation") in _ADDING else None
+    if part in _ROUTES:
+        return _routes(part, look_up(match, "routeConfiguration"), added)
+    if part == "CLUSTER":
+        name, service, subset = (text(look_up(match, "cluster", each)) for each in ("name", "service", "subset"))
+        return (
+            Clusters(name) if name else Clusters("", service, subset, number(look_up(match, "cluster", "portNumber")))
+        )
+    listener = look_up(match, "listener")
+    chains = Chains(number(look_up(listener, "portNumber")), text(look_up(listener, "name")))
+    if part in ("LISTENER", "LISTENER_FILTER"):
+        return chains
+    if part == "FILTER_CHAIN" and added is not None:
+        # The new chain takes connections from the others.
+        return attrs.evolve(chains, port=chains.port or number(field(added, "filterchainmatch", "destinationport")))
+    chain = look_up(listener, "filterChain")
+    beside = text(look_up(chain, "filter", "name")) if part == "NETWORK_FILTER" else ""
+    return attrs.evolve(
+        chains,
+        port=number(look_up(chain, "destinationPort")) or chains.port,
+        name=text(look_up(chain, "name")),
+        server_name=text(look_up(chain, "sni")).lower(),
+        transport=text(look_up(chain, "transportProtocol")),
+        protocols=tuple(filter(None, text(look_up(chain, "applicationProtocols")).split(","))),
+        http=not beside.endswith("_proxy"),
+        tcp=part != "HTTP_FILTER" and not beside.endswith("http_connection_manager"),
+    )
+
+
+def _routes(part: str, match: Any, added: Any) -> Routes:
+    routes = Routes(
+        port=number(look_up(match, "portNumber")),
+        table=text(look_up(match, "name")),
+        port_name=text(look_up(match, "portName")),
+        gateway=text(look_up(match, "gateway")),
+    )
+    if part == "ROUTE_CONFIGURATION":
+        return routes
+    if part == "VIRTUAL_HOST" and added is not None:
+        return attrs.evolve(routes, new_domains=tuple(text(each).lower() for each in items(field(added, "domains"))))
+    host = look_up(match, "vhost")
+    routes = attrs.evolve(routes, virtual_host=text(look_up(host, "name")), domain=text(look_up(host, "domainName")))
+    if part == "VIRTUAL_HOST":
+        return routes
+    if added is not None:
+        return attrs.evolve(routes, new_path=_path(field(added, "match")))
+    return attrs.evolve(
+        routes, name=text(look_up(host, "route", "name")), action=text(look_up(host, "route", "action"))
+    )
+
+
+def _path(match: Any) -> StringMatch:
+    """The paths of a new route. Its other conditions count as true."""
+    for name, kind in _PATHS.items():
+        if path := text(field(match, name)):
+            return StringMatch(kind, path, ignore_case=field(match, "casesensitive") is False)
+    pattern = text(field(match, "saferegex", "regex"))
+    if pattern and not any(regex(pattern, ())):
+        return StringMatch(MatchKind.REGEX, pattern)
+    return StringMatch(MatchKind.PREFIX, "/")
+
+
+def plugin_losses(document: Document, targets: Targets) -> Iterator[Loss]:
+    """A WasmPlugin or a TrafficExtension, unless it is a harmless script."""
+    spec = document.resource.get("spec")
+    script = look_up(spec, "lua")
+    if script is not None and not script_protects(text(look_up(script, "inlineCode"))):
+        return
+    tcp = "NETWORK" in (look_up(spec, "type"), look_up(spec, "wasm", "type"))
+    selections: list[Selection] = []
+    for match in items(look_up(spec, "match")) or (None,):
+        directions = _MODES.get(text(look_up(match, "mode")), EVERYWHERE)
+        for port in items(look_up(match, "ports")) or (None,):
+            selections += targets.select(document, directions, Chains(number(look_up(port, "number")), tcp=tcp))
+    what = "the Wasm module" if script is None else "the Lua script"
+    yield Loss(("spec",), what, selections=tuple(selections), instead=INSTEAD)

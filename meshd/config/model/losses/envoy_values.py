@@ -1,0 +1,175 @@
+"""Decides whether a piece of Envoy's configuration could refuse a request. Pure.
+
+Only extensions on a list are harmless; all others count as protecting. Limits of rates, sizes and times are harmless,
+because they do not decide who has access. Envoy accepts field names as ``typed_config`` and as ``typedConfig``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from meshd.config.kinds.fields import Map
+from meshd.config.model.losses.loss import fields, items, text
+
+HARMLESS: Final = frozenset(
+    """
+    adaptiveconcurrency admissioncontrol bandwidthlimit connectionlimit localratelimit ratelimit ratelimitquota
+    buffer cache compressor decompressor gzip cors customresponse healthcheck statefulsession
+    grpchttp1bridge grpchttp1reversebridge grpcjsontranscoder grpcstats grpcweb connectgrpcbridge
+    headermutation headertometadata jsontometadata setmetadata setfilterstate iptagging geoip tap
+    router ondemand dynamicforwardproxy snidynamicforwardproxy snicluster upstreamcodec
+    httpconnectionmanager tcpproxy mongoproxy mysqlproxy zookeeperproxy
+    proxyprotocol tlsinspector httpinspector originaldst originalsrc rawbuffer
+    alpn stats stackdriver attributegen metadataexchange peermetadata
+    """.split()  # noqa: SIM905 - one line for each family
+)
+"""The names of extensions, without underscores."""
+
+_HARMLESS_TYPES: Final = re.compile(
+    r"envoy\.(?:extensions\.(?:access_loggers|compression|formatter|tracers|request_id|retry|upstreams|clusters"
+    r"|load_balancing_policies|health_checkers|http\.(?:header_formatters|original_ip_detection|stateful_session"
+    r"|early_header_mutation|custom_response|cache))|config\.(?:accesslog|trace))\."
+    r"|google\.protobuf\."
+)
+"""Families of extensions that are no filters."""
+_EXTENSION: Final = re.compile(r"(\w+?)(?:\.v\d\w*|\.config)?\.[A-Z][\w.]*$")
+"""The last part of a type's package: ``cors`` in ``envoy.extensions.filters.http.cors.v3.Cors``."""
+_ISTIO_WASM: Final = re.compile(
+    r"envoy\.wasm\.(?:stats|metadata_exchange|attributegen|access_log_policy|null\.stackdriver)"
+    r"|/etc/istio/extensions/(?:stats|metadata-exchange)-filter(?:\.compiled)?\.wasm"
+)
+"""The modules of Istio's own telemetry."""
+_FILTER_LISTS: Final = ("httpfilters", "filters", "listenerfilters")
+_DEMANDS: Final = ("requiretls", "requireclientcertificate")
+_PER_FILTER: Final = ("typedperfilterconfig", "perfilterconfig")
+FIRST_ERROR_STATUS: Final = 400
+
+
+def field(value: Any, *path: str) -> Any:
+    """The value at a path whose names are in lower case and without underscores; None if there is none."""
+    for name in path:
+        value = next((each for key, each in fields(value).items() if _plain(key) == name), None)
+    return value
+
+
+def _plain(name: object) -> str:
+    return str(name).replace("_", "").lower()
+
+
+def filter_protection(value: Any, name: str = "") -> str:
+    """What could refuse a request in a filter; "" if nothing could. ``name`` counts if the filter has none."""
+    name = text(field(value, "name")) or name
+    if field(value, "disabled") is True:
+        # It runs only on routes that enable it, and their patches are judged separately.
+        return ""
+    settings = field(value, "typedconfig") or field(value, "config")
+    return f"the filter {name or 'without a name'}" if _extension_protects(name, settings) else ""
+
+
+def protection(value: Any) -> str:
+    """What could refuse a request in a listener, a route, a cluster or a part of these; "" if nothing could."""
+    return next(filter(None, _protections(value)), "")
+
+
+def disabled_filters(value: Any) -> Iterator[str]:
+    """The names of the filters that a route or a virtual host disables."""
+    for key in _PER_FILTER:
+        yield from (name for name, settings in fields(field(value, key)).items() if _disables(settings))
+
+
+def _disables(settings: Any) -> bool:
+    kind, settings = _unwrapped(settings)
+    return field(settings, "disabled") is True or (kind.endswith(".RBACPerRoute") and not field(settings, "rbac"))
+
+
+def _protections(value: Any) -> Iterator[str]:
+    for each in items(value):
+        yield from _protections(each)
+    for key, each in fields(value).items():
+        name = _plain(key)
+        if name in _FILTER_LISTS:
+            yield from map(filter_protection, items(each))
+        elif name in _PER_FILTER:
+            for filter_name, settings in fields(each).items():
+                if not _disables(settings) and _extension_protects(filter_name, settings):
+                    yield f"the filter {filter_name}"
+        elif name == "typedconfig":
+            if _extension_protects(text(field(value, "name")), each):
+                yield f"the extension {text(field(value, 'name')) or _unwrapped(each)[0]}"
+        elif _refuses(name, each):
+            yield f"the setting {key}"
+        else:
+            yield from _protections(each)
+
+
+def _refuses(name: str, value: Any) -> bool:
+    if name == "directresponse":
+        status = field(value, "status")
+        return not isinstance(status, int) or status >= FIRST_ERROR_STATUS
+    return value == "REJECT_REQUEST" or (name in _DEMANDS and value not in (None, False, "NONE"))
+
+
+def _unwrapped(settings: Any) -> tuple[str, Any]:
+    """The type and the fields of a message, also inside a ``TypedStruct``."""
+    kind = text(fields(settings).get("@type"))
+    if kind.endswith(".TypedStruct"):
+        kind, settings = text(field(settings, "typeurl")), field(settings, "value")
+    return kind.rpartition("/")[2], settings
+
+
+def _extension_protects(name: str, settings: Any) -> bool:
+    kind, settings = _unwrapped(settings)
+    if _HARMLESS_TYPES.match(kind):
+        return False
+    # Envoy selects an extension by its type. Then its name can be any text.
+    typed = _EXTENSION.search(kind)
+    extension = _plain(typed[1] if typed else kind or name.rpartition(".")[2])
+    if extension == "lua":
+        scripts = tuple(_scripts(settings))
+        return not scripts or any(map(script_protects, scripts))
+    if extension == "wasm":
+        code = fields(field(settings, "config", "vmconfig", "code", "local"))
+        return not any(_ISTIO_WASM.fullmatch(text(each)) for each in code.values())
+    if extension == "fault":
+        return field(settings, "abort") is not None
+    if extension == "rbac" and field(settings, "shadowrules") is not None:
+        return field(settings, "rules") is not None or field(settings, "matcher") is not None
+    return extension not in HARMLESS or bool(protection(settings))
+
+
+# Lua scripts.
+
+_READS: Final = frozenset(
+    """
+    headers trailers get getAtIndex getNumValues add metadata streamInfo connection protocol ssl timestamp
+    timestampString log logTrace logDebug logInfo logWarn logErr logCritical
+    find format gmatch gsub len lower match sub upper
+    """.split()  # noqa: SIM905 - one line for each family
+)
+"""Methods with which a script cannot refuse a request, or remove a header that a client has forged."""
+_EDITS: Final = frozenset({"replace", "remove", "body", "setBytes", "getBytes", "length"})
+"""Methods that are harmless for responses."""
+_METHOD: Final = re.compile(r":\s*+(\w++)\s*+[(\"'{]")
+_UNSAFE: Final = re.compile(
+    r"\[|:status|:path|:authority|\.\s*+(?:replace|remove)\b"
+    r"|\b(?:respond|httpCall|require|load\w*+|dofile|_G|\w?etfenv|\w?etmetatable|rawget|debug|error|assert)\b"
+)
+"""Words and indexes with which a script could refuse a request or call a method that the search does not see."""
+
+
+def _scripts(settings: Any) -> Iterator[str]:
+    """The code of a Lua filter; "" for code in a file."""
+    if (inline := field(settings, "inlinecode")) is not None:
+        yield text(inline)
+    named: Mapping[str, Any] = fields(field(settings, "sourcecodes"))
+    for source in (field(settings, "defaultsourcecode"), field(settings, "sourcecode"), *named.values()):
+        if isinstance(source, Map):
+            yield text(field(source, "inlinestring"))
+
+
+def script_protects(code: str) -> bool:
+    """Whether a Lua script may do more than read, log, add headers and change responses."""
+    harmless = _READS if "envoy_on_request" in code else _READS | _EDITS
+    return not code or _UNSAFE.search(code) is not None or not harmless.issuperset(_METHOD.findall(code))

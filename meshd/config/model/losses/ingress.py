@@ -1,0 +1,158 @@
+"""The losses of an Ingress: the annotations of other ingress controllers, and fields that Istio does not read. Pure.
+
+An annotation of a controller protects unless its name or its value shows that it is harmless. Annotations of other
+programs, such as cert-manager, do not concern a gateway. Source: ingress-nginx's
+``docs/user-guide/nginx-configuration/annotations.md``; other controllers use the same words.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from enum import Enum
+from functools import lru_cache
+from typing import Final
+
+from meshd.config.kinds.fields import StringMatch, look_up
+from meshd.config.kinds.networking.virtual_service import HTTPBody, HTTPDirectResponse, HTTPRoute
+from meshd.config.model.losses.loss import BODY, STATUS, Loss, accepts, closure_name, closure_reason, items
+from meshd.config.validation.fields import regex
+from meshd.config.yaml.document import Document
+
+INSTEAD: Final = "an AuthorizationPolicy, an AccessList or a Gateway with client certificates"
+
+_OF_CONTROLLER: Final = re.compile(
+    r"kubernetes\.io/ingress\.(?!class$)|zalando\.org/|(?:[^/]*\.)?(?:ingress\.[^/]+|[^/.]*-ingress\.[^/]+|nginx\.(?:org|com)"
+    r"|haproxy\.[^/]+|konghq\.com|projectcontour\.io|contour\.heptio\.com|apisix\.apache\.org|f5\.com|traefik\.io"
+    r"|higress\.io|getambassador\.io|ngrok\.com|gke\.io|bfe\.[^/]+|tyk\.io|voyager\.appscode\.com)/"
+)
+_PROTECTING: Final = re.compile(
+    r"auth|jwt|oidc|oauth|saml|api-?key|(?:white|black|allow|deny|block)-?list|source-range|cidr|security|waf|owasp"
+    r"|protect|client-(?:ca|cr[lt]|cert)|verify-client|polic(?:y|ies)$|plugin|middleware|tls\.options|filter|csrf"
+    r"|(?:allow|block)-methods$|config-|allowed|actions\.|conditions\."
+)
+_HARMLESS: Final = re.compile(
+    r"cors|limit|timeout|buffer|body-size|redirect|rewrite|regex|affinity|cookie|session|sticky|canary|hash|balanc|lb-"
+    r"|protocol|scheme|upstream|backend|proxy-|keep-?alive|retr(?:y|ies)|health|check|log|trac(?:e|ing)|telemetry|mirror"
+    r"|hsts|header|forwarded|alias|app-root|error|slash|path|host|ssl|tls|https|http2|grpc|websocket|compress|gzip"
+    r"|cache|priority|entrypoints|listen-ports|target-|certificate|group\.|tags|subnets|address-type|static-ip|satisfy"
+    r"|fails|conn|status|forwarding-rule|url-map|influxdb"
+)
+_DETAILS: Final = re.compile(
+    r"cors-.*|.*(?:ssl|tls)-policy|(?:global-)?rate-?limit.*|limit-(?:white|allow)list|modsecurity-transaction-id"
+    r"|auth-(?:realm|secret-type|signin.*|method|response-headers|request-redirect|cache-.*|keepalive.*|snippet"
+    r"|proxy-set-headers|always-set-cookie|tls-(?:verify-depth|error-page|pass-certificate-to-upstream))"
+)
+"""Harmless names with a protecting word. Most only adjust what another annotation enables."""
+_OF_HOST: Final = re.compile(
+    r"auth-tls-.*|server-snippets?|mutual-authentication|.*client-(?:ca|cr[lt]|cert).*|.*tls\.options"
+)
+"""Names that apply to all paths of a host, also to those of other Ingresses."""
+_PATTERN: Final = re.compile(r"[\\^$*+?()\[\]{}|]")
+LONGEST_START: Final = 256
+"""Characters. With escapes, the expression stays below the limit for regular expressions."""
+_OFF: Final = frozenset({"", "false", "off", "none"})
+_EVERYBODY: Final = re.compile(r"(?:^|,)\s*+0\.0\.0\.0/0\s*+(?:,|$)")
+_ALLOW_LIST: Final = re.compile(r"(?:white|allow)-?list.*|inbound-cidrs")
+_SNIPPET_WORD: Final = re.compile(r"""#[^\n]*+|"(?>[^"\\]|\\.)*+"|'(?>[^'\\]|\\.)*+'|[;{}]|[^\s;{}]++""", re.DOTALL)
+_HARMLESS_DIRECTIVE: Final = re.compile(
+    r"add_header|more_(?:set|clear)_headers|proxy_(?:set|hide|pass)_header|grpc_set_header|expires|etag|charset"
+    r"|gzip\w*|brotli\w*|\w+_timeout|\w*buffer\w*|client_max_body_size|limit_(?:req|conn|rate)\w*|proxy_cache\w*"
+    r"|proxy_cookie_\w+|proxy_http_version|proxy_redirect|sub_filter\w*|access_log|error_log|server_tokens"
+)
+
+
+class Reach(Enum):
+    """The requests that an annotation could refuse, from the fewest to the most."""
+
+    NOTHING = "nothing"
+    PLAINTEXT = "plaintext"
+    PATHS = "paths"
+    HOSTS = "hosts"
+
+
+def ingress_losses(document: Document) -> Iterator[Loss]:
+    """The losses of an Ingress that meshd serves. ``routing/kubernetes_ingress.py`` refuses its requests."""
+    for name, reach in reaches(document.annotations):
+        protects = reach is not Reach.NOTHING
+        yield Loss(("metadata", "annotations", name), f"the annotation {name}", protects, instead=INSTEAD)
+    if document.resource.get("spec", "defaultBackend") is not None:
+        yield Loss(("spec", "defaultBackend"), "the default backend", protects=False)
+    for index, rule in enumerate(items(document.resource.get("spec", "rules"))):
+        for at, path in enumerate(items(look_up(rule, "http", "paths"))):
+            if look_up(path, "backend", "service") is None:
+                where = ("spec", "rules", index, "http", "paths", at, "backend")
+                yield Loss(where, "a path without backend.service", protects=False)
+
+
+def refusal_of(document: Document) -> tuple[Reach, HTTPRoute | None]:
+    """The widest reach of the annotations of an Ingress, and the rule that refuses these requests."""
+    order = list(Reach)
+    found = () if accepts(document) else reaches(document.annotations)
+    name, reach = max(found, key=lambda each: order.index(each[1]), default=("", Reach.NOTHING))
+    if reach is Reach.NOTHING:
+        return reach, None
+    response = HTTPDirectResponse(STATUS, HTTPBody(BODY), closure_reason(document, f"the annotation {name}"))
+    return reach, HTTPRoute(name=closure_name(document), directResponse=response)
+
+
+def uses_patterns(document: Document) -> bool:
+    """Whether ingress-nginx reads all paths of the hosts of an Ingress as regular expressions."""
+    names = (name.partition("/")[2] for name, value in document.annotations.items() if value.lower() not in _OFF)
+    return any(name in ("use-regex", "rewrite-target", "path-regex") for name in names)
+
+
+def protected_path(path: str, kind: object, *, patterns: bool) -> StringMatch:
+    """All paths that another controller would protect. Istio's reading of the same path may cover fewer."""
+    if patterns or (kind not in ("Exact", "Prefix") and _PATTERN.search(path)):
+        pattern = f"(?i)(?:{path}).*"
+        if any(regex(pattern, ())):
+            # RE2 lacks some constructs of PCRE. The text before the first operator is part of every match.
+            start = "" if "|" in path else _PATTERN.split(path.removeprefix("^"))[0][:-1]
+            pattern = f"(?i){re.escape(start[:LONGEST_START])}.*"
+        return StringMatch(regex=pattern)
+    if kind == "Exact":
+        return StringMatch(exact=path)
+    return StringMatch(prefix=path or "/", segments=kind == "Prefix")
+
+
+def reaches(annotations: Mapping[str, str]) -> Iterator[tuple[str, Reach]]:
+    """The annotations of ingress controllers, each with the requests that it could refuse."""
+    for name, value in sorted(annotations.items()):
+        if not _OF_CONTROLLER.match(name):
+            continue
+        prefix, _, short = name.partition("/")
+        if short.startswith("auth-tls-"):
+            verification = annotations.get(f"{prefix}/auth-tls-verify-client", "on")
+            value = "" if verification in ("off", "optional_no_ca") else value  # noqa: PLW2901
+        yield name, _reach(prefix, short.lower(), value.strip())
+
+
+@lru_cache(maxsize=1024)
+def _reach(prefix: str, name: str, value: str) -> Reach:
+    if name.endswith("allow-http"):
+        return Reach.PLAINTEXT if value.lower() == "false" else Reach.NOTHING
+    if value.lower() in _OFF or _DETAILS.fullmatch(name) or (_ALLOW_LIST.fullmatch(name) and _EVERYBODY.search(value)):
+        return Reach.NOTHING
+    if name == "scheme":
+        # An internal load balancer of AWS is not reachable from the internet.
+        protects = value == "internal"
+    elif "snippet" in name:
+        protects = _snippet_protects(value)
+    else:
+        protects = bool(_PROTECTING.search(f"{prefix}/{name}")) or not _HARMLESS.search(name)
+    if not protects:
+        return Reach.NOTHING
+    return Reach.HOSTS if _OF_HOST.fullmatch(name) else Reach.PATHS
+
+
+def _snippet_protects(snippet: str) -> bool:
+    """Whether a piece of nginx's configuration has a block, or a directive that is not known to be harmless."""
+    first = True
+    for word in _SNIPPET_WORD.findall(snippet):
+        if word.startswith("#"):
+            continue
+        if word == "{" or (first and word != ";" and not _HARMLESS_DIRECTIVE.fullmatch(word)):
+            return True
+        first = word == ";"
+    return False

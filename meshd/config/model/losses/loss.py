@@ -1,0 +1,175 @@
+"""A loss is a part of a resource that meshd cannot carry out. A closure is traffic that proxies refuse because of it. Pure.
+
+A loss *protects* if it could refuse a request. Then the analysis reports an error, and the proxies refuse the traffic
+that it selects, unless the resource has the annotation ``ACCEPT``. To support such a part later, stop reporting its
+loss: the error and the closure both come from it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final, TypeAlias
+
+import attrs
+
+from meshd.config.kinds.fields import TRUE, Map
+from meshd.config.yaml.document import Document, Path
+from meshd.protocol.snapshot.matches import Direction, StringMatch
+
+ACCEPT: Final = "meshd.dev/accept-unenforced"
+"""With ``"true"``, the owner of a resource accepts that meshd serves traffic without its protection."""
+
+STATUS: Final = 403
+BODY: Final = "RBAC: access denied"
+"""The response to a refused request. It is that of a policy, so a client from outside learns nothing more."""
+
+EVERYWHERE: Final = frozenset(Direction)
+INBOUND: Final = frozenset({Direction.INBOUND})
+OUTBOUND: Final = frozenset({Direction.OUTBOUND})
+RECEIVED: Final = frozenset({Direction.INBOUND, Direction.GATEWAY})
+"""The traffic to which policies apply."""
+
+
+@attrs.frozen
+class Workloads:
+    """Some proxies. In this class and the next ones, an empty field matches everything."""
+
+    namespace: str = ""
+    labels: tuple[tuple[str, str], ...] = ()
+    gateway: str = ""
+    """The proxies of this Gateway of the Gateway API in ``namespace``."""
+    unnamed: bool = False
+    """Only those that do not get the policies of the Gateway, because they lack its label or its namespace."""
+    excluded_namespaces: tuple[str, ...] = ()
+
+
+@attrs.frozen
+class Chains:
+    """Filter chains, with the conditions of an EnvoyFilter's ``match.listener``."""
+
+    port: int = 0
+    listener: str = ""
+    name: str = ""
+    server_name: str = ""
+    transport: str = ""
+    protocols: tuple[str, ...] = ()
+    http: bool = True
+    tcp: bool = True
+
+
+@attrs.frozen
+class Routes:
+    """Routes, with the conditions of an EnvoyFilter's ``match.routeConfiguration``."""
+
+    port: int = 0
+    table: str = ""
+    port_name: str = ""
+    gateway: str = ""
+    virtual_host: str = ""
+    domain: str = ""
+    name: str = ""
+    action: str = ""
+    origin: str = ""
+    """The resource from which they were compiled."""
+    new_path: StringMatch | None = None
+    """The lost part is a new route: only requests for this path are selected."""
+    new_domains: tuple[str, ...] = ()
+    """The lost part is a new virtual host: only requests for these hosts are selected."""
+
+
+@attrs.frozen
+class Clusters:
+    """The traffic to some destinations, with the conditions of an EnvoyFilter's ``match.cluster``."""
+
+    name: str = ""
+    service: str = ""
+    subset: str = ""
+    port: int = 0
+    port_name: str = ""
+    excluded_services: tuple[str, ...] = ()
+    plaintext: bool = False
+    """Only inbound traffic without mutual TLS."""
+
+
+Traffic: TypeAlias = Chains | Routes | Clusters
+
+UNKNOWN_HOSTS: Final = Clusters(name="PassthroughCluster")
+"""The traffic that ``REGISTRY_ONLY`` refuses."""
+
+
+@attrs.frozen
+class Selection:
+    """Some traffic of some proxies."""
+
+    workloads: Workloads
+    directions: frozenset[Direction]
+    traffic: Traffic
+
+
+@attrs.frozen
+class Loss:
+    """One part of a resource without effect. ``what`` completes "meshd cannot carry out"."""
+
+    path: Path
+    what: str
+    protects: bool = True
+    selections: tuple[Selection, ...] = ()
+    """Empty if the conversion of the resource already refuses the traffic."""
+    filter: str = ""
+    """The name under which routes can disable it, if it is a filter of Envoy."""
+    instead: str = ""
+    """What to use instead."""
+
+
+@attrs.frozen(cache_hash=True)
+class Closure:
+    """Traffic that proxies refuse. ``name`` is for access logs, and ``reason`` for people."""
+
+    name: str
+    reason: str
+    selection: Selection
+    exemptions: tuple[Selection, ...] = ()
+    """Routes that disable the lost filter."""
+
+
+def accepts(document: Document) -> bool:
+    """Whether the owner of a resource accepts its losses."""
+    return document.annotations.get(ACCEPT, "") in TRUE
+
+
+def closure_name(document: Document) -> str:
+    """The name without spaces, because they separate the fields of an access log."""
+    return f"unenforced[{'/'.join(filter(None, (document.kind, document.namespace, document.name)))}]"
+
+
+def closure_reason(document: Document, what: str) -> str:
+    """The reason of a refusal."""
+    if document.stands_in:
+        return f"{document.key} is invalid, so meshd refuses the traffic that it selects: correct it"
+    return (
+        f"meshd cannot carry out {what} of {document.key}, so it refuses the traffic that this selects: "
+        "see `meshd analyze`"
+    )
+
+
+# Plain data may be invalid. A value of the wrong type counts as missing, so a condition with it selects more traffic.
+
+
+def text(value: Any) -> str:
+    """A text of plain data."""
+    return value if isinstance(value, str) else ""
+
+
+def number(value: Any) -> int:
+    """A port of plain data."""
+    return value if type(value) is int and value > 0 else 0
+
+
+def items(value: Any) -> tuple[Any, ...]:
+    """A list of plain data."""
+    return value if isinstance(value, tuple) else ()
+
+
+def fields(value: Any) -> Mapping[str, Any]:
+    """An object of plain data."""
+    return value if isinstance(value, Map) else Map()

@@ -1,0 +1,188 @@
+"""The losses of policies: those for waypoints, of Istio 1.4, of other products, and invalid ones. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.kinds.fields import TRUE, Map, look_up
+from meshd.config.kinds.mesh.config import OutboundTrafficPolicyMode
+from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, HTTPRoute
+from meshd.config.kinds.security import Action, AuthorizationPolicy
+from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
+from meshd.config.model.hosts import DOMAIN, service_host
+from meshd.config.model.losses.envoy_values import FIRST_ERROR_STATUS
+from meshd.config.model.losses.loss import (
+    EVERYWHERE,
+    INBOUND,
+    OUTBOUND,
+    RECEIVED,
+    UNKNOWN_HOSTS,
+    Chains,
+    Closure,
+    Clusters,
+    Loss,
+    Routes,
+    Selection,
+    Workloads,
+    closure_name,
+    fields,
+    items,
+    number,
+    text,
+)
+from meshd.config.model.losses.targets import Targets, references_of
+from meshd.config.validation.security import DRY_RUN
+from meshd.config.yaml.document import Document
+from meshd.protocol.snapshot.matches import Direction
+
+CONVERT: Final = "the output of `meshd convert`"
+_HARMLESS_POLICY: Final = re.compile(
+    r"RateLimit|BackendTraffic|BackendLB|DNS|^TLS|Health|Observability|Telemetry|Retry|Timeout|UpstreamSettings"
+)
+"""Parts of the names of attached kinds that do not decide about access."""
+
+
+def can_refuse(document: Document) -> bool:
+    """Whether a valid policy of a kind that decides about access could refuse a request."""
+    policy = document.resource
+    if not isinstance(policy, AuthorizationPolicy):
+        return True
+    idle = policy.action is Action.AUDIT or (policy.action is not Action.ALLOW and not policy.rules)
+    return not idle and document.annotations.get(DRY_RUN, "") not in TRUE
+
+
+def waypoint_losses(document: Document, targets: Targets) -> Iterator[Loss]:
+    """The targets of a valid policy that only a waypoint serves."""
+    for reference in references_of(document):
+        if targets.is_for_waypoint(document.namespace, reference) and can_refuse(document):
+            yield Loss(
+                ("spec", "targetRefs" if reference in document.resource.targetRefs else "targetRef"),
+                f"the rules for the waypoint of {reference.kind} {reference.name}",
+                selections=tuple(targets.behind_waypoint(document.namespace, reference)),
+                instead="a selector for the workloads, which need sidecars",
+            )
+
+
+def gateway_closures(document: Document, targets: Targets) -> Iterator[Closure]:
+    """The routes of a valid policy's Gateways, at proxies that serve them without getting the policy.
+
+    No finding reports this, because it depends on the flags of a proxy.
+    """
+    for name in (each.name for each in references_of(document) if each.kind == "Gateway" and can_refuse(document)):
+        reason = (
+            f"this proxy does not get {document.key}, so it refuses the traffic of its Gateway: start it with "
+            f"--namespace {document.namespace} --label {GATEWAY_NAME}={name}"
+        )
+        workloads = Workloads(document.namespace, gateway=name, unnamed=True)
+        for route in targets.served_routes.get(("Gateway", document.namespace, name), ()):
+            selection = Selection(workloads, frozenset({Direction.GATEWAY}), Routes(origin=route))
+            yield Closure(closure_name(document), reason, selection)
+
+
+def _refuses(rule: HTTPRoute) -> bool:
+    """Whether a rule of a VirtualService answers with an error."""
+    response = rule.directResponse
+    return (response is not None and response.status >= FIRST_ERROR_STATUS) or bool(rule.fault and rule.fault.abort)
+
+
+def enforceable_match(rule: HTTPRoute, match: HTTPMatchRequest | None) -> HTTPMatchRequest | None:
+    """Conditions on pseudo-headers never match, so a rule with them would refuse nothing. They count as true."""
+    if match is None or not _refuses(rule):
+        return match
+    return attrs.evolve(match, headers=Map({name: each for name, each in match.headers.items() if name[:1] != ":"}))
+
+
+def pseudo_header_losses(document: Document) -> Iterator[Loss]:
+    """Conditions on pseudo-headers in rules that refuse requests."""
+    for index, rule in enumerate(document.resource.http):
+        for at, match in enumerate(rule.match if _refuses(rule) else ()):
+            for name in (each for each in match.headers if each.startswith(":")):
+                path = ("spec", "http", index, "match", at, "headers", name)
+                yield Loss(path, f"the condition on {name}", instead="uri, method, scheme or authority")
+
+
+def invalid_losses(document: Document, targets: Targets) -> Iterator[Loss]:
+    """The substitute for an invalid resource (``configuration/invalid_policy_substitute.py``)."""
+    if document.kind in ("Sidecar", "ConfigMap"):
+        selections = targets.select(document, OUTBOUND, UNKNOWN_HOSTS)
+        yield Loss(("spec",), "REGISTRY_ONLY", selections=selections)
+    else:
+        chains = Chains(tcp=document.kind == "AccessList")
+        yield Loss(("spec",), "the policy", selections=targets.select(document, RECEIVED, chains))
+
+
+def installation_losses(document: Document, targets: Targets) -> Iterator[Loss]:
+    """An IstioOperator that refuses unknown hosts, unless the mesh's own settings do this too."""
+    path = ("spec", "meshConfig", "outboundTrafficPolicy", "mode")
+    own = targets.config.outboundTrafficPolicy.mode
+    if document.resource.get(*path) == "REGISTRY_ONLY" and own is not OutboundTrafficPolicyMode.REGISTRY_ONLY:
+        selections = (Selection(Workloads(), OUTBOUND, UNKNOWN_HOSTS),)
+        yield Loss(path, "REGISTRY_ONLY", selections=selections, instead="the same setting in the ConfigMap istio")
+
+
+def attached_losses(document: Document, targets: Targets) -> Iterator[Loss]:
+    """A policy of another product that is attached to a Gateway or a route that meshd serves."""
+    served = targets.served_routes
+    routes = {
+        route
+        for each in references_of(document)
+        for route in served.get((each.kind, document.namespace, each.name), ())
+    }
+    if routes:
+        yield Loss(
+            ("kind",),
+            f"the kind {document.kind}",
+            protects=not _HARMLESS_POLICY.search(document.kind),
+            selections=tuple(Selection(Workloads(), EVERYWHERE, Routes(origin=each)) for each in sorted(routes)),
+        )
+
+
+def authentication_losses(document: Document, _targets: Targets) -> Iterator[Loss]:
+    """A Policy or MeshPolicy of Istio 1.4 that requires a token or mutual TLS."""
+    spec = document.resource.get("spec")
+    tokens = bool(look_up(spec, "origins")) and look_up(spec, "originIsOptional") is not True
+    peers = items(look_up(spec, "peers")) if look_up(spec, "peerIsOptional") is not True else ()
+    if not tokens and not any("mtls" in fields(each) and not _is_permissive(each["mtls"]) for each in peers):
+        return
+    workloads = Workloads("" if document.kind == "MeshPolicy" else document.namespace)
+    selections = []
+    for target in items(look_up(spec, "targets")) or (None,):
+        name = text(look_up(target, "name"))
+        host = service_host(name, document.namespace, DOMAIN) if name else ""
+        for port in items(look_up(target, "ports")) or (None,):
+            clusters = Clusters(
+                service=host,
+                port=number(look_up(port, "number")),
+                port_name=text(look_up(port, "name")),
+                plaintext=not tokens,
+            )
+            # A policy for a gateway names the gateway's Service.
+            selections.append(Selection(workloads, INBOUND, clusters))
+    what = "the required token" if tokens else "the required mutual TLS"
+    yield Loss(("spec",), what, selections=tuple(selections), instead=CONVERT)
+
+
+def _is_permissive(settings: Any) -> bool:
+    return look_up(settings, "mode") == "PERMISSIVE" or look_up(settings, "allowTls") is True
+
+
+def rbac_losses(document: Document, _targets: Targets) -> Iterator[Loss]:
+    """A ClusterRbacConfig of Istio 1.4. It makes services refuse callers; ServiceRoles only allow callers again."""
+    spec = document.resource.get("spec")
+    mode = look_up(spec, "mode")
+    # YAML 1.1 reads OFF without quotes as false.
+    if mode in (None, False, "OFF") or look_up(spec, "enforcementMode") == "PERMISSIVE":
+        return
+    listed = look_up(spec, {"ON_WITH_INCLUSION": "inclusion", "ON_WITH_EXCLUSION": "exclusion"}.get(text(mode), ""))
+    namespaces, services = (tuple(map(text, items(look_up(listed, name)))) for name in ("namespaces", "services"))
+    if mode == "ON_WITH_INCLUSION":
+        parts = [(Workloads(each), Clusters()) for each in namespaces if each]
+        parts += [(Workloads(), Clusters(service=each)) for each in services if each]
+    else:
+        parts = [(Workloads(excluded_namespaces=namespaces), Clusters(excluded_services=services))]
+    selections = tuple(Selection(workloads, INBOUND, clusters) for workloads, clusters in parts)
+    yield Loss(("spec", "mode"), "the access control", selections=selections, instead=CONVERT)

@@ -1,0 +1,130 @@
+"""Resolves the selector and the ``targetRefs`` of a resource to the proxies and the traffic that it is for. Pure.
+
+In Istio, a waypoint applies what is attached to a service or to the waypoint itself. meshd has no waypoints, so such
+a target stands for all traffic to the service. Source: Istio's ``pilot/pkg/model/policyattachment.go``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cached_property
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.kinds.fields import PolicyTargetReference, UntypedResource, look_up
+from meshd.config.kinds.mesh.config import MeshConfig
+from meshd.config.kinds.registry import CORE, GATEWAY_API, NETWORKING
+from meshd.config.model.gateway_api.listeners import serves_gateway_class
+from meshd.config.model.hosts import DOMAIN, service_host
+from meshd.config.model.losses.loss import EVERYWHERE, Clusters, Selection, Traffic, Workloads, fields, items, text
+from meshd.config.yaml.document import Document
+from meshd.protocol.snapshot.matches import Direction
+
+WAYPOINT_CLASS: Final = "istio-waypoint"
+USE_WAYPOINT: Final = "istio.io/use-waypoint"
+WAYPOINT_NAMESPACE: Final = "istio.io/use-waypoint-namespace"
+
+Lookup = Callable[[str, str], Sequence[Document]]
+"""Returns the documents of a kind, by its name and group."""
+
+
+def references_of(document: Document) -> tuple[PolicyTargetReference, ...]:
+    """The targets of a resource."""
+    resource = document.resource
+    if not isinstance(resource, UntypedResource):
+        single = getattr(resource, "targetRef", None)
+        return (*resource.targetRefs, *(() if single is None else (single,)))
+    listed = (*items(resource.get("spec", "targetRefs")), resource.get("spec", "targetRef"))
+    return tuple(
+        PolicyTargetReference(kind=text(look_up(each, "kind")), name=text(look_up(each, "name")))
+        for each in listed
+        if each is not None
+    )
+
+
+@attrs.frozen(eq=False, slots=False)
+class Targets:
+    """The resources that others can be attached to. It reads them only when a resource has such a target."""
+
+    kind: Lookup
+    config: MeshConfig
+
+    def select(self, document: Document, directions: frozenset[Direction], traffic: Traffic) -> tuple[Selection, ...]:
+        """Some traffic of the proxies for which a resource is. The resource must be plain data."""
+        references = references_of(document)
+        if not references:
+            spec = document.resource.get("spec")
+            labels = fields(look_up(spec, "workloadSelector", "labels") or look_up(spec, "selector", "matchLabels"))
+            namespace = "" if document.namespace == self.config.rootNamespace else document.namespace
+            return (Selection(Workloads(namespace, tuple(sorted(labels.items()))), directions, traffic),)
+        gateways = (
+            Selection(Workloads(document.namespace, gateway=each.name), directions, traffic)
+            for each in references
+            if each.kind == "Gateway" and each.name
+        )
+        return (*gateways, *(found for each in references for found in self.behind_waypoint(document.namespace, each)))
+
+    def behind_waypoint(self, namespace: str, reference: PolicyTargetReference) -> Iterator[Selection]:
+        """The traffic to the services of a target, if only a waypoint serves the target."""
+        for host in self._hosts(namespace, reference):
+            # The callers refuse it too, because a workload in ambient mode has no proxy.
+            yield Selection(Workloads(), EVERYWHERE, Clusters(service=host))
+
+    def is_for_waypoint(self, namespace: str, reference: PolicyTargetReference) -> bool:
+        """Whether only a waypoint serves a target."""
+        if reference.kind == "GatewayClass":
+            return reference.name == WAYPOINT_CLASS and namespace == self.config.rootNamespace
+        if reference.kind == "Gateway":
+            return (namespace, reference.name) in self._waypoints
+        return reference.kind in ("Service", "ServiceEntry")
+
+    def _hosts(self, namespace: str, reference: PolicyTargetReference) -> Iterable[str]:
+        if not self.is_for_waypoint(namespace, reference):
+            return ()
+        if reference.kind == "Service":
+            return (service_host(reference.name, namespace, DOMAIN),)
+        if reference.kind == "ServiceEntry":
+            return self._entries.get((namespace, reference.name), ())
+        if reference.kind == "Gateway":
+            return self._waypoints[namespace, reference.name]
+        return [host for hosts in self._waypoints.values() for host in hosts]
+
+    @cached_property
+    def _entries(self) -> dict[tuple[str, str], tuple[str, ...]]:
+        return {(each.namespace, each.name): each.resource.hosts for each in self.kind("ServiceEntry", NETWORKING)}
+
+    @cached_property
+    def _waypoints(self) -> dict[tuple[str, str], list[str]]:
+        """The hosts that use each waypoint, by its namespace and name."""
+        found: dict[tuple[str, str], list[str]] = {
+            (each.namespace, each.name): []
+            for each in self.kind("Gateway", GATEWAY_API)
+            if each.resource.gatewayClassName == WAYPOINT_CLASS
+        }
+        namespaces = {each.name: each.labels for each in self.kind("Namespace", CORE)}
+        for each in (*self.kind("Service", CORE), *self.kind("ServiceEntry", NETWORKING)):
+            labels = each.labels if USE_WAYPOINT in each.labels else namespaces.get(each.namespace, each.labels)
+            name = labels.get(USE_WAYPOINT, "none")
+            if name != "none":
+                own = (service_host(each.name, each.namespace, DOMAIN),)
+                hosts = own if each.kind == "Service" else each.resource.hosts
+                found.setdefault((labels.get(WAYPOINT_NAMESPACE, each.namespace), name), []).extend(hosts)
+        return found
+
+    @cached_property
+    def served_routes(self) -> dict[tuple[str, str, str], list[str]]:
+        """The routes of the Gateway API that meshd serves, by the kind, namespace and name of a target."""
+        classes = {each.name: each.resource for each in self.kind("GatewayClass", GATEWAY_API)}
+        foreign = {
+            ("Gateway", each.namespace, each.name)
+            for each in self.kind("Gateway", GATEWAY_API)
+            if not serves_gateway_class(each.resource, classes)
+        }
+        found: dict[tuple[str, str, str], list[str]] = {}
+        for route in (*self.kind("HTTPRoute", GATEWAY_API), *self.kind("GRPCRoute", GATEWAY_API)):
+            listed: Any = route.resource.parentRefs
+            parents = {(each.kind, each.namespace or route.namespace, each.name) for each in listed} - foreign
+            for target in (*parents, (route.kind, route.namespace, route.name)) if parents else ():
+                found.setdefault(target, []).append(str(route.key))
+        return found

@@ -1,0 +1,313 @@
+"""The mesh model: all resources in force, sorted and indexed for the compiler. Pure.
+
+Each change of the documents creates a new mesh; a mesh is immutable. Equal documents create an equal mesh, whatever
+their order and position: the mesh does not contain files, lines or the order of a directory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from functools import partial
+from itertools import chain
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.kinds.fields import TRUE, Map, UntypedResource
+from meshd.config.kinds.kubernetes import Secret
+from meshd.config.kinds.mesh.config import MeshConfig
+from meshd.config.kinds.meshd import AccessList, Adapter, HeaderPolicy, Quota, RateLimit, WorkloadIdentity
+from meshd.config.kinds.networking.destination_rule import DestinationRule
+from meshd.config.kinds.networking.proxies import Gateway, ProxyConfig, Sidecar
+from meshd.config.kinds.networking.virtual_service import VirtualService
+from meshd.config.kinds.registry import CORE, GATEWAY_API, INGRESS
+from meshd.config.kinds.security import AuthorizationPolicy, PeerAuthentication, RequestAuthentication
+from meshd.config.kinds.telemetry import Telemetry
+from meshd.config.model.cache import IncrementalCache
+from meshd.config.model.discovery.accounts import RestrictedServiceIndex
+from meshd.config.model.discovery.endpoints import (
+    OF_SERVICES,
+    ServiceRegistry,
+    build_service_registry,
+    by_host_of,
+    update_workload_addresses,
+)
+from meshd.config.model.discovery.membership import ProxyServiceIndex
+from meshd.config.model.discovery.networks import Networks
+from meshd.config.model.discovery.services import Service
+from meshd.config.model.discovery.workloads import Backends
+from meshd.config.model.gateway_api.conversion import translate
+from meshd.config.model.hosts import DOMAIN, visible
+from meshd.config.model.losses.loss import Closure, accepts
+from meshd.config.model.losses.search import POLICIES, find_closures
+from meshd.config.model.losses.targets import Targets
+from meshd.config.model.mixer.rules import OF_MIXER, Mixer
+from meshd.config.model.proxy import Groups
+from meshd.config.model.resource import NamedResource, Resource
+from meshd.config.model.routing import delegates, ingress
+from meshd.config.model.routing.delegates import merge_delegates
+from meshd.config.model.secrets import authorities_of
+from meshd.config.model.settings import ROOT_NAMESPACE, config_of
+from meshd.config.yaml.document import Document, Key
+from meshd.protocol.snapshot.diff import Replaced
+
+__all__ = ["DRY_RUN", "ROOT_NAMESPACE", "Mesh", "NamedResource"]
+
+DRY_RUN: Final = "istio.io/dry-run"
+
+
+@attrs.define(eq=False)
+class _Sorted:
+    """The documents by kind."""
+
+    kinds: dict[str, list[Document]] = attrs.field(factory=dict)
+    others: dict[str, list[Document]] = attrs.field(factory=dict)
+    """Whether the group matches; the Gateway of another group is not Istio's."""
+    outside: list[Document] = attrs.field(factory=list)
+    untyped: list[Document] = attrs.field(factory=list)
+    """The other documents that are plain data."""
+    cluster: dict[str, list[Document]] = attrs.field(factory=lambda: {"Pod": [], "Node": []})
+    joined: set[str] = attrs.field(factory=set)
+    """The clusters that have documents."""
+    twice: bool = False
+    """Whether an object exists more than once."""
+
+    @classmethod
+    def of(cls, documents: tuple[Document, ...], kept: IncrementalCache) -> _Sorted:
+        """All documents, the oldest first."""
+        unique = _unique(documents, kept)
+        found = cls(twice=len(unique) < len(documents))
+        for document in unique:
+            found.add(document)
+        return found
+
+    def add(self, document: Document) -> None:
+        """Add a document to its kind."""
+        self.joined.add(document.cluster)
+        if document.key.group == INGRESS:
+            self.outside.append(document)
+        elif (table := self._table(document)) is not None:
+            table.setdefault(document.kind, []).append(document)
+        else:
+            self.untyped.append(document)
+
+    def kind(self, name: str, group: str) -> list[Document]:
+        """The documents of a kind that has its own class."""
+        return (self.others if group == GATEWAY_API else self.kinds).get(name, [])
+
+    def closures(self, config: MeshConfig) -> tuple[Closure, ...]:
+        """The traffic that proxies refuse because meshd cannot carry out its protection."""
+        policies = (each for group, name in POLICIES for each in self.kind(name, group))
+        attached = (each for each in policies if each.resource.targetRefs or getattr(each.resource, "targetRef", None))
+        return find_closures(chain(self.untyped, attached), Targets(self.kind, config))
+
+    def _table(self, document: Document) -> dict[str, list[Document]] | None:
+        if document.key.group == CORE and document.kind in self.cluster:
+            return self.cluster
+        if isinstance(document.resource, UntypedResource):
+            return None
+        return self.others if document.key.group == GATEWAY_API else self.kinds
+
+    def mended(self, news: Replaced[Document]) -> _Sorted | None:
+        """The same with new versions of some objects; None if more may have changed."""
+        if self.twice or any(_place(old) != _place(new) for old, new in news):
+            return None
+        found = attrs.evolve(self, kinds={**self.kinds}, others={**self.others}, cluster={**self.cluster})
+        for old, new in news:
+            table = found._table(old)
+            if old.key.group == INGRESS or table is None or found._table(new) is not table:
+                return None
+            listed = table[old.kind] = [*table[old.kind]]
+            listed[next(at for at, each in enumerate(listed) if each is old)] = new
+        return found
+
+
+def _place(document: Document) -> tuple[Any, ...]:
+    return (document.key, document.creation_timestamp, document.cluster)
+
+
+@attrs.frozen(eq=False)
+class Mesh:
+    """All resources of the mesh. Collections are sorted, the oldest first."""
+
+    services: tuple[Service, ...] = ()
+    backends: Mapping[tuple[str, str], Backends] = attrs.field(factory=dict, repr=False)
+    """The services by host and namespace."""
+    virtual_services: tuple[NamedResource[VirtualService], ...] = ()
+    """Routes of delegates are only in the VirtualServices that name them."""
+    destination_rules: tuple[NamedResource[DestinationRule], ...] = ()
+    backend_tls: tuple[NamedResource[DestinationRule], ...] = ()
+    """The rules from BackendTLSPolicies; the operator's own rules have priority."""
+    gateways: tuple[NamedResource[Gateway], ...] = ()
+    sidecars: tuple[NamedResource[Sidecar], ...] = ()
+    peer_authentications: tuple[NamedResource[PeerAuthentication], ...] = ()
+    authorization_policies: tuple[NamedResource[AuthorizationPolicy], ...] = ()
+    request_authentications: tuple[NamedResource[RequestAuthentication], ...] = ()
+    rate_limits: tuple[NamedResource[RateLimit], ...] = ()
+    adapters: tuple[NamedResource[Adapter], ...] = ()
+    access_lists: tuple[NamedResource[AccessList], ...] = ()
+    header_policies: tuple[NamedResource[HeaderPolicy], ...] = ()
+    quotas: tuple[NamedResource[Quota], ...] = ()
+    closures: tuple[Closure, ...] = ()
+    mixer: Mixer = Mixer()
+    """The policies of Istio 1.4."""
+    workload_identities: tuple[NamedResource[WorkloadIdentity], ...] = ()
+    secrets: Mapping[tuple[str, str], Secret] = attrs.field(factory=dict, repr=False)
+    """The Secrets by namespace and name, including ConfigMaps with CA certificates (``tls_secrets.OF_CONFIG_MAP``)."""
+    gateway_secrets: frozenset[tuple[str, str]] = frozenset()
+    """The namespaces of proxies, each with the name of a certificate in another namespace that they may use."""
+    unwell: Mapping[tuple[str, str], str] = attrs.field(factory=dict, repr=False)
+    """The reason why a service has no endpoints although its workloads exist, by host and namespace."""
+    workload_groups: Groups = attrs.field(factory=dict, repr=False)
+    guards: RestrictedServiceIndex = attrs.field(factory=RestrictedServiceIndex, repr=False)
+    """Services that restrict which service accounts serve them."""
+    proxy_configs: tuple[NamedResource[ProxyConfig], ...] = ()
+    telemetries: tuple[NamedResource[Telemetry], ...] = ()
+    jwks: str = attrs.field(default="", repr=False)
+    """The public keys for the tokens of the mesh's own workloads; "" if there is no signer."""
+    config: MeshConfig = MeshConfig()
+    networks: Networks = Networks()
+    home: str = ""
+    """The name of the control plane's cluster; "" if it is in none."""
+    clusters: frozenset[str] = frozenset()
+    """The other clusters that have joined."""
+    domain: str = DOMAIN
+    serving: ProxyServiceIndex = attrs.field(
+        repr=False,
+        default=attrs.Factory(lambda self: ProxyServiceIndex(self.services, self.backends), takes_self=True),
+    )
+    by_host: Mapping[str, tuple[Service, ...]] = attrs.field(
+        repr=False, default=attrs.Factory(lambda self: by_host_of(self.services), takes_self=True)
+    )
+
+    @classmethod
+    def of(
+        cls, documents: Iterable[Document], kept: IncrementalCache | None = None, *, jwks: str = "", home: str = ""
+    ) -> Mesh:
+        """Create the mesh from documents.
+
+        The caller decides which version of an object counts (``ingest``). If an object is there twice anyway, the
+        older one counts, else the one whose content sorts first, so that the order of ``documents`` does not matter.
+
+        Args:
+            documents: All documents.
+            kept: A cache with parts of earlier meshes. Pass the same one every time.
+            jwks: See the field.
+            home: See the field.
+        """
+        kept = kept or IncrementalCache()
+        kept.turn()
+        found = kept.followed("documents", partial(_Sorted.of, kept=kept), _Sorted.mended).of(tuple(documents))
+        kinds, others, outside = found.kinds, found.others, found.outside
+        config = config_of(kinds.get("ConfigMap", ()))
+        served = _find_services(found, config, home, kept)
+        services = served.services
+
+        def owned(kind: str, export_to: tuple[str, ...] = ()) -> tuple[NamedResource[Any], ...]:
+            return kept.each(kind, _owned, kinds.get(kind, ()), export_to)
+
+        rules = kept.followed("rules", partial(merge_delegates, domain=DOMAIN), delegates.update_merged_delegates).of(
+            owned("VirtualService", config.defaultVirtualServiceExportTo)
+        )
+        translated = translate(others, kinds, config, DOMAIN)
+        entrances, doors = ingress.translate(outside, services, config, DOMAIN)
+        return cls(
+            config=config,
+            networks=served.networks,
+            home=home,
+            clusters=frozenset(found.joined - {""}),
+            jwks=jwks,
+            services=services,
+            backends=served.backends,
+            unwell=served.unwell,
+            virtual_services=_by_age((*rules, *translated.virtual_services, *entrances)),
+            destination_rules=owned("DestinationRule", config.defaultDestinationRuleExportTo),
+            backend_tls=translated.backend_tls,
+            gateways=_by_age((*owned("Gateway"), *translated.gateways, *doors)),
+            sidecars=owned("Sidecar"),
+            peer_authentications=owned("PeerAuthentication"),
+            authorization_policies=owned("AuthorizationPolicy"),
+            request_authentications=owned("RequestAuthentication"),
+            rate_limits=owned("RateLimit"),
+            adapters=owned("Adapter"),
+            access_lists=owned("AccessList"),
+            header_policies=owned("HeaderPolicy"),
+            quotas=owned("Quota"),
+            closures=found.closures(config),
+            mixer=Mixer.of({kind: owned(kind) for kind in OF_MIXER if kind in kinds}),
+            workload_identities=owned("WorkloadIdentity"),
+            proxy_configs=owned("ProxyConfig"),
+            telemetries=owned("Telemetry"),
+            gateway_secrets=translated.secrets,
+            secrets=authorities_of(kinds.get("ConfigMap", ()))
+            | {(each.namespace, each.name): each.resource for each in kinds.get("Secret", ())},
+            workload_groups=served.groups,
+            guards=served.guards,
+            serving=served.serving,
+            by_host=served.by_host,
+        )
+
+    @property
+    def root_namespace(self) -> str:
+        """The namespace whose policies apply to the whole mesh."""
+        return self.config.rootNamespace
+
+    def service(self, host: str, viewer: str) -> Service | None:
+        """The service of a host as one namespace sees it: its own first, then the Kubernetes Service, then the oldest."""
+        candidates = [each for each in self.by_host.get(host, ()) if visible(each.export_to, each.namespace, viewer)]
+        own = [each for each in candidates if each.namespace == viewer]
+        return next(iter(own or candidates), None)
+
+    def visible_services(self, viewer: str) -> tuple[Service, ...]:
+        """The services that a namespace sees, by host, with one service for each host."""
+        found = (self.service(host, viewer) for host in sorted(self.by_host))
+        return tuple(service for service in found if service is not None)
+
+
+def _find_services(found: _Sorted, config: MeshConfig, home: str, kept: IncrementalCache) -> ServiceRegistry:
+    """The services; computed again only if a document changed from which services are created."""
+    tables = (found.kinds, found.cluster)
+    concerned = chain.from_iterable(table.get(kind, ()) for kind in OF_SERVICES for table in tables)
+    # These Gateways of the Gateway API may be entries into networks; no other documents have this kind.
+    gateways = found.others.get("Gateway", ())
+    services = kept.followed("services", partial(_served, kept.part("services")), update_workload_addresses)
+    return services.of((config, home, *concerned, *gateways))
+
+
+def _served(kept: IncrementalCache, made_of: tuple[Any, ...]) -> ServiceRegistry:
+    config, home, *documents = made_of
+    return build_service_registry(config, home, kept, *documents)
+
+
+def _unique(documents: Iterable[Document], kept: IncrementalCache) -> list[Document]:
+    found: dict[Key, Document] = {}
+    for document in documents:
+        key = document.key
+        other = found.get(key)
+        if other is None or _rank(document) < _rank(other):
+            found[key] = document
+    return kept.in_order(found.values(), lambda each: (each.seniority, each.kind, each.key.group))
+
+
+def _rank(document: Document) -> tuple[Any, ...]:
+    labels = (sorted(document.labels.items()), sorted(document.annotations.items()))
+    return (document.seniority, document.api_version, repr(document.resource), labels)
+
+
+def _owned(document: Document, export_to: tuple[str, ...]) -> NamedResource[Any]:
+    return NamedResource(
+        document.kind,
+        document.namespace,
+        document.name,
+        document.resource,
+        document.seniority,
+        stands_in=document.stands_in,
+        accepts_losses=accepts(document),
+        dry_run=document.annotations.get(DRY_RUN, "") in TRUE,
+        annotations=document.annotations if document.kind == "Gateway" else Map(),
+        export_to=getattr(document.resource, "exportTo", ()) or export_to,
+    )
+
+
+def _by_age(rules: tuple[NamedResource[Resource], ...]) -> tuple[NamedResource[Resource], ...]:
+    return tuple(sorted(rules, key=lambda rule: rule.seniority))

@@ -1,0 +1,452 @@
+"""Adapters of Mixer that run as separate programs, and the messages that they receive. Pure.
+
+In ``params``, a value of the template's message is text: an expression, or a constant in quotes. This module encodes
+the constants, and the proxy encodes the expressions.
+
+Source: ``mixer/pkg/protobuf/yaml/dynamic`` and ``mixer/pkg/runtime/config/ephemeral.go`` of Istio 1.4.
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode, b64encode
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final, Protocol
+
+import attrs
+
+from meshd.config.kinds.conversion import describe, suggestion
+from meshd.config.kinds.fields import thaw
+from meshd.config.kinds.mixer import AdapterInfo, Connection
+from meshd.config.kinds.problems import Problem, error
+from meshd.config.model.mixer.descriptors import (
+    INSTANCE,
+    OUTPUT,
+    Field,
+    Message,
+    Template,
+    Variety,
+    encode_settings,
+    read_template,
+)
+from meshd.config.yaml.document import Path
+from meshd.errors import ConfigError
+from meshd.policy.mixer.language.compiler import compile_expression
+from meshd.policy.mixer.language.protobuf import write, write_value
+from meshd.policy.mixer.language.values import VOCABULARY, ValueType
+from meshd.protocol.snapshot.mixer_reports import MixerOutput, MixerPart
+
+# The conversion of a template's instance to the message for its adapter.
+
+POLICY: Final = ".istio.policy.v1beta1."
+"""Message types that contain one value and are written as this value."""
+_WHOLE: Final = frozenset(
+    f"{sign}{kind}{size}" for sign in ("", "s", "u") for kind in ("int", "fixed") for size in (32, 64)
+)
+_SCALARS: Final[Mapping[str, ValueType]] = {
+    "string": ValueType.STRING,
+    "bool": ValueType.BOOL,
+    "double": ValueType.DOUBLE,
+    "float": ValueType.DOUBLE,
+    **dict.fromkeys(_WHOLE, ValueType.INT64),
+}
+"""The types that an expression for a field may have."""
+_HOLDERS: Final[Mapping[str, ValueType]] = {
+    "IPAddress": ValueType.IP_ADDRESS,
+    "TimeStamp": ValueType.TIMESTAMP,
+    "Duration": ValueType.DURATION,
+    "DNSName": ValueType.DNS_NAME,
+    "EmailAddress": ValueType.EMAIL_ADDRESS,
+    "Uri": ValueType.URI,
+}
+_GIVEN: Final[Mapping[str, ValueType]] = {
+    ".google.protobuf.Duration": ValueType.DURATION,
+    ".google.protobuf.Timestamp": ValueType.TIMESTAMP,
+}
+NAME: Final = 72295727
+"""The field that ``mixgen`` adds to every template for the name of the instance."""
+MOST: Final = 1000
+"""The maximum number of values in an instance."""
+
+
+@attrs.frozen
+class Plan:
+    """The steps of the encoding, and the expressions that they use."""
+
+    parts: tuple[MixerPart, ...]
+    values: tuple[tuple[str, str], ...]
+
+
+def plan(template: Template, params: Any, name: str, path: Path) -> tuple[Plan, tuple[Problem, ...]]:
+    """Plan the encoding of an instance.
+
+    Args:
+        template: The template of the instance.
+        params: The params as plain data.
+        name: The name of the instance, which the adapter gets too.
+        path: The position of ``params``.
+
+    Returns:
+        The plan, which is unusable if there are problems; and the problems.
+    """
+    planner = _Planner(template)
+    said = {key: each for key, each in params.items() if key != "name"} if isinstance(params, Mapping) else params
+    planner.message(f".{template.package}.{INSTANCE}", said if said is not None else {}, path)
+    planner.constant(write("string", NAME, name))
+    return Plan(tuple(_joined(planner.parts)), tuple(planner.values)), tuple(planner.problems)
+
+
+def outputs(template: Template) -> tuple[MixerOutput, ...]:
+    """The outputs that rules may use: fields whose types the expression language has."""
+    found = template.messages.get(f".{template.package}.{OUTPUT}")
+    return tuple(_outputs(template, found)) if found is not None else ()
+
+
+def _outputs(template: Template, message: Message) -> Iterator[MixerOutput]:
+    for each in message.fields:
+        entry = template.messages.get(each.type)
+        if entry is not None and entry.entry:
+            if {inner.kind for inner in entry.fields} == {"string"}:
+                yield MixerOutput(each.number, each.name, "map", ValueType.STRING_MAP.value)
+            continue
+        holder = each.type.removeprefix(POLICY)
+        kind = _SCALARS.get(each.kind) or _HOLDERS.get(holder) or _GIVEN.get(each.type)
+        if each.kind == "enum":
+            kind = ValueType.INT64
+        if kind is not None and not each.repeated:
+            written = each.kind if each.kind != "message" else holder.removeprefix(".")
+            yield MixerOutput(each.number, each.name, written, kind.value)
+
+
+def _joined(parts: Iterable[MixerPart]) -> Iterator[MixerPart]:
+    """Adjacent constants combined into one."""
+    held = b""
+    for part in parts:
+        if part.kind == "raw":
+            held += b64decode(part.text)
+            continue
+        if held:
+            yield _raw(held)
+            held = b""
+        yield part
+    if held:
+        yield _raw(held)
+
+
+def _raw(data: bytes) -> MixerPart:
+    return MixerPart("raw", text=b64encode(data).decode())
+
+
+def _unquoted(text: str) -> str | None:
+    """The constant in quotes; None for an expression."""
+    whole = len(text) > 1 and text[0] == text[-1] and text[0] in "\"'"
+    return text[1:-1] if whole and text[0] not in text[1:-1] else None
+
+
+class _Planner:
+    """Processes one instance. Its only mutable state is the collected plan."""
+
+    def __init__(self, template: Template) -> None:
+        self._template = template
+        self.parts: list[MixerPart] = []
+        self.values: list[tuple[str, str]] = []
+        self.problems: list[Problem] = []
+
+    def constant(self, data: bytes) -> None:
+        """Add constant bytes."""
+        self.parts.append(_raw(data))
+
+    def message(self, name: str, said: Any, path: Path) -> None:
+        """Add the fields of a message."""
+        message = self._template.messages.get(name)
+        if message is None:
+            self._wrong(path, f"the template's descriptor lacks the message {name[1:]}: create it again with mixgen")
+            return
+        if not isinstance(said, Mapping):
+            self._wrong(path, f"expected a mapping, found {_described(said)}")
+            return
+        for key, value in said.items():
+            here = (*path, key)
+            found = message.find(key)
+            if found is None:
+                names = [each.name for each in message.fields if each.name != "name"]
+                self._wrong(here, f"the template has no such field{suggestion(key, names)}")
+            elif value is not None:
+                self._field(found, value, here)
+
+    def _wrong(self, path: Path, why: str) -> None:
+        self.problems.append(error(path, why))
+
+    def _field(self, said: Field, value: Any, path: Path) -> None:
+        held = self._template.messages.get(said.type) if said.kind == "message" else None
+        if held is not None and held.entry:
+            self._map(said, held, value, path)
+        elif not said.repeated:
+            self._one(said, said.number, value, path)
+        elif not isinstance(value, tuple | list):
+            self._wrong(path, f"expected a list, found {_described(value)}")
+        else:
+            if said.packed:
+                self.parts.append(MixerPart("open", said.number))
+            for index, each in enumerate(value):
+                self._one(said, 0 if said.packed else said.number, each, (*path, index))
+            if said.packed:
+                self.parts.append(MixerPart("close"))
+
+    def _map(self, said: Field, entry: Message, value: Any, path: Path) -> None:
+        if not isinstance(value, Mapping):
+            self._wrong(path, f"expected a mapping, found {_described(value)}")
+            return
+        key_field, value_field = sorted(entry.fields, key=lambda each: each.number)
+        if key_field.kind != "string":
+            self._wrong(path, f"meshd does not support maps with {key_field.kind} keys")
+            return
+        for key, each in sorted(value.items()):
+            self.parts.append(MixerPart("open", said.number))
+            self.constant(write("string", key_field.number, key))
+            self._one(value_field, value_field.number, each, (*path, key))
+            self.parts.append(MixerPart("close"))
+
+    def _one(self, said: Field, number: int, value: Any, path: Path) -> None:
+        """Add one value, or one item of a list."""
+        if said.kind == "message" and not said.type.startswith(POLICY):
+            self.parts.append(MixerPart("open", number))
+            self.message(said.type, value, path)
+            self.parts.append(MixerPart("close"))
+        elif said.kind == "message":
+            self._held(said.type.removeprefix(POLICY), number, value, path)
+        elif said.kind == "enum":
+            self._enum(said, number, value, path)
+        elif said.kind in _SCALARS:
+            self._scalar(said.kind, number, value, path)
+        else:
+            self._wrong(path, f"meshd does not support fields of type {said.kind}")
+
+    def _scalar(self, kind: str, number: int, value: Any, path: Path) -> None:
+        text = _unquoted(value) if isinstance(value, str) else None
+        if isinstance(value, str) and (text is None or kind != "string"):
+            self._expression(MixerPart(kind, number), value, (_SCALARS[kind],), path)
+            return
+        plain = text if text is not None else value
+        fits = {
+            ValueType.STRING: isinstance(plain, str),
+            ValueType.BOOL: isinstance(plain, bool),
+            ValueType.DOUBLE: isinstance(plain, int | float) and not isinstance(plain, bool),
+            ValueType.INT64: _is_whole(plain),
+        }
+        if fits[_SCALARS[kind]]:
+            self.constant(write(kind, number, int(plain) if _SCALARS[kind] is ValueType.INT64 else plain))
+        else:
+            self._wrong(path, f"expected {kind}, found {_described(value)}")
+
+    def _enum(self, said: Field, number: int, value: Any, path: Path) -> None:
+        names = self._template.enums.get(said.type, ())
+        known: dict[str | int, int] = {**dict(names), **{each: each for _, each in names}}
+        plain = _unquoted(value) if isinstance(value, str) else value
+        if plain is None:
+            step = MixerPart("enum", number, names=names)
+            self._expression(step, value, (ValueType.STRING, ValueType.INT64), path)
+        elif isinstance(plain, str | int | float) and plain in known:
+            self.constant(write("enum", number, known[plain]))  # type: ignore[index]
+        else:
+            self._wrong(path, f"expected one of {', '.join(name for name, _ in names)}, found {_described(value)}")
+
+    def _held(self, kind: str, number: int, value: Any, path: Path) -> None:
+        """Add a value of a type of ``istio.policy.v1beta1``."""
+        if kind != "Value":
+            if kind not in _HOLDERS:
+                self._wrong(path, f"meshd does not support fields of type {kind}")
+            elif isinstance(value, str):
+                self._expression(MixerPart(kind, number), value, (_HOLDERS[kind],), path)
+            else:
+                self._wrong(path, f"expected an expression, found {_described(value)}")
+            return
+        text = _unquoted(value) if isinstance(value, str) else None
+        if text is not None:
+            self.constant(write_value(number, ValueType.STRING, text))
+        elif isinstance(value, str):
+            self._expression(MixerPart("Value", number), value, tuple(ValueType), path)
+        elif isinstance(value, bool):
+            self.constant(write_value(number, ValueType.BOOL, value))
+        elif isinstance(value, int | float):
+            # Mixer reads every YAML number as a DOUBLE.
+            self.constant(write_value(number, ValueType.DOUBLE, value))
+        else:
+            self._wrong(path, f"expected an expression, found {_described(value)}")
+
+    def _expression(self, step: MixerPart, text: str, wanted: tuple[ValueType, ...], path: Path) -> None:
+        try:
+            found = compile_expression(text, VOCABULARY)
+        except ConfigError as wrong:
+            self._wrong(path, f"{wrong.path}: {wrong.message}")
+            return
+        if found.type not in wanted:
+            self._wrong(path, f"the expression has the type {found.type} and must be {' or '.join(wanted)}")
+        elif len(self.values) >= MOST:
+            self._wrong(path, f"an instance has at most {MOST} values")
+        else:
+            key = str(len(self.values))
+            self.values.append((key, text))
+            kind = found.type.value if step.kind == "Value" else ""
+            self.parts.append(attrs.evolve(step, text=key, type=kind))
+
+
+def _is_whole(value: Any) -> bool:
+    whole = isinstance(value, int) or (isinstance(value, float) and value.is_integer())
+    return whole and not isinstance(value, bool) and -(2**63) <= value < 2**64
+
+
+def _described(value: Any) -> str:
+    if isinstance(value, Mapping):
+        return "a mapping"
+    return "a list" if isinstance(value, tuple) else describe(value)
+
+
+# Mixer's external adapters: handlers combined with their adapters, instances with their templates.
+
+OF_PROGRAMS: Final = ("template", "adapter")
+"""The kinds of adapters and templates."""
+Name = tuple[str, str]
+"""Namespace and name."""
+LONGEST_PORT, HIGHEST_PORT = 5, 65535
+_PARAMS: Final[Path] = ("spec", "params")
+
+
+class ResourceLike(Protocol):
+    """A document, or its compiled form ``NamedResource``."""
+
+    @property
+    def name(self) -> str: ...
+    @property
+    def namespace(self) -> str: ...
+    @property
+    def resource(self) -> Any: ...
+
+
+@attrs.frozen
+class RemoteHandler:
+    """A handler with an external adapter."""
+
+    connection: Connection
+    namespace: str
+    """The namespace of the handler, where short names are resolved."""
+    config: str
+    """See ``MixerRemote``."""
+    templates: tuple[Name, ...]
+
+
+@attrs.frozen
+class RemoteInstance:
+    """An instance for an external adapter."""
+
+    template: Name
+    variety: Variety
+    method: str
+    plan: Plan
+    outputs: tuple[MixerOutput, ...]
+
+
+class RemoteAdapterIndex:
+    """The templates and adapters of a mesh, and the results for handlers and instances."""
+
+    def __init__(self, kinds: Mapping[str, Iterable[ResourceLike]]) -> None:
+        self._handlers = tuple(
+            each for each in kinds.get("handler", ()) if _is_remote(each.resource, "compiledAdapter")
+        )
+        self._instances = tuple(
+            each for each in kinds.get("instance", ()) if _is_remote(each.resource, "compiledTemplate")
+        )
+        self._adapters: dict[Name, AdapterInfo] = {
+            (each.namespace, each.name): each.resource for each in kinds.get("adapter", ())
+        }
+        self._templates: dict[Name, Template] = dict(_templates(kinds.get("template", ())))
+
+    def parts(self) -> tuple[list[tuple[Any, ...]], list[tuple[Any, ...]]]:
+        """The usable handlers and instances, each as the values of a ``HandlerOrInstance``."""
+        handlers = [(each, "handler", self.handler(each)[0]) for each in self._handlers]
+        instances = [(each, "instance", self.instance(each)[0]) for each in self._instances]
+        return _found(handlers), _found(instances)
+
+    def handler(self, said: ResourceLike) -> tuple[RemoteHandler | None, tuple[Problem, ...]]:
+        """The result for a handler, and its problems."""
+        reference = said.resource.adapter
+        adapter = _find(self._adapters, reference, "adapter", said.namespace)
+        if adapter is None:
+            return None, (_missing("adapter", reference),)
+        info = self._adapters[adapter]
+        named = [(name, _find(self._templates, name, "template", adapter[0])) for name in info.templates]
+        lost = next((name for name, found in named if found is None), None)
+        if lost is not None:
+            why = f'its adapter "{reference}" needs the template "{lost}", which is missing or invalid'
+            return None, (error(("spec", "adapter"), f"{why}: apply the document that mixgen creates for it"),)
+        try:
+            config = "" if info.sessionBased else encode_settings(info.config, thaw(said.resource.params))
+        except ConfigError as wrong:
+            return None, (error(_PARAMS, wrong.message),)
+        templates = tuple(found for _, found in named if found is not None)
+        return RemoteHandler(said.resource.connection, said.namespace, config, templates), ()
+
+    def instance(self, said: ResourceLike) -> tuple[RemoteInstance | None, tuple[Problem, ...]]:
+        """The result for an instance, and its problems."""
+        reference = said.resource.template
+        name = _find(self._templates, reference, "template", said.namespace)
+        if name is None:
+            return None, (_missing("template", reference),)
+        template = self._templates[name]
+        planned, problems = plan(template, said.resource.params, full_name(said, "instance"), _PARAMS)
+        if problems:
+            return None, problems
+        return RemoteInstance(name, template.variety, template.method, planned, outputs(template)), ()
+
+    def problems(self) -> Iterator[tuple[str, ResourceLike, tuple[Problem, ...]]]:
+        """Problems of handlers and instances that depend on other documents; the kind comes first."""
+        for each in self._handlers:
+            yield "handler", each, self.handler(each)[1]
+        for each in self._instances:
+            yield "instance", each, self.instance(each)[1]
+
+
+def place_of(address: str) -> tuple[str, int]:
+    """Host and port of ``keyval:9070``; port 0 if it is not an address."""
+    host, _, port = address.rpartition(":")
+    number = int(port) if port.isascii() and port.isdecimal() and len(port) <= LONGEST_PORT else 0
+    host = host.removeprefix("[").removesuffix("]")
+    return (host, number) if host and 0 < number <= HIGHEST_PORT else (address, 0)
+
+
+def full_name(said: ResourceLike, kind: str) -> str:
+    """The full name in Istio: ``keyval.instance.istio-system``."""
+    return f"{said.name}.{kind}.{said.namespace}"
+
+
+def _is_remote(resource: Any, compiled: str) -> bool:
+    return not getattr(resource, compiled) and bool(getattr(resource, compiled.removeprefix("compiled").lower()))
+
+
+def _templates(documents: Iterable[ResourceLike]) -> Iterator[tuple[Name, Template]]:
+    for each in documents:
+        try:
+            yield (each.namespace, each.name), read_template(each.resource.descriptor)
+        except ConfigError:
+            # The validation of the document reports this error.
+            continue
+
+
+def _found(made: Iterable[tuple[ResourceLike, str, Any]]) -> list[tuple[Any, ...]]:
+    return [
+        (said.name, said.namespace, kind, settings, full_name(said, kind))
+        for said, kind, settings in made
+        if settings is not None
+    ]
+
+
+def _find(known: Mapping[Name, Any], reference: str, kind: str, namespace: str) -> Name | None:
+    """The object that a reference ``name``, ``name.namespace`` or ``name.kind.namespace`` means."""
+    name, _, rest = reference.partition(".")
+    where = rest.removeprefix(f"{kind}.") if rest != kind else ""
+    found = (where or namespace, name)
+    return found if found in known else None
+
+
+def _missing(what: str, reference: str) -> Problem:
+    why = f'there is no valid {what} "{reference}": apply the document of kind {what} that mixgen creates'
+    return error(("spec", what), why)

@@ -1,0 +1,198 @@
+"""One proxy as its certificate and registration describe it, with the labels and probes of its WorkloadGroup. Pure.
+
+A sidecar outside of Kubernetes has no Pod that describes it. Its WorkloadGroup does: labels, ports, locality, weight,
+and the probe of the application. The sidecar's own settings have priority (Istio's order: the proxy, ``metadata``,
+``template``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final, Literal
+
+import attrs
+
+from meshd.config.kinds.fields import Map
+from meshd.config.kinds.networking.entries import ReadinessProbe, WorkloadGroup
+from meshd.config.model.discovery.localities import CLUSTER, locality_of
+from meshd.config.yaml.document import Document
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.cluster import Peer
+from meshd.protocol.snapshot.formats import FORMAT
+from meshd.protocol.snapshot.root import Probe
+
+# The proxy for which a configuration is compiled, from its certificate and registration.
+
+GATEWAY: Final = "gateway"
+
+PROXY_PORTS = frozenset({15000, 15001, 15006, 15021, 15090})
+"""The ports of the sidecar itself, with Istio's numbers: administration, outbound, inbound, health, metrics."""
+
+
+def _sorted(pairs: Iterable[tuple[str, str]]) -> tuple[tuple[str, str], ...]:
+    return tuple(sorted(pairs))
+
+
+@attrs.frozen(cache_hash=True)
+class ProxyAttributes:
+    """One proxy.
+
+    ``namespace``, ``service_account`` and ``trust_domain`` come from its certificate, the other fields from its
+    registration. ``labels`` are sorted pairs. ``app_ports`` are the application's ports, with that of ``--upstream``
+    first; ``app_host`` is the address of the application from the proxy's point of view.
+    """
+
+    kind: Literal["sidecar", "gateway"] = "sidecar"
+    namespace: str = "default"
+    service_account: str = "default"
+    name: str = ""
+    """The name of the workload, for telemetry."""
+    labels: tuple[tuple[str, str], ...] = attrs.field(default=(), converter=_sorted)
+    address: str = ""
+    """The address at which other workloads reach this one; "" if it is unknown."""
+    app_ports: tuple[int, ...] = ()
+    app_host: str = "127.0.0.1"
+    trust_domain: str = "cluster.local"
+    group: str = ""
+    """The WorkloadGroup that the proxy named; ``labels`` do not contain its labels yet."""
+    reads: int = FORMAT
+    """The newest snapshot format that the proxy's release supports."""
+
+    @property
+    def identity(self) -> str:
+        """Its SPIFFE ID."""
+        return spiffe_id(self.trust_domain, self.namespace, self.service_account)
+
+
+def spiffe_id(trust_domain: str, namespace: str, service_account: str) -> str:
+    """The identity of a service account, in Istio's form."""
+    return f"spiffe://{trust_domain}/ns/{namespace}/sa/{service_account}"
+
+
+def peer_of(labels: Mapping[str, str], *, workload: str, namespace: str, principal: str) -> Peer:
+    """The name and revision of a workload in telemetry, by Istio's rules for canonical names."""
+    workload = labels.get("service.istio.io/workload-name") or workload
+    canonical = (
+        labels.get("service.istio.io/canonical-name")
+        or labels.get("app.kubernetes.io/name")
+        or labels.get("app")
+        or workload
+    )
+    revision = (
+        labels.get("service.istio.io/canonical-revision")
+        or labels.get("app.kubernetes.io/version")
+        or labels.get("version")
+        or "latest"
+    )
+    return Peer(
+        workload=workload,
+        namespace=namespace,
+        app=labels.get("app", ""),
+        version=labels.get("version", ""),
+        canonical_service=canonical,
+        canonical_revision=revision,
+        cluster=labels.get(CLUSTER, ""),
+        principal=principal,
+    )
+
+
+# WorkloadGroups: settings for the sidecars that belong to them.
+
+GROUP: Final = "istio.io/autoRegistrationGroup"
+"""Annotation of a registered workload: its group."""
+SERVICE_LABEL: Final = "meshd.dev/service"
+"""Label of every registered workload: the service that its sidecar named."""
+LOCALITY_LABEL: Final = "istio-locality"
+"""The locality label. Label values cannot contain ``/``, so ``.`` replaces it."""
+
+PERIOD, TIMEOUT, SUCCESSES, FAILURES = 10, 1, 1, 3
+"""The defaults of a probe, in seconds and counts; 0 means the default too. Source: Istio's ``workload_group.proto``, as
+in Kubernetes."""
+
+Groups = Mapping[tuple[str, str], WorkloadGroup]
+"""WorkloadGroups by namespace and name."""
+
+
+def with_workload_group_labels(scope: ProxyAttributes, groups: Groups) -> ProxyAttributes:
+    """A proxy with the labels of its group.
+
+    Raises:
+        ConfigError: The group does not exist, or it is for another service account. Without its labels, policies
+            would not apply.
+    """
+    if not scope.group:
+        return scope
+    name = f"WorkloadGroup {scope.namespace}/{scope.group}"
+    group = groups.get((scope.namespace, scope.group))
+    if group is None:
+        raise ConfigError(f"there is no {name}, but the proxy names it; create it, or start the proxy without --group")
+    account = group.template.serviceAccount
+    if not _may_join(group, scope.service_account):
+        raise ConfigError(
+            f"{name} is for the service account {account}, but the proxy runs as {scope.service_account};"
+            f" start it with --service-account {account}"
+        )
+    labels = labels_in(group, dict(scope.labels))
+    if group.template.locality and not locality_of(labels):
+        labels[LOCALITY_LABEL] = group.template.locality.replace("/", ".")
+    return attrs.evolve(scope, labels=tuple(labels.items()))
+
+
+def labels_in(group: WorkloadGroup, own: Mapping[str, str]) -> dict[str, str]:
+    """The labels of a workload of a group; ``own`` are the labels of the workload itself."""
+    metadata = group.metadata.labels if group.metadata is not None else Map()
+    labels = {**group.template.labels, **metadata, **own}
+    if SERVICE_LABEL in own:
+        labels.setdefault("app", own[SERVICE_LABEL])
+    return labels
+
+
+def entry_in_group(entry: Document, group: WorkloadGroup) -> Document:
+    """A registered workload (a ``WorkloadEntry``) with the settings of its group."""
+    own, template = entry.resource, group.template
+    if not _may_join(group, own.serviceAccount):
+        return entry
+    labels = Map(labels_in(group, entry.labels))
+    annotations = group.metadata.annotations if group.metadata is not None else Map()
+    resource = attrs.evolve(
+        own,
+        ports=Map({**template.ports, **own.ports}),
+        labels=labels,
+        network=template.network,
+        # The workload's own locality is in its labels.
+        locality="" if locality_of(entry.labels) else template.locality,
+        weight=template.weight,
+    )
+    return attrs.evolve(entry, resource=resource, labels=labels, annotations=Map({**annotations, **entry.annotations}))
+
+
+def _may_join(group: WorkloadGroup, account: str) -> bool:
+    return group.template.serviceAccount in ("", account)
+
+
+def probe_of(scope: ProxyAttributes, groups: Groups, default: ReadinessProbe | None) -> Probe | None:
+    """How a sidecar probes its application: the settings of its group, else those of the mesh (``defaultConfig``)."""
+    group = groups.get((scope.namespace, scope.group))
+    wanted = (group.probe if group is not None else None) or default
+    return None if wanted is None or not scope.app_ports else compile_probe(wanted)
+
+
+def compile_probe(probe: ReadinessProbe) -> Probe:
+    """A probe with all defaults filled in."""
+    plan = Probe(
+        initial_delay=float(probe.initialDelaySeconds),
+        timeout=float(probe.timeoutSeconds or TIMEOUT),
+        period=float(probe.periodSeconds or PERIOD),
+        successes=probe.successThreshold or SUCCESSES,
+        failures=probe.failureThreshold or FAILURES,
+    )
+    if (get := probe.httpGet) is not None:
+        headers = tuple((header.name, header.value) for header in get.httpHeaders)
+        way = "https" if get.scheme == "HTTPS" else "http"
+        return attrs.evolve(plan, way=way, host=get.host, port=get.port, path=get.path or "/", headers=headers)
+    if probe.grpc is not None:
+        return attrs.evolve(plan, way="grpc", port=probe.grpc.port, service=probe.grpc.service)
+    if probe.exec is not None:
+        return attrs.evolve(plan, way="exec", command=probe.exec.command)
+    socket = probe.tcpSocket
+    return plan if socket is None else attrs.evolve(plan, host=socket.host, port=socket.port)

@@ -1,0 +1,42 @@
+"""A resource with its kind, namespace and name, as the mesh model stores it. Pure."""
+
+from __future__ import annotations
+
+from typing import Generic, TypeVar
+
+import attrs
+
+from meshd.config.kinds.fields import Map
+
+Resource = TypeVar("Resource")
+
+
+@attrs.frozen(cache_hash=True)
+class NamedResource(Generic[Resource]):
+    """A resource with its name and namespace, without its position in a file."""
+
+    kind: str
+    namespace: str
+    name: str
+    resource: Resource
+    seniority: tuple[str, str, str] = ("~", "", "")
+    dry_run: bool = False
+    """Whether the policy is only for dry run (``istio.io/dry-run``)."""
+    stands_in: bool = False
+    """Whether it is the substitute for a policy with errors (``config/documents/substitute.py``)."""
+    accepts_losses: bool = False
+    """Whether its owner accepts that meshd cannot carry out a part of it (``config/model/losses/loss.py``)."""
+    annotations: Map[str, str] = Map()
+    export_to: tuple[str, ...] = ()
+    """The namespaces that see it: its own setting, else the mesh's default; () means all."""
+    http_origins: tuple[tuple[str, int], ...] = ()
+    """For VirtualServices with delegates: the origin of each http rule (document, index)."""
+
+    gateway_api: bool = False
+    """Whether it comes from routes of the Gateway API, which have their own rules for visibility and missing
+    destinations."""
+    http_matches: tuple[int, ...] = ()
+    """For the same routes: the index of the match in its rule for each http rule; -1 for a rule without matches."""
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.namespace}/{self.name}"

@@ -1,0 +1,193 @@
+"""Merges delegate VirtualServices into the VirtualServices that refer to them. Pure.
+
+Source: Istio's ``pilot/pkg/model/virtualservice.go``. A delegate has no hosts. Its routes replace the route that
+names it (the root route). Each of them keeps its own settings and takes the missing ones from the root route. Its
+matches must not allow more than the root route; a route with such a match is omitted. If a delegate does not exist,
+or is not exported to the namespace of the root, only the root route disappears. Delegates cannot have delegates.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import chain
+from typing import TypeVar
+
+import attrs
+
+from meshd.config.kinds.fields import Map, StringMatch
+from meshd.config.kinds.networking.virtual_service import Destination, HTTPMatchRequest, HTTPRoute, VirtualService
+from meshd.config.model.cache import replace_objects
+from meshd.config.model.hosts import gateway_name, resolve, visible
+from meshd.config.model.resource import NamedResource
+from meshd.protocol.snapshot.diff import Replaced
+
+Value = TypeVar("Value")
+
+Rule = NamedResource[VirtualService]
+
+INHERITED = (
+    "rewrite",
+    "directResponse",
+    "timeout",
+    "retries",
+    "fault",
+    "mirror",
+    "mirrorPercent",
+    "mirrorPercentage",
+    "corsPolicy",
+    "headers",
+)
+"""Settings that a route of a delegate takes from the root route if it does not have them."""
+
+
+def merge_delegates(rules: Iterable[Rule], domain: str) -> tuple[Rule, ...]:
+    """The VirtualServices with hosts, with the routes of their delegates, in the same order."""
+    listed = tuple(rules)
+    delegates = {(rule.namespace, rule.name): rule for rule in listed if not rule.resource.hosts}
+    return tuple(_merged(rule, delegates, domain) for rule in listed if rule.resource.hosts)
+
+
+def update_merged_delegates(merged: tuple[Rule, ...], news: Replaced[Rule]) -> tuple[Rule, ...] | None:
+    """The same after changes of rules that neither are delegates nor have any; None if other rules changed."""
+    alone = all(each.resource.hosts and not is_root(each.resource) for each in chain.from_iterable(news))
+    return replace_objects(merged, news) if alone else None
+
+
+def is_root(rule: VirtualService) -> bool:
+    """Whether any of its routes has a delegate."""
+    return any(route.delegate is not None for route in rule.http)
+
+
+def _merged(root: Rule, delegates: dict[tuple[str, str], Rule], domain: str) -> Rule:
+    if not is_root(root.resource):
+        return root
+    routes: list[HTTPRoute] = []
+    origins: list[tuple[str, int]] = []
+    for index, route in enumerate(root.resource.http):
+        if route.delegate is None:
+            routes.append(route)
+            origins.append((str(root), index))
+            continue
+        delegate = delegates.get((route.delegate.namespace or root.namespace, route.delegate.name))
+        if delegate is None or not visible(delegate.export_to, delegate.namespace, root.namespace):
+            continue
+        outer = _in_full(route, root.namespace, domain)
+        for at, own in enumerate(delegate.resource.http):
+            merged = merge_route(outer, _in_full(own, delegate.namespace, domain))
+            if merged is not None:
+                routes.append(merged)
+                origins.append((str(delegate), at))
+    return attrs.evolve(root, resource=attrs.evolve(root.resource, http=tuple(routes)), http_origins=tuple(origins))
+
+
+def merge_route(root: HTTPRoute, own: HTTPRoute) -> HTTPRoute | None:
+    """The route of a delegate, combined with the root route; None if their matches exclude each other."""
+    matches = merge_matches(root.match, own.match)
+    if matches is None:
+        return None
+    taken = {name: getattr(root, name) for name in INHERITED if getattr(own, name) is None}
+    return attrs.evolve(
+        own,
+        name=_joined(root.name, own.name),
+        match=matches,
+        delegate=None,
+        mirrors=own.mirrors or root.mirrors,
+        **taken,
+    )
+
+
+def merge_matches(
+    root: tuple[HTTPMatchRequest, ...], own: tuple[HTTPMatchRequest, ...]
+) -> tuple[HTTPMatchRequest, ...] | None:
+    """The combined matches; None if one of the delegate's matches is outside of all matches of the root route."""
+    if not root or not own:
+        return own or root
+    found: list[HTTPMatchRequest] = []
+    for match in own:
+        fitting = [_merged_match(outer, match) for outer in root if not contradicts(outer, match)]
+        if not fitting:
+            return None
+        found += fitting
+    return tuple(found)
+
+
+def _merged_match(root: HTTPMatchRequest, own: HTTPMatchRequest) -> HTTPMatchRequest:
+    return attrs.evolve(
+        own,
+        name=_joined(root.name, own.name),
+        uri=own.uri or root.uri,
+        scheme=own.scheme or root.scheme,
+        method=own.method or root.method,
+        authority=own.authority or root.authority,
+        headers=_over(root.headers, own.headers),
+        withoutHeaders=_over(root.withoutHeaders, own.withoutHeaders),
+        queryParams=_over(root.queryParams, own.queryParams),
+        port=own.port or root.port,
+        sourceLabels=_over(root.sourceLabels, own.sourceLabels),
+        sourceNamespace=own.sourceNamespace or root.sourceNamespace,
+        gateways=own.gateways or root.gateways,
+        statPrefix=own.statPrefix or root.statPrefix,
+    )
+
+
+def contradicts(root: HTTPMatchRequest, own: HTTPMatchRequest) -> bool:
+    """Whether a match of the delegate allows requests that the match of the root route does not."""
+    compared = [(root.uri, own.uri), (root.scheme, own.scheme), (root.method, own.method)]
+    compared.append((root.authority, own.authority))
+    for outer, inner in (
+        (root.headers, own.headers),
+        (root.withoutHeaders, own.withoutHeaders),
+        (root.queryParams, own.queryParams),
+    ):
+        compared += [(outer.get(name), match) for name, match in inner.items()]
+    return (
+        any(_outside(outer, inner) for outer, inner in compared)
+        or root.ignoreUriCase != own.ignoreUriCase
+        or bool(root.port and own.port and root.port != own.port)
+        or bool(root.sourceNamespace and own.sourceNamespace != root.sourceNamespace)
+        or any(root.sourceLabels.get(key, value) != value for key, value in own.sourceLabels.items())
+        or bool(root.gateways and not set(own.gateways) <= set(root.gateways))
+    )
+
+
+def _outside(root: StringMatch | None, own: StringMatch | None) -> bool:
+    """Regular expressions cannot be compared, so one of them on either side counts as outside.
+
+    A check for presence is only within no condition at all.
+    """
+    if root is None or own is None:
+        return False
+    if root.regex or own.regex:
+        return True
+    if root.exact:
+        return own.exact != root.exact
+    if root.prefix:
+        inner = own.prefix or own.exact
+        return not (inner and inner.startswith(root.prefix))
+    return True
+
+
+def _in_full(route: HTTPRoute, namespace: str, domain: str) -> HTTPRoute:
+    """The route with all names in full, because it moves to a VirtualService of another namespace."""
+
+    def full(destination: Destination) -> Destination:
+        return attrs.evolve(destination, host=resolve(destination.host, namespace, domain))
+
+    return attrs.evolve(
+        route,
+        match=tuple(
+            attrs.evolve(match, gateways=tuple(gateway_name(name, namespace) for name in match.gateways))
+            for match in route.match
+        ),
+        route=tuple(attrs.evolve(each, destination=full(each.destination)) for each in route.route),
+        mirror=None if route.mirror is None else full(route.mirror),
+        mirrors=tuple(attrs.evolve(each, destination=full(each.destination)) for each in route.mirrors),
+    )
+
+
+def _joined(root: str, own: str) -> str:
+    return "-".join(name for name in (root, own) if name)
+
+
+def _over(root: Map[str, Value], own: Map[str, Value]) -> Map[str, Value]:
+    return Map({**root, **own}) if root else own

@@ -1,0 +1,118 @@
+"""The addresses in the status of the Ingresses that the mesh serves. Pure.
+
+Source: ``runningAddresses`` in Istio's ``pilot/pkg/config/kube/ingress/ingress.go``. Istio only looks for one Service
+in ``istio-system``. The gateway of meshd's chart has another name and namespace, so labels also find it.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+import attrs
+
+from meshd.config.kinds.fields import look_up, thaw
+from meshd.config.kinds.mesh.config import MeshConfig
+from meshd.config.model.discovery.kubernetes import is_istiod
+from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.gateway_api.infrastructure import balancer_addresses
+from meshd.config.model.routing.ingress import NAMESPACE, controllers, gateway_selector, is_ours
+from meshd.config.yaml.document import Document
+
+
+@attrs.frozen
+class IngressStatus:
+    """The addresses of one Ingress."""
+
+    document: Document
+    addresses: tuple[str, ...]
+
+    @property
+    def told(self) -> bool:
+        """Whether the object already has this status."""
+        before = thaw(self.document.status)
+        return bool(self.written(before, "") == before)
+
+    def written(self, before: Mapping[str, Any], _now: str) -> dict[str, Any]:
+        """The complete status, as the API server stores it."""
+        entries = [{"ip" if _is_ip(each) else "hostname": each} for each in self.addresses]
+        return {**before, "loadBalancer": {"ingress": entries} if entries else {}}
+
+
+def ingress_statuses(
+    documents: Sequence[Document], config: MeshConfig, namespace: str, revision: str
+) -> tuple[IngressStatus, ...]:
+    """The statuses of the mesh's Ingresses.
+
+    Args:
+        documents: All resources.
+        config: The mesh's settings.
+        namespace: The namespace of the control plane.
+        revision: Its revision.
+    """
+    if any(map(is_istiod, documents)):
+        # Istio writes the status of the same class. DNS records must not move before Istio is removed.
+        return ()
+    kinds: dict[str, list[Document]] = {}
+    for each in documents:
+        if not each.cluster:
+            kinds.setdefault(each.kind, []).append(each)
+    addresses = _addresses(kinds, config, (namespace, NAMESPACE))
+    if addresses is None:
+        # An empty status would delete DNS records, although the gateway's pods may only be restarting.
+        return ()
+    classes = controllers(kinds.get("IngressClass", ()))
+    return tuple(
+        IngressStatus(each, tuple(sorted(addresses)))
+        for each in kinds.get("Ingress", ())
+        if is_ours(each, classes, config) and each.labels.get("istio.io/rev", revision) == revision
+    )
+
+
+def _addresses(kinds: Mapping[str, list[Document]], config: MeshConfig, trusted: tuple[str, ...]) -> set[str] | None:
+    """The addresses of the gateway; None if it is not found. ``trusted``: the namespaces of the mesh's operators."""
+    selector = gateway_selector(config).items()
+    pods = [each for each in kinds.get("Pod", ()) if selects(selector, each.labels)]
+    pods = [each for each in pods if each.namespace in trusted] or pods
+    if not config.ingressService:
+        return _of_nodes(pods, kinds.get("Node", ())) if pods else None
+
+    def selects_gateway(service: Document) -> bool:
+        own = service.resource.selector.items()
+        return bool(own) and any(pod.namespace == service.namespace and selects(own, pod.labels) for pod in pods)
+
+    services = kinds.get("Service", [])
+    # Every team can create a Service with any address. So the Services of other namespaces come last.
+    near = [each for each in services if each.namespace in trusted]
+    found = (
+        [each for each in near if each.name == config.ingressService]
+        or [each for each in near if selects(selector, each.resource.selector) or selects_gateway(each)]
+        or [each for each in services if selects_gateway(each)]
+    )
+    return {address for each in found for address in _of_service(each)} if found else None
+
+
+def _of_service(service: Document) -> tuple[str, ...]:
+    if service.resource.type == "ExternalName":
+        return (service.resource.externalName.removesuffix("."),)
+    return (*balancer_addresses(service), *service.resource.externalIPs)
+
+
+def _of_nodes(pods: Iterable[Document], nodes: Iterable[Document]) -> set[str]:
+    names = {each.resource.get("spec", "nodeName") for each in pods if each.status.get("phase") == "Running"}
+    return {
+        str(look_up(each, "address"))
+        for node in nodes
+        if node.name in names
+        for each in node.status.get("addresses") or ()
+        if look_up(each, "type") == "ExternalIP"
+    }
+
+
+def _is_ip(address: str) -> bool:
+    try:
+        ipaddress.ip_address(address)
+    except ValueError:
+        return False
+    return True

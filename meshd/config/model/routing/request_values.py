@@ -1,0 +1,79 @@
+"""The forms that the path, the query and other parts of a request can have when a route compares them. Pure.
+
+Proxies normalize a path before they compare it. So a condition with another form of the path never matches. This module
+uses the same code as the proxies.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+from urllib.parse import quote
+
+from meshd.errors import ConfigError, ProtocolError
+from meshd.net.http.validation import check_authority, normalizer
+
+VISIBLE: Final = "".join(map(chr, range(0x21, 0x7F)))
+_ENCODED: Final = re.compile(r"[^!-~]")
+"""Characters that no client sends in the target of a request: spaces, control characters, and all beyond ASCII."""
+
+SCHEMES: Final = ("http", "https")
+METHODS: Final = ("GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "CONNECT", "TRACE")
+
+
+def why_no_path(value: str, mode: str, *, prefix: bool = False, ignore_case: bool = False) -> str:
+    """Why no path is equal to a text or begins with it, and the correct form; "" if a path can.
+
+    Args:
+        value: The text, which begins with a slash and has no query.
+        mode: The path normalization of the mesh, such as ``BASE``.
+        prefix: Whether the path only needs to begin with the text.
+        ignore_case: Whether the comparison ignores upper and lower case.
+    """
+    if "#" in value:
+        return 'clients do not send the "#" and the text after it'
+    found = _ENCODED.search(value)
+    if found:
+        better = _normal(quote(value, safe=VISIBLE), mode)
+        return f'clients encode {_named(found[0])} in a path; write "{better}"'
+    # A path that begins with the text may continue with any character.
+    after = "x" if prefix else ""
+    better = _normal(value + after, mode)
+    same = better.lower() == (value + after).lower() if ignore_case else better == value + after
+    return "" if same else f'proxies normalize paths before they compare them; write "{better.removesuffix(after)}"'
+
+
+def encoded_in_paths(value: str) -> str:
+    """The text as clients write it in a path; "" if it is the same."""
+    return quote(value, safe=VISIBLE) if _ENCODED.search(value) else ""
+
+
+def _normal(path: str, mode: str) -> str:
+    try:
+        return normalizer(mode)(path.encode()).decode()
+    except (ProtocolError, ConfigError):
+        return path
+
+
+def why_no_query(value: str, *, name: bool = False) -> str:
+    """Why no value (or name) of a query parameter is equal to a text; "" if one can. Proxies do not decode the query."""
+    found = _ENCODED.search(value) or re.search("[#&=]" if name else "[#&]", value)
+    if found is None:
+        return ""
+    better = quote(value, safe="".join(each for each in VISIBLE if each not in "#&="))
+    return f'clients encode {_named(found[0])} in a query, and proxies compare it without decoding; write "{better}"'
+
+
+def why_no_host(value: str) -> str:
+    """Why no Host header is equal to a text; "" if one can."""
+    try:
+        check_authority(value.encode())
+    except ProtocolError:
+        return "it is not a host with or without a port"
+    return "proxies remove the dot at the end of a host" if value.endswith(".") else ""
+
+
+def _named(character: str) -> str:
+    if character == " ":
+        return "spaces"
+    return f'"{character}"' if character.isprintable() else "control characters"

@@ -1,0 +1,184 @@
+"""Finds the VirtualServices and DestinationRules that apply to a host. Pure.
+
+Source: Istio's ``pilot/pkg/model/{push_context,destination_rule,virtualservice}.go``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Generic, TypeVar
+
+import attrs
+
+from meshd.config.kinds.networking.destination_rule import DestinationRule
+from meshd.config.kinds.networking.virtual_service import VirtualService
+from meshd.config.model.discovery.services import Service
+from meshd.config.model.hosts import MESH, NameIndex, gateway_name, is_wildcard, resolve, specificity, visible
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.resource import NamedResource
+
+__all__ = [
+    "MESH",
+    "DestinationRules",
+    "HostIndex",
+    "VisibleVirtualService",
+    "gateway_name",
+    "gateways_of",
+    "virtual_services",
+]
+
+Rule = TypeVar("Rule")
+
+
+class HostIndex(Generic[Rule]):
+    """Rules by host. The rules of the most specific pattern apply to a host. Immutable after creation."""
+
+    def __init__(self, pairs: Iterable[tuple[str, Rule]]) -> None:
+        self.exact: dict[str, list[Rule]] = {}
+        wild: dict[str, list[Rule]] = {}
+        for host, rule in pairs:
+            (wild if is_wildcard(host) else self.exact).setdefault(host, []).append(rule)
+        self._wild = NameIndex(wild.items()) if wild else None
+
+    def first(self, host: str) -> tuple[Rule, ...]:
+        """The rules of the most specific pattern that covers ``host``."""
+        return tuple(next(self.candidates(host), ()))
+
+    def candidates(self, host: str) -> Iterator[list[Rule]]:
+        """The rules of each pattern that covers ``host``, the most specific pattern first."""
+        if host in self.exact:
+            yield self.exact[host]
+        if self._wild is not None:
+            found = sorted(self._wild.covering_names(host), key=lambda each: specificity(each[0]))
+            yield from (rules for _, rules in found)
+
+
+class DestinationRules:
+    """The DestinationRules of a mesh, with Istio's order of search. Immutable."""
+
+    def __init__(self, mesh: Mesh) -> None:
+        self._root = mesh.root_namespace
+        own: dict[str, list[tuple[str, NamedResource[DestinationRule]]]] = {}
+        exported: dict[str, list[tuple[str, NamedResource[DestinationRule]]]] = {}
+        for rule in mesh.destination_rules:
+            host = resolve(rule.resource.host, rule.namespace, mesh.domain)
+            private = _is_private(rule)
+            # All namespaces use the rules of the root namespace last; only its private rules are for itself alone.
+            if private or rule.namespace != self._root:
+                own.setdefault(rule.namespace, []).append((host, rule))
+            if not private:
+                exported.setdefault(rule.namespace, []).append((host, rule))
+        self._backend_tls: dict[tuple[str, str], tuple[NamedResource[DestinationRule], ...]] = {}
+        for rule in mesh.backend_tls:
+            at = (rule.namespace, rule.resource.host)
+            self._backend_tls[at] = (*self._backend_tls.get(at, ()), rule)
+        self._own = {namespace: HostIndex(each) for namespace, each in own.items()}
+        self._exported = {namespace: HostIndex(each) for namespace, each in exported.items()}
+
+    def find(
+        self, service: Service, viewer: str, labels: tuple[tuple[str, str], ...]
+    ) -> tuple[NamedResource[DestinationRule], ...]:
+        """The rules for a service, for a client of the namespace ``viewer`` with these labels.
+
+        The search order is the namespace of the client, that of the service, and the root namespace. The first
+        namespace with rules for the host ends the search, even if none of these rules applies to this client. Within
+        a namespace, the most specific host counts. If it has several rules, the result contains all of them, first
+        the one whose policy counts, and then the BackendTLSPolicies of the service (``gateway_api``).
+        """
+        index = self._own.get(viewer)
+        found = index.first(service.host) if index is not None else ()
+        for namespace in dict.fromkeys((service.namespace, self._root)):
+            if found:
+                break
+            index = self._exported.get(namespace)
+            listed = index.first(service.host) if index is not None else ()
+            found = tuple(rule for rule in listed if visible(rule.export_to, rule.namespace, viewer))
+        merged = _merged(found, viewer, dict(labels)) if found else ()
+        policies = self._backend_tls.get((service.namespace, service.host))
+        return merged if policies is None else (*merged, *policies)
+
+
+def _is_private(rule: NamedResource[DestinationRule]) -> bool:
+    """Whether only its own namespace sees it; this is always so for a rule with a workload selector."""
+    return rule.resource.workloadSelector is not None or all(
+        each in {".", rule.namespace} for each in rule.export_to or ("*",)
+    )
+
+
+def _merged(
+    found: tuple[NamedResource[DestinationRule], ...], viewer: str, labels: dict[str, str]
+) -> tuple[NamedResource[DestinationRule], ...]:
+    """The rule that counts for a client, and the rules of equal visibility that are merged with it.
+
+    The oldest rule that selects the client's workload counts, else the last group of rules for all workloads. (Rules
+    of different visibility are not merged, and the younger group replaces the older one.)
+    """
+    chosen: NamedResource[DestinationRule] | None = None
+    for rule in found:
+        selector = rule.resource.workloadSelector
+        if selector is None:
+            same = chosen is not None and _audience(chosen) == _audience(rule)
+            chosen = chosen if same else rule
+        elif rule.namespace == viewer and all(labels.get(key) == value for key, value in selector.matchLabels.items()):
+            chosen = rule
+            break
+    if chosen is None:
+        return ()
+    return (chosen, *(rule for rule in found if rule is not chosen and _joins(rule, chosen)))
+
+
+def _joins(rule: NamedResource[DestinationRule], chosen: NamedResource[DestinationRule]) -> bool:
+    own, wanted = rule.resource.workloadSelector, chosen.resource.workloadSelector
+    if own is not None:
+        return own == wanted
+    return wanted is not None or _audience(rule) == _audience(chosen)
+
+
+def _audience(rule: NamedResource[DestinationRule]) -> frozenset[str]:
+    return frozenset(rule.export_to or ("*",))
+
+
+def gateways_of(rule: NamedResource[VirtualService]) -> tuple[str, ...]:
+    """The gateways of a VirtualService; an empty list means the sidecars."""
+    names = tuple(gateway_name(name, rule.namespace) for name in rule.resource.gateways)
+    return names or (MESH,)
+
+
+@attrs.frozen
+class VisibleVirtualService:
+    """A VirtualService that a proxy sees, with its full host names."""
+
+    rule: NamedResource[VirtualService]
+    hosts: tuple[str, ...]
+
+
+def virtual_services(mesh: Mesh, viewer: str, gateway: str = MESH) -> tuple[VisibleVirtualService, ...]:
+    """The VirtualServices that one gateway (or the sidecars) of a namespace sees.
+
+    The order is: those for this namespace only, those exported to it by name, and those for all namespaces. Among the
+    last, routes of the Gateway API in the same namespace come first. Within each group, the oldest comes first
+    (Istio).
+    """
+    found = [
+        VisibleVirtualService(rule, _hosts(rule, mesh.domain, everything=gateway != MESH))
+        for rule in mesh.virtual_services
+        if gateway in gateways_of(rule) and visible(rule.export_to, rule.namespace, viewer)
+    ]
+    return tuple(sorted(found, key=lambda bound: _publicity(bound.rule, viewer)))
+
+
+def _publicity(rule: NamedResource[VirtualService], viewer: str) -> int:
+    if not rule.export_to or "*" in rule.export_to:
+        return 2 if rule.gateway_api and rule.namespace == viewer else 3
+    return 0 if rule.namespace == viewer else 1
+
+
+def _hosts(rule: NamedResource[VirtualService], domain: str, *, everything: bool) -> tuple[str, ...]:
+    """The full host names.
+
+    ``*`` is only for gateways: in sidecars it would match every service (Istio rejects it there).
+    """
+    hosts: Iterable[str] = rule.resource.hosts
+    if not rule.gateway_api:
+        hosts = (resolve(host, rule.namespace, domain) for host in hosts)
+    return tuple(host for host in hosts if everything or host != "*")

@@ -1,0 +1,268 @@
+"""The Sidecar resource that applies to a proxy, and the services and rules that it makes visible. Pure.
+
+Source: Istio's ``pilot/pkg/model/sidecar.go``. A Sidecar has egress listeners:
+each imports services and VirtualServices by namespace and host, for one port or for every port that no other listener
+names. Without a Sidecar, all visible services and VirtualServices are imported. The destinations of an imported
+VirtualService are imported too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+
+import attrs
+
+from meshd.config.kinds.mesh.config import MeshConfig, OutboundTrafficPolicyMode
+from meshd.config.kinds.networking.destination_rule import ClientTLSSettings
+from meshd.config.kinds.networking.proxies import CaptureMode, IstioEgressListener, Sidecar
+from meshd.config.kinds.networking.proxies import OutboundTrafficPolicyMode as SidecarMode
+from meshd.config.kinds.networking.virtual_service import Destination, VirtualService
+from meshd.config.model.discovery.services import Port, Protocol, Service
+from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.hosts import covers, overlaps, resolve, visible
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.resource import NamedResource
+from meshd.config.model.routing.rules import VisibleVirtualService
+
+HTTP_PROXY = "HTTP_PROXY"
+
+EVERYTHING = IstioEgressListener(hosts=("*/*",))
+
+SPOKEN = {"HTTP": Protocol.HTTP, "HTTP2": Protocol.HTTP2, "GRPC": Protocol.GRPC, "GRPC-WEB": Protocol.GRPC_WEB} | {
+    "HTTPS": Protocol.HTTPS,
+    "TLS": Protocol.TLS,
+    "TCP": Protocol.TCP,
+    "MONGO": Protocol.TCP,
+    "REDIS": Protocol.TCP,
+    "MYSQL": Protocol.TCP,
+    HTTP_PROXY: Protocol.HTTP,
+}
+"""The protocols that a listener's port can declare; for all others, the proxy detects the protocol."""
+
+
+@attrs.frozen
+class Egress:
+    """One egress listener. ``port`` None means every port that no other listener names."""
+
+    services: tuple[Service, ...]
+    """The services by host, without those that lack the port."""
+    rules: tuple[VisibleVirtualService, ...]
+    """The services in the order of their priority for a host."""
+    port: Port | None = None
+    bind: str = ""
+    bound: bool = False
+    """Whether the application connects to its port directly; otherwise the traffic is captured."""
+    proxy: bool = False
+    """Whether it accepts requests for any service, as for ``HTTP_PROXY``."""
+
+
+@attrs.frozen
+class OutboundPolicy:
+    """What happens to requests to unknown hosts."""
+
+    allow_any: bool = True
+    egress_proxy: Destination | None = None
+    dynamic: bool = False
+    """Whether the proxy resolves the host of a request instead of using the client's original destination."""
+    tls: ClientTLSSettings | None = None
+    """How the proxy connects to such a host."""
+
+
+@attrs.frozen(eq=False)
+class SidecarScope:
+    """Everything that one sidecar sees."""
+
+    sidecar: NamedResource[Sidecar] | None
+    egress: tuple[Egress, ...]
+    services: tuple[Service, ...]
+    """The services of all listeners and the destinations of their VirtualServices; one for each host."""
+    policy: OutboundPolicy
+
+
+def sidecar_of(mesh: Mesh, namespace: str, labels: tuple[tuple[str, str], ...]) -> NamedResource[Sidecar] | None:
+    """The Sidecar for a workload.
+
+    This is the oldest one that selects the workload, else that of its namespace, else that of the root namespace.
+    """
+    own = [each for each in mesh.sidecars if each.namespace == namespace]
+    known = dict(labels)
+    for each in own:
+        selector = _selector(each)
+        if selector and selects(selector, known):
+            return each
+    root = [each for each in mesh.sidecars if each.namespace == mesh.root_namespace]
+    return next((each for each in (*own, *root) if not _selector(each)), None)
+
+
+def _selector(sidecar: NamedResource[Sidecar]) -> tuple[tuple[str, str], ...]:
+    selector = sidecar.resource.workloadSelector
+    return tuple(selector.labels.items()) if selector is not None else ()
+
+
+def scope_of(
+    mesh: Mesh,
+    sidecar: NamedResource[Sidecar] | None,
+    namespace: str,
+    rules: tuple[VisibleVirtualService, ...],
+    destinations: Callable[[NamedResource[VirtualService]], Iterable[str]],
+) -> SidecarScope:
+    """The view of a sidecar of a namespace.
+
+    Args:
+        mesh: All documents.
+        sidecar: The result of ``sidecar_of``.
+        namespace: The namespace of the sidecar.
+        rules: The VirtualServices for sidecars that the namespace sees, in order.
+        destinations: The full host names of a VirtualService's destinations.
+    """
+    seen = tuple(each for each in mesh.services if visible(each.export_to, each.namespace, namespace))
+    seen = tuple(sorted(seen, key=_rights))
+    listeners = sidecar.resource.egress if sidecar is not None else ()
+    egress = tuple(_egress(each, namespace, seen, rules) for each in listeners or (EVERYTHING,))
+    services: dict[str, Service] = {}
+    for listener in egress:
+        for service in listener.services:
+            services[service.host] = _joined(services.get(service.host), service)
+        for bound in listener.rules:
+            for host in destinations(bound.rule):
+                sent = mesh.service(host, namespace)
+                if sent is not None:
+                    services.setdefault(host, sent)
+    return SidecarScope(sidecar, egress, tuple(services.values()), policy_of(mesh.config, sidecar))
+
+
+def policy_of(config: MeshConfig, sidecar: NamedResource[Sidecar] | None) -> OutboundPolicy:
+    """What a sidecar does with requests to unknown hosts."""
+    own = sidecar.resource.outboundTrafficPolicy if sidecar is not None else None
+    if own is None:
+        said = config.outboundTrafficPolicy
+        if said.mode is OutboundTrafficPolicyMode.ALLOW_ANY_DYNAMIC_DNS:
+            return OutboundPolicy(dynamic=True, tls=said.tls)
+        return OutboundPolicy(said.mode is not OutboundTrafficPolicyMode.REGISTRY_ONLY)
+    if own.mode is SidecarMode.REGISTRY_ONLY or sidecar is None:
+        return OutboundPolicy(allow_any=False)
+    proxy = own.egressProxy
+    if proxy is not None:
+        proxy = attrs.evolve(proxy, host=resolve(proxy.host, sidecar.namespace))
+    return OutboundPolicy(egress_proxy=proxy)
+
+
+def _joined(known: Service | None, other: Service) -> Service:
+    """One service from two listeners that import different ports of it."""
+    if known is None or known.namespace != other.namespace:
+        return known or other
+    more = tuple(port for port in other.ports if known.port(port.number) is None)
+    return attrs.evolve(known, ports=known.ports + more) if more else known
+
+
+def _egress(
+    listener: IstioEgressListener,
+    namespace: str,
+    services: tuple[Service, ...],
+    rules: tuple[VisibleVirtualService, ...],
+) -> Egress:
+    imports = Imports.of(listener.hosts, namespace)
+    said = listener.port
+    protocol = said.protocol.upper() if said is not None else ""
+    port = None
+    if said is not None:
+        port = Port(said.number, said.name, SPOKEN.get(protocol, Protocol.AUTO), said.number)
+    proxy = protocol == HTTP_PROXY
+    only = port.number if port is not None and not proxy else 0
+    brought = (service for service in services if imports.service(service))
+    return Egress(
+        services=tuple(_one_of_each_host(_with_port(brought, only), namespace)),
+        rules=tuple(bound for bound in rules if imports.rule(bound)),
+        port=port,
+        bind=listener.bind,
+        bound=listener.captureMode is CaptureMode.NONE or listener.bind.startswith("unix:"),
+        proxy=proxy,
+    )
+
+
+def _with_port(services: Iterable[Service], number: int) -> Iterator[Service]:
+    """The services that have a port, with only this port; for 0, all services unchanged."""
+    for service in services:
+        port = service.port(number) if number else None
+        if port is not None:
+            yield service if len(service.ports) == 1 else attrs.evolve(service, ports=(port,))
+        elif not number:
+            yield service
+
+
+def _one_of_each_host(services: Iterable[Service], namespace: str) -> list[Service]:
+    """One service for each host: that of the namespace itself, else a Kubernetes Service, else the oldest."""
+    found: dict[str, Service] = {}
+    for service in services:
+        other = found.get(service.host)
+        if other is None or _rank(service, namespace) < _rank(other, namespace):
+            found[service.host] = service
+    return sorted(found.values(), key=_rights)
+
+
+def _rights(service: Service) -> tuple[bool, tuple[str, str, str], str]:
+    """A sort key: the service with the highest priority for an address and port first.
+
+    Services that are not exported to all come first, then older ones (Istio).
+    """
+    public = not service.export_to or "*" in service.export_to
+    return (public, service.seniority, service.host)
+
+
+def _rank(service: Service, namespace: str) -> tuple[bool, bool]:
+    return (service.namespace != namespace, not service.registry)
+
+
+@attrs.frozen
+class Imports:
+    """The hosts that an egress listener imports and excludes, by namespace (``*`` means all)."""
+
+    listed: Mapping[str, tuple[str, ...]]
+    excluded: Mapping[str, tuple[str, ...]]
+
+    @classmethod
+    def of(cls, hosts: Iterable[str], namespace: str) -> Imports:
+        """Read ``namespace/host`` entries.
+
+        ``.`` is the Sidecar's own namespace. ``~namespace/host`` excludes what another entry imports, and ``~/host``
+        does so for every namespace.
+        """
+        listed: dict[str, list[str]] = {}
+        excluded: dict[str, list[str]] = {}
+        for entry in hosts:
+            owner, slash, host = entry.partition("/")
+            if not slash:
+                continue
+            found = excluded if owner.startswith("~") else listed
+            owner = owner.removeprefix("~") or "*"
+            found.setdefault(namespace if owner == "." else owner, []).append(host)
+        return cls(
+            {key: tuple(each) for key, each in listed.items()}, {key: tuple(each) for key, each in excluded.items()}
+        )
+
+    @property
+    def everything(self) -> bool:
+        """Whether the listener imports nothing."""
+        return "*" in self.listed.get("*", ()) and not self.excluded
+
+    def service(self, service: Service) -> bool:
+        """Whether a service is imported, by its own name or by a wildcard."""
+        return self.everything or (
+            _under(self.listed, service.namespace, service.host)
+            and not _under(self.excluded, service.namespace, service.host)
+        )
+
+    def rule(self, bound: VisibleVirtualService) -> bool:
+        """Whether a VirtualService is imported: one of its hosts overlaps with an imported one and is not excluded."""
+        if self.everything:
+            return True
+        owner = bound.rule.namespace
+        return any(_meets(self.listed, owner, host) and not _under(self.excluded, owner, host) for host in bound.hosts)
+
+
+def _under(hosts: Mapping[str, tuple[str, ...]], owner: str, host: str) -> bool:
+    return any(covers(each, host) for each in (*hosts.get(owner, ()), *hosts.get("*", ())))
+
+
+def _meets(hosts: Mapping[str, tuple[str, ...]], owner: str, host: str) -> bool:
+    return any(overlaps(each, host) for each in (*hosts.get(owner, ()), *hosts.get("*", ())))

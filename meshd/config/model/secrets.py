@@ -1,0 +1,138 @@
+"""Certificates for gateways from Kubernetes Secrets and ConfigMaps. Pure.
+
+Source: Istio's ``pilot/pkg/credentials/kube``: ``tls.crt``, ``tls.key``, ``ca.crt`` and ``ca.crl``, or ``cert``,
+``key``, ``cacert`` and ``crl``.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import hashlib
+import json
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Final
+
+import attrs
+
+from meshd.config.kinds.kubernetes import Secret
+from meshd.config.model.gateway_api.annotations import CONFIG_MAP, CREDENTIAL
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.yaml.document import Document
+from meshd.protocol.messages.proxy import SecretResponse
+from meshd.text import NotText, read_text
+
+KUBERNETES: Final = "kubernetes://"
+CA_SUFFIX: Final = "-cacert"
+"""The suffix of a certificate's name that means the CA certificates for the verification of clients."""
+OF_CONFIG_MAP: Final = "configmap/"
+"""The prefix of a ConfigMap's name among Secrets; no Secret has such a name."""
+VERSION_LENGTH: Final = 16
+
+
+def find_secret(
+    secrets: Mapping[tuple[str, str], Secret],
+    scope: ProxyAttributes,
+    name: str,
+    elsewhere: Collection[tuple[str, str]] = (),
+) -> SecretResponse | None:
+    """A secret by its name in a snapshot; None if it does not exist, or if the proxy may not have it.
+
+    Args:
+        secrets: By namespace and name (``Mesh.secrets``).
+        scope: The proxy.
+        name: ``kubernetes://NAME`` in the proxy's own namespace,
+            ``kubernetes-gateway://NAMESPACE/NAME``, or ``configmap://NAMESPACE/NAME``, which all proxies may have.
+            Names of files on the proxy's machine have no result here.
+        elsewhere: Secrets that proxies of other namespaces may have too (``Mesh.gateway_secrets``).
+    """
+    roots_only = name.startswith(CONFIG_MAP)
+    if name.startswith(CREDENTIAL) and (scope.namespace, name.removesuffix(CA_SUFFIX)) not in elsewhere:
+        if (scope.namespace, name) not in elsewhere:
+            return None
+        roots_only = True
+    secret = secret_at(secrets, name, scope.namespace)
+    if secret is None:
+        return None
+    public = SecretResponse(
+        name, version(secret), ca=value_of(secret, "ca.crt", "cacert"), crl=value_of(secret, "ca.crl", "crl")
+    )
+    if roots_only:
+        return public
+    certificate, key = value_of(secret, "tls.crt", "cert"), value_of(secret, "tls.key", "key")
+    return attrs.evolve(public, certificate=certificate, key=key)
+
+
+def secret_at(secrets: Mapping[tuple[str, str], Secret], name: str, namespace: str) -> Secret | None:
+    """The content for the name of a secret in a snapshot. CA certificates may be in the same Secret as the certificate."""
+    key = place_of(name, namespace)
+    if key is None:
+        return None
+    found = secrets.get(key)
+    if found is None and name.endswith(CA_SUFFIX):
+        found = secrets.get((key[0], key[1].removesuffix(CA_SUFFIX)))
+    return found
+
+
+def names_for(
+    scope: ProxyAttributes, secrets: Mapping[tuple[str, str], Secret], elsewhere: Collection[tuple[str, str]]
+) -> Iterator[str]:
+    """All names for which a proxy gets a secret; the arguments are those of ``find_secret``."""
+    for (namespace, name), secret in secrets.items():
+        if name.startswith(OF_CONFIG_MAP):
+            yield f"{CONFIG_MAP}{namespace}/{name.removeprefix(OF_CONFIG_MAP)}{CA_SUFFIX}"
+        elif namespace == scope.namespace:
+            yield f"{KUBERNETES}{name}"
+            if (namespace, f"{name}{CA_SUFFIX}") not in secrets and value_of(secret, "ca.crt", "cacert"):
+                yield f"{KUBERNETES}{name}{CA_SUFFIX}"
+    for name in sorted(name for namespace, name in elsewhere if namespace == scope.namespace):
+        names = (name,) if name.endswith(CA_SUFFIX) else (name, f"{name}{CA_SUFFIX}")
+        yield from (each for each in names if secret_at(secrets, each, "") is not None)
+
+
+def authorities_of(config_maps: Iterable[Document]) -> dict[tuple[str, str], Secret]:
+    """The ConfigMaps that contain CA certificates, in the form of ``Mesh.secrets``."""
+    return {
+        (each.namespace, f"{OF_CONFIG_MAP}{each.name}"): Secret(stringData=each.resource.data)
+        for each in config_maps
+        if not each.resource.data.keys().isdisjoint(("ca.crt", "cacert"))
+    }
+
+
+def value_of(secret: Secret, *names: str) -> str:
+    """The text of the first of these keys that has one; "" if none has, or if none can be decoded."""
+    for name in names:
+        if text := secret.stringData.get(name, ""):
+            return text
+        if data := secret.data.get(name, ""):
+            try:
+                return read_text(base64.b64decode(data, validate=True))
+            except (binascii.Error, NotText):
+                return ""
+    return ""
+
+
+def place_of(name: str, namespace: str) -> tuple[str, str] | None:
+    """Namespace and name of a Secret by its name in a snapshot; None for other names.
+
+    Args:
+        name: ``kubernetes://NAME``, ``kubernetes-gateway://NAMESPACE/NAME`` or ``configmap://NAMESPACE/NAME``.
+        namespace: The namespace of the proxy, for Secrets without a namespace.
+    """
+    if name.startswith(KUBERNETES):
+        # The name may contain the namespace, but proxies may not have Secrets of other namespaces.
+        owner, _, plain = name.removeprefix(KUBERNETES).rpartition("/")
+        return (namespace, plain) if owner in {"", namespace} else None
+    if name.startswith(CREDENTIAL):
+        owner, _, plain = name.removeprefix(CREDENTIAL).partition("/")
+        return owner, plain
+    if name.startswith(CONFIG_MAP):
+        owner, slash, plain = name.removeprefix(CONFIG_MAP).rpartition("/")
+        return owner if slash else namespace, f"{OF_CONFIG_MAP}{plain}"
+    return None
+
+
+def version(secret: Secret) -> str:
+    """A digest that changes with the content and does not reveal it."""
+    content = json.dumps([sorted(secret.data.items()), sorted(secret.stringData.items())])
+    return hashlib.sha256(b"meshd secret version\0" + content.encode()).hexdigest()[:VERSION_LENGTH]

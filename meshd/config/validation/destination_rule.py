@@ -1,0 +1,491 @@
+"""Validates DestinationRules with their subsets and traffic policies. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from math import isqrt
+
+import attrs
+
+from meshd.config.kinds.networking.destination_rule import (
+    ClientTLSmode,
+    ClientTLSSettings,
+    ConnectionPoolSettings,
+    ConsistentHashLB,
+    DestinationRule,
+    Failover,
+    H2UpgradePolicy,
+    HTTPCookie,
+    HTTPSettings,
+    LoadBalancerSettings,
+    LocalityLoadBalancerSetting,
+    OutlierDetection,
+    PortTrafficPolicy,
+    RetryBudget,
+    SimpleLB,
+    Subset,
+    TCPSettings,
+    TrafficPolicy,
+    TunnelSettings,
+    WarmupConfiguration,
+    ZoneAwareLoadBalancerSetting,
+)
+from meshd.config.kinds.problems import FIELD_WITHOUT_EFFECT, LARGE_TABLE, SCHEMA_WARNING, Problem, error, warning
+from meshd.config.validation import fields, selectors
+from meshd.config.validation.virtual_service import subset_name
+from meshd.config.yaml.document import Document, Path
+
+# Validation of the blocks of a traffic policy: connection pool, outlier detection, client TLS, tunnel.
+
+_SNI = re.compile(r"[A-Za-z0-9._*-]{1,255}")
+_FILES = ("clientCertificate", "privateKey", "caCertificates", "caCrl")
+CONFIG_MAP = "configmap://"
+
+
+def connection_pool(pool: ConnectionPoolSettings, path: Path) -> Iterator[Problem]:
+    """Istio's rules for ConnectionPoolSettings."""
+    if pool.tcp is None and pool.http is None:
+        yield error(path, "the connection pool is empty: tcp or http is needed", at_value=False)
+    if pool.tcp is not None:
+        yield from _tcp(pool.tcp, (*path, "tcp"))
+    if pool.http is not None:
+        yield from _http(pool.http, (*path, "http"))
+
+
+def _tcp(tcp: TCPSettings, path: Path) -> Iterator[Problem]:
+    yield from fields.not_negative(tcp.maxConnections, (*path, "maxConnections"))
+    yield from fields.duration(tcp.connectTimeout, (*path, "connectTimeout"))
+    yield from fields.duration(tcp.maxConnectionDuration, (*path, "maxConnectionDuration"))
+    # 0 disables the timeout.
+    yield from fields.duration(tcp.idleTimeout, (*path, "idleTimeout"), least=0.0)
+    if tcp.tcpKeepalive is not None:
+        yield from fields.duration(tcp.tcpKeepalive.time, (*path, "tcpKeepalive", "time"))
+        yield from fields.duration(tcp.tcpKeepalive.interval, (*path, "tcpKeepalive", "interval"))
+
+
+def _http(http: HTTPSettings, path: Path) -> Iterator[Problem]:
+    counts = ("http1MaxPendingRequests", "http2MaxRequests", "maxRequestsPerConnection", "maxRetries")
+    for name in (*counts, "maxConcurrentStreams"):
+        yield from fields.not_negative(getattr(http, name), (*path, name))
+    yield from fields.duration(http.idleTimeout, (*path, "idleTimeout"))
+    if http.h2UpgradePolicy is H2UpgradePolicy.UPGRADE and http.useClientProtocol:
+        yield error((*path, "useClientProtocol"), "useClientProtocol contradicts h2UpgradePolicy UPGRADE: choose one")
+    if http.http2KeepAlive is not None:
+        for name in ("interval", "timeout"):
+            here = (*path, "http2KeepAlive", name)
+            if getattr(http.http2KeepAlive, name) is None:
+                yield error((*path, "http2KeepAlive"), f"{name} is needed", at_value=False)
+            yield from fields.duration(getattr(http.http2KeepAlive, name), here)
+
+
+def outlier_detection(outlier: OutlierDetection, path: Path) -> Iterator[Problem]:
+    """Istio's rules for an OutlierDetection."""
+    yield from fields.duration(outlier.baseEjectionTime, (*path, "baseEjectionTime"))
+    yield from fields.duration(outlier.interval, (*path, "interval"))
+    if outlier.consecutiveErrors:
+        yield warning(
+            (*path, "consecutiveErrors"),
+            "consecutiveErrors is deprecated: write consecutiveGatewayErrors or consecutive5xxErrors",
+        )
+    if outlier.consecutiveLocalOriginFailures and not outlier.splitExternalLocalOriginErrors:
+        yield error(
+            (*path, "consecutiveLocalOriginFailures"),
+            "it has an effect only with splitExternalLocalOriginErrors: true; add that",
+        )
+    yield from fields.percent(outlier.maxEjectionPercent, (*path, "maxEjectionPercent"))
+    yield from fields.percent(outlier.minHealthPercent, (*path, "minHealthPercent"))
+    for index, code in enumerate(outlier.outlierDetectionHttpErrorCodes):
+        if not 100 <= code <= 599:
+            yield error((*path, "outlierDetectionHttpErrorCodes", index), f"{code} is not an HTTP status: 100 to 599")
+
+
+def client_tls(tls: ClientTLSSettings, path: Path, *, namespace: str, private: bool) -> Iterator[Problem]:
+    """Istio's rules for ClientTLSSettings.
+
+    Args:
+        tls: The settings.
+        path: Their position.
+        namespace: The namespace of the document.
+        private: Whether the rule has a selector, so that it is only for some workloads.
+    """
+    files = [name for name in _FILES if getattr(tls, name)]
+    own = tls.mode in (ClientTLSmode.SIMPLE, ClientTLSmode.MUTUAL)
+    if tls.credentialName.startswith(CONFIG_MAP):
+        yield from _config_map(tls.credentialName, namespace, (*path, "credentialName"))
+    if own and tls.insecureSkipVerify:
+        yield from _unverified(tls, path)
+    if own and tls.credentialName and files:
+        yield error(
+            (*path, "credentialName"), f"credentialName and {' and '.join(files)} cannot both be given: choose one"
+        )
+    elif tls.mode is ClientTLSmode.MUTUAL and not tls.credentialName:
+        for name, means in (("clientCertificate", "client certificate"), ("privateKey", "private key")):
+            if name not in files:
+                yield error(path, f"MUTUAL needs a {means}: {name} (a file), or credentialName", at_value=False)
+    if not own:
+        why = (
+            "ISTIO_MUTUAL uses the certificate of the workload" if tls.mode is ClientTLSmode.ISTIO_MUTUAL else "no TLS"
+        )
+        for name in (*files, *(["credentialName"] if tls.credentialName else [])):
+            yield warning((*path, name), f"{name} has no effect with {tls.mode}: {why}", code=FIELD_WITHOUT_EFFECT)
+    elif tls.credentialName and not private:
+        yield warning(
+            (*path, "credentialName"),
+            "sidecars ignore credentialName unless the DestinationRule has a workloadSelector; gateways use it",
+            code=FIELD_WITHOUT_EFFECT,
+        )
+    for index, name in enumerate(tls.subjectAltNames):
+        if not name:
+            yield error((*path, "subjectAltNames", index), "the name is empty")
+    if tls.sni and not _SNI.fullmatch(tls.sni):
+        yield error((*path, "sni"), f'"{tls.sni}" is not a valid server name')
+
+
+def _unverified(tls: ClientTLSSettings, path: Path) -> Iterator[Problem]:
+    unused = ["caCertificates", "subjectAltNames"]
+    if tls.mode is ClientTLSmode.SIMPLE:
+        unused.append("credentialName")
+    for name in unused:
+        if getattr(tls, name):
+            yield error((*path, name), f"{name} has no effect with insecureSkipVerify: choose one")
+
+
+def _config_map(name: str, namespace: str, path: Path) -> Iterator[Problem]:
+    """``configmap://namespace/name``."""
+    parts = name.removeprefix(CONFIG_MAP).split("/")
+    if len(parts) != 2 or not all(parts):
+        yield error(path, f'"{name}" is not the name of a ConfigMap: write configmap://{namespace}/NAME')
+    elif parts[0] != namespace:
+        yield error(path, f'"{name}" is in another namespace: it must be in {namespace}')
+
+
+def tunnel(settings: TunnelSettings, path: Path) -> Iterator[Problem]:
+    """Istio's rules for TunnelSettings."""
+    if settings.protocol not in ("", "CONNECT", "POST"):
+        yield error((*path, "protocol"), f'"{settings.protocol}" is not a protocol for tunnels: CONNECT or POST')
+    if not fields.is_address(settings.targetHost):
+        yield from fields.fqdn(settings.targetHost, (*path, "targetHost"))
+    yield from fields.port(settings.targetPort, (*path, "targetPort"))
+
+
+def retry_budget(budget: RetryBudget, path: Path) -> Iterator[Problem]:
+    """The rules for a RetryBudget."""
+    yield from fields.percent(budget.percent, (*path, "percent"))
+    if budget.budgetInterval is not None and budget.budgetInterval < 0:
+        yield error((*path, "budgetInterval"), "the interval is negative")
+
+
+# Validation of LoadBalancerSettings: hashing, localities, warm-up.
+
+SHORTEST_UPDATE = 0.1
+"""Seconds between two computations of the weights for ``backendUtilization`` (Envoy)."""
+LARGEST_TABLE = 5_000_011
+"""Envoy's limit for the size of a Maglev table (exclusive)."""
+
+SLOW_TABLE = 250_000
+"""The maximum size of a hash table, because the proxy needs some microseconds for each entry."""
+
+_HASHED = ("httpHeaderName", "httpCookie", "useSourceIp", "httpQueryParameterName")
+_TOPOLOGY = ("topology.kubernetes.io/region", "topology.kubernetes.io/zone", "topology.istio.io/subzone")
+
+
+def load_balancer(settings: LoadBalancerSettings, path: Path, *, ejects: bool) -> Iterator[Problem]:
+    """Istio's rules for LoadBalancerSettings.
+
+    Args:
+        settings: The settings.
+        path: Their position.
+        ejects: Whether the policy has outlier detection, which failover needs.
+    """
+    given = [name for name in ("simple", "consistentHash", "backendUtilization") if getattr(settings, name) is not None]
+    if len(given) > 1:
+        yield error(path, f"{' and '.join(given)} cannot both be given: choose one", at_value=False)
+    if settings.backendUtilization is not None:
+        yield from _backend_utilization(settings, path)
+    if settings.consistentHash is not None:
+        yield from _consistent_hash(settings.consistentHash, (*path, "consistentHash"))
+    if settings.localityLbSetting is not None and settings.zoneAwareLbSetting is not None:
+        yield error(path, "localityLbSetting and zoneAwareLbSetting cannot both be given: choose one", at_value=False)
+    if settings.localityLbSetting is not None:
+        yield from locality(settings.localityLbSetting, (*path, "localityLbSetting"), ejects=ejects)
+    if settings.zoneAwareLbSetting is not None:
+        yield from zone_aware(settings.zoneAwareLbSetting, (*path, "zoneAwareLbSetting"), ejects=ejects)
+    yield from fields.duration(settings.warmupDurationSecs, (*path, "warmupDurationSecs"))
+    if settings.warmup is not None:
+        yield from _warmup(settings.warmup, (*path, "warmup"))
+        if settings.simple in (SimpleLB.RANDOM, SimpleLB.PASSTHROUGH) or settings.consistentHash is not None:
+            yield warning(
+                (*path, "warmup"), "only ROUND_ROBIN and LEAST_REQUEST support warm-up", code=FIELD_WITHOUT_EFFECT
+            )
+
+
+def _backend_utilization(settings: LoadBalancerSettings, path: Path) -> Iterator[Problem]:
+    said, here = settings.backendUtilization, (*path, "backendUtilization")
+    assert said is not None
+    for name in ("weightStabilizationPeriod", "weightExpirationPeriod", "weightUpdatePeriod"):
+        period = getattr(said, name)
+        if period is not None and period < 0:
+            yield error((*here, name), "the time must not be negative")
+    if said.weightUpdatePeriod is not None and 0 <= said.weightUpdatePeriod < SHORTEST_UPDATE:
+        yield warning((*here, "weightUpdatePeriod"), "the minimum is 100ms, so proxies use 100ms")
+    for index, name in enumerate(said.metricNamesForComputingUtilization):
+        if not name:
+            yield error((*here, "metricNamesForComputingUtilization", index), "the name of the metric is empty")
+    unused = {
+        "zoneAwareLbSetting": "zones have no effect with backendUtilization; only failover applies",
+        "warmup": "warm-up has no effect with backendUtilization",
+        "warmupDurationSecs": "warm-up has no effect with backendUtilization",
+    }
+    for name, why in unused.items():
+        if getattr(settings, name) is not None:
+            yield warning((*path, name), why, code=FIELD_WITHOUT_EFFECT)
+    if settings.localityLbSetting is not None and settings.localityLbSetting.distribute:
+        why = "the percentages have no effect with backendUtilization; localities without a percentage get no requests"
+        yield warning((*path, "localityLbSetting", "distribute"), why, code=FIELD_WITHOUT_EFFECT)
+
+
+def _warmup(warmup: WarmupConfiguration, path: Path) -> Iterator[Problem]:
+    yield from fields.duration(warmup.duration, (*path, "duration"))
+    yield from fields.percent(warmup.minimumPercent, (*path, "minimumPercent"))
+    if warmup.aggression is not None and warmup.aggression <= 0:
+        why = f"{warmup.aggression:g} is not above 0: 1 is linear, higher values are slower"
+        yield error((*path, "aggression"), why)
+
+
+def _consistent_hash(settings: ConsistentHashLB, path: Path) -> Iterator[Problem]:
+    hashed = [name for name in _HASHED if getattr(settings, name) is not None]
+    if len(hashed) > 1:
+        yield error(path, f"{' and '.join(hashed)} cannot both be given: choose one", at_value=False)
+    if settings.httpCookie is not None and not settings.httpCookie.name:
+        yield error((*path, "httpCookie", "name"), "the cookie's name is empty")
+    if settings.httpCookie is not None:
+        yield from _cookie(settings.httpCookie, (*path, "httpCookie"))
+    algorithms = [name for name in ("ringHash", "maglev") if getattr(settings, name) is not None]
+    if len(algorithms) > 1:
+        yield error(path, "ringHash and maglev cannot both be given: choose one", at_value=False)
+    if settings.minimumRingSize:
+        here = (*path, "minimumRingSize")
+        yield warning(here, "minimumRingSize is deprecated: write ringHash: {minimumRingSize: ...}")
+        if algorithms:
+            yield error(here, f"minimumRingSize and {algorithms[0]} cannot both be given: choose one")
+    if settings.maglev is not None:
+        yield from _table(settings.maglev.tableSize or 0, (*path, "maglev", "tableSize"))
+    yield from _slow(settings, path)
+
+
+def _slow(settings: ConsistentHashLB, path: Path) -> Iterator[Problem]:
+    sizes = {
+        ("maglev", "tableSize"): settings.maglev.tableSize if settings.maglev is not None else None,
+        ("ringHash", "minimumRingSize"): settings.ringHash.minimumRingSize if settings.ringHash is not None else None,
+        ("minimumRingSize",): settings.minimumRingSize,
+    }
+    for place, size in sizes.items():
+        if size is not None and size > SLOW_TABLE:
+            yield warning(
+                (*path, *place),
+                f"a proxy needs a second or longer to build a table of size {size}, and serves no requests meanwhile: "
+                "65537 is enough for hundreds of endpoints",
+                code=LARGE_TABLE,
+            )
+
+
+def _cookie(cookie: HTTPCookie, path: Path) -> Iterator[Problem]:
+    if (cookie.ttl or 0) < 0:
+        yield error((*path, "ttl"), "the cookie's time to live is negative")
+    names = [attribute.name for attribute in cookie.attributes]
+    for index, name in enumerate(names):
+        here = (*path, "attributes", index, "name")
+        if not name:
+            yield error(here, "the attribute's name is empty")
+        elif name in names[:index]:
+            yield error(here, f'the attribute "{name}" is here twice')
+
+
+def _table(size: int, path: Path) -> Iterator[Problem]:
+    if not size:
+        yield error(path, "set tableSize to a prime such as 65537", at_value=False)
+    elif size >= LARGEST_TABLE:
+        yield error(path, f"{size} is too large: it must be less than {LARGEST_TABLE}")
+    elif not _is_prime(size):
+        yield error(path, f"{size} is not a prime: the next one above 65536 is 65537")
+
+
+def _is_prime(number: int) -> bool:
+    """Whether a size is a prime. As in Envoy, 1 counts as one."""
+    if number < 4:
+        return number != 0
+    return number % 2 != 0 and all(number % factor for factor in range(3, isqrt(number) + 1, 2))
+
+
+def locality(setting: LocalityLoadBalancerSetting, path: Path, *, ejects: bool) -> Iterator[Problem]:
+    """Istio's rules for a LocalityLoadBalancerSetting."""
+    if setting.distribute and setting.failover:
+        yield error(path, "distribute and failover cannot both be given: choose one", at_value=False)
+        return
+    if setting.failover:
+        for index, label in enumerate(setting.failoverPriority):
+            if label in _TOPOLOGY:
+                yield error((*path, "failoverPriority", index), f"{label} cannot be combined with failover: choose one")
+    yield from _overlaps([each.from_ for each in setting.distribute], (*path, "distribute"))
+    for index, share in enumerate(setting.distribute):
+        here = (*path, "distribute", index, "to")
+        for place, weight in share.to.items():
+            if not 1 <= weight <= 100:
+                yield error((*here, place), f"the weight of a locality must be 1 to 100, not {weight}")
+        total = sum(share.to.values())
+        if total != 100:
+            yield error(here, f"the sum of the weights is {total}, not 100", at_value=False)
+        yield from _overlaps(list(share.to), here)
+    yield from _failover(setting.failover, setting.failoverPriority, path, ejects=ejects)
+
+
+def zone_aware(setting: ZoneAwareLoadBalancerSetting, path: Path, *, ejects: bool) -> Iterator[Problem]:
+    """The rules for a ZoneAwareLoadBalancerSetting."""
+    if setting.minClusterSize == 0:
+        yield error((*path, "minClusterSize"), "minClusterSize must be at least 1")
+    for index, label in enumerate(setting.failoverPriority):
+        if label in _TOPOLOGY:
+            why = f"{label} cannot be set: regions and zones are already taken into account"
+            yield error((*path, "failoverPriority", index), why)
+    yield from _failover(setting.failover, setting.failoverPriority, path, ejects=ejects)
+
+
+def _failover(failover: Sequence[Failover], priority: Sequence[str], path: Path, *, ejects: bool) -> Iterator[Problem]:
+    if (failover or priority) and not ejects:
+        name = "failover" if failover else "failoverPriority"
+        yield warning((*path, name), "failover has no effect without outlierDetection: add it to the same policy")
+    for index, step in enumerate(failover):
+        here = (*path, "failover", index)
+        if step.from_ == step.to:
+            yield error(here, "from and to are the same region", at_value=False)
+        for name, region in (("from", step.from_), ("to", step.to)):
+            if "/" in region:
+                yield error((*here, name), f'"{region}" is more than a region: write only the region')
+            if "*" in region:
+                yield error((*here, name), f'"{region}" has a wildcard: write one region')
+
+
+def _overlaps(localities: Sequence[str], path: Path) -> Iterator[Problem]:
+    """``region/zone/subzone`` with ``*`` only at the end; localities must not overlap."""
+    seen: list[tuple[str, ...]] = []
+    for text in localities:
+        parts = tuple(text.split("/", 2))
+        if "*" in text[:-1]:
+            yield error(path, f'"{text}": only the last character of a locality can be "*"', at_value=False)
+            return
+        if not all(parts):
+            yield error(
+                path, f'"{text}" is not a locality: write region/zone/subzone without empty parts', at_value=False
+            )
+            return
+        own = parts[:-1] if parts[-1] == "*" else parts
+        for other in seen:
+            if own[: len(other)] == other or other[: len(own)] == own:
+                yield error(
+                    path,
+                    f'"{text}" and "{"/".join(other) or "*"}" overlap: it is not clear which one counts',
+                    at_value=False,
+                )
+                return
+        seen.append(own)
+
+
+# Validation of a single DestinationRule: hosts, subsets, policies.
+
+MOST_PORTS = 4096
+
+
+@attrs.frozen
+class _Rule:
+    """Properties of the rule that the checks of its blocks need."""
+
+    namespace: str
+    private: bool
+    """Whether the rule has a selector, so that it is only for some workloads."""
+
+
+def validate(document: Document) -> Iterator[Problem]:
+    """Istio's rules for a DestinationRule."""
+    rule: DestinationRule = document.resource
+    path: Path = ("spec",)
+    yield from fields.wildcard_host(rule.host, (*path, "host"))
+    about = _Rule(document.namespace, rule.workloadSelector is not None and bool(rule.workloadSelector.matchLabels))
+    if rule.trafficPolicy is not None:
+        yield from _policy(rule.trafficPolicy, (*path, "trafficPolicy"), about)
+    seen: set[str] = set()
+    for index, subset in enumerate(rule.subsets):
+        here = (*path, "subsets", index)
+        yield from _subset(subset, here, about)
+        if subset.name in seen:
+            yield error((*here, "name"), f'the subset "{subset.name}" is here twice: use a different name for each')
+        seen.add(subset.name)
+    yield from selectors.workload_selector(rule.workloadSelector, (*path, "workloadSelector"))
+    yield from selectors.export_to(rule.exportTo, (*path, "exportTo"), document.namespace)
+    if rule.workloadSelector is not None:
+        yield from selectors.private_export(rule.exportTo, (*path, "exportTo"), document.namespace)
+
+
+def _subset(subset: Subset, path: Path, about: _Rule) -> Iterator[Problem]:
+    yield from subset_name(subset.name, (*path, "name"))
+    yield from fields.labels(subset.labels, (*path, "labels"))
+    if subset.trafficPolicy is not None:
+        yield from _within(_policy(subset.trafficPolicy, (*path, "trafficPolicy"), about))
+
+
+def _within(problems: Iterable[Problem]) -> Iterator[Problem]:
+    """Findings about an unwise policy.
+
+    Istio reports them only for the whole host; meshd also reports them for its parts.
+    """
+    for problem in problems:
+        yield from fields.as_warnings((problem,)) if problem.code == SCHEMA_WARNING else (problem,)
+
+
+def _policy(policy: TrafficPolicy, path: Path, about: _Rule) -> Iterator[Problem]:
+    if policy == TrafficPolicy():
+        yield error(path, "the traffic policy is empty: it needs at least one field", at_value=False)
+    yield from _blocks(policy, path, about)
+    if policy.tunnel is not None and policy.proxyProtocol is not None:
+        yield error(path, "tunnel and proxyProtocol cannot both be given: choose one", at_value=False)
+    if policy.tunnel is not None:
+        yield from tunnel(policy.tunnel, (*path, "tunnel"))
+    if policy.retryBudget is not None:
+        yield from retry_budget(policy.retryBudget, (*path, "retryBudget"))
+    yield from _ports(policy.portLevelSettings, (*path, "portLevelSettings"), about)
+
+
+def _ports(policies: tuple[PortTrafficPolicy, ...], path: Path, about: _Rule) -> Iterator[Problem]:
+    if len(policies) > MOST_PORTS:
+        yield error(path, f"more than {MOST_PORTS} ports", at_value=False)
+    seen: set[int] = set()
+    for index, settings in enumerate(policies):
+        here = (*path, index)
+        if settings.port is None:
+            yield error(here, 'the field "port.number" is missing', at_value=False)
+        elif not settings.port.number:
+            yield warning((*here, "port"), "it has no effect without a port number", code=FIELD_WITHOUT_EFFECT)
+        else:
+            yield from fields.port(settings.port.number, (*here, "port", "number"))
+            if settings.port.number in seen:
+                yield warning(
+                    (*here, "port"),
+                    f"port {settings.port.number} is here twice: only the first one counts",
+                    code=FIELD_WITHOUT_EFFECT,
+                )
+            seen.add(settings.port.number)
+        if settings == PortTrafficPolicy(port=settings.port):
+            yield error(here, "the policy of the port is empty: it needs at least one field", at_value=False)
+        yield from _within(_blocks(settings, here, about))
+
+
+def _blocks(policy: TrafficPolicy | PortTrafficPolicy, path: Path, about: _Rule) -> Iterator[Problem]:
+    if policy.outlierDetection is not None:
+        yield from outlier_detection(policy.outlierDetection, (*path, "outlierDetection"))
+    if policy.connectionPool is not None:
+        yield from connection_pool(policy.connectionPool, (*path, "connectionPool"))
+    if policy.loadBalancer is not None:
+        ejects = policy.outlierDetection is not None
+        yield from load_balancer(policy.loadBalancer, (*path, "loadBalancer"), ejects=ejects)
+    if policy.tls is not None:
+        yield from client_tls(policy.tls, (*path, "tls"), namespace=about.namespace, private=about.private)

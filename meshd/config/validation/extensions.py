@@ -1,0 +1,337 @@
+"""Validates EnvoyFilters, WasmPlugins and TrafficExtensions. Pure.
+
+meshd does not carry these resources out (``config/model/losses``); the findings are for operators who use them with Istio. The patch
+of an EnvoyFilter is configuration of Envoy, which only Envoy can check.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from meshd.config.kinds.fields import LabelsSelector, Map, PolicyTargetReference, WorkloadSelector, look_up
+from meshd.config.kinds.problems import FIELD_WITHOUT_EFFECT, Problem, error, warning
+from meshd.config.validation import fields, selectors
+from meshd.config.validation.fields import Anything, Choice, Fields, Items, Shape, Text, Texts, Whole, conform
+from meshd.config.validation.services import labels_selector
+from meshd.config.yaml.document import Document, Path
+
+# Validation of a single WasmPlugin or TrafficExtension.
+
+_SCHEME: Final = re.compile(r"[A-Za-z][-+.A-Za-z0-9]*")
+"""RFC 3986."""
+
+SELECTOR: Final = Fields({"matchLabels": Texts()})
+TARGET: Final = Fields(
+    {
+        "group": Text(
+            most=253,
+            pattern=r"|[a-z0-9](?:[-a-z0-9]*[a-z0-9])?(?:\.[a-z0-9](?:[-a-z0-9]*[a-z0-9])?)*",
+            form="a group such as gateway.networking.k8s.io",
+        ),
+        "kind": Text(most=63, pattern=r"|[a-zA-Z](?:[-a-zA-Z0-9]*[a-zA-Z0-9])?", form="a kind such as Gateway"),
+        "name": Text(most=253),
+        "namespace": Text(),
+    }
+)
+_TRAFFIC: Final = Items(
+    Fields(
+        {
+            "mode": Choice(("UNDEFINED", "CLIENT", "SERVER", "CLIENT_AND_SERVER")),
+            "ports": Items(Fields({"number": Whole(1, 65535)}, ("number",)), unique="number"),
+        }
+    )
+)
+_VARIABLE: Final = Fields(
+    {"name": Text(1, 256), "value": Text(most=2048), "valueFrom": Choice(("INLINE", "HOST"))}, ("name",)
+)
+_WASM: Final[dict[str, Shape]] = {
+    "url": Text(1),
+    "sha256": Text(pattern=r"|[a-f0-9]{64}", form="a SHA-256: exactly 64 characters of 0-9 and a-f"),
+    "imagePullPolicy": Choice(("UNSPECIFIED_POLICY", "IfNotPresent", "Always")),
+    "imagePullSecret": Text(1, 253),
+    "verificationKey": Text(),
+    "pluginConfig": Anything(),
+    "pluginName": Text(1, 256),
+    "failStrategy": Choice(("FAIL_CLOSE", "FAIL_OPEN", "FAIL_RELOAD")),
+    "vmConfig": Fields({"env": Items(_VARIABLE, 256, unique="name")}),
+    "type": Choice(("UNSPECIFIED_PLUGIN_TYPE", "HTTP", "NETWORK")),
+}
+_ATTACHED: Final[dict[str, Shape]] = {
+    "selector": SELECTOR,
+    "targetRefs": Items(TARGET, 16),
+    "match": _TRAFFIC,
+    "priority": Whole(),
+}
+WASM_PLUGIN: Final = Fields(
+    {
+        **_WASM,
+        **_ATTACHED,
+        "targetRef": TARGET,
+        "phase": Choice(("UNSPECIFIED_PHASE", "AUTHN", "AUTHZ", "STATS")),
+    },
+    ("url",),
+)
+TRAFFIC_EXTENSION: Final = Fields(
+    {
+        **_ATTACHED,
+        "phase": Choice(("UNSPECIFIED", "AUTHN", "AUTHZ", "STATS")),
+        "wasm": Fields(_WASM, ("url",)),
+        "lua": Fields({"inlineCode": Text(1, 64 * 1024)}, ("inlineCode",)),
+    }
+)
+
+SCHEMES = ("", "http", "https", "oci", "file")
+
+
+def validate_wasm_plugin(document: Document) -> Iterator[Problem]:
+    """Istio's rules for a WasmPlugin."""
+    yield from _whole(document, WASM_PLUGIN)
+    yield from _wasm(document.resource.get("spec"), ("spec",))
+
+
+def validate_traffic_extension(document: Document) -> Iterator[Problem]:
+    """Istio's rules for a TrafficExtension."""
+    spec = document.resource.get("spec")
+    yield from _whole(document, TRAFFIC_EXTENSION)
+    given = [name for name in ("wasm", "lua") if look_up(spec, name) is not None]
+    if len(given) != 1:
+        yield error(
+            ("spec",), f"exactly one of wasm or lua must be set, not {' and '.join(given) or 'neither'}", at_value=False
+        )
+    yield from _wasm(look_up(spec, "wasm"), ("spec", "wasm"))
+
+
+def _whole(document: Document, shape: Fields) -> Iterator[Problem]:
+    for name in document.resource.content:
+        if name != "spec":
+            yield error((name,), "unknown field: all fields belong under spec", at_value=False)
+    spec = document.resource.get("spec")
+    if spec is None:
+        yield error((), 'the field "spec" is missing', at_value=False)
+    else:
+        yield from conform(spec, shape, ("spec",))
+        yield from selector_or_targets(spec, ("spec",))
+
+
+def selector_or_targets(spec: Any, path: Path) -> Iterator[Problem]:
+    """The selector or the targets, in plain data that may have errors."""
+    given = [name for name in ("selector", "targetRef", "targetRefs") if look_up(spec, name) is not None]
+    if len(given) > 1:
+        yield error(
+            (*path, given[0]),
+            f"only one of targetRefs or selector (the workload selector) can be set, not {' and '.join(given)}",
+            at_value=False,
+        )
+    labels = look_up(spec, "selector", "matchLabels") or Map()
+    if look_up(spec, "selector") is not None and isinstance(labels, Map):
+        plain = Map({key: value for key, value in labels.items() if isinstance(value, str)})
+        yield from selectors.workload_selector(WorkloadSelector(plain), (*path, "selector"))
+    yield from targets(spec, path)
+
+
+def targets(spec: Any, path: Path) -> Iterator[Problem]:
+    """``targetRef`` and ``targetRefs``, in plain data that may have errors."""
+    references = [(look_up(spec, "targetRef"), (*path, "targetRef"))]
+    listed = look_up(spec, "targetRefs")
+    if isinstance(listed, tuple):
+        references += [(each, (*path, "targetRefs", index)) for index, each in enumerate(listed)]
+    for reference, here in references:
+        if isinstance(reference, Map):
+            texts = {name: reference.get(name) or "" for name in ("group", "kind", "name", "namespace")}
+            if all(isinstance(text, str) for text in texts.values()):
+                yield from selectors.target(PolicyTargetReference(**texts), here)
+
+
+def _wasm(settings: Any, path: Path) -> Iterator[Problem]:
+    """Rules for a plugin that a shape cannot express."""
+    url = look_up(settings, "url")
+    if isinstance(url, str) and url and (reason := _why_not_url(url)):
+        yield error((*path, "url"), f'"{url}" is not a valid URL for a module: {reason}')
+    variables = look_up(settings, "vmConfig", "env")
+    for index, each in enumerate(variables if isinstance(variables, tuple) else ()):
+        if look_up(each, "valueFrom") == "HOST" and look_up(each, "value") is not None:
+            here = (*path, "vmConfig", "env", index, "value")
+            yield error(here, "with valueFrom: HOST the value comes from the host: remove this one, or write INLINE")
+
+
+def _why_not_url(text: str) -> str:
+    """The error in a URL; without a scheme it is the name of an OCI image."""
+    scheme, colon, _ = text.partition(":")
+    try:
+        # For Istio, "a.b:8080/c" has the scheme "a.b". An image in a registry with a port needs oci://.
+        parts = urlsplit(text if colon and _SCHEME.fullmatch(scheme) else f"//{text}")
+        parts.port  # noqa: B018  raises when it is not a number within range
+    except ValueError as caught:
+        return str(caught)
+    if parts.scheme not in SCHEMES:
+        return f'unsupported scheme "{parts.scheme}": {", ".join(scheme for scheme in SCHEMES if scheme)}'
+    return "it has a space" if " " in text else ""
+
+
+# Validation of a single EnvoyFilter.
+
+_UINT32: Final = Whole(0, 2**32 - 1)
+_FILTER: Final = Fields({"name": Text(), "subFilter": Fields({"name": Text()})})
+_LISTENER: Final = Fields(
+    {
+        "portNumber": _UINT32,
+        "portName": Text(),
+        "filterChain": Fields(
+            {
+                "name": Text(),
+                "sni": Text(),
+                "transportProtocol": Text(),
+                "transportSocket": Text(),
+                "applicationProtocols": Text(),
+                "destinationPort": _UINT32,
+                "filter": _FILTER,
+            }
+        ),
+        "listenerFilter": Text(),
+        "name": Text(),
+    }
+)
+_ROUTE: Final = Fields({"name": Text(), "action": Choice(("ANY", "ROUTE", "REDIRECT", "DIRECT_RESPONSE"))})
+_ROUTE_CONFIGURATION: Final = Fields(
+    {
+        "portNumber": _UINT32,
+        "portName": Text(),
+        "gateway": Text(),
+        "vhost": Fields({"name": Text(), "domainName": Text(), "route": _ROUTE}),
+        "name": Text(),
+    }
+)
+_CLUSTER: Final = Fields({"portNumber": _UINT32, "service": Text(), "subset": Text(), "name": Text()})
+_WAYPOINT: Final = Fields({"portNumber": Whole(1, 65535), "filter": _FILTER, "route": Fields({"name": Text()})})
+_MATCH: Final = Fields(
+    {
+        "context": Choice(("ANY", "SIDECAR_INBOUND", "SIDECAR_OUTBOUND", "GATEWAY", "WAYPOINT")),
+        "proxy": Fields({"proxyVersion": Text(), "metadata": Texts()}),
+        "listener": _LISTENER,
+        "routeConfiguration": _ROUTE_CONFIGURATION,
+        "cluster": _CLUSTER,
+        "waypoint": _WAYPOINT,
+    }
+)
+_OPERATIONS: Final = (
+    *("MERGE", "ADD", "REMOVE", "INSERT_BEFORE", "INSERT_AFTER", "INSERT_FIRST", "REPLACE"),
+    "MERGE_AND_REPLACE_LIST",
+)
+_PATCH: Final = Fields(
+    {
+        "operation": Choice(_OPERATIONS),
+        "value": Anything(),
+        "filterClass": Choice(("UNSPECIFIED", "AUTHN", "AUTHZ", "STATS")),
+    },
+    ("operation",),
+)
+_LISTENER_CLASS: Final = ("LISTENER", "FILTER_CHAIN", "NETWORK_FILTER", "HTTP_FILTER")
+_ROUTE_CLASS: Final = ("ROUTE_CONFIGURATION", "VIRTUAL_HOST", "HTTP_ROUTE")
+_OBJECTS: Final = {
+    **dict.fromkeys(_LISTENER_CLASS, "listener"),
+    **dict.fromkeys(_ROUTE_CLASS, "routeConfiguration"),
+    "CLUSTER": "cluster",
+}
+"""The field of ``match`` that belongs to each ``applyTo``."""
+_APPLY_TO: Final = (*_LISTENER_CLASS, *_ROUTE_CLASS, "CLUSTER", "EXTENSION_CONFIG", "BOOTSTRAP", "LISTENER_FILTER")
+
+ENVOY_FILTER: Final = Fields(
+    {
+        "workloadSelector": Fields({"labels": Texts()}),
+        "targetRefs": Items(TARGET, 16),
+        "configPatches": Items(
+            Fields({"applyTo": Choice(_APPLY_TO), "match": _MATCH, "patch": _PATCH}, ("applyTo", "patch"))
+        ),
+        "priority": Whole(),
+    }
+)
+
+_CONNECTION_MANAGERS = ("envoy.filters.network.http_connection_manager", "envoy.http_connection_manager")
+
+
+def validate(document: Document) -> Iterator[Problem]:
+    """Istio's rules for an EnvoyFilter."""
+    path: Path = ("spec",)
+    spec = document.resource.get("spec")
+    for name in document.resource.content:
+        if name != "spec":
+            yield error((name,), "unknown field: all fields belong under spec", at_value=False)
+    yield warning(
+        (),
+        "an EnvoyFilter changes configuration that Istio generates and may change at any time: prefer Istio's own kinds",
+    )
+    if spec is None:
+        return
+    yield from conform(spec, ENVOY_FILTER, path)
+    yield from targets(spec, path)
+    selector, labels = look_up(spec, "workloadSelector"), look_up(spec, "workloadSelector", "labels") or Map()
+    if selector is not None and look_up(spec, "targetRefs"):
+        yield error(
+            (*path, "workloadSelector"), "only one of targetRefs or workloadSelector can be set", at_value=False
+        )
+    if selector is not None and isinstance(labels, Map):
+        plain = Map({key: value for key, value in labels.items() if isinstance(value, str)})
+        yield from labels_selector(LabelsSelector(plain), (*path, "workloadSelector"))
+    patches = look_up(spec, "configPatches")
+    for index, patch in enumerate(patches if isinstance(patches, tuple) else ()):
+        if isinstance(patch, Map):
+            yield from _patch(patch, (*path, "configPatches", index))
+
+
+def _patch(patch: Map[str, Any], path: Path) -> Iterator[Problem]:
+    operation = look_up(patch, "patch", "operation")
+    if operation in _OPERATIONS and operation != "REMOVE" and look_up(patch, "patch", "value") is None:
+        yield error((*path, "patch"), f"{operation} needs a value", at_value=False)
+    match = patch.get("match")
+    version = look_up(match, "proxy", "proxyVersion")
+    if isinstance(version, str) and len(version) > fields.LONGEST_REGEX:
+        why = f"the expression is longer than {fields.LONGEST_REGEX}, so Istio ignores it: the patch applies to all versions"
+        yield warning((*path, "match", "proxy", "proxyVersion"), why)
+    elif isinstance(version, str) and version:
+        yield from fields.regex(version, (*path, "match", "proxy", "proxyVersion"))
+    if isinstance(match, Map):
+        yield from _objects(patch, match, (*path, "match"))
+        yield from _listener_filter(patch.get("applyTo"), match, (*path, "match", "listener", "filterChain", "filter"))
+
+
+def _objects(patch: Map[str, Any], match: Map[str, Any], path: Path) -> Iterator[Problem]:
+    """The match must belong to the patched part."""
+    waypoint = match.get("context") == "WAYPOINT"
+    given = [name for name in ("listener", "routeConfiguration", "cluster", "waypoint") if match.get(name) is not None]
+    if len(given) > 1:
+        yield error(path, f"{' and '.join(given)} cannot both be given: choose one", at_value=False)
+    if waypoint != ("waypoint" in given):
+        yield error(path, "waypoint and context: WAYPOINT belong together: set both or neither", at_value=False)
+    wanted = _OBJECTS.get(str(patch.get("applyTo")))
+    wrong = [name for name in given if name not in (wanted, "waypoint")]
+    if wanted is not None and wrong:
+        yield error((*path, wrong[0]), f"applyTo {patch.get('applyTo')} cannot match on {wrong[0]}: write {wanted}")
+
+
+def _listener_filter(apply_to: Any, match: Map[str, Any], path: Path) -> Iterator[Problem]:
+    one = look_up(match, "listener", "filterChain", "filter")
+    if one is None or apply_to not in _LISTENER_CLASS:
+        return
+    if apply_to in ("LISTENER", "FILTER_CHAIN"):
+        yield warning(path, f"applyTo {apply_to} ignores filters: this match has no effect")
+    if not look_up(one, "name"):
+        yield error(path, "the name of the filter to match is missing", at_value=False)
+    sub = look_up(one, "subFilter")
+    if sub is None:
+        return
+    here = (*path, "subFilter")
+    if apply_to != "HTTP_FILTER":
+        yield error(here, "a subFilter needs applyTo HTTP_FILTER", at_value=False)
+    elif look_up(one, "name") not in _CONNECTION_MANAGERS:
+        yield error(here, f"only {_CONNECTION_MANAGERS[0]} has subFilters: match that filter", at_value=False)
+    elif not look_up(sub, "name"):
+        yield error(here, "the name of the subFilter to match is missing", at_value=False)
+    if look_up(one, "name") == _CONNECTION_MANAGERS[1]:
+        yield warning(
+            (*path, "name"),
+            f"this is the old name of the filter: write {_CONNECTION_MANAGERS[0]}",
+            code=FIELD_WITHOUT_EFFECT,
+        )

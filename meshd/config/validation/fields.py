@@ -1,0 +1,512 @@
+"""Checks of single fields that several kinds share, such as hosts, ports, durations and protocols. Pure.
+
+Each check yields the problems of one value at one path, and nothing if the value is valid. Source of the rules:
+Istio's ``pkg/config/validation`` and ``pkg/config/protocol``.
+
+A shape describes the allowed values, as the schema of a CustomResourceDefinition does; ``conform`` reports the
+differences. The module of a kind checks the rules that a shape cannot express (such as two fields that exclude each
+other).
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, TypeAlias
+
+import attrs
+
+from meshd.config.kinds.conversion import describe, suggestion
+from meshd.config.kinds.fields import Duration, Map, Percent, StringMatch
+from meshd.config.kinds.problems import FIELD_WITHOUT_EFFECT, Level, Problem, error, warning
+from meshd.config.yaml.document import Path
+from meshd.durations import format_duration
+from meshd.errors import ConfigError, ProtocolError
+from meshd.net.http.validation import check_authority
+from meshd.protocol.snapshot.regex import full_match, substitute
+
+# Checks of single values that several kinds share.
+
+LABEL = re.compile(r"[a-zA-Z0-9](?:[-a-zA-Z0-9]{0,61}[a-zA-Z0-9])?")
+"""One part of a DNS name (RFC 1123)."""
+
+_SNI_FORM = re.compile(r"outbound_\.?[0-9]+\.?_\.?[^_]*\.?_\.?[^_]*[a-zA-Z][^_]*")
+"""Istio's own server names (``outbound_.9080_.v1_.reviews...``), which are not DNS names."""
+
+_WILDCARD_LABEL = re.compile(r"\*|\*-?[a-zA-Z0-9](?:[-a-zA-Z0-9]{0,61}[a-zA-Z0-9])?")
+_HEADER_NAME = re.compile(r"[-!#$%&'*+.^_`|~A-Za-z0-9]+")
+"""A token of RFC 9110."""
+_PLAIN_HEADER_NAME = re.compile(r"[-_A-Za-z0-9]+")
+"""Characters that Istio accepts in headers that a proxy sets."""
+_HEADER_VALUE = re.compile(r"[^\x00-\x08\x0a-\x1f\x7f]*")
+_URI_PATH = re.compile(r"[\x21\x22\x24-\x7e]*")
+_LABEL_KEY = re.compile(r"[A-Za-z0-9](?:[-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?")
+_LABEL_VALUE = re.compile(r"(?:[A-Za-z0-9](?:[-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?)?")
+_OBJECT_NAME = re.compile(r"[a-z0-9](?:[-a-z0-9.]*[a-z0-9])?")
+_NAMESPACE = re.compile(r"[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?")
+
+LONGEST_NAME = 255
+LONGEST_REGEX = 1024
+"""Bytes; Istio's ``maxRegexLength``."""
+SHORTEST_DURATION = 0.001
+LARGEST_PORT = 65535
+ECDH_CURVES = ("P-224", "P-256", "P-521", "P-384", "X25519", "X25519Kyber768Draft00", "X25519MLKEM768")
+"""BoringSSL's names of the supported elliptic curves."""
+
+
+def as_warnings(problems: Iterable[Problem]) -> Iterator[Problem]:
+    """The same finding as a warning, for values that Istio accepts."""
+    for problem in problems:
+        yield attrs.evolve(problem, level=Level.WARNING, code=FIELD_WITHOUT_EFFECT)
+
+
+def known_curves(names: tuple[str, ...]) -> tuple[str, ...]:
+    """The supported curves of a list. If it has none, it stays unchanged, so that no connection uses other curves."""
+    return tuple(name for name in dict.fromkeys(names) if name in ECDH_CURVES) or names
+
+
+def ecdh_curves(names: Iterable[str], path: Path) -> Iterator[Problem]:
+    """A list of elliptic curves."""
+    seen: set[str] = set()
+    for index, curve in enumerate(names):
+        if curve and curve not in ECDH_CURVES:
+            message = f'proxies do not support the curve "{curve}" and ignore it: use {", ".join(ECDH_CURVES[1:5])}'
+            yield warning((*path, index), message, at_value=True)
+        elif curve in seen:
+            yield warning((*path, index), f'"{curve}" is here twice', at_value=True)
+        seen.add(curve)
+
+
+def object_name(name: str, path: Path) -> Iterator[Problem]:
+    """``metadata.name``, with the rules of Kubernetes."""
+    if len(name) > 253 or not _OBJECT_NAME.fullmatch(name):
+        yield error(
+            path,
+            f'"{name}" is not a name: use only lower-case letters, digits, "-" and ".", at most 253 characters',
+        )
+
+
+def namespace(name: str, path: Path) -> Iterator[Problem]:
+    """``metadata.namespace``."""
+    if not _NAMESPACE.fullmatch(name):
+        yield error(
+            path,
+            f'"{name}" is not a namespace: use only lower-case letters, digits and "-", at most 63 characters',
+        )
+
+
+def foreign_namespace(name: str, path: Path) -> Iterator[Problem]:
+    """A namespace in a rule. Istio accepts capital letters, but no namespace has them."""
+    if not LABEL.fullmatch(name):
+        yield from namespace(name, path)
+    elif name != name.lower():
+        message = f'no namespace has the name "{name}": namespaces have only lower-case letters'
+        yield warning(path, message, at_value=True, code=FIELD_WITHOUT_EFFECT)
+
+
+def fqdn(name: str, path: Path, *, whole: str = "") -> Iterator[Problem]:
+    """A DNS name without a wildcard. If ``name`` is only a part of the value, ``whole`` is the text for messages."""
+    shown = whole or name
+    plain = name.removesuffix(".")
+    if not plain:
+        yield error(path, "the host (a domain name) is missing")
+    elif len(name) > LONGEST_NAME:
+        yield error(path, f"the domain name is longer than {LONGEST_NAME}")
+    else:
+        labels = plain.split(".")
+        for label in labels:
+            if not LABEL.fullmatch(label):
+                yield error(path, f'"{shown}" is not a domain name{_why_not_host(shown, label)}')
+                return
+        if labels[-1].isdecimal() and not name.endswith("."):
+            why = "an IP address is not allowed here" if is_address(shown) else "its last part is a number"
+            yield error(path, f'"{shown}" is not a domain name: {why}')
+
+
+def _why_not_host(name: str, label: str) -> str:
+    if "://" in name:
+        return ": remove the scheme"
+    if "/" in name:
+        return ": remove the path"
+    if ":" in name:
+        return ": remove the port"
+    if "*" in label:
+        return ': "*" is only allowed at the beginning, as in "*.example.com"'
+    return f': "{label}" is not a valid part' if label else ": it has an empty part"
+
+
+def wildcard_host(name: str, path: Path) -> Iterator[Problem]:
+    """A DNS name, ``*``, ``*.example.com``, ``*-x.example.com`` or ``*x.example.com``."""
+    first, _, rest = name.partition(".")
+    if not _WILDCARD_LABEL.fullmatch(first):
+        yield from fqdn(name, path)
+    elif len(name) > LONGEST_NAME:
+        yield error(path, f"the domain name is longer than {LONGEST_NAME}")
+    elif rest:
+        yield from fqdn(rest, path, whole=name)
+    elif name.endswith("."):
+        yield error(path, f'"{name}" is not a domain name')
+
+
+def sni_host(name: str, path: Path) -> Iterator[Problem]:
+    """A wildcard host, or one of Istio's own server names for connections that a gateway passes through."""
+    if not name.startswith("outbound_"):
+        yield from wildcard_host(name, path)
+    elif not _SNI_FORM.fullmatch(name):
+        yield error(path, f'"{name}" is not of the form outbound_.PORT_.SUBSET_.HOST')
+
+
+def is_partial_wildcard(name: str) -> bool:
+    """``*bar.com`` and ``*-bar.com``: a wildcard that is only a part of the first label."""
+    return name.startswith("*") and name != "*" and not name.startswith("*.")
+
+
+def host_or_address(name: str, path: Path) -> Iterator[Problem]:
+    """A wildcard host or an IP address."""
+    if not is_address(name):
+        yield from wildcard_host(name, path)
+
+
+def scoped_host(text: str, path: Path, *, sidecar: bool = False) -> Iterator[Problem]:
+    """``namespace/host`` of a Gateway's server (where the namespace is optional) or of a Sidecar's listener.
+
+    With ``sidecar``, the namespace is required, and it may also be ``~`` (nothing) or ``~name`` (all except this
+    one).
+    """
+    space, slash, name = text.partition("/")
+    if not slash:
+        name = text
+        if sidecar:
+            yield error(path, f'"{text}" is not of the form namespace/host; "./{text}" is in its own namespace')
+            return
+    elif not space or not name:
+        yield error(path, f'"{text}" needs both a namespace and a host')
+        return
+    elif space not in ("*", ".") and not (sidecar and space == "~"):
+        plain = space.removeprefix("~") if sidecar else space
+        if not LABEL.fullmatch(plain):
+            yield error(path, f'invalid namespace value "{space}": a namespace, "." (its own) or "*" (all)')
+    yield from _long_host(name, path, sidecar=sidecar)
+
+
+def _long_host(name: str, path: Path, *, sidecar: bool) -> Iterator[Problem]:
+    """``*`` or a name with a dot. A Sidecar does not accept IP addresses."""
+    if not sidecar and is_address(name):
+        return
+    if name != "*" and "." not in name:
+        yield error(
+            path, f'"{name}" is a short name: write the full domain name, such as {name}.default.svc.cluster.local'
+        )
+        return
+    if is_partial_wildcard(name):
+        yield error(path, f'partial wildcard "{name}" not allowed: "*" must replace whole parts of a name')
+        return
+    yield from wildcard_host(name, path)
+
+
+def is_address(text: str) -> bool:
+    """Whether it is an IP address."""
+    if (
+        ":" not in text and not text[-1:].isdigit()
+    ):  # Most values are names. An exception for each of them would take more time than the other checks.
+        return False
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    return True
+
+
+def subnet(text: str, path: Path) -> Iterator[Problem]:
+    """An IP address or a CIDR block."""
+    try:
+        ipaddress.ip_network(text, strict=False)
+    except ValueError:
+        yield error(path, f'"{text}" is not an IP address or a block such as 10.0.0.0/8')
+
+
+def port(number: int, path: Path) -> Iterator[Problem]:
+    """1 to 65535."""
+    if not 1 <= number <= LARGEST_PORT:
+        yield error(path, f"{number} is not a port: 1 to {LARGEST_PORT}")
+
+
+def duration(seconds: Duration | None, path: Path, *, least: float = SHORTEST_DURATION) -> Iterator[Problem]:
+    """A duration of at least a millisecond, or of ``least``, and in whole milliseconds (Istio)."""
+    if seconds is None:
+        return
+    if seconds < least:
+        yield error(path, f"{format_duration(seconds)} is too short: the minimum is {format_duration(least)}")
+    elif abs(seconds * 1000 - round(seconds * 1000)) > 1e-7:
+        yield error(path, f"{format_duration(seconds)} is more precise than a millisecond")
+
+
+def port_text(text: str, path: Path, *, at_value: bool = True, least: int = 1) -> Iterator[Problem]:
+    """A port written as text."""
+    if not (text.isascii() and text.isdigit() and least <= int(text[:6]) <= LARGEST_PORT):
+        yield error(path, f'"{text}" is not a port: 1 to {LARGEST_PORT}', at_value=at_value)
+
+
+def percent(value: Percent | float | None, path: Path, *, least: float = 0.0) -> Iterator[Problem]:
+    """A percentage from 0 to 100. With ``least``, it must be 0 or at least this value."""
+    number = value.value if isinstance(value, Percent) else value
+    if number is None:
+        return
+    if not 0 <= number <= 100:
+        yield error(path, f"{number:g} is not a percentage: 0 to 100")
+    elif 0 < number < least:
+        yield error(path, f"{number:g} is too small a percentage: 0, or at least {least:g}")
+
+
+def not_negative(number: int | None, path: Path) -> Iterator[Problem]:
+    """Zero or more."""
+    if number is not None and number < 0:
+        yield error(path, f"{number} is negative")
+
+
+def regex(pattern: str, path: Path, replacement: str | None = None) -> Iterator[Problem]:
+    """An RE2 expression of at most 1024 bytes. A ``replacement`` may only name groups that the expression has."""
+    if len(pattern.encode()) > LONGEST_REGEX:
+        yield error(path, f"the regular expression is longer than {LONGEST_REGEX} bytes")
+        return
+    try:
+        # The check uses the functions of the proxies, because every accepted value must work there.
+        if replacement is None:
+            full_match(pattern)
+        else:
+            substitute(pattern, replacement)
+    except ConfigError as caught:
+        yield error(path, caught.message)
+
+
+def string_match(match: StringMatch | None, path: Path, *, empty_prefix: bool = False) -> Iterator[Problem]:
+    """At most one of the three forms, a valid regular expression, and no empty value except for ``exact``.
+
+    With ``empty_prefix``, the prefix may be empty too, which matches any value.
+    """
+    if match is None:
+        return
+    given = [name for name in ("exact", "prefix", "regex") if getattr(match, name) is not None]
+    if len(given) > 1:
+        yield error(path, f"{' and '.join(given)} cannot both be given: choose one", at_value=False)
+    if match.prefix == "" and not empty_prefix:
+        yield error((*path, "prefix"), "the prefix is empty: write {} to match any value")
+    if match.regex == "":
+        yield error((*path, "regex"), "the regular expression is empty: write {} to match any value")
+    elif match.regex == "*":
+        yield error((*path, "regex"), '"*" alone is not a regular expression: write ".*", or {} to match any value')
+    elif match.regex is not None:
+        yield from regex(match.regex, (*path, "regex"))
+
+
+def header_name(name: str, path: Path, *, plain: bool = False) -> Iterator[Problem]:
+    """The name of a header. With ``plain``, only letters, digits, "-" and "_" are allowed."""
+    if not name:
+        yield error(path, "the name of the header is empty", at_value=False)
+    elif not (_PLAIN_HEADER_NAME if plain else _HEADER_NAME).fullmatch(name):
+        form = 'letters, digits, "-" and "_"' if plain else "no spaces, colons, slashes or brackets"
+        yield error(path, f'"{name}" is not a valid header name: {form}', at_value=False)
+
+
+def uri_path(text: str, path: Path) -> Iterator[Problem]:
+    """The characters of a request line: visible ASCII without ``#``."""
+    if not _URI_PATH.fullmatch(text):
+        yield error(path, f'"{text}" contains a character that must be percent-encoded (such as %20 for a space)')
+
+
+def authority(text: str, path: Path) -> Iterator[Problem]:
+    """A host with or without a port, as in the Host header; "" means none."""
+    if not text:
+        return
+    try:
+        check_authority(text.encode())
+    except ProtocolError:
+        yield error(path, f'"{text}" is not a host with or without a port')
+
+
+def header_value(value: str, path: Path) -> Iterator[Problem]:
+    """A header value without control characters except the tab."""
+    if not _HEADER_VALUE.fullmatch(value):
+        yield error(path, "the value of a header cannot have line breaks, NUL or other control characters")
+
+
+def labels(values: Mapping[str, str], path: Path) -> Iterator[Problem]:
+    """Kubernetes labels."""
+    for key, value in values.items():
+        prefix, slash, name = key.rpartition("/")
+        if not _LABEL_KEY.fullmatch(name) or (slash and not _OBJECT_NAME.fullmatch(prefix)):
+            yield error((*path, key), f'"{key}" is not a valid label name', at_value=False)
+        if not _LABEL_VALUE.fullmatch(value):
+            yield error(
+                (*path, key),
+                f'"{value}" is not a valid label value: letters, digits, "-", "_", ".", at most 63 characters',
+            )
+
+
+def answer_status(status: int, path: Path) -> Iterator[Problem]:
+    """A status with which a proxy can respond itself."""
+    if not 200 <= status <= 600:
+        yield error(path, f"a proxy cannot respond with the HTTP status {status}: use 200 to 599")
+    elif status == 600:  # Istio accepts this status, but clients do not.
+        yield warning(path, "clients do not understand status 600: use 200 to 599", code=FIELD_WITHOUT_EFFECT)
+
+
+def socket_path(address: str, path: Path) -> Iterator[Problem]:
+    """``unix://`` with the absolute path of a file, or with an abstract name (``@...``)."""
+    place = address.removeprefix("unix://")
+    if place.startswith("@"):
+        return
+    if not place.startswith("/"):
+        yield error(path, f'"{address}" is not an absolute socket path')
+    elif place.endswith("/"):
+        yield error(path, f'"{address}" is a directory: write the path of the socket')
+
+
+# Shapes of plain data, for kinds that have no class of their own.
+
+
+@attrs.frozen
+class Text:
+    """Text of limited length; with a ``pattern`` it must have this form, and ``form`` describes it."""
+
+    least: int = 0
+    most: int = 1 << 20
+    pattern: str = ""
+    form: str = ""
+
+
+@attrs.frozen
+class Choice:
+    """One of several words."""
+
+    words: tuple[str, ...]
+
+
+@attrs.frozen
+class Whole:
+    """A whole number."""
+
+    least: int = -(2**31)
+    most: int = 2**31 - 1
+
+
+@attrs.frozen
+class Anything:
+    """A mapping with any content (protobuf's ``Struct``)."""
+
+
+@attrs.frozen
+class Items:
+    """A list. ``unique`` names a field whose value must be different in each item."""
+
+    item: Shape
+    most: int = 1 << 16
+    unique: str = ""
+
+
+@attrs.frozen
+class Texts:
+    """A mapping from names to text."""
+
+    value: Text = Text()
+    most: int = 1 << 16
+
+
+@attrs.frozen
+class Fields:
+    """A mapping with these fields and no others."""
+
+    known: Mapping[str, Shape]
+    required: tuple[str, ...] = ()
+
+
+Shape: TypeAlias = "Text | Choice | Whole | Anything | Items | Texts | Fields"
+
+
+def conform(value: Any, shape: Shape, path: Path) -> Iterator[Problem]:
+    """Errors for the differences between frozen plain data and a shape."""
+    match shape:
+        case Text():
+            yield from _text(value, shape, path)
+        case Choice():
+            if value not in shape.words:
+                yield error(path, f"{describe(value)} is not one of {', '.join(shape.words)}")
+        case Whole():
+            if not isinstance(value, int) or isinstance(value, bool):
+                yield error(path, f"expected a whole number, found {describe(value)}")
+            elif not shape.least <= value <= shape.most:
+                yield error(path, f"{value} is out of range: {shape.least} to {shape.most}")
+        case Items():
+            yield from _items(value, shape, path)
+        case Anything() | Texts() | Fields() if not isinstance(value, Map):
+            found = "a list" if isinstance(value, tuple) else describe(value)
+            yield error(path, f"expected a mapping, found {found}")
+        case Texts():
+            if len(value) > shape.most:
+                yield error(path, f"more than {shape.most} entries", at_value=False)
+            for key, each in value.items():
+                yield from _text(each, shape.value, (*path, key))
+        case Fields():
+            yield from _fields(value, shape, path)
+
+
+def _text(value: Any, shape: Text, path: Path) -> Iterator[Problem]:
+    if not isinstance(value, str):
+        found = "a list" if isinstance(value, tuple) else "a mapping" if isinstance(value, Map) else describe(value)
+        yield error(path, f"expected text, found {found}")
+    elif len(value) < shape.least:
+        yield error(path, "the text is empty")
+    elif len(value) > shape.most:
+        yield error(path, f"the text has {len(value)} characters, but the limit is {shape.most}")
+    elif shape.pattern and re.fullmatch(shape.pattern, value) is None:
+        yield error(path, f'"{value[:80]}" is not {shape.form}')
+
+
+def _items(value: Any, shape: Items, path: Path) -> Iterator[Problem]:
+    if not isinstance(value, tuple):
+        yield error(path, f"expected a list, found {'a mapping' if isinstance(value, Map) else describe(value)}")
+        return
+    if len(value) > shape.most:
+        yield error(path, f"more than {shape.most} items", at_value=False)
+    seen: set[Any] = set()
+    for index, each in enumerate(value):
+        here = (*path, index)
+        yield from conform(each, shape.item, here)
+        if shape.unique and isinstance(each, Map):
+            own = each.get(shape.unique)
+            if own in seen:
+                yield error((*here, shape.unique), f'"{own}" is here twice')
+            seen.add(own)
+
+
+def _fields(value: Map[str, Any], shape: Fields, path: Path) -> Iterator[Problem]:
+    for name in shape.required:
+        if value.get(name) is None:
+            yield error(path, f'the field "{name}" is missing: it needs to be set', at_value=False)
+    for name, each in value.items():
+        here = (*path, name)
+        if name not in shape.known:
+            yield error(here, f"unknown field{suggestion(name, shape.known)}", at_value=False)
+        elif each is not None:
+            yield from conform(each, shape.known[name], here)
+
+
+# The protocols of ports, with their names in documents.
+
+HTTP = frozenset({"HTTP", "HTTP2", "HTTP_PROXY", "GRPC", "GRPC-WEB"})
+"""Plain-text HTTP in all its forms."""
+TLS = frozenset({"HTTPS", "TLS"})
+OPAQUE = frozenset({"TCP", "MONGO", "MYSQL", "REDIS", "UDP"})
+"""Protocols that are neither HTTP nor TLS."""
+STREAMS = frozenset({"TCP", "HTTPS", "TLS", "MONGO", "MYSQL", "REDIS"})
+"""Protocols whose connections are routed as a whole."""
+OF_GATEWAYS = ("HTTP", "HTTPS", "HTTP2", "GRPC", "GRPC-WEB", "TLS", "TCP", "MONGO", "MYSQL", "REDIS")
+
+ALL = tuple(sorted(HTTP | TLS | OPAQUE))
+
+
+def parse_protocol_name(text: str) -> str:
+    """The name of a protocol in capitals; "" if it does not exist."""
+    name = text.upper()
+    return name if name in ALL else ""

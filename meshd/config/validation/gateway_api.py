@@ -1,0 +1,506 @@
+"""Validates resources of the Gateway API. Pure.
+
+Source: the validations in the Gateway API's definitions (``config/crd``: ``x-kubernetes-validations``), in our own
+words.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.kinds.gateway_api.gateway import (
+    BackendTLSPolicy,
+    BackendTLSPolicyValidation,
+    FrontendTLS,
+    FrontendValidationMode,
+    Gateway,
+    GatewayClass,
+    GatewayTLSConfig,
+    Listener,
+    ListenerSet,
+    ListenerTLSConfig,
+    LocalPolicyTargetReferenceWithSectionName,
+    SubjectAltNameType,
+    TLSMode,
+)
+from meshd.config.kinds.gateway_api.references import (
+    GROUP,
+    BackendObjectReference,
+    CookieLifetimeType,
+    HTTPRequestMirrorFilter,
+    ParentReference,
+    ReferenceGrant,
+    SessionPersistence,
+    SessionPersistenceType,
+)
+from meshd.config.kinds.gateway_api.routes import (
+    GRPCRoute,
+    HTTPPathModifier,
+    HTTPRoute,
+    HTTPRouteRule,
+    PathMatchType,
+    PathModifierType,
+    TCPRoute,
+    TCPRouteRule,
+    TLSRoute,
+    TLSRouteRule,
+)
+from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, Problem, error, warning
+from meshd.config.model.discovery.services import TOKEN
+from meshd.config.model.gateway_api.conversion import SYSTEM
+from meshd.config.model.gateway_api.listeners import ROUTES, gateway_of_listener_set, route_kinds
+from meshd.config.model.gateway_api.routes import parent_gateway, parent_service
+from meshd.config.model.gateway_api.tls import (
+    CIPHER_SUITES,
+    MODES,
+    OPTIONS,
+    OWN_MODES,
+    TERMINATE_MODE,
+    authorities_name,
+)
+from meshd.config.validation import fields
+from meshd.config.validation.gateway_fields import HOST, gateway_host, validate_values
+from meshd.config.validation.proxies import CIPHER_SUITES as KNOWN_SUITES
+from meshd.config.yaml.document import Document, Path
+
+# Rules of the Gateway API for listeners and for the Gateways that have them.
+
+WITHOUT_HOSTS: Final = frozenset({"TCP", "UDP"})
+
+
+def validate_gateway(document: Document) -> Iterator[Problem]:
+    """A Gateway."""
+    gateway: Gateway = document.resource
+    yield from _listeners(gateway.listeners)
+    for index, address in enumerate(gateway.addresses):
+        if address.type != "Hostname":
+            message = "meshd listens on the addresses of --port; it reads only an address of type Hostname with the name of a Service"
+            yield warning(("spec", "addresses", index), message, code=FIELD_NOT_SUPPORTED)
+    if gateway.tls is not None:
+        yield from _frontends(gateway.tls, ("spec", "tls", "frontend"))
+
+
+def validate_set(document: Document) -> Iterator[Problem]:
+    """A ListenerSet."""
+    listener_set: ListenerSet = document.resource
+    yield from _listeners(listener_set.listeners)
+    if gateway_of_listener_set(document) is None:
+        parent = listener_set.parentRef
+        message = f"listeners cannot be added to a {parent.kind} of {parent.group or 'v1'}: write a Gateway of {GROUP}"
+        yield warning(("spec", "parentRef"), message, code=FIELD_NOT_SUPPORTED)
+
+
+def _listeners(listeners: Sequence[Listener]) -> Iterator[Problem]:
+    seen: dict[tuple[object, ...], int] = {}
+    names: set[str] = set()
+    for index, listener in enumerate(listeners):
+        path: Path = ("spec", "listeners", index)
+        yield from _listener(listener, path)
+        if listener.name in names:
+            yield error(
+                (*path, "name"), f'another listener has the name "{listener.name}" too: use a different name for each'
+            )
+        names.add(listener.name)
+        what = (listener.port, listener.protocol, listener.hostname or "")
+        if what in seen:
+            yield error(path, f"listener {seen[what]} has the same port, protocol and hostname: change one of them")
+        seen.setdefault(what, index)
+
+
+def _listener(listener: Listener, path: Path) -> Iterator[Problem]:
+    yield from fields.port(listener.port, (*path, "port"))
+    if not listener.protocol:
+        yield error((*path, "protocol"), "the protocol is missing")
+        return
+    if listener.hostname is not None:
+        yield from gateway_host(listener.hostname, (*path, "hostname"))
+        if listener.hostname and listener.protocol in WITHOUT_HOSTS:
+            message = f"{listener.protocol} connections contain no host name: remove the hostname"
+            yield error((*path, "hostname"), message)
+    if listener.protocol == "UDP":
+        message = "meshd does not forward UDP: let clients connect to the Service itself; meshd ignores this listener"
+        yield warning((*path, "protocol"), message, at_value=True, code=FIELD_NOT_SUPPORTED)
+        return
+    if listener.protocol not in ROUTES:
+        message = f"meshd does not support {listener.protocol} listeners, only {', '.join(ROUTES)}; it ignores this one"
+        yield warning((*path, "protocol"), message, at_value=True, code=FIELD_NOT_SUPPORTED)
+        return
+    yield from _kinds(listener, (*path, "allowedRoutes", "kinds"))
+    if listener.protocol not in {"HTTPS", "TLS"}:
+        if listener.tls is not None:
+            message = f"a listener with protocol {listener.protocol} cannot have tls: remove it, or change the protocol"
+            yield error((*path, "tls"), message)
+    elif listener.tls is None:
+        # The Gateway API allows an HTTPS listener without TLS settings, so that ListenerSets can provide them.
+        say = warning if listener.protocol == "HTTPS" else error
+        yield say(
+            path,
+            f"a listener with protocol {listener.protocol} needs tls: without it, meshd does not open the listener",
+        )
+    else:
+        yield from _tls(listener, listener.tls, (*path, "tls"))
+
+
+def _kinds(listener: Listener, path: Path) -> Iterator[Problem]:
+    """Kinds of routes that a listener can never accept."""
+    able, asked = route_kinds(listener), listener.allowedRoutes.kinds
+    strange = [index for index, each in enumerate(asked) if each.group != GROUP or each.kind not in able]
+    for index in strange:
+        message = f"{listener.protocol} listeners accept {' and '.join(sorted(able))}, but not {asked[index].kind}"
+        if len(strange) == len(asked):
+            message += ": so it accepts no routes at all"
+        yield warning((*path, index), message)
+
+
+def _tls(listener: Listener, tls: ListenerTLSConfig, path: Path) -> Iterator[Problem]:
+    if listener.protocol == "HTTPS" and tls.mode is not TLSMode.TERMINATE:
+        yield error(
+            (*path, "mode"),
+            "the gateway can read requests only if it terminates TLS: write mode Terminate, or protocol TLS",
+        )
+    asked = tls.options.get(TERMINATE_MODE, "")
+    if asked and asked not in MODES:
+        yield error((*path, "options", TERMINATE_MODE), f'"{asked}" is not a known mode; known: {", ".join(MODES)}')
+    for name in tls.options:
+        if name not in OPTIONS:
+            message = f"meshd reads only {' and '.join(sorted(OPTIONS))}: this option has no effect"
+            yield warning((*path, "options", name), message, code=FIELD_NOT_SUPPORTED)
+    for each in tls.options.get(CIPHER_SUITES, "").split(","):
+        if each.strip() and each.strip() not in KNOWN_SUITES:
+            message = f'proxies do not support the cipher suite "{each.strip()}" and ignore it'
+            yield warning((*path, "options", CIPHER_SUITES), message)
+    if tls.mode is TLSMode.TERMINATE and not tls.certificateRefs and asked not in OWN_MODES:
+        say = warning if tls.options else error
+        yield say(path, "without certificateRefs the listener has no certificate, so all TLS connections fail")
+
+
+def _frontends(tls: GatewayTLSConfig, path: Path) -> Iterator[Problem]:
+    if tls.frontend is None:
+        return
+    yield from _frontend(tls.frontend.default, (*path, "default"))
+    ports: set[int] = set()
+    for index, each in enumerate(tls.frontend.perPort):
+        here = (*path, "perPort", index)
+        if each.port in ports:
+            yield error((*here, "port"), f"there are already settings for port {each.port}: merge the two")
+        ports.add(each.port)
+        yield from _frontend(each.tls, (*here, "tls"))
+
+
+def _frontend(tls: FrontendTLS, path: Path) -> Iterator[Problem]:
+    if tls.validation is None:
+        return
+    here = (*path, "validation")
+    references = tls.validation.caCertificateRefs
+    if not references:
+        yield error(
+            (*here, "caCertificateRefs"),
+            "the certificate authority of the clients is missing: add a ConfigMap",
+            at_value=False,
+        )
+    for index, each in enumerate(references):
+        if authorities_name(each, "") is None:
+            message = f"meshd cannot read CA certificates from a {each.kind} of {each.group or 'v1'}: use a ConfigMap or a Secret"
+            yield warning((*here, "caCertificateRefs", index), message)
+    if tls.validation.mode is FrontendValidationMode.ALLOW_INSECURE_FALLBACK:
+        message = "the gateway accepts clients with any certificate or none: the backends must verify the clients"
+        yield warning((*here, "mode"), message)
+
+
+# Validation of a single BackendTLSPolicy.
+
+KNOWN_SETS: Final = re.compile(
+    rf"{SYSTEM}|[a-z0-9]([-a-z0-9.]*[a-z0-9])?/[A-Za-z0-9]([-A-Za-z0-9_.]{{0,61}}[A-Za-z0-9])?"
+)
+
+
+def validate(document: Document) -> Iterator[Problem]:
+    """Errors for values that the Gateway API rejects, and warnings for values that meshd supports only in part."""
+    policy: BackendTLSPolicy = document.resource
+    yield from _targets(policy.targetRefs, ("spec", "targetRefs"))
+    yield from _validation(policy.validation, ("spec", "validation"))
+
+
+def _targets(targets: Sequence[LocalPolicyTargetReferenceWithSectionName], path: Path) -> Iterator[Problem]:
+    if not targets:
+        yield error(path, "there are no targets: add a Service", at_value=False)
+    sections: dict[tuple[str, str, str], set[str]] = {}
+    for index, each in enumerate(targets):
+        known = sections.setdefault((each.group, each.kind, each.name), set())
+        section = each.sectionName or ""
+        if section in known or (known and "" in (*known, section)):
+            yield error(
+                (*path, index),
+                f"{each.name} is already a target: give each of them its own sectionName, which is the name of a port",
+            )
+        known.add(section)
+
+
+def _validation(validation: BackendTLSPolicyValidation, path: Path) -> Iterator[Problem]:
+    yield from HOST.check(validation.hostname, (*path, "hostname"))
+    known, references = validation.wellKnownCACertificates, validation.caCertificateRefs
+    if bool(known) == bool(references):
+        message = "set either caCertificateRefs or wellKnownCACertificates, so that the gateway can verify the backend"
+        yield error(path, message, at_value=False)
+    if known and not KNOWN_SETS.fullmatch(known):
+        message = f'"{known}" is not a known set of certificate authorities: write {SYSTEM}, or DOMAIN/PATH of another implementation'
+        yield error((*path, "wellKnownCACertificates"), message)
+    elif known and known != SYSTEM:
+        message = f"meshd does not know this set of certificate authorities and sends no requests: write {SYSTEM}"
+        yield warning((*path, "wellKnownCACertificates"), message, at_value=True)
+    for index, each in enumerate(validation.subjectAltNames):
+        wanted, other = ("hostname", "uri") if each.type is SubjectAltNameType.HOSTNAME else ("uri", "hostname")
+        if not getattr(each, wanted) or getattr(each, other):
+            yield error(
+                (*path, "subjectAltNames", index), f'a name of type {each.type} may only have the field "{wanted}"'
+            )
+        elif each.hostname:
+            yield from gateway_host(each.hostname, (*path, "subjectAltNames", index, "hostname"))
+
+
+# Validation of session persistence in rules of the Gateway API.
+
+NAME: Final = "letters, digits and !#$%&'*+-.^_`|~ only"
+PATH: Final = re.compile(r"/[!-:<-~]{0,1023}")
+"""The characters of a cookie's ``Path``: no semicolon, no space."""
+
+
+def session_persistence(said: SessionPersistence, path: Path) -> Iterator[Problem]:
+    """The rules of the Gateway API's definitions, and names that are valid in headers."""
+    if said.type is SessionPersistenceType.HEADER:
+        unfit = [name for name in ("cookie", "cookieConfig") if getattr(said, name) is not None]
+    else:
+        unfit = ["header"] if said.header is not None else []
+    for name in unfit:
+        yield error((*path, name), f"sessions by {said.type.value.lower()} do not have this field: remove it")
+    if said.header is not None and not TOKEN.fullmatch(said.header.name):
+        yield error((*path, "header", "name"), f'"{said.header.name}" is not a valid header name: {NAME}')
+    if said.sessionName and not TOKEN.fullmatch(said.sessionName):
+        yield error((*path, "sessionName"), f'"{said.sessionName}" is not a valid name for a cookie or header: {NAME}')
+    for field, cookie in (("cookie", said.cookie), ("cookieConfig", said.cookieConfig)):
+        if cookie is None:
+            continue
+        here = (*path, field)
+        if cookie.name and not TOKEN.fullmatch(cookie.name):
+            yield error((*here, "name"), f'"{cookie.name}" is not a valid cookie name: {NAME}')
+        if cookie.path and not PATH.fullmatch(cookie.path):
+            yield error((*here, "path"), f'"{cookie.path}" is not a valid cookie path: it must begin with a slash')
+        if cookie.lifetimeType is CookieLifetimeType.PERMANENT and not said.absoluteTimeout:
+            yield error(here, "a permanent cookie needs absoluteTimeout, which is its lifetime", at_value=False)
+
+
+# Rules of the Gateway API for single documents that its structure cannot express.
+
+FIELDS: Final = {
+    "RequestHeaderModifier": "requestHeaderModifier",
+    "ResponseHeaderModifier": "responseHeaderModifier",
+    "RequestMirror": "requestMirror",
+    "RequestRedirect": "requestRedirect",
+    "URLRewrite": "urlRewrite",
+    "ExtensionRef": "extensionRef",
+    "ExternalAuth": "externalAuth",
+    "CORS": "cors",
+}
+"""The field that belongs to each type of filter."""
+
+REPEATABLE: Final = frozenset({"RequestMirror", "ExtensionRef"})
+RETRIED: Final = range(400, 600)
+REDIRECT_CODES: Final = frozenset({301, 302, 303, 307, 308})
+
+
+def validate_route(document: Document) -> Iterator[Problem]:
+    """An HTTPRoute or a GRPCRoute."""
+    route: HTTPRoute | GRPCRoute = document.resource
+    yield from _parents(route.parentRefs)
+    for index, name in enumerate(route.hostnames):
+        yield from gateway_host(name, ("spec", "hostnames", index))
+    rules: tuple[Any, ...] = route.rules
+    for index, rule in enumerate(rules):
+        path: Path = ("spec", "rules", index)
+        yield from _filters(rule.filters, (*path, "filters"))
+        yield from _backends(rule.backendRefs, (*path, "backendRefs"))
+        if rule.sessionPersistence is not None:
+            yield from session_persistence(rule.sessionPersistence, (*path, "sessionPersistence"))
+        if isinstance(rule, HTTPRouteRule):
+            yield from _http_rule(rule, path)
+
+
+def validate_stream(document: Document) -> Iterator[Problem]:
+    """A TLSRoute or a TCPRoute."""
+    route: TLSRoute | TCPRoute = document.resource
+    yield from _parents(route.parentRefs)
+    if isinstance(route, TLSRoute) and not route.hostnames and not document.api_version.endswith("/v1alpha2"):
+        # Only the oldest version may omit them, which then means every name.
+        yield error(
+            ("spec", "hostnames"),
+            "there is no host: list the server names (SNI) of the clients, such as '*.example.com'",
+            at_value=False,
+        )
+    for index, name in enumerate(route.hostnames if isinstance(route, TLSRoute) else ()):
+        here: Path = ("spec", "hostnames", index)
+        if fields.is_address(name):
+            yield error(
+                here,
+                f"TLS clients send no address as server name, so {name} never matches: write a host name, or remove it",
+            )
+        else:
+            yield from gateway_host(name, here)
+    rules: tuple[TLSRouteRule | TCPRouteRule, ...] = route.rules
+    if not rules:
+        yield error(
+            ("spec", "rules"),
+            "there is no rule: add one with the destinations of the connections in backendRefs",
+            at_value=False,
+        )
+    if len(rules) > 1:
+        yield error(("spec", "rules", 1), "only one rule is allowed: put all backends into the first one, with weights")
+    for index, rule in enumerate(rules):
+        yield from _backends(rule.backendRefs, ("spec", "rules", index, "backendRefs"))
+
+
+def _parents(parents: Sequence[ParentReference]) -> Iterator[Problem]:
+    for index, parent in enumerate(parents):
+        if not parent_service(parent) and not parent_gateway(parent):
+            message = (
+                f"a route cannot be attached to a {parent.kind} of {parent.group or 'v1'} here: this has no effect"
+            )
+            message += '; write group: ""' if parent.kind == "Service" else ""
+            yield warning(("spec", "parentRefs", index), message, code=FIELD_NOT_SUPPORTED)
+    parts: dict[ParentReference, set[tuple[str, int]]] = {}
+    for index, parent in enumerate(parents):
+        part = (parent.sectionName or "", parent.port or 0)
+        known = parts.setdefault(attrs.evolve(parent, sectionName=None, port=None), set())
+        if part in known or (known and ("", 0) in {part, *known}):
+            message = f"{parent.name} is already a parent: use sectionName to select a different part each time"
+            yield error(("spec", "parentRefs", index), message)
+        known.add(part)
+
+
+def _filters(filters: Sequence[Any], path: Path) -> Iterator[Problem]:
+    used: set[str] = set()
+    for index, each in enumerate(filters):
+        here = (*path, index)
+        given = [name for name in FIELDS.values() if getattr(each, name, None) is not None]
+        wanted = FIELDS[each.type.value]
+        if wanted not in given:
+            yield error(here, f'a filter of type {each.type.value} needs the field "{wanted}"')
+        for name in given:
+            if name != wanted:
+                yield error(
+                    (*here, name),
+                    f"a filter of type {each.type.value} does not have this field: move it to a filter of its own",
+                )
+        if each.type.value in used - REPEATABLE:
+            yield error(here, f"there is already a {each.type.value} filter: merge the two")
+        used.add(each.type.value)
+        if each.requestMirror is not None:
+            yield from _mirror(each.requestMirror, (*here, "requestMirror"))
+    if {"RequestRedirect", "URLRewrite"} <= used:
+        yield error(path, "a rule can either redirect a request or rewrite its URL: remove one of the two filters")
+
+
+def _mirror(mirror: HTTPRequestMirrorFilter, path: Path) -> Iterator[Problem]:
+    fraction = mirror.fraction
+    yield from _port(mirror.backendRef, (*path, "backendRef"))
+    yield from fields.percent(mirror.percent, (*path, "percent"))
+    if fraction is None:
+        return
+    if mirror.percent is not None:
+        yield error(
+            (*path, "fraction"), "percent already sets the share of copied requests: remove one of the two fields"
+        )
+    if not 0 < fraction.denominator >= fraction.numerator:
+        yield error(
+            (*path, "fraction"),
+            "the share of the requests must be from 0 to 1: the denominator must not be smaller than the numerator",
+        )
+
+
+def _backends(references: Sequence[Any], path: Path) -> Iterator[Problem]:
+    for index, each in enumerate(references):
+        yield from _port(each, (*path, index))
+        if getattr(each, "filters", ()):
+            yield from _filters(each.filters, (*path, index, "filters"))
+
+
+def _port(reference: BackendObjectReference, path: Path) -> Iterator[Problem]:
+    if (reference.group, reference.kind) == ("", "Service") and reference.port is None:
+        yield error(
+            path, f"the port of the Service {reference.name} is missing: without it, no requests can be sent there"
+        )
+
+
+def _http_rule(rule: HTTPRouteRule, path: Path) -> Iterator[Problem]:
+    for index, code in enumerate(rule.retry.codes if rule.retry is not None else ()):
+        if code not in RETRIED:
+            yield error((*path, "retry", "codes", index), f"{code} is not a status for retries: 400 to 599")
+    redirects = [index for index, each in enumerate(rule.filters) if each.requestRedirect is not None]
+    if redirects and rule.backendRefs:
+        yield error(
+            (*path, "backendRefs"), "the rule redirects, so it never sends requests to a backend: remove one of the two"
+        )
+    kinds = [match.path.type if match.path else PathMatchType.PATH_PREFIX for match in rule.matches]
+    prefixes = all(kind is PathMatchType.PATH_PREFIX for kind in kinds)
+    for index, each in enumerate(rule.filters):
+        for name in ("requestRedirect", "urlRewrite"):
+            found = getattr(each, name)
+            if found is not None and found.path is not None:
+                yield from _modifier(found.path, (*path, "filters", index, name, "path"), prefixes=prefixes)
+        redirect = each.requestRedirect
+        if redirect is not None and redirect.statusCode not in REDIRECT_CODES:
+            here = (*path, "filters", index, "requestRedirect", "statusCode")
+            yield error(
+                here,
+                f"{redirect.statusCode} is not a redirect status; known: {', '.join(map(str, sorted(REDIRECT_CODES)))}",
+            )
+    for index, match in enumerate(rule.matches):
+        if match.path is None:
+            continue
+        here = (*path, "matches", index, "path", "value")
+        if match.path.type is PathMatchType.REGULAR_EXPRESSION:
+            yield from fields.regex(match.path.value, here)
+        elif not match.path.value.startswith("/"):
+            yield error(here, "every path begins with a slash, so this never matches")
+    times = rule.timeouts
+    if times is not None and times.request and times.backendRequest and times.backendRequest > times.request:
+        message = (
+            "the timeout of one attempt cannot be longer than that of the request: make it at most timeouts.request"
+        )
+        yield error((*path, "timeouts", "backendRequest"), message)
+
+
+def _modifier(modifier: HTTPPathModifier, path: Path, *, prefixes: bool) -> Iterator[Problem]:
+    full = modifier.type is PathModifierType.REPLACE_FULL_PATH
+    wanted = "replaceFullPath" if full else "replacePrefixMatch"
+    if getattr(modifier, wanted) is None:
+        yield error(path, f'{modifier.type.value} needs the field "{wanted}"')
+    if not full and not prefixes:
+        yield error(path, "this needs matches of type PathPrefix only, so that there is a prefix to replace")
+
+
+def _whole(rules: Callable[[Document], Iterator[Problem]] | None = None) -> Callable[[Document], Iterator[Problem]]:
+    """The rules of a kind, after the rules for its single values."""
+
+    def validate(document: Document) -> Iterator[Problem]:
+        yield from validate_values(document.resource)
+        if rules is not None:
+            yield from rules(document)
+
+    return validate
+
+
+VALIDATORS: Final[dict[type, Callable[[Document], Iterator[Problem]]]] = {
+    HTTPRoute: _whole(validate_route),
+    GRPCRoute: _whole(validate_route),
+    TLSRoute: _whole(validate_stream),
+    TCPRoute: _whole(validate_stream),
+    BackendTLSPolicy: _whole(validate),
+    Gateway: _whole(validate_gateway),
+    GatewayClass: _whole(),
+    ListenerSet: _whole(validate_set),
+    ReferenceGrant: _whole(),
+}

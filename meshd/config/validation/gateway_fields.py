@@ -1,0 +1,262 @@
+"""Checks of single fields of the Gateway API, as the schemas of its kinds define them. Pure.
+
+Fields with the same name have the same form everywhere in the Gateway API, so one pass over a resource checks them
+all. Other rules are listed by class.
+
+Source: ``config/crd`` of the Gateway API (``pattern``, ``x-kubernetes-list-type`` and the
+``x-kubernetes-validations`` of single values), in our own words.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.kinds.gateway_api.gateway import GatewayAddress, GatewayClass, Listener
+from meshd.config.kinds.gateway_api.references import HTTPHeader, HTTPHeaderFilter
+from meshd.config.kinds.gateway_api.routes import (
+    GRPCMethodMatch,
+    GRPCRouteMatch,
+    GRPCRouteRule,
+    HTTPCORSFilter,
+    HTTPHeaderMatch,
+    HTTPPathMatch,
+    HTTPQueryParamMatch,
+    HTTPRequestRedirectFilter,
+    HTTPRouteFilter,
+    HTTPRouteMatch,
+    HTTPRouteRule,
+    HTTPURLRewriteFilter,
+    MatchType,
+    PathMatchType,
+    TCPRouteRule,
+    TLSRouteRule,
+)
+from meshd.config.kinds.problems import Problem, error, warning
+from meshd.config.validation import fields
+from meshd.config.validation.fields import Anything, Choice, Fields, Items, Text, Whole, conform
+from meshd.config.yaml.document import Path
+
+_LABEL: Final = r"[a-z0-9](?:[-a-z0-9]*[a-z0-9])?"
+_NAME: Final = rf"{_LABEL}(?:\.{_LABEL})*"
+
+
+@attrs.frozen
+class _Form:
+    """The required form of a text, and its description for messages."""
+
+    pattern: re.Pattern[str]
+    words: str
+    most: int = 253
+
+    @classmethod
+    def of(cls, pattern: str, words: str, most: int = 253) -> _Form:
+        return cls(re.compile(pattern), words, most)
+
+    def check(self, text: str, path: Path) -> Iterator[Problem]:
+        """The error in a text."""
+        if len(text) > self.most or not self.pattern.fullmatch(text):
+            yield error(path, f'"{text[:80]}" is not {self.words}, {self.most} characters at most')
+
+
+_DOMAIN: Final = _Form.of(_NAME, 'a name of lower-case letters, digits, "-" and "."')
+HOST: Final = _Form.of(_NAME, "a host in lower-case letters, without a wildcard")
+_OBJECT: Final = _Form.of(".+", "an object's name")
+
+FORMS: Final = {
+    "group": _Form.of(rf"(?:{_NAME})?", 'a group such as gateway.networking.k8s.io, or "" for Kubernetes\' own'),
+    "kind": _Form.of(r"[a-zA-Z](?:[-a-zA-Z0-9]*[a-zA-Z0-9])?", "a kind such as Service", 63),
+    "namespace": _Form.of(_LABEL, 'a namespace: lower-case letters, digits and "-"', 63),
+    "sectionName": _DOMAIN,
+    "gatewayClassName": _OBJECT,
+}
+"""The form of each field, by its name."""
+
+_NAMED: Final = (HTTPHeader, HTTPHeaderMatch, HTTPQueryParamMatch, Listener)
+"""Classes whose field ``name`` is their own name. In all other classes it is the name of an object that is referred to,
+or of a rule."""
+_RULES: Final = (HTTPRouteRule, GRPCRouteRule, TCPRouteRule, TLSRouteRule)
+_LONGEST_NAME: Final = 256
+"""The name of a header or a parameter."""
+
+_CONTROLLER: Final = _Form.of(
+    rf"{_NAME}/[A-Za-z0-9/\-._~%!$&'()*+,;=:]+", "a controller: a domain and a path, as in istio.io/gateway-controller"
+)
+_PATH: Final = re.compile(r"(?:[-A-Za-z0-9/._~!$&'()*+,;=:@]|%[0-9a-fA-F]{2})+")
+_NORMALISED_AWAY: Final = re.compile(r"//|/\.\.?(?:/|$)|%2[fF]")
+_ORIGIN: Final = re.compile(r"\*|https?://(?:(?:\*\.)?(?:[a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+|\*)(?::[0-9]{1,5})?")
+_GRPC_SERVICE: Final = re.compile(r"\.?[a-zA-Z_][a-zA-Z_0-9]*(?:\.[a-zA-Z_][a-zA-Z_0-9]*)*")
+_GRPC_METHOD: Final = re.compile(r"[A-Za-z_][A-Za-z_0-9]*")
+
+
+def validate_values(resource: Any, path: Path = ("spec",)) -> Iterator[Problem]:
+    """Errors for all values of a resource that the definitions of the Gateway API reject."""
+    own = _OWN.get(type(resource))
+    if own is not None:
+        yield from own(resource, path)
+    for field in resource.__attrs_attrs__:
+        value = getattr(resource, field.name)
+        if value is field.default:  # Most values are valid, so this check is fast for them.
+            continue
+        name = field.name.removesuffix("_")
+        if type(value) is str:
+            if name in FORMS:
+                yield from FORMS[name].check(value, (*path, name))
+            elif name == "name" and not isinstance(resource, _NAMED):
+                yield from (_DOMAIN if isinstance(resource, _RULES) else _OBJECT).check(value, (*path, name))
+        elif type(value) is tuple:
+            for index, each in enumerate(value):
+                if hasattr(each, "__attrs_attrs__"):
+                    yield from validate_values(each, (*path, name, index))
+        elif hasattr(value, "__attrs_attrs__"):
+            yield from validate_values(value, (*path, name))
+        elif (
+            name == "port" and type(resource) is not Listener
+        ):  # The hostname of a listener is checked together with the listener.
+            yield from fields.port(value, (*path, name))
+
+
+def gateway_host(name: str, path: Path) -> Iterator[Problem]:
+    """A host to match: a domain name, or ``*.`` and a domain name.
+
+    The definitions also accept an address, which never matches.
+    """
+    plain = name.removeprefix("*.")
+    if fields.is_address(plain):
+        yield warning(path, f"{name} is an address: it never matches, because clients send host names")
+        return
+    wrong = next(fields.wildcard_host(name, path), None)
+    if wrong is not None:
+        yield wrong
+    elif not _DOMAIN.pattern.fullmatch(plain):
+        yield error(path, f'"{name}" is not a valid host: use lower-case letters, and "*" only for whole first parts')
+
+
+def _once(values: Iterable[str], path: Path, what: str) -> Iterator[Problem]:
+    seen: set[str] = set()
+    for index, value in enumerate(values):
+        if value in seen:
+            yield error((*path, index), f'{what} "{value}" is already here: remove one of the two')
+        seen.add(value)
+
+
+def _match(match: HTTPRouteMatch | GRPCRouteMatch, path: Path) -> Iterator[Problem]:
+    yield from _once((each.name for each in match.headers), (*path, "headers"), "the header")
+    if isinstance(match, HTTPRouteMatch):
+        yield from _once((each.name for each in match.queryParams), (*path, "queryParams"), "the parameter")
+
+
+def _named(pair: HTTPHeader | HTTPHeaderMatch | HTTPQueryParamMatch, path: Path) -> Iterator[Problem]:
+    yield from fields.header_name(pair.name, (*path, "name"))
+    if len(pair.name) > _LONGEST_NAME:
+        yield error((*path, "name"), f"this name is longer than {_LONGEST_NAME} characters")
+    if not pair.value:
+        yield error((*path, "value"), "the value is empty")
+    yield from fields.header_value(pair.value, (*path, "value"))
+
+
+def _edits(edits: HTTPHeaderFilter, path: Path) -> Iterator[Problem]:
+    yield from _once((each.name for each in edits.set), (*path, "set"), "the header")
+    yield from _once((each.name for each in edits.add), (*path, "add"), "the header")
+    yield from _once(edits.remove, (*path, "remove"), "the header")
+
+
+def _path(match: HTTPPathMatch, path: Path) -> Iterator[Problem]:
+    if match.type is PathMatchType.REGULAR_EXPRESSION or not match.value.startswith("/"):
+        return  # The checks of the rule report these.
+    here = (*path, "value")
+    if not _PATH.fullmatch(match.value):
+        yield error(
+            here, f'"{match.value}" contains a character that must be percent-encoded (such as %20 for a space)'
+        )
+    elif found := _NORMALISED_AWAY.search(match.value):
+        yield error(here, f'normalized paths never contain "{found[0]}", so this never matches')
+
+
+def _method(match: GRPCMethodMatch, path: Path) -> Iterator[Problem]:
+    if not match.service and not match.method:
+        yield error(path, "set a service, a method, or both")
+    for name, pattern in (("service", _GRPC_SERVICE), ("method", _GRPC_METHOD)):
+        value = getattr(match, name)
+        if value and match.type is MatchType.EXACT and not pattern.fullmatch(value):
+            yield error((*path, name), f'"{value}" is not a valid gRPC {name}')
+
+
+def _cors(cors: HTTPCORSFilter, path: Path) -> Iterator[Problem]:
+    for index, origin in enumerate(cors.allowOrigins):
+        if not _ORIGIN.fullmatch(origin):
+            message = (
+                f'"{origin}" is not an origin such as https://shop.example.com: a scheme, a host, and optionally a port'
+            )
+            yield error((*path, "allowOrigins", index), message)
+    for name in ("allowHeaders", "exposeHeaders"):
+        for index, header in enumerate(getattr(cors, name)):
+            yield from fields.header_name(header, (*path, name, index))
+    for name in ("allowOrigins", "allowMethods", "allowHeaders"):
+        if len(getattr(cors, name)) > 1 and "*" in getattr(cors, name):
+            yield error((*path, name), '"*" matches everything: remove it, or all others')
+
+
+def _target(edit: HTTPRequestRedirectFilter | HTTPURLRewriteFilter, path: Path) -> Iterator[Problem]:
+    if edit.hostname is not None:
+        yield from HOST.check(edit.hostname, (*path, "hostname"))
+
+
+def _listener(listener: Listener, path: Path) -> Iterator[Problem]:
+    yield from _DOMAIN.check(listener.name, (*path, "name"))
+
+
+def _address(address: GatewayAddress, path: Path) -> Iterator[Problem]:
+    if address.type == "Hostname" and address.value:
+        yield from gateway_host(address.value, (*path, "value"))
+
+
+_HEADERS: Final = Items(Text(1), 64)
+_EXTERNAL_AUTH: Final = Fields(
+    {
+        "protocol": Choice(("HTTP", "GRPC")),
+        "backendRef": Anything(),
+        "grpc": Fields({"allowedHeaders": _HEADERS}),
+        "http": Fields(
+            {
+                "path": Text(1, 1024, _PATH.pattern, "a path as in requests"),
+                "allowedHeaders": _HEADERS,
+                "allowedResponseHeaders": _HEADERS,
+            }
+        ),
+        "forwardBody": Fields({"maxSize": Whole(0)}),
+    },
+    ("protocol", "backendRef"),
+)
+
+
+def _filter(its: HTTPRouteFilter, path: Path) -> Iterator[Problem]:
+    if its.externalAuth is not None:
+        yield from conform(its.externalAuth, _EXTERNAL_AUTH, (*path, "externalAuth"))
+
+
+def _class(its: GatewayClass, path: Path) -> Iterator[Problem]:
+    yield from _CONTROLLER.check(its.controllerName, (*path, "controllerName"))
+
+
+_OWN: Final[dict[type, Callable[[Any, Path], Iterator[Problem]]]] = {
+    GRPCMethodMatch: _method,
+    GRPCRouteMatch: _match,
+    GatewayAddress: _address,
+    GatewayClass: _class,
+    HTTPCORSFilter: _cors,
+    HTTPHeader: _named,
+    HTTPHeaderFilter: _edits,
+    HTTPHeaderMatch: _named,
+    HTTPPathMatch: _path,
+    HTTPQueryParamMatch: _named,
+    HTTPRequestRedirectFilter: _target,
+    HTTPRouteFilter: _filter,
+    HTTPRouteMatch: _match,
+    HTTPURLRewriteFilter: _target,
+    Listener: _listener,
+}
+"""Rules of single classes, in addition to the forms of their fields."""

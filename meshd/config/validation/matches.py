@@ -1,0 +1,213 @@
+"""Validates the match conditions of HTTP routes, and header operations. Pure.
+
+There are two checks. The grammar of Envoy decides whether a value is valid; if not, the finding is an error. The code
+of the proxies decides whether they support the value; if not, the finding is a warning.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+
+from meshd.config.kinds.networking.virtual_service import HeaderOperations, Headers, HTTPMatchRequest
+from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, FIELD_WITHOUT_EFFECT, Level, Problem, error, warning
+from meshd.config.validation import fields
+from meshd.config.yaml.document import Path
+from meshd.errors import ConfigError
+from meshd.policy.headers.edits import check_operations
+from meshd.protocol.snapshot.matches import HeaderOperations as Edits
+
+# Validation of the match of an HTTP route, and of the names of gateways.
+
+CLAIM_PREFIX = "@request.auth.claims"
+_CLAIM = re.compile(re.escape(CLAIM_PREFIX) + r"(?:\..+|(?:\[[^\[\]]+\])+)")
+
+_OF_THE_REQUEST_LINE = {
+    ":method": "method",
+    ":scheme": "scheme",
+    ":authority": "authority",
+    ":path": "uri",
+    ":status": "another condition, because requests do not have it",
+}
+"""HTTP/2's names for parts of the request that are not headers, and the field that matches each."""
+
+
+def is_claim(name: str) -> bool:
+    """Whether the name of a header means a claim of a token: ``@request.auth.claims.group``."""
+    return _CLAIM.fullmatch(name) is not None
+
+
+def http_match(match: HTTPMatchRequest, path: Path) -> Iterator[Problem]:
+    """Istio's rules for one entry of ``match``."""
+    yield from fields.string_match(match.uri, (*path, "uri"), empty_prefix=True)
+    for name in ("scheme", "method", "authority"):
+        yield from fields.string_match(getattr(match, name), (*path, name))
+    for name, value in match.headers.items():
+        yield from _match_header_name(name, (*path, "headers", name))
+        yield from fields.string_match(value, (*path, "headers", name))
+    for name, value in match.withoutHeaders.items():
+        yield from _match_header_name(name, (*path, "withoutHeaders", name))
+        if value.regex != "*":  # Only here, Istio accepts this form for "is present".
+            yield from fields.string_match(value, (*path, "withoutHeaders", name))
+    for name, value in match.queryParams.items():
+        here = (*path, "queryParams", name)
+        if not name:
+            yield warning(here, "the name of the parameter is empty: it never matches", code=FIELD_WITHOUT_EFFECT)
+        yield from fields.string_match(value, here)
+    if match.port:
+        yield from fields.port(match.port, (*path, "port"))
+    yield from fields.labels(match.sourceLabels, (*path, "sourceLabels"))
+    if match.sourceNamespace:
+        yield from fields.foreign_namespace(match.sourceNamespace, (*path, "sourceNamespace"))
+    yield from only_errors(gateway_names(match.gateways, (*path, "gateways")))
+
+
+def only_errors(problems: Iterable[Problem]) -> Iterator[Problem]:
+    """Istio reports the old form of gateway names in matches only for TLS routes."""
+    return (problem for problem in problems if problem.level is Level.ERROR)
+
+
+def _match_header_name(name: str, path: Path) -> Iterator[Problem]:
+    if is_claim(name):
+        return  # IST0149 checks whether another document verifies tokens.
+    if name in _OF_THE_REQUEST_LINE:
+        remedy = _OF_THE_REQUEST_LINE[name]
+        yield warning(path, f"meshd does not match {name} as a header: write {remedy}", code=FIELD_NOT_SUPPORTED)
+    else:
+        yield from fields.header_name(name, path)
+
+
+def gateway_names(names: Sequence[str], path: Path) -> Iterator[Problem]:
+    """``name``, ``namespace/name`` or ``mesh``. The old form ``name.namespace.svc.cluster.local`` causes a warning."""
+    for index, name in enumerate(names):
+        here = (*path, index)
+        space, slash, plain = name.partition("/")
+        if not slash:
+            yield from fields.fqdn(name, here)
+            parts = name.split(".")
+            if len(parts) > 1 and all(parts[:2]):
+                yield warning(
+                    here, f'"{name}" is the old form of a gateway name: write {parts[1]}/{parts[0]}', at_value=True
+                )
+        elif not space or not plain:
+            yield error(here, f'"{name}" is not a gateway: write namespace/name')
+        else:
+            yield from fields.foreign_namespace(space, here)
+            if not fields.LABEL.fullmatch(plain):
+                yield error(here, f'"{plain}" is not a valid gateway name')
+
+
+# Validation of header operations of routes and destinations.
+
+_HOST_NAMES = (":authority", "host")
+
+
+def headers(block: Headers | None, path: Path) -> Iterator[Problem]:
+    """A ``headers`` block: request and response, each ``set``, ``add`` and ``remove``."""
+    if block is None:
+        return
+    for side in ("request", "response"):
+        operations: HeaderOperations | None = getattr(block, side)
+        if operations is None:
+            continue
+        for verb in ("set", "add"):
+            for name, value in getattr(operations, verb).items():
+                yield from _edit(side, verb, name, value, (*path, side, verb, name))
+        for index, name in enumerate(operations.remove):
+            yield from _operation_header_name(name, (*path, side, "remove", index), host=False)
+
+
+def host_header_changes(block: Headers | None) -> tuple[str, ...]:
+    """Names that set the host of the request if they are changed in the request."""
+    if block is None or block.request is None:
+        return ()
+    names = (*block.request.set, *block.request.add)
+    return tuple(name for name in names if name.lower() in _HOST_NAMES)
+
+
+def _operation_header_name(name: str, path: Path, *, host: bool) -> Iterator[Problem]:
+    if not name:
+        yield error(path, "a header name is empty", at_value=False)
+    elif name.lower() in _HOST_NAMES:
+        if not host:
+            yield error(path, f'"{name}" cannot be changed here; in a request it sets the host', at_value=False)
+    elif name.startswith(":"):
+        yield error(path, f'"{name}" belongs to the request line: it cannot be changed', at_value=False)
+
+
+def _edit(side: str, verb: str, name: str, value: str, path: Path) -> Iterator[Problem]:
+    found = [*_operation_header_name(name, path, host=side == "request"), *fields.header_value(value, path)]
+    yield from found
+    if found or (verb == "add" and name.lower() in _HOST_NAMES):
+        return
+    if verb == "set" and name.lower() in _HOST_NAMES and "%" not in value:
+        yield from fields.authority(value, path)
+    edit = ((name, value),)
+    try:
+        check_operations(Edits(set=edit) if verb == "set" else Edits(add=edit), request=side == "request")
+    except ConfigError as caught:
+        if reason := why_not_format(value):
+            yield error(path, f'the header value configuration "{value}" is invalid: {reason}')
+        elif "%" in value:
+            yield warning(path, f"{caught.message}; proxies ignore this change", code=FIELD_NOT_SUPPORTED)
+        else:
+            yield error(path, caught.message)
+
+
+_OUTSIDE, _NAME, _ARGUMENT, _QUOTE, _TEXT, _COMMA, _CLOSE, _END = range(8)
+"""The states of Envoy's parser for header values: between operators; in the name of an operator; after ``(``; before the
+quote of a list; in an argument; after a quoted argument; before ``)``; before the closing ``%``."""
+
+
+def why_not_format(value: str) -> str:
+    """The error in a header value according to Envoy's format, or "".
+
+    Source: Envoy's ``source/common/router/header_parser.cc``, with the rules that Istio checks.
+    """
+    state = _OUTSIDE
+    position = 0
+    while position < len(value):
+        character = value[position]
+        following = value[position + 1 : position + 2]
+        if state in (_OUTSIDE, _TEXT) and character == ("%" if state == _OUTSIDE else "\\"):
+            if not following:
+                return (
+                    "it ends with a %: write %% for a percent sign" if state == _OUTSIDE else "it ends with a backslash"
+                )
+            if state == _OUTSIDE and following != "%":
+                state = _NAME
+            else:
+                position += 1
+        else:
+            step = _step(state, character)
+            if step is None:
+                return f"{character!r} is not allowed at character {position + 1}"
+            state = step
+        position += 1
+    return "" if state == _OUTSIDE else "it has a % without a complete operator: write %% for a percent sign"
+
+
+def _step(state: int, character: str) -> int | None:
+    """The state after a character; None if the character is not allowed."""
+    match state, character:
+        case (2, "["):
+            return _QUOTE
+        case (1, "%") | (7, "%"):
+            return _OUTSIDE
+        case (1, "("):
+            return _ARGUMENT
+        case (3, '"'):
+            return _TEXT
+        case (4, ")") | (6, ")"):
+            return _END
+        case (4, '"'):
+            return _COMMA
+        case (5, ","):
+            return _QUOTE
+        case (5, "]"):
+            return _CLOSE
+        case (0 | 1 | 4, _) | (_, " "):
+            return state
+        case (2, _):
+            return _TEXT
+    return None

@@ -1,0 +1,340 @@
+"""Validates MeshConfig, MeshNetworks and ProxyConfig resources. Pure.
+
+Source of the rules: Istio's ``pkg/config/validation/agent``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from urllib.parse import urlsplit
+
+import attrs
+
+from meshd.config.kinds.kubernetes import ConfigMap
+from meshd.config.kinds.mesh.config import CertificateData, IstioNetworkGateway, MeshConfig, MeshNetworks
+from meshd.config.kinds.mesh.providers import ExtensionProvider
+from meshd.config.kinds.mesh.proxy_config import PrivateKeyProvider, ProxyConfig, Tracing
+from meshd.config.kinds.networking.proxies import ProxyConfig as ProxyConfigResource
+from meshd.config.kinds.networking.virtual_service import HTTPRetry
+from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, FIELD_WITHOUT_EFFECT, Problem, error, warning
+from meshd.config.model.providers import PEERS, attributes_of, authorizer_of, layout_of, mistakes
+from meshd.config.validation import fields, selectors
+from meshd.config.validation.destination_rule import (
+    client_tls,
+    connection_pool,
+    locality,
+    outlier_detection,
+    zone_aware,
+)
+from meshd.config.validation.virtual_service import retries
+from meshd.config.yaml.document import Document, Path
+from meshd.policy.checks import log_format_error, unknown_operators, usable_layout
+from meshd.protocol.snapshot.root import AccessLog
+
+LONGEST_CONNECT = 3600.0
+"""Seconds."""
+
+DNS_AUTO_ALLOCATE = "ISTIO_META_DNS_AUTO_ALLOCATE"
+_CERTIFICATE = "-----BEGIN CERTIFICATE-----"
+_HOST_IP = "$(HOST_IP)"
+_PORTS = ("proxyListenPort", "proxyInboundListenPort")
+
+
+def validate(document: Document) -> Iterator[Problem]:
+    """Istio's rules for the mesh settings in a ConfigMap."""
+    settings: ConfigMap = document.resource
+    if settings.mesh is not None:
+        yield from mesh_config(settings.mesh, ("data", "mesh"), document.namespace)
+    if settings.meshNetworks is not None:
+        yield from mesh_networks(settings.meshNetworks, ("data", "meshNetworks"))
+
+
+def mesh_config(mesh: MeshConfig, path: Path, namespace: str) -> Iterator[Problem]:
+    """Istio's rules for a MeshConfig."""
+    for name in _PORTS:
+        yield from fields.port(getattr(mesh, name), (*path, name))
+    if mesh.proxyHttpPort:
+        yield from fields.port(mesh.proxyHttpPort, (*path, "proxyHttpPort"))
+    if mesh.accessLogFormat:
+        form = AccessLog(encoding=mesh.accessLogEncoding.value, layout=mesh.accessLogFormat)
+        yield from _line(form, path, "accessLogFormat")
+    yield from fields.duration(mesh.connectTimeout, (*path, "connectTimeout"))
+    if mesh.connectTimeout > LONGEST_CONNECT:
+        yield error((*path, "connectTimeout"), "a connect timeout of more than an hour has no use")
+    yield from fields.duration(mesh.protocolDetectionTimeout, (*path, "protocolDetectionTimeout"), least=0.0)
+    yield from proxy_config(mesh.defaultConfig, (*path, "defaultConfig"), namespace)
+    yield from locality(mesh.localityLbSetting, (*path, "localityLbSetting"), ejects=True)
+    if mesh.zoneAwareLbSetting is not None:
+        yield from zone_aware(mesh.zoneAwareLbSetting, (*path, "zoneAwareLbSetting"), ejects=True)
+    for index, settings in enumerate(mesh.serviceSettings):
+        for at, host in enumerate(settings.hosts):
+            yield from fields.wildcard_host(host, (*path, "serviceSettings", index, "hosts", at))
+    yield from _trust_domain(mesh.trustDomain, (*path, "trustDomain"))
+    for index, alias in enumerate(mesh.trustDomainAliases):
+        yield from _trust_domain(alias, (*path, "trustDomainAliases", index))
+    for index, roots in enumerate(mesh.caCertificates):
+        yield from _roots(roots, (*path, "caCertificates", index))
+    yield from fields.namespace(mesh.rootNamespace, (*path, "rootNamespace"))
+    for name in ("defaultServiceExportTo", "defaultVirtualServiceExportTo", "defaultDestinationRuleExportTo"):
+        yield from selectors.export_to(getattr(mesh, name), (*path, name), "", none_allowed=True)
+    yield from _tls(mesh, path)
+    if mesh.defaultTrafficPolicy is not None:
+        here = (*path, "defaultTrafficPolicy")
+        if mesh.defaultTrafficPolicy.connectionPool is not None:
+            yield from connection_pool(mesh.defaultTrafficPolicy.connectionPool, (*here, "connectionPool"))
+        if mesh.defaultTrafficPolicy.outlierDetection is not None:
+            yield from outlier_detection(mesh.defaultTrafficPolicy.outlierDetection, (*here, "outlierDetection"))
+    if mesh.defaultInboundHttpRetryPolicy is not None:
+        yield from _inbound_retries(mesh.defaultInboundHttpRetryPolicy, (*path, "defaultInboundHttpRetryPolicy"))
+    yield from _providers(mesh.extensionProviders, (*path, "extensionProviders"))
+
+
+def _inbound_retries(policy: HTTPRetry, path: Path) -> Iterator[Problem]:
+    """Retries from a sidecar to its application.
+
+    There is only one endpoint, so only attempts, conditions and backoff have an effect.
+    """
+    yield from retries(policy, path)
+    if not policy.attempts and policy.backoff is not None:
+        yield error((*path, "backoff"), "0 attempts turn retries off: set a higher number, or remove backoff")
+    for name in ("perTryTimeout", "retryRemoteLocalities", "retryIgnorePreviousHosts"):
+        if getattr(policy, name) is not None:
+            yield warning((*path, name), f"{name} has no effect on requests from a sidecar to its application")
+
+
+def _roots(roots: CertificateData, path: Path) -> Iterator[Problem]:
+    for index, domain in enumerate(roots.trustDomains):
+        yield from _trust_domain(domain, (*path, "trustDomains", index))
+    if bool(roots.pem) == bool(roots.spiffeBundleUrl):
+        yield error(path, "set pem with the root certificates, or spiffeBundleUrl with their URL")
+    elif roots.pem and _CERTIFICATE not in roots.pem:
+        yield error((*path, "pem"), f"it contains no certificate: write PEM text with {_CERTIFICATE}")
+    elif roots.spiffeBundleUrl:
+        parts = urlsplit(roots.spiffeBundleUrl)
+        if parts.scheme != "https" or not parts.hostname or parts.username is not None:
+            yield error((*path, "spiffeBundleUrl"), "write https://HOST/PATH, without a user")
+
+
+def _trust_domain(domain: str, path: Path) -> Iterator[Problem]:
+    labels = domain.removesuffix(".").split(".")
+    if not domain or not all(fields.LABEL.fullmatch(label) for label in labels):
+        yield error(path, f'"{domain}" is not a trust domain such as cluster.local')
+
+
+def _tls(mesh: MeshConfig, path: Path) -> Iterator[Problem]:
+    if mesh.meshMTLS is not None and mesh.meshMTLS.ecdhCurves:
+        yield error(
+            (*path, "meshMTLS", "ecdhCurves"), "the curves for mTLS within the mesh cannot be changed: remove them"
+        )
+    if mesh.tlsDefaults is not None:
+        here = (*path, "tlsDefaults", "ecdhCurves")
+        yield from fields.ecdh_curves(mesh.tlsDefaults.ecdhCurves, here)
+        if len(fields.known_curves(mesh.tlsDefaults.ecdhCurves)) > 1:
+            yield warning(
+                here,
+                "for connections to servers outside the mesh, a proxy with Python 3.14 or older uses only the first curve "
+                "that it supports; gateways and proxies with --envoy use all of them",
+                code=FIELD_NOT_SUPPORTED,
+            )
+
+
+def proxy_config(proxy: ProxyConfig, path: Path, namespace: str) -> Iterator[Problem]:
+    """Istio's rules for the settings of proxy processes, of the mesh or of one pod."""
+    for name in ("configPath", "binaryPath", "discoveryAddress"):
+        if not getattr(proxy, name):
+            yield error((*path, name), "the value is empty: remove the field to use the default")
+    if proxy.serviceCluster == "":
+        yield error((*path, "serviceCluster"), "the value is empty: remove the field")
+    yield from fields.duration(proxy.drainDuration, (*path, "drainDuration"))
+    if proxy.drainDuration >= fields.SHORTEST_DURATION and not float(proxy.drainDuration).is_integer():
+        yield error((*path, "drainDuration"), "the drain time must be in whole seconds")
+    addresses = [
+        ("discoveryAddress", proxy.discoveryAddress),
+        ("statsdUdpAddress", proxy.statsdUdpAddress),
+        ("envoyMetricsServiceAddress", proxy.envoyMetricsServiceAddress),
+    ]
+    for name, text in addresses:
+        if text:
+            yield from _address(text, (*path, name))
+    for name in ("envoyMetricsService", "envoyAccessLogService"):
+        service = getattr(proxy, name)
+        if service is not None and service.address:
+            yield from _address(service.address, (*path, name, "address"))
+    for name in ("proxyAdminPort", "statusPort"):
+        yield from fields.port(getattr(proxy, name), (*path, name))
+    if proxy.tracing is not None:
+        yield from _tracing(proxy.tracing, (*path, "tracing"), namespace)
+    if proxy.privateKeyProvider is not None:
+        yield from _key_provider(proxy.privateKeyProvider, (*path, "privateKeyProvider"))
+    if DNS_AUTO_ALLOCATE in proxy.proxyMetadata:
+        yield warning(
+            (*path, "proxyMetadata", DNS_AUTO_ALLOCATE),
+            f"{DNS_AUTO_ALLOCATE} is deprecated: addresses are allocated without it, and a ServiceEntry can turn this off "
+            "with a label",
+        )
+
+
+def _address(text: str, path: Path) -> Iterator[Problem]:
+    """``host:port``."""
+    host, colon, port = text.rpartition(":")
+    plain = host[1:-1] if host.startswith("[") and host.endswith("]") else host
+    if not colon:
+        yield error(path, f'"{text}" has no port: write HOST:PORT')
+        return
+    yield from fields.port_text(port, path)
+    if not fields.is_address(plain):
+        yield from fields.fqdn(plain, path)
+
+
+def _tracing(tracing: Tracing, path: Path, namespace: str) -> Iterator[Problem]:
+    for name in ("zipkin", "datadog", "lightstep"):
+        tracer = getattr(tracing, name)
+        if tracer is not None:
+            yield from _address(tracer.address.replace(_HOST_IP, "127.0.0.1", 1), (*path, name, "address"))
+    if tracing.lightstep is not None and not tracing.lightstep.accessToken:
+        yield error((*path, "lightstep"), "accessToken is needed", at_value=False)
+    if tracing.tlsSettings is not None:
+        yield from client_tls(tracing.tlsSettings, (*path, "tlsSettings"), namespace=namespace, private=True)
+    if not 0 <= tracing.sampling <= 100:
+        yield error((*path, "sampling"), f"{tracing.sampling:g} is not a percentage: 0 to 100")
+
+
+def _key_provider(provider: PrivateKeyProvider, path: Path) -> Iterator[Problem]:
+    given = [name for name in ("cryptomb", "qat") if getattr(provider, name) is not None]
+    if len(given) != 1:
+        yield error(path, "exactly one of cryptomb and qat is needed", at_value=False)
+    for name in given:
+        delay = getattr(provider, name).pollDelay
+        if not delay:
+            yield error((*path, name), "pollDelay is needed, and it must not be 0", at_value=False)
+
+
+_REMOTE = (
+    *("envoyExtAuthzHttp", "envoyExtAuthzGrpc", "zipkin", "lightstep", "datadog", "opencensus", "skywalking"),
+    *("opentelemetry", "envoyHttpAls", "envoyTcpAls", "envoyOtelAls"),
+)
+"""Providers that need a service and a port."""
+_COLLECTORS = frozenset({"zipkin", "opentelemetry", "envoyHttpAls", "envoyTcpAls", "envoyOtelAls"})
+"""Providers that may also have an IP address; Istio does not support this (``config/compiler/providers.py``)."""
+
+
+def _providers(providers: Sequence[ExtensionProvider], path: Path) -> Iterator[Problem]:
+    """Warnings for providers. An error in a provider affects only policies that name it, and Istio only logs it."""
+    seen: set[str] = set()
+    kinds = [field.name for field in attrs.fields(ExtensionProvider) if field.name != "name"]
+    for index, provider in enumerate(providers):
+        here = (*path, index)
+        if not provider.name:
+            yield _useless(here, "the provider has no name, so no policy can use it")
+        elif provider.name in seen:
+            counts = (
+                "the later one counts" if authorizer_of(provider) is None else "policies that name it deny all requests"
+            )
+            yield _useless((*here, "name"), f'the provider "{provider.name}" is here twice: {counts}')
+        seen.add(provider.name)
+        given = [kind for kind in kinds if getattr(provider, kind) is not None]
+        if len(given) != 1:
+            yield _useless(here, f"exactly one kind of provider is needed, not {' and '.join(given) or 'none'}")
+        for kind in given:
+            if kind in _REMOTE:
+                yield from _remote(kind, getattr(provider, kind).service, getattr(provider, kind).port, here)
+        if provider.envoyFileAccessLog is not None:
+            yield from _line(layout_of(provider.envoyFileAccessLog.logFormat), (*here, "envoyFileAccessLog"))
+        yield from _collected_logs(provider, here)
+        authorizer = authorizer_of(provider)
+        if authorizer is not None:
+            kind = "envoyExtAuthzGrpc" if provider.envoyExtAuthzHttp is None else "envoyExtAuthzHttp"
+            for name, why in mistakes(authorizer):
+                yield _useless(
+                    (*here, kind, name),
+                    f"{why}; until you correct it, policies that use this provider deny all requests",
+                )
+
+
+def _line(form: AccessLog, path: Path, field: str = "logFormat") -> Iterator[Problem]:
+    fault = log_format_error(form)
+    if not fault:
+        return
+    effect = "log lines use Istio's default format instead"
+    if usable_layout(form):
+        effect = f"log lines have - for {', '.join(f'%{name}%' for name in unknown_operators(form.layout))}"
+    yield warning((*path, field), f"{fault}; {effect}", code=FIELD_NOT_SUPPORTED)
+
+
+def _collected_logs(provider: ExtensionProvider, path: Path) -> Iterator[Problem]:
+    """The data for access log services."""
+    if (otel := provider.envoyOtelAls) is not None and otel.logFormat is not None:
+        here = (*path, "envoyOtelAls")
+        yield from _line(AccessLog(layout=otel.logFormat.text or ""), here)
+        for name, form in attributes_of(otel.logFormat):
+            if fault := log_format_error(AccessLog(layout=form)):
+                why = f"{fault}; logs do not contain it"
+                yield warning((*here, "logFormat", "labels", name), why, code=FIELD_NOT_SUPPORTED)
+    for kind in ("envoyHttpAls", "envoyTcpAls"):
+        service = getattr(provider, kind)
+        for index, state in enumerate(service.filterStateObjectsToLog if service is not None else ()):
+            if state not in PEERS:
+                why = f"there is no filter state {state}; known: {' and '.join(PEERS)}"
+                yield warning((*path, kind, "filterStateObjectsToLog", index), why, code=FIELD_NOT_SUPPORTED)
+
+
+def _remote(kind: str, service: str, port: int, path: Path) -> Iterator[Problem]:
+    """``[namespace/]host`` and a port."""
+    space, slash, host = service.rpartition("/")
+    named = [] if kind in _COLLECTORS and fields.is_address(host) else fields.fqdn(host, ())
+    found = [*named, *fields.port(port, ())]
+    if slash:
+        found += fields.namespace(space, ())
+    if found:
+        yield _useless((*path, kind), f'"{service}" with port {port} is not a service and its port: {found[0].message}')
+
+
+def _useless(path: Path, message: str) -> Problem:
+    return warning(path, message, code=FIELD_WITHOUT_EFFECT)
+
+
+def mesh_networks(networks: MeshNetworks, path: Path) -> Iterator[Problem]:
+    """Istio's rules for MeshNetworks."""
+    for name, network in networks.networks.items():
+        here = (*path, "networks", name)
+        for index, endpoints in enumerate(network.endpoints):
+            at = (*here, "endpoints", index)
+            if (endpoints.fromCidr is None) == (endpoints.fromRegistry is None):
+                yield error(at, "either fromCidr or fromRegistry is needed", at_value=False)
+            if endpoints.fromCidr is not None:
+                yield from fields.subnet(endpoints.fromCidr, (*at, "fromCidr"))
+            if endpoints.fromRegistry is not None and not fields.LABEL.fullmatch(endpoints.fromRegistry):
+                yield error((*at, "fromRegistry"), f'"{endpoints.fromRegistry}" is not a valid registry name')
+        for index, gateway in enumerate(network.gateways):
+            yield from _gateway(gateway, (*here, "gateways", index))
+
+
+def _gateway(gateway: IstioNetworkGateway, path: Path) -> Iterator[Problem]:
+    if gateway.registryServiceName is not None:
+        yield from fields.fqdn(gateway.registryServiceName, (*path, "registryServiceName"))
+    if gateway.address is not None and not fields.is_address(gateway.address):
+        yield from fields.fqdn(gateway.address, (*path, "address"))
+    yield from fields.port(gateway.port, (*path, "port"))
+
+
+LONGEST_VARIABLE = 2048
+
+
+IMAGE_TYPES = ("", "default", "debug", "distroless")
+
+
+def validate_proxy_config(document: Document) -> Iterator[Problem]:
+    """Istio's rules for a ProxyConfig."""
+    config: ProxyConfigResource = document.resource
+    path: Path = ("spec",)
+    yield from selectors.workload_selector(config.selector, (*path, "selector"))
+    for name, value in config.environmentVariables.items():
+        here = (*path, "environmentVariables", name)
+        if not name:
+            yield warning(here, "the name of the variable is empty", code="MD0005")
+        if len(value) > LONGEST_VARIABLE:
+            yield error(here, f"the value is longer than {LONGEST_VARIABLE}")
+    if config.image is not None and config.image.imageType not in IMAGE_TYPES:
+        yield warning(
+            (*path, "image", "imageType"), f'"{config.image.imageType}" is not one of Istio\'s images', code="MD0005"
+        )

@@ -1,0 +1,126 @@
+"""Validates a document with the validator of its kind. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+import attrs
+
+from meshd.config.kinds.kubernetes import ConfigMap, Endpoints, EndpointSlice, Service
+from meshd.config.kinds.meshd import AccessList, Adapter, HeaderPolicy, Quota, RateLimit, WorkloadIdentity
+from meshd.config.kinds.mixer import (
+    AdapterInfo,
+    Denier,
+    Handler,
+    Instance,
+    ListChecker,
+    ListEntry,
+    QuotaInstance,
+    RedisQuota,
+    Rule,
+    Template,
+)
+from meshd.config.kinds.networking.destination_rule import DestinationRule
+from meshd.config.kinds.networking.entries import ServiceEntry, WorkloadEntry, WorkloadGroup
+from meshd.config.kinds.networking.proxies import Gateway, ProxyConfig, Sidecar
+from meshd.config.kinds.networking.virtual_service import VirtualService
+from meshd.config.kinds.problems import Level, Problem, error
+from meshd.config.kinds.security import AuthorizationPolicy, PeerAuthentication, RequestAuthentication
+from meshd.config.kinds.telemetry import Telemetry
+from meshd.config.validation import (
+    destination_rule,
+    extensions,
+    fields,
+    gateway_api,
+    mesh,
+    meshd,
+    mixer,
+    proxies,
+    security,
+    services,
+    telemetry,
+    virtual_service,
+)
+from meshd.config.validation.security import DRY_RUN
+from meshd.config.yaml.document import Document
+
+VALIDATORS: dict[type, Callable[[Document], Iterator[Problem]]] = {
+    VirtualService: virtual_service.validate,
+    DestinationRule: destination_rule.validate,
+    Gateway: proxies.validate_gateway,
+    ServiceEntry: services.validate_service_entry,
+    WorkloadEntry: services.validate_workload,
+    WorkloadGroup: services.validate_workload_group,
+    Sidecar: proxies.validate_sidecar,
+    ProxyConfig: mesh.validate_proxy_config,
+    PeerAuthentication: security.validate_peer_authentication,
+    RequestAuthentication: security.validate_request_authentication,
+    AuthorizationPolicy: security.validate,
+    Telemetry: telemetry.validate,
+    RateLimit: meshd.validate_rate_limit,
+    Adapter: meshd.validate_adapter,
+    AccessList: meshd.validate_access_list,
+    HeaderPolicy: meshd.validate_header_policy,
+    Quota: meshd.validate_quota,
+    Rule: mixer.rule,
+    Handler: mixer.handler,
+    Instance: mixer.instance,
+    **dict.fromkeys((Denier, ListChecker, ListEntry, QuotaInstance, RedisQuota), mixer.settings),
+    **dict.fromkeys(mixer.RULES, mixer.settings),
+    Template: mixer.template,
+    AdapterInfo: mixer.adapter,
+    WorkloadIdentity: meshd.validate_workload_identity,
+    Service: services.validate_service,
+    ConfigMap: mesh.validate,
+    Endpoints: services.validate_endpoints,
+    EndpointSlice: services.validate_endpoint_slice,
+    **gateway_api.VALIDATORS,
+}
+"""The function for each kind. Kinds that are not here (Secret, Namespace) have only the rules of their structure."""
+
+FOREIGN: dict[tuple[str, str], Callable[[Document], Iterator[Problem]]] = {
+    ("networking.istio.io", "EnvoyFilter"): extensions.validate,
+    ("extensions.istio.io", "WasmPlugin"): extensions.validate_wasm_plugin,
+    ("extensions.istio.io", "TrafficExtension"): extensions.validate_traffic_extension,
+}
+"""Kinds of Istio that are kept as plain data, by group and name."""
+
+MOST_PROBLEMS = 100
+"""The maximum number of errors that are reported for one document."""
+
+
+def validate(document: Document, without_certificate: Level | None = Level.ERROR) -> tuple[Problem, ...]:
+    """All findings about one document that do not depend on other documents.
+
+    ``without_certificate``: see ``Loader``.
+    """
+    found: list[Problem] = []
+    if without_certificate is not Level.ERROR and isinstance(document.resource, Gateway):
+        if without_certificate is not None:
+            found += proxies.servers_without_certificate(document.resource)
+        document = attrs.evolve(document, resource=proxies.with_any_certificates(document.resource))
+    for problem in _all(document):
+        found.append(problem)
+        if len(found) == MOST_PROBLEMS:
+            break
+    return tuple(found)
+
+
+def _all(document: Document) -> Iterator[Problem]:
+    yield from fields.object_name(document.name, ("metadata", "name"))
+    if document.namespace:
+        yield from fields.namespace(document.namespace, ("metadata", "namespace"))
+    yield from fields.labels(document.labels, ("metadata", "labels"))
+    if DRY_RUN in document.annotations and document.kind != "AuthorizationPolicy" and _is_istio(document):
+        yield error(
+            ("metadata", "annotations", DRY_RUN), f"only an AuthorizationPolicy supports dry run: remove {DRY_RUN}"
+        )
+    validator = VALIDATORS.get(type(document.resource))
+    if validator is None:
+        validator = FOREIGN.get((document.api_version.partition("/")[0], document.kind))
+    if validator is not None:
+        yield from validator(document)
+
+
+def _is_istio(document: Document) -> bool:
+    return document.api_version.partition("/")[0].endswith(".istio.io")

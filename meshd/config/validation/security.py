@@ -1,0 +1,456 @@
+"""Validates PeerAuthentications, RequestAuthentications and AuthorizationPolicies. Pure."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+import attrs
+
+from meshd.config.kinds.fields import FALSE, TRUE
+from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, FIELD_WITHOUT_EFFECT, Problem, error, warning
+from meshd.config.kinds.security import (
+    Action,
+    AuthorizationPolicy,
+    Condition,
+    JWTRule,
+    Operation,
+    PeerAuthentication,
+    Presence,
+    RequestAuthentication,
+    Rule,
+    Source,
+)
+from meshd.config.validation import fields as validation_fields
+from meshd.config.validation import selectors
+from meshd.config.yaml.document import Document, Path
+from meshd.policy.jwt.tokens import rule_token_locations
+from meshd.protocol.snapshot.filters import TokenRule
+
+# Validation of a single PeerAuthentication or RequestAuthentication.
+
+LONGEST_URI = 2048
+MOST_CLAIMS = 64
+MOST_JWT_RULES = 4096
+
+
+def validate_peer_authentication(document: Document) -> Iterator[Problem]:
+    """Istio's rules for a PeerAuthentication."""
+    policy: PeerAuthentication = document.resource
+    path: Path = ("spec",)
+    selected = policy.selector is not None and bool(policy.selector.matchLabels)
+    yield from selectors.workload_selector(policy.selector, (*path, "selector"))
+    ports = (*path, "portLevelMtls")
+    if policy.portLevelMtls and not selected:
+        yield error(ports, "portLevelMtls needs a selector", at_value=False)
+    if not policy.portLevelMtls and document.has(ports):
+        yield error(ports, "portLevelMtls is empty: remove it, or set at least one port", at_value=False)
+    for number in policy.portLevelMtls:
+        yield from validation_fields.port_text(number, (*ports, number), at_value=False)
+
+
+def validate_request_authentication(document: Document) -> Iterator[Problem]:
+    """Istio's rules for a RequestAuthentication."""
+    policy: RequestAuthentication = document.resource
+    path: Path = ("spec",)
+    yield from selectors.selector_or_target_refs(policy, path)
+    yield from selectors.unsupported_targets(policy, path)
+    if len(policy.jwtRules) > MOST_JWT_RULES:
+        yield error((*path, "jwtRules"), f"more than {MOST_JWT_RULES} rules", at_value=False)
+    for index, rule in enumerate(policy.jwtRules):
+        yield from _jwt_rule(rule, (*path, "jwtRules", index))
+    yield from _shared_places(policy.jwtRules, (*path, "jwtRules"))
+
+
+def _shared_places(rules: Sequence[JWTRule], path: Path) -> Iterator[Problem]:
+    """Warnings for rules whose tokens no request can send, because a required rule uses the same places."""
+    places = [_token_places(rule) for rule in rules]
+    required = Counter(
+        place for rule, own in zip(rules, places, strict=True) if rule.presence is Presence.REQUIRED for place in own
+    )
+    for index, rule in enumerate(rules):
+        itself = int(rule.presence is Presence.REQUIRED)
+        if all(required[place] > itself for place in places[index]):
+            why = (
+                "requests cannot have this token and also the required one of another rule, because both rules use the "
+                "same places: set different fromHeaders, fromParams or fromCookies"
+            )
+            if rule.presence is Presence.REQUIRED:
+                why = f"no request can be allowed: {why}"
+            yield warning((*path, index), why, code=FIELD_WITHOUT_EFFECT)
+
+
+def _token_places(rule: JWTRule) -> frozenset[tuple[int, str, str]]:
+    """The places where a request can have the token of a rule."""
+    headers = tuple((header.name.lower(), header.prefix) for header in rule.fromHeaders)
+    return frozenset(
+        rule_token_locations(TokenRule(headers=headers, parameters=rule.fromParams, cookies=rule.fromCookies))
+    )
+
+
+def _jwt_rule(rule: JWTRule, path: Path) -> Iterator[Problem]:
+    if not rule.issuer and not rule.jwksUri:
+        yield error(
+            path, "the issuer is missing: set it, or set jwksUri, so that the proxy can find the keys", at_value=False
+        )
+    for name in ("audiences", "fromParams", "fromCookies", "spaceDelimitedClaims"):
+        for index, value in enumerate(getattr(rule, name)):
+            if not value:
+                yield error((*path, name, index), "the value is empty")
+    if len(rule.spaceDelimitedClaims) > MOST_CLAIMS:
+        yield error((*path, "spaceDelimitedClaims"), f"more than {MOST_CLAIMS} claims", at_value=False)
+    yield from _keys(rule, path)
+    for index, header in enumerate(rule.fromHeaders):
+        if not header.name:
+            yield error((*path, "fromHeaders", index, "name"), "the name of the header is empty")
+    for index, output in enumerate(rule.outputClaimToHeaders):
+        here = (*path, "outputClaimToHeaders", index)
+        if not output.claim:
+            yield error((*here, "claim"), "the name of the claim is empty")
+        for problem in validation_fields.header_name(output.header, (*here, "header"), plain=True):
+            yield error(problem.path, problem.message)
+    yield from validation_fields.duration(rule.timeout, (*path, "timeout"))
+
+
+def _keys(rule: JWTRule, path: Path) -> Iterator[Problem]:
+    """Where the proxy gets the keys of the issuer."""
+    if rule.jwks and rule.jwksUri:
+        yield error((*path, "jwks"), "only one of jwks or jwksUri can be set", at_value=False)
+    if rule.jwksUri:
+        here = (*path, "jwksUri")
+        if len(rule.jwksUri) > LONGEST_URI:
+            yield error(here, f"the URL is longer than {LONGEST_URI}")
+        elif reason := _why_not_web(rule.jwksUri):
+            yield error(here, f'"{rule.jwksUri}" is not a valid URL for keys: {reason}')
+        elif rule.jwksUri.startswith("http://"):
+            yield warning(
+                here, "an attacker in the network can replace the keys: use https://", code=FIELD_WITHOUT_EFFECT
+            )
+    if rule.jwks and (reason := _why_not_keys(rule.jwks)):
+        yield error((*path, "jwks"), f"this is not a set of JSON Web Keys: {reason}")
+    elif rule.jwks and any(key["kty"] == "oct" or "d" in key for key in _keys_of(rule.jwks)):
+        yield warning((*path, "jwks"), "it contains a private key, which can sign tokens: write only public keys here")
+
+
+def _why_not_web(text: str) -> str:
+    try:
+        parts = urlsplit(text)
+        parts.port  # noqa: B018  raises when it is not a number within range
+    except ValueError as caught:
+        return str(caught)
+    if parts.scheme not in ("http", "https"):
+        return "its scheme must be http:// or https://"
+    return "its host has a space" if " " in parts.netloc else ""
+
+
+def _why_not_keys(text: str) -> str:
+    """The error in an inline JWKS, or in a single key, as JSON; "" if it is valid."""
+    try:
+        keys = _keys_of(text)
+    except (ValueError, RecursionError):
+        return "it is not JSON"
+    if not isinstance(keys, list):
+        return 'it has no list "keys"'
+    for key in keys:
+        kind = key.get("kty") if isinstance(key, dict) else None
+        if not isinstance(kind, str):
+            return 'a key has no "kty"'
+        if kind not in _OF_A_KEY:
+            return f'"{kind}" is not a type of key: {", ".join(_OF_A_KEY)}'
+        missing = [name for name in _OF_A_KEY[kind] if not key.get(name)]
+        if missing:
+            return f"a key of type {kind} has no {' and '.join(missing)}"
+    return ""
+
+
+def _keys_of(text: str) -> Any:
+    value = json.loads(text)
+    return value.get("keys", [value]) if isinstance(value, dict) else None
+
+
+_OF_A_KEY: Final = {"RSA": ("n", "e"), "EC": ("crv", "x", "y"), "OKP": ("crv", "x"), "oct": ("k",)}
+"""The required members of a key, by its type (RFC 7518)."""
+
+
+# Validation of a single AuthorizationPolicy.
+
+CONDITION_KEYS = (
+    *("source.ip", "remote.ip", "source.namespace", "source.serviceAccount", "source.trustDomain"),
+    *("source.principal", "request.auth.principal", "request.auth.audiences", "request.auth.presenter"),
+    *("destination.ip", "destination.port", "connection.sni"),
+)
+"""The keys of ``when`` without brackets."""
+
+_BRACKETED = re.compile(
+    r"request\.headers\[[^\[\]]+\]|(?:request\.auth\.claims|experimental\.envoy\.filters\.[^\[]+)(?:\[[^\[\]]+\])+"
+)
+_HEADER_KEY = "request.headers["
+_PSEUDO_HEADERS = (":method", ":path", ":authority", ":scheme")
+_IP_KEYS = ("source.ip", "remote.ip", "destination.ip")
+_BLOCKS = ("ipBlocks", "notIpBlocks", "remoteIpBlocks", "notRemoteIpBlocks")
+_RELIES_ON_JWT = ("requestPrincipals", "notRequestPrincipals")
+_TRUST_DOMAINS = ("trustDomains", "notTrustDomains")
+_NOT_CUSTOM = (
+    *("namespaces", "notNamespaces", "principals", "notPrincipals", "serviceAccounts", "notServiceAccounts"),
+    *_TRUST_DOMAINS,
+    *_RELIES_ON_JWT,
+)
+"""Fields of a source that an external authorizer cannot use."""
+_NOT_CUSTOM_KEYS = ("source.namespace", "source.principal", "source.serviceAccount", "source.trustDomain")
+_TEMPLATE = re.compile(r"\{\*\*?\}")
+_UNESCAPED = "letters, digits and -._~!$&'()+,;=:@%"
+_LITERAL = re.compile(r"[A-Za-z0-9\-._~!$&'()+,;=:@%/]*")
+"""The characters that are allowed around the operators of a template."""
+
+DRY_RUN = "istio.io/dry-run"
+"""The annotation of a policy in dry-run mode."""
+
+MOST_SERVICE_ACCOUNTS = 16
+LONGEST_SERVICE_ACCOUNT = 320
+MOST_RULES = 512
+
+
+def validate(document: Document) -> Iterator[Problem]:
+    """Istio's rules for an AuthorizationPolicy."""
+    policy: AuthorizationPolicy = document.resource
+    path: Path = ("spec",)
+    yield from selectors.selector_or_target_refs(policy, path)
+    yield from selectors.unsupported_targets(policy, path)
+    yield from _action(document, policy, path)
+    yield from _dry_run(document, policy)
+    if len(policy.rules) > MOST_RULES:
+        yield error((*path, "rules"), f"more than {MOST_RULES} rules", at_value=False)
+    for index, rule in enumerate(policy.rules):
+        here = (*path, "rules", index)
+        yield from matching(document, rule, here)
+        if policy.action is Action.CUSTOM:
+            yield from _custom(rule, here)
+        elif policy.action is Action.DENY and _denies_opaque_ports(rule):
+            yield warning(
+                here,
+                "a DENY rule with only HTTP attributes denies everything on TCP ports: restrict it to ports (to: operation: ports)",
+            )
+
+
+def _action(document: Document, policy: AuthorizationPolicy, path: Path) -> Iterator[Problem]:
+    if policy.action is Action.CUSTOM:
+        if policy.provider is None or not policy.provider.name:
+            yield error(path, "CUSTOM needs provider.name", at_value=False)
+    elif policy.provider is not None:
+        yield error((*path, "provider"), "a provider needs action CUSTOM", at_value=False)
+    if policy.action in (Action.DENY, Action.CUSTOM) and not policy.rules:
+        yield error(
+            path, f"{policy.action} without rules never applies; rules: [{{}}] matches everything", at_value=False
+        )
+    elif policy.action is Action.AUDIT and not document.has((*path, "rules")):
+        yield warning(path, "AUDIT without rules never applies", code=FIELD_WITHOUT_EFFECT)
+
+
+def _dry_run(document: Document, policy: AuthorizationPolicy) -> Iterator[Problem]:
+    value = document.annotations.get(DRY_RUN)
+    if value is None:
+        return
+    at = ("metadata", "annotations", DRY_RUN)
+    if policy.action not in (Action.ALLOW, Action.DENY):
+        yield error(at, f"dry run does not support {policy.action}: only ALLOW and DENY")
+    elif value not in TRUE | FALSE:
+        yield error(at, f'"{value}" is neither "true" nor "false"')
+
+
+def _denies_opaque_ports(rule: Rule) -> bool:
+    """Whether all fields of a rule need HTTP, so that the rule denies TCP connections."""
+    sources = [each.source for each in rule.from_ if each.source is not None]
+    operations = [each.operation for each in rule.to if each.operation is not None]
+    if operations:
+        return not any(each.ports or each.notPorts for each in operations)
+    judged = {name for source in sources for name, values in _fields(source).items() if values}
+    # Istio treats trust domains as an HTTP attribute.
+    return bool(sources) and not judged.difference(_RELIES_ON_JWT, _TRUST_DOMAINS)
+
+
+def _custom(rule: Rule, path: Path) -> Iterator[Problem]:
+    for index, each in enumerate(rule.from_):
+        for name in _NOT_CUSTOM:
+            if each.source is not None and getattr(each.source, name):
+                yield error((*path, "from", index, "source", name), f"{name} is not supported with action CUSTOM")
+    for index, condition in enumerate(rule.when):
+        if condition.key in _NOT_CUSTOM_KEYS or condition.key.startswith("request.auth."):
+            yield error((*path, "when", index, "key"), f"{condition.key} is not supported with action CUSTOM")
+
+
+def matching(document: Document, rule: Rule, path: Path) -> Iterator[Problem]:
+    """The fields ``from``, ``to`` and ``when``, which other kinds have too."""
+    for name, entries in (("from", rule.from_), ("to", rule.to)):
+        if not entries and document.has((*path, name)):
+            yield error((*path, name), f"{name} is empty: remove it to match everything", at_value=False)
+        if len(entries) > MOST_RULES:
+            yield error((*path, name), f"more than {MOST_RULES} entries", at_value=False)
+    for index, each in enumerate(rule.from_):
+        here = (*path, "from", index)
+        if each.source is None:
+            yield error(here, "source is missing", at_value=False)
+        else:
+            yield from _source(each.source, (*here, "source"))
+    for index, entry in enumerate(rule.to):
+        here = (*path, "to", index)
+        if entry.operation is None:
+            yield error(here, "operation is missing", at_value=False)
+        else:
+            yield from _operation(entry.operation, (*here, "operation"))
+    for index, condition in enumerate(rule.when):
+        yield from _condition(condition, (*path, "when", index))
+
+
+def _fields(value: Source | Operation) -> dict[str, tuple[str, ...]]:
+    return {field.name: getattr(value, field.name) for field in attrs.fields(type(value))}
+
+
+def _source(source: Source, path: Path) -> Iterator[Problem]:
+    fields = _fields(source)
+    if not any(fields.values()):
+        yield error(path, "the source is empty: it needs at least one field", at_value=False)
+    yield from _not_empty(fields, path)
+    for name in _BLOCKS:
+        for index, block in enumerate(fields[name]):
+            yield from validation_fields.subnet(block, (*path, name, index))
+    if (source.serviceAccounts or source.notServiceAccounts) and (
+        source.principals or source.notPrincipals or source.namespaces or source.notNamespaces
+    ):
+        yield error(
+            path,
+            "serviceAccounts already identify the caller: remove namespaces and principals, or add another source",
+            at_value=False,
+        )
+    for name in ("serviceAccounts", "notServiceAccounts"):
+        yield from _service_accounts(fields[name], (*path, name))
+    for name in _TRUST_DOMAINS:
+        for index, domain in enumerate(fields[name]):
+            yield from _trust_domain(domain, (*path, name, index))
+    for name in ("principals", "notPrincipals"):
+        for index, principal in enumerate(fields[name]):
+            if principal.startswith("spiffe://"):
+                yield warning(
+                    (*path, name, index),
+                    "write principals without spiffe://, because Istio does not match them otherwise",
+                    code=FIELD_WITHOUT_EFFECT,
+                )
+            yield from _stars(principal, (*path, name, index))
+
+
+def _trust_domain(text: str, path: Path) -> Iterator[Problem]:
+    if "/" in text:
+        yield error(path, f'"{text}" is not a trust domain: it has no "/"')
+    yield from _one_star(text, path)
+
+
+def _one_star(text: str, path: Path) -> Iterator[Problem]:
+    """A value that may have one ``*``, at the beginning or at the end."""
+    if "*" in text[1:-1] or text.count("*") > 1:
+        yield error(path, f'"{text}" may have only one "*", at the beginning or at the end')
+
+
+def _service_accounts(accounts: Sequence[str], path: Path) -> Iterator[Problem]:
+    if len(accounts) > MOST_SERVICE_ACCOUNTS:
+        yield error(
+            path,
+            f"there are {len(accounts)} service accounts, but the limit is {MOST_SERVICE_ACCOUNTS}",
+            at_value=False,
+        )
+    for index, account in enumerate(accounts):
+        parts = account.split("/")
+        if len(account) > LONGEST_SERVICE_ACCOUNT:
+            yield error((*path, index), f"the service account is longer than {LONGEST_SERVICE_ACCOUNT}")
+        elif len(parts) > 2 or not all(parts) or "*" in account:
+            yield error((*path, index), f'"{account}" is not a service account: write name or namespace/name')
+
+
+def _operation(operation: Operation, path: Path) -> Iterator[Problem]:
+    fields = _fields(operation)
+    if not any(fields.values()):
+        yield error(path, "the operation is empty: it needs at least one field", at_value=False)
+    yield from _not_empty(fields, path)
+    for name in ("ports", "notPorts"):
+        for index, text in enumerate(fields[name]):
+            if text:
+                yield from validation_fields.port_text(text, (*path, name, index), least=0)
+    for name in ("paths", "notPaths"):
+        for index, text in enumerate(fields[name]):
+            yield from _path(text, (*path, name, index))
+    for name in ("methods", "notMethods", "hosts", "notHosts"):
+        for index, text in enumerate(fields[name]):
+            yield from _stars(text, (*path, name, index))
+
+
+def _path(text: str, path: Path) -> Iterator[Problem]:
+    """The pattern of a path: exact, ``/a*``, ``*.html``, ``*``, or a template with ``{*}`` and ``{**}``."""
+    if _TEMPLATE.search(text) is None:
+        yield from _stars(text, path)
+        if "{" in text or "}" in text:
+            yield error(path, f'"{text}" has braces, but they are only for {{*}} (one segment) and {{**}} (the rest)')
+    elif reason := _why_not_template(text):
+        yield error(path, f'"{text}" is not a path template: {reason}')
+
+
+def _why_not_template(text: str) -> str:
+    operators = _TEMPLATE.findall(text)
+    rest = _TEMPLATE.sub("", text)
+    if "*" in rest or "{" in rest or "}" in rest:
+        return 'it may only contain {*} (one segment) and {**} (the rest), no other "*" or braces'
+    if "{**}" in operators[:-1]:
+        return "{**} must be the last operator"
+    if any(_TEMPLATE.search(segment) and not _TEMPLATE.fullmatch(segment) for segment in text.split("/")):
+        return "{*} and {**} must be whole segments"
+    if "//" in text.strip("/"):
+        return "it has an empty segment"
+    if not _LITERAL.fullmatch(rest):
+        return f"the path of a request can only contain {_UNESCAPED}; write other characters as %XX"
+    return ""
+
+
+def _stars(text: str, path: Path) -> Iterator[Problem]:
+    if "*" in text[1:-1] or (len(text) > 1 and text.startswith("*") and text.endswith("*")):
+        yield warning(
+            path,
+            f'in "{text}" a "*" is a wildcard only at the beginning or at the end',
+            code=FIELD_WITHOUT_EFFECT,
+        )
+
+
+def _not_empty(fields: dict[str, tuple[str, ...]], path: Path) -> Iterator[Problem]:
+    for name, values in fields.items():
+        for index, value in enumerate(values):
+            if not value:
+                yield error((*path, name, index), "the value is empty")
+
+
+def _condition(condition: Condition, path: Path) -> Iterator[Problem]:
+    if not condition.values and not condition.notValues:
+        yield error(path, "set values or notValues", at_value=False)
+    yield from _not_empty({"values": condition.values, "notValues": condition.notValues}, path)
+    key = condition.key
+    if key not in CONDITION_KEYS and not _BRACKETED.fullmatch(key):
+        known = ", ".join((*CONDITION_KEYS, "request.headers[name]", "request.auth.claims[name]"))
+        yield error((*path, "key"), f'"{key}" is not an attribute of a request; known: {known}')
+        return
+    header = key[len(_HEADER_KEY) : -1] if key.startswith(_HEADER_KEY) else ":path"
+    if header not in _PSEUDO_HEADERS and any(validation_fields.header_name(header, ())):
+        why = f'requests cannot have a header with the name "{header}"'
+        yield warning((*path, "key"), why, code=FIELD_WITHOUT_EFFECT)
+    for name in ("values", "notValues"):
+        if key == "source.serviceAccount":
+            yield from _service_accounts(getattr(condition, name), (*path, name))
+        for index, value in enumerate(getattr(condition, name)):
+            here = (*path, name, index)
+            if key in _IP_KEYS:
+                yield from validation_fields.subnet(value, here)
+            elif key == "destination.port":
+                yield from validation_fields.port_text(value, here, least=0)
+            elif key == "source.trustDomain":
+                yield from _one_star(value, here)
+    if key.startswith("experimental."):
+        why = "meshd does not support this attribute: it never matches"
+        yield warning((*path, "key"), why, code=FIELD_NOT_SUPPORTED)

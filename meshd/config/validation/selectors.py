@@ -1,0 +1,144 @@
+"""Validates the selectors, target references and `exportTo` of policies. Pure.
+
+Source of the rules: Istio's ``pkg/config/validation`` and the schemas of its kinds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Protocol
+
+from meshd.config.kinds.fields import PolicyTargetReference, WorkloadSelector
+from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, Problem, error, warning
+from meshd.config.validation import fields
+from meshd.config.yaml.document import Path
+
+LONGEST_LABEL_VALUE = 63
+MOST_LABELS = 4096
+MOST_TARGETS = 16
+
+GATEWAY_API = "gateway.networking.k8s.io"
+TARGETS = (
+    (GATEWAY_API, "Gateway"),
+    (GATEWAY_API, "GatewayClass"),
+    ("", "Service"),
+    ("core", "Service"),
+    ("networking.istio.io", "ServiceEntry"),
+)
+"""The groups and kinds of objects that a policy can be attached to."""
+
+TARGET_KINDS = tuple(dict.fromkeys(kind for _, kind in TARGETS))
+
+
+class WorkloadPolicy(Protocol):
+    """A policy that selects workloads by labels, or that names its targets.
+
+    Some of Istio's kinds also have ``targetRef``.
+    """
+
+    @property
+    def selector(self) -> WorkloadSelector | None: ...
+    @property
+    def targetRefs(self) -> tuple[PolicyTargetReference, ...]: ...  # noqa: N802 - Istio's spelling
+
+
+def _single(policy: WorkloadPolicy) -> PolicyTargetReference | None:
+    found: PolicyTargetReference | None = getattr(policy, "targetRef", None)
+    return found
+
+
+def selector_or_target_refs(policy: WorkloadPolicy, path: Path) -> Iterator[Problem]:
+    """A selector or targets, but not both, and each of them valid."""
+    given = [name for name in ("selector", "targetRef", "targetRefs") if getattr(policy, name, None)]
+    if len(given) > 1:
+        yield error(
+            (*path, given[0]),
+            f"only one of targetRefs or selector (the workload selector) can be set, not {' and '.join(given)}",
+            at_value=False,
+        )
+    yield from workload_selector(policy.selector, (*path, "selector"))
+    single = _single(policy)
+    if single is not None:
+        yield from target(single, (*path, "targetRef"))
+    if len(policy.targetRefs) > MOST_TARGETS:
+        yield error((*path, "targetRefs"), f"more than {MOST_TARGETS} targets", at_value=False)
+    for index, reference in enumerate(policy.targetRefs):
+        yield from target(reference, (*path, "targetRefs", index))
+
+
+def unsupported_targets(policy: WorkloadPolicy, path: Path) -> Iterator[Problem]:
+    """Warnings for valid targets that do not exist in a mesh of meshd, so that the policy has no effect on them."""
+    reference = _single(policy)
+    single = () if reference is None else (((*path, "targetRef"), reference),)
+    listed = (((*path, "targetRefs", index), each) for index, each in enumerate(policy.targetRefs))
+    for where, reference in (*single, *listed):
+        if reference.kind != "Gateway" and (reference.group, reference.kind) in TARGETS:
+            because = f"meshd has no waypoints, and only they apply policies for a {reference.kind}"
+            yield warning(where, f"{because}; use a selector for its workloads", code=FIELD_NOT_SUPPORTED)
+
+
+def target(reference: PolicyTargetReference, path: Path) -> Iterator[Problem]:
+    """One ``targetRef``."""
+    if not reference.name:
+        yield error((*path, "name"), "the targetRef name must be set: write the name of the target")
+    if reference.namespace:
+        yield error(
+            (*path, "namespace"), "the targetRef namespace must not be set: a policy applies to its own namespace"
+        )
+    if reference.kind not in TARGET_KINDS:
+        yield error((*path, "kind"), f'"{reference.kind}" is not one of {", ".join(TARGET_KINDS)}')
+    elif (reference.group, reference.kind) not in TARGETS:
+        groups = [group for group, kind in TARGETS if kind == reference.kind and group != "core"]
+        remedy = " or ".join(f'"{group}"' for group in groups)
+        yield error((*path, "group"), f'{reference.kind} is not of the group "{reference.group}": write {remedy}')
+
+
+def workload_selector(selector: WorkloadSelector | None, path: Path) -> Iterator[Problem]:
+    """``selector: {matchLabels: ...}``."""
+    if selector is not None:
+        yield from matching(selector.matchLabels, (*path, "matchLabels"))
+        if not selector.matchLabels:
+            yield warning(path, "a selector without labels selects every workload: remove it, or add labels")
+
+
+def matching(values: Mapping[str, str], path: Path) -> Iterator[Problem]:
+    """Labels of a selector: no wildcards, no empty names."""
+    if len(values) > MOST_LABELS:
+        yield error(path, f"more than {MOST_LABELS} labels", at_value=False)
+    for key, value in values.items():
+        if not key:
+            yield error((*path, key), "a label's name is empty", at_value=False)
+        elif "*" in key or "*" in value:
+            yield error((*path, key), "a selector cannot have wildcards: remove the selector to select everything")
+        elif len(value) > LONGEST_LABEL_VALUE:
+            yield error((*path, key), f"the value of a label has at most {LONGEST_LABEL_VALUE} characters")
+
+
+def export_to(values: Iterable[str], path: Path, own: str, *, none_allowed: bool = False) -> Iterator[Problem]:
+    """``*``, ``.`` or namespaces. ``~`` (nobody) is only allowed in some fields, and only alone."""
+    seen: set[str] = set()
+    listed = list(values)
+    for index, value in enumerate(listed):
+        here = (*path, index)
+        meant = own if value == "." else value
+        if meant in seen:
+            yield error(here, f'"{value}" is here twice')
+        seen.add(meant)
+        if value == "~":
+            if not none_allowed:
+                yield error(here, '"~" is not allowed here; use "." to restrict it to its own namespace')
+            elif len(listed) > 1:
+                yield error(here, '"~" must be the only entry')
+        elif value not in ("*", "."):
+            yield from fields.foreign_namespace(value, here)
+    if "*" in seen and len(listed) > 1:
+        yield error(path, '"*" means all namespaces: it must be the only entry')
+
+
+def private_export(values: Sequence[str], path: Path, own: str) -> Iterator[Problem]:
+    """The ``exportTo`` of a resource for workloads of its own namespace."""
+    beyond = [value for value in values if value not in (".", own)]
+    if beyond:
+        yield error(
+            path, f'a resource with a workloadSelector applies to its own namespace: write "." instead of "{beyond[0]}"'
+        )

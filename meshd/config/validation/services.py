@@ -1,0 +1,423 @@
+"""Validates ServiceEntries, WorkloadEntries, WorkloadGroups, and Services and endpoints of Kubernetes. Pure.
+
+Values that Kubernetes rejects but Istio accepts cause a warning. A cluster never has such objects, but files can.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from meshd.config.kinds.fields import LabelsSelector
+from meshd.config.kinds.kubernetes import Endpoints, EndpointSlice, Service
+from meshd.config.kinds.kubernetes import ServicePort as KubernetesServicePort
+from meshd.config.kinds.networking.entries import (
+    Location,
+    ReadinessProbe,
+    Resolution,
+    ServiceEntry,
+    ServicePort,
+    WorkloadEntry,
+    WorkloadGroup,
+)
+from meshd.config.kinds.problems import FIELD_WITHOUT_EFFECT, Problem, error, warning
+from meshd.config.validation import fields, selectors
+from meshd.config.yaml.document import Document, Path
+
+# Validation of a single WorkloadEntry or WorkloadGroup.
+
+UNIX = "unix://"
+
+_LONGEST = {"address": 256, "network": 2048, "locality": 2048, "serviceAccount": 253}
+"""The limits of Istio's schema, in characters."""
+_MOST = {"ports": 128, "labels": 256}
+_WAYS = ("httpGet", "tcpSocket", "exec", "grpc")
+_HEADER = re.compile(r"[-A-Za-z0-9]+")
+
+
+def validate_workload(document: Document) -> Iterator[Problem]:
+    """Istio's rules for a WorkloadEntry."""
+    yield from workload(document.resource, ("spec",))
+
+
+def validate_workload_group(document: Document) -> Iterator[Problem]:
+    """Istio's rules for a WorkloadGroup."""
+    group: WorkloadGroup = document.resource
+    path: Path = ("spec",)
+    if group.metadata is not None:
+        yield from fields.labels(group.metadata.labels, (*path, "metadata", "labels"))
+        for name in ("labels", "annotations"):
+            if len(getattr(group.metadata, name)) > _MOST["labels"]:
+                yield error((*path, "metadata", name), f"more than {_MOST['labels']} {name}", at_value=False)
+    here = (*path, "template")
+    if group.template.address.startswith(UNIX):
+        yield from _address(group.template, (*here, "address"), names_allowed=True)
+    yield from _rest(group.template, here)
+    if group.template.labels:
+        why = "the labels of the group belong under metadata.labels, which overrides these"
+        yield warning((*here, "labels"), why, code=FIELD_WITHOUT_EFFECT)
+    if group.probe is not None:
+        yield from _probe(group.probe, (*path, "probe"))
+
+
+def workload(entry: WorkloadEntry, path: Path, *, names_allowed: bool = True) -> Iterator[Problem]:
+    """An endpoint in a WorkloadEntry or in a ServiceEntry."""
+    if entry.address:
+        yield from _address(entry, (*path, "address"), names_allowed=names_allowed)
+    elif entry.network:
+        yield warning(path, f'without an address, only the gateway of the network "{entry.network}" can reach it')
+    else:
+        yield error(path, "an address is required: an IP address, a host name or unix://", at_value=False)
+    yield from fields.labels(entry.labels, (*path, "labels"))
+    yield from _rest(entry, path)
+
+
+def _address(entry: WorkloadEntry, path: Path, *, names_allowed: bool) -> Iterator[Problem]:
+    if entry.address.startswith(UNIX):
+        yield from fields.socket_path(entry.address, path)
+        if entry.ports:
+            yield error((*path[:-1], "ports"), "a Unix socket has no ports", at_value=False)
+    elif fields.is_address(entry.address):
+        return
+    elif names_allowed:
+        yield from fields.fqdn(entry.address, path)
+    else:
+        yield error(path, f'"{entry.address}" is not an IP address; a name needs resolution DNS')
+
+
+def _rest(entry: WorkloadEntry, path: Path) -> Iterator[Problem]:
+    """All fields except the address."""
+    for name, number in entry.ports.items():
+        here = (*path, "ports", name)
+        yield from fields.port(number, here)
+        if not fields.LABEL.fullmatch(name):
+            yield error(here, f'"{name}" is not a valid port name', at_value=False)
+    for name, most in _LONGEST.items():
+        if len(getattr(entry, name)) > most:
+            yield error((*path, name), f"{name} is longer than {most}")
+    for name, most in _MOST.items():
+        if len(getattr(entry, name)) > most:
+            yield error((*path, name), f"more than {most} {name}", at_value=False)
+
+
+def labels_selector(selector: LabelsSelector | None, path: Path) -> Iterator[Problem]:
+    """``workloadSelector: {labels: ...}``."""
+    if selector is None:
+        return
+    if len(selector.labels) > _MOST["labels"]:
+        yield error((*path, "labels"), f"more than {_MOST['labels']} labels", at_value=False)
+    yield from selectors.matching(selector.labels, (*path, "labels"))
+    if not selector.labels:
+        yield warning(path, "a workloadSelector without labels selects every workload of the namespace: add labels")
+
+
+def _probe(probe: ReadinessProbe, path: Path) -> Iterator[Problem]:
+    ways = [name for name in _WAYS if getattr(probe, name) is not None]
+    if not ways:
+        yield error(path, f"the type of the probe is missing: {', '.join(_WAYS)}", at_value=False)
+    elif len(ways) > 1:
+        yield error(path, f"{' and '.join(ways)} cannot both be given: choose one", at_value=False)
+    if probe.httpGet is not None:
+        here = (*path, "httpGet")
+        yield from fields.port(probe.httpGet.port, (*here, "port"))
+        if probe.httpGet.scheme not in ("", "HTTP", "HTTPS"):
+            yield error((*here, "scheme"), f'"{probe.httpGet.scheme}" is not a scheme: HTTP or HTTPS')
+        for index, header in enumerate(probe.httpGet.httpHeaders):
+            if not _HEADER.fullmatch(header.name):
+                yield error((*here, "httpHeaders", index, "name"), f'"{header.name}" is not a valid header name')
+    if probe.tcpSocket is not None:
+        yield from fields.port(probe.tcpSocket.port, (*path, "tcpSocket", "port"))
+    if probe.grpc is not None:
+        yield from fields.port(probe.grpc.port, (*path, "grpc", "port"))
+    if probe.exec is not None and not (probe.exec.command and all(probe.exec.command)):
+        yield error((*path, "exec", "command"), "the command is empty", at_value=False)
+
+
+# Validation of a single ServiceEntry.
+
+_BY_NAME = (Resolution.DNS, Resolution.DNS_ROUND_ROBIN)
+_NAMED_IN_REQUEST = fields.HTTP | fields.TLS
+"""Protocols whose requests contain the host."""
+
+_LOOKED_UP = ("HTTP", "HTTP2", "GRPC", "TLS")
+"""Protocols with which DYNAMIC_DNS can find the host."""
+
+ALLOCATE = "networking.istio.io/enable-autoallocate-ip"
+"""The label with which an entry turns automatic addresses off."""
+
+MOST_HOSTS = 256
+MOST_ENDPOINTS = 4096
+
+
+def validate_service_entry(document: Document) -> Iterator[Problem]:
+    """Istio's rules for a ServiceEntry."""
+    entry: ServiceEntry = document.resource
+    path: Path = ("spec",)
+    yield from _hosts(entry, (*path, "hosts"))
+    yield from _addresses(entry, (*path, "addresses"))
+    yield from _ports(entry, (*path, "ports"), allocated=_gets_addresses(document, entry))
+    yield from _resolution(document, entry, path)
+    yield from _endpoints(entry, (*path, "endpoints"))
+    yield from labels_selector(entry.workloadSelector, (*path, "workloadSelector"))
+    yield from selectors.export_to(entry.exportTo, (*path, "exportTo"), document.namespace, none_allowed=True)
+    for index, name in enumerate(entry.subjectAltNames):
+        if not name:
+            yield error((*path, "subjectAltNames", index), "the name is empty")
+
+
+def _hosts(entry: ServiceEntry, path: Path) -> Iterator[Problem]:
+    if not entry.hosts:
+        yield error(path, "there are no hosts")
+    if len(entry.hosts) > MOST_HOSTS:
+        yield error(path, f"more than {MOST_HOSTS} hosts", at_value=False)
+    for index, host in enumerate(entry.hosts):
+        here = (*path, index)
+        if host == "*":
+            yield error(here, '"*" is not a service: a host cannot be the full wildcard; write host names')
+            continue
+        yield from fields.wildcard_host(host, here)
+        if fields.is_partial_wildcard(host) and entry.resolution is not Resolution.DYNAMIC_DNS:
+            yield warning(here, f'not all clients understand the partial wildcard "{host}": write "*." and a domain')
+
+
+def _addresses(entry: ServiceEntry, path: Path) -> Iterator[Problem]:
+    if len(entry.addresses) > MOST_HOSTS:
+        yield error(path, f"more than {MOST_HOSTS} addresses", at_value=False)
+    for index, address in enumerate(entry.addresses):
+        here = (*path, index)
+        yield from fields.subnet(address, here)
+        if "/" in address and entry.resolution not in (Resolution.NONE, Resolution.STATIC):
+            yield error(
+                here, f"CIDR addresses are allowed with resolution NONE and STATIC only, not with {entry.resolution}"
+            )
+
+
+def _gets_addresses(document: Document, entry: ServiceEntry) -> bool:
+    """Whether the mesh would allocate virtual addresses for the hosts, as Istio does by default."""
+    return entry.resolution is not Resolution.NONE and document.labels.get(ALLOCATE, "").lower() != "false"
+
+
+def _ports(entry: ServiceEntry, path: Path, *, allocated: bool) -> Iterator[Problem]:
+    if len(entry.ports) > MOST_HOSTS:
+        yield error(path, f"more than {MOST_HOSTS} ports", at_value=False)
+    numbers: set[int] = set()
+    names: set[str] = set()
+    for index, port in enumerate(entry.ports):
+        here = (*path, index)
+        yield from _port(port, here)
+        if port.targetPort and entry.resolution is Resolution.NONE:
+            why = "it has no effect with resolution NONE: the proxy uses the port of the client's connection"
+            yield warning((*here, "targetPort"), why, code=FIELD_WITHOUT_EFFECT)
+        if port.number in numbers:
+            yield error((*here, "number"), f"port {port.number} is here twice")
+        if port.name in names:
+            yield error((*here, "name"), f'the port name "{port.name}" is here twice')
+        if not allocated and not entry.addresses and port.protocol in ("", "TCP"):
+            yield warning(
+                here,
+                f"port {port.number} is TCP and the entry has no addresses and gets none, so it matches every address",
+            )
+        numbers.add(port.number)
+        names.add(port.name)
+
+
+def _port(port: ServicePort, path: Path) -> Iterator[Problem]:
+    yield from fields.port(port.number, (*path, "number"))
+    if port.targetPort:
+        yield from fields.port(port.targetPort, (*path, "targetPort"))
+    if not fields.LABEL.fullmatch(port.name):
+        yield error((*path, "name"), f'"{port.name}" is not a valid port name')
+    if port.protocol and not fields.parse_protocol_name(port.protocol):
+        yield error((*path, "protocol"), f'"{port.protocol}" is not a protocol: {", ".join(fields.ALL)}')
+
+
+def _uses_waypoint(document: Document) -> bool:
+    return document.labels.get("istio.io/use-waypoint", "").lower() not in ("", "none")
+
+
+def _resolution(document: Document, entry: ServiceEntry, path: Path) -> Iterator[Problem]:
+    """The fields that each type of resolution needs."""
+    selects = entry.workloadSelector is not None and "" not in entry.workloadSelector.labels
+    here = (*path, "workloadSelector")
+    match entry.resolution:
+        case Resolution.NONE if selects:
+            yield warning(here, "it has no effect with resolution NONE; write STATIC")
+        case Resolution.STATIC if not entry.endpoints and not selects:
+            yield warning(
+                (*path, "resolution"),
+                "resolution STATIC needs endpoints or a workloadSelector: without them there are no endpoints",
+                code=FIELD_WITHOUT_EFFECT,
+            )
+        case Resolution.DYNAMIC_DNS:
+            yield from _dynamic(entry, path, waypoint=_uses_waypoint(document))
+        case Resolution.DNS | Resolution.DNS_ROUND_ROBIN:
+            yield from _by_name(entry, path)
+            if selects:
+                why = f"a workloadSelector is unusual with resolution {entry.resolution}; write STATIC"
+                yield warning(here, why, code=FIELD_WITHOUT_EFFECT)
+    yield from _many_hosts(entry, path)
+
+
+def _many_hosts(entry: ServiceEntry, path: Path) -> Iterator[Problem]:
+    """Several hosts on one port need a protocol whose requests contain the host."""
+    if len(entry.hosts) < 2:
+        return
+    known = [fields.parse_protocol_name(port.protocol) for port in entry.ports]
+    if entry.resolution is not Resolution.NONE:
+        for index, protocol in enumerate(known):
+            if protocol not in _NAMED_IN_REQUEST:
+                yield error(
+                    (*path, "ports", index),
+                    "several hosts need HTTP or TLS ports, because plain TCP does not contain the host; "
+                    "write one entry for each host",
+                    at_value=False,
+                )
+                break
+    if entry.resolution in _BY_NAME and entry.addresses and any(each in fields.STREAMS for each in known):
+        yield warning(
+            (*path, "hosts"),
+            "several hosts share these addresses on a TCP or TLS port, so that they cannot be distinguished; "
+            "write one entry for each host",
+        )
+
+
+def _dynamic(entry: ServiceEntry, path: Path, *, waypoint: bool) -> Iterator[Problem]:
+    if entry.location is Location.MESH_INTERNAL and waypoint:
+        yield error((*path, "location"), "DYNAMIC_DNS with a waypoint is for MESH_EXTERNAL only")
+    for name in ("addresses", "endpoints", "workloadSelector"):
+        if getattr(entry, name):
+            yield error((*path, name), f"DYNAMIC_DNS resolves the host of each request: remove {name}", at_value=False)
+    for index, host in enumerate(entry.hosts):
+        if not host.startswith("*"):
+            yield error((*path, "hosts", index), "DYNAMIC_DNS is for wildcard hosts only; use DNS for names")
+    for index, port in enumerate(entry.ports):
+        if fields.parse_protocol_name(port.protocol) not in _LOOKED_UP:
+            why = f"DYNAMIC_DNS is for {', '.join(_LOOKED_UP)} only"
+            yield error((*path, "ports", index, "protocol"), why, at_value=False)
+
+
+def _by_name(entry: ServiceEntry, path: Path) -> Iterator[Problem]:
+    if entry.resolution is Resolution.DNS_ROUND_ROBIN and len(entry.endpoints) > 1:
+        yield error((*path, "endpoints"), "DNS_ROUND_ROBIN allows at most one endpoint", at_value=False)
+    if entry.endpoints:
+        return
+    for index, host in enumerate(entry.hosts):
+        if host.startswith("*"):
+            yield error(
+                (*path, "hosts", index), f"resolution {entry.resolution} cannot resolve a wildcard; add endpoints"
+            )
+
+
+def _endpoints(entry: ServiceEntry, path: Path) -> Iterator[Problem]:
+    if entry.workloadSelector is not None and entry.endpoints:
+        yield error(path, "endpoints and workloadSelector cannot both be given: choose one", at_value=False)
+    if entry.resolution is Resolution.NONE and entry.endpoints:
+        yield error(path, "endpoints need resolution STATIC or DNS", at_value=False)
+    if len(entry.endpoints) > MOST_ENDPOINTS:
+        yield error(path, f"more than {MOST_ENDPOINTS} endpoints", at_value=False)
+    by_name = entry.resolution in _BY_NAME
+    names = {port.name for port in entry.ports}
+    for index, endpoint in enumerate(entry.endpoints):
+        here = (*path, index)
+        yield from workload(endpoint, here, names_allowed=by_name)
+        if endpoint.address.startswith(UNIX) and by_name:
+            yield error((*here, "address"), "a Unix socket needs resolution STATIC")
+        elif endpoint.address.startswith(UNIX) and len(entry.ports) != 1:
+            yield error((*here, "address"), "a Unix socket needs exactly one port in the entry")
+        elif by_name and not endpoint.address:
+            yield error(here, f"resolution {entry.resolution} needs an address to resolve", at_value=False)
+        for name in endpoint.ports:
+            if name not in names:
+                yield error((*here, "ports", name), f'the entry has no port "{name}"', at_value=False)
+
+
+# Validation of a single Service, Endpoints or EndpointSlice: only the rules that the mesh needs.
+
+DISTRIBUTIONS = ("PreferClose", "PreferSameZone", "PreferSameNode")
+
+SERVICE_NAME = "kubernetes.io/service-name"
+"""The label that connects an EndpointSlice with its Service."""
+
+
+def validate_service(document: Document) -> Iterator[Problem]:
+    """Ports, addresses, the external name."""
+    service: Service = document.resource
+    path: Path = ("spec",)
+    if service.type == "ExternalName":
+        if service.externalName:
+            yield from fields.host_or_address(service.externalName, (*path, "externalName"))
+        else:
+            yield error(path, "ExternalName needs externalName", at_value=False)
+    elif not service.ports and service.clusterIP != "None":
+        yield _refused_by_kubernetes(path, "there are no ports: clients cannot connect to it")
+    yield from _kubernetes_ports(service.ports, (*path, "ports"))
+    yield from fields.labels(service.selector, (*path, "selector"))
+    for name, addresses in (("clusterIP", (service.clusterIP,)), ("clusterIPs", service.clusterIPs)):
+        for index, address in enumerate(addresses):
+            if address not in ("", "None") and not fields.is_address(address):
+                at: Path = (*path, name) if name == "clusterIP" else (*path, name, index)
+                yield error(at, f'"{address}" is not an IP address')
+    near = service.trafficDistribution
+    if near and near not in DISTRIBUTIONS:
+        known = ", ".join(DISTRIBUTIONS)
+        yield _refused_by_kubernetes((*path, "trafficDistribution"), f'"{near}" is not one of {known}')
+    policy = service.internalTrafficPolicy
+    if policy not in ("", "Cluster", "Local"):
+        yield _refused_by_kubernetes((*path, "internalTrafficPolicy"), f'"{policy}" is not one of Cluster, Local')
+
+
+def _refused_by_kubernetes(path: Path, message: str) -> Problem:
+    return warning(path, f"{message}; Kubernetes rejects it", code=FIELD_WITHOUT_EFFECT)
+
+
+def _kubernetes_ports(ports: tuple[KubernetesServicePort, ...], path: Path) -> Iterator[Problem]:
+    names: set[str] = set()
+    numbers: set[tuple[int, str]] = set()
+    for index, port in enumerate(ports):
+        here = (*path, index)
+        yield from fields.port(port.port, (*here, "port"))
+        if isinstance(port.targetPort, int):
+            yield from fields.port(port.targetPort, (*here, "targetPort"))
+        if len(ports) > 1 and not port.name:
+            yield _refused_by_kubernetes(here, "if there are several ports, each needs a name")
+        if port.name and port.name in names:
+            yield _refused_by_kubernetes((*here, "name"), f'the port name "{port.name}" is here twice')
+        if (port.port, port.protocol) in numbers:
+            yield error((*here, "port"), f"port {port.port} is here twice")
+        names.add(port.name)
+        numbers.add((port.port, port.protocol))
+
+
+def validate_endpoints(document: Document) -> Iterator[Problem]:
+    """Addresses and ports."""
+    endpoints: Endpoints = document.resource
+    for index, subset in enumerate(endpoints.subsets):
+        here: Path = ("subsets", index)
+        for name in ("addresses", "notReadyAddresses"):
+            for at, address in enumerate(getattr(subset, name)):
+                if not fields.is_address(address.ip):
+                    yield error((*here, name, at, "ip"), f'"{address.ip}" is not an IP address')
+        for at, port in enumerate(subset.ports):
+            yield from fields.port(port.port, (*here, "ports", at, "port"))
+
+
+def validate_endpoint_slice(document: Document) -> Iterator[Problem]:
+    """Addresses, ports and the label that names the Service."""
+    endpoints: EndpointSlice = document.resource
+    if SERVICE_NAME not in document.labels:
+        why = f"without the label {SERVICE_NAME} it belongs to no Service"
+        yield warning(("metadata",), why, code=FIELD_WITHOUT_EFFECT)
+    if not endpoints.addressType:
+        yield _refused_by_kubernetes((), "the addressType is missing: for example IPv4")
+    elif endpoints.addressType not in ("IPv4", "IPv6", "FQDN"):
+        yield error(("addressType",), f'"{endpoints.addressType}" is not IPv4, IPv6 or FQDN', at_value=False)
+    for index, endpoint in enumerate(endpoints.endpoints):
+        for at, address in enumerate(endpoint.addresses):
+            here: Path = ("endpoints", index, "addresses", at)
+            if endpoints.addressType == "FQDN":
+                yield from fields.fqdn(address, here)
+            elif not fields.is_address(address):
+                yield error(here, f'"{address}" is not an IP address')
+    for index, port in enumerate(endpoints.ports):
+        if port.port:
+            yield from fields.port(port.port, ("ports", index, "port"))

@@ -1,0 +1,150 @@
+"""Validates Telemetry resources. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, Problem, error, warning
+from meshd.config.kinds.telemetry import (
+    AccessLogging,
+    CustomTag,
+    Metrics,
+    MetricSelector,
+    MetricsOverrides,
+    ProviderRef,
+    TagOperation,
+    Telemetry,
+    Tracing,
+)
+from meshd.config.validation import fields, selectors
+from meshd.config.yaml.document import Document, Path
+from meshd.policy.checks import LABELS, expression_error
+from meshd.telemetry.cel.parser import why_not_expression
+
+_CUSTOM = frozenset(
+    [
+        "requests_total",
+        "request_duration_milliseconds",
+        "request_bytes",
+        "response_bytes",
+        "tcp_connections_opened_total",
+        "tcp_connections_closed_total",
+        "tcp_sent_bytes_total",
+        "tcp_received_bytes_total",
+        "request_messages_total",
+        "response_messages_total",
+    ]
+)
+"""The values of ``customMetric``: Istio's metrics with their names in Prometheus."""
+
+_TAGS = {"literal": "value", "environment": "name", "header": "name", "formatter": "value"}
+"""The types of custom tags, and the field that each type must have."""
+
+
+def validate(document: Document) -> Iterator[Problem]:
+    """Istio's rules for a Telemetry."""
+    telemetry: Telemetry = document.resource
+    path: Path = ("spec",)
+    yield from selectors.selector_or_target_refs(telemetry, path)
+    yield from selectors.unsupported_targets(telemetry, path)
+    if len(telemetry.tracing) > 1:
+        yield warning((*path, "tracing"), "only one entry of tracing has an effect: merge all entries into one")
+    for index, tracing in enumerate(telemetry.tracing):
+        yield from _tracing(tracing, (*path, "tracing", index))
+    for index, metrics in enumerate(telemetry.metrics):
+        yield from _metrics(metrics, (*path, "metrics", index))
+    for index, logging in enumerate(telemetry.accessLogging):
+        yield from _access_logging(logging, (*path, "accessLogging", index))
+
+
+def _providers(providers: Sequence[ProviderRef], path: Path) -> Iterator[Problem]:
+    for index, provider in enumerate(providers):
+        if not provider.name:
+            yield error((*path, "providers", index, "name"), "the name of the provider is empty")
+
+
+def _tracing(tracing: Tracing, path: Path) -> Iterator[Problem]:
+    yield from _providers(tracing.providers, path)
+    if len(tracing.providers) > 1:
+        yield warning((*path, "providers"), "only one tracing provider has an effect: keep one")
+    share = tracing.randomSamplingPercentage
+    if share is not None and not 0 <= share <= 100:
+        yield error((*path, "randomSamplingPercentage"), f"{share:g} is not a percentage: 0 to 100")
+    for name, tag in tracing.customTags.items():
+        here = (*path, "customTags", name)
+        if not name:
+            yield error(here, "the name of the tag is empty", at_value=False)
+        yield from _tag(tag, here)
+
+
+def _tag(tag: CustomTag, path: Path) -> Iterator[Problem]:
+    given = [kind for kind in _TAGS if getattr(tag, kind) is not None]
+    if len(given) > 1:
+        yield error(path, f"{' and '.join(given)} cannot both be given: choose one", at_value=False)
+    for kind in given:
+        field = _TAGS[kind]
+        if not getattr(getattr(tag, kind), field):
+            yield error((*path, kind, field), f"the {field} of a {kind} tag is empty")
+    if tag.formatter is not None and tag.formatter.value:
+        # Only few configurations use operators, so the module is imported only here.
+        from meshd.policy.checks import log_format_error
+        from meshd.protocol.snapshot.root import AccessLog
+
+        if fault := log_format_error(AccessLog(layout=tag.formatter.value)):
+            why = f"{fault}; spans do not get this tag"
+            yield warning((*path, "formatter", "value"), why, code=FIELD_NOT_SUPPORTED)
+
+
+def _metrics(metrics: Metrics, path: Path) -> Iterator[Problem]:
+    yield from _providers(metrics.providers, path)
+    yield from fields.duration(metrics.reportingInterval, (*path, "reportingInterval"))
+    for index, override in enumerate(metrics.overrides):
+        yield from _override(override, (*path, "overrides", index))
+
+
+def _override(override: MetricsOverrides, path: Path) -> Iterator[Problem]:
+    match = override.match
+    if match is not None and match.customMetric == "":
+        yield error((*path, "match", "customMetric"), "the name of the metric is empty")
+    if match is not None and match.metric is not None and match.customMetric is not None:
+        yield error((*path, "match"), "metric and customMetric cannot both be given: choose one", at_value=False)
+    if match is not None:
+        yield from _counted(match, (*path, "match"))
+    for name, tag in override.tagOverrides.items():
+        here = (*path, "tagOverrides", name)
+        if not name:
+            yield warning(here, "the name of the tag is empty")
+        if tag.operation is TagOperation.UPSERT and not tag.value:
+            yield error(
+                here, "a value must be set when operation is UPSERT; use REMOVE to remove the tag", at_value=False
+            )
+        elif tag.operation is TagOperation.REMOVE and tag.value:
+            yield error((*here, "value"), "a value must not be set when operation is REMOVE; it is for UPSERT only")
+        elif tag.value and (reason := why_not_expression(tag.value)):
+            yield warning((*here, "value"), f'"{tag.value}" is not a CEL expression: {reason}', code="MD0005")
+        elif tag.value and (reason := expression_error(tag.value)):
+            message = f"the label is always unknown, because meshd cannot evaluate this: {reason}"
+            yield warning((*here, "value"), message, code=FIELD_NOT_SUPPORTED)
+        elif tag.operation is TagOperation.REMOVE and name not in LABELS:
+            yield warning(here, f"Istio's metrics have no label {name}, so it cannot be removed", code="MD0005")
+
+
+def _counted(match: MetricSelector, path: Path) -> Iterator[Problem]:
+    """The metric must exist."""
+    if match.customMetric and match.customMetric.removeprefix("istio_") not in _CUSTOM:
+        message = f"there is no metric {match.customMetric}, and a Telemetry cannot create one: it can only change Istio's metrics"
+        yield warning((*path, "customMetric"), message, code=FIELD_NOT_SUPPORTED)
+
+
+def _access_logging(logging: AccessLogging, path: Path) -> Iterator[Problem]:
+    yield from _providers(logging.providers, path)
+    if logging.filter is not None and (reason := why_not_expression(logging.filter.expression)):
+        yield error((*path, "filter", "expression"), f"this is not a valid CEL expression: {reason}")
+    elif logging.filter is not None and (reason := expression_error(logging.filter.expression)):
+        message = f"the proxy logs all requests, because meshd cannot evaluate this: {reason}"
+        yield warning((*path, "filter", "expression"), message, code=FIELD_NOT_SUPPORTED)
+    if logging.filter is not None and not logging.providers:
+        message = (
+            "a filter applies only to the providers of the same entry, and there are none (as in Istio): add them here"
+        )
+        yield warning((*path, "filter"), message, code="MD0005")

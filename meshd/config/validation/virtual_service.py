@@ -1,0 +1,478 @@
+"""Validates VirtualServices with their routes, destinations, CORS policies and fault injection. Pure.
+
+``matches.py`` checks the match conditions and header operations.
+"""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Iterator, Sequence
+from http import HTTPStatus
+
+from meshd.config.kinds.networking.virtual_service import (
+    Abort,
+    CorsPolicy,
+    Delay,
+    Destination,
+    HTTPDirectResponse,
+    HTTPFaultInjection,
+    HTTPRedirect,
+    HTTPRetry,
+    HTTPRewrite,
+    HTTPRoute,
+    HTTPRouteDestination,
+    L4MatchAttributes,
+    RouteDestination,
+    TLSMatchAttributes,
+    VirtualService,
+)
+from meshd.config.kinds.problems import FIELD_WITHOUT_EFFECT, Problem, error, warning
+from meshd.config.model import hosts
+from meshd.config.validation import fields, selectors
+from meshd.config.validation.matches import (
+    gateway_names,
+    headers,
+    host_header_changes,
+    http_match,
+    is_claim,
+    only_errors,
+)
+from meshd.config.yaml.document import Document, Path
+from meshd.net.http.h2.frames import CODES as HTTP2_CODES
+
+# Validation of the destinations of routes and mirrors.
+
+
+def destinations(routes: Sequence[HTTPRouteDestination | RouteDestination], path: Path) -> Iterator[Problem]:
+    """The destinations of a route and their weights."""
+    for index, route in enumerate(routes):
+        here = (*path, index)
+        yield from destination(route.destination, (*here, "destination"))
+        yield from fields.not_negative(route.weight, (*here, "weight"))
+    if len(routes) > 1 and sum(route.weight for route in routes) == 0:
+        yield error(path, "the sum of the weights is 0, so no destination gets requests", at_value=False)
+
+
+def destination(target: Destination, path: Path) -> Iterator[Problem]:
+    """Host, subset and port."""
+    if target.host == "*":
+        yield error((*path, "host"), '"*" is not a valid destination: write the name of a service')
+    else:
+        yield from fields.wildcard_host(target.host, (*path, "host"))
+    if target.subset:
+        yield from subset_name(target.subset, (*path, "subset"))
+    if target.port is not None:
+        yield from fields.port(target.port.number, (*path, "port", "number"))
+
+
+def subset_name(name: str, path: Path) -> Iterator[Problem]:
+    """The name of a subset of a DestinationRule."""
+    if not fields.LABEL.fullmatch(name):
+        yield error(path, f'"{name}" is not a valid subset name: letters, digits and "-", at most 63 characters')
+
+
+# Validation of CORS policies.
+
+METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE", "*")
+
+
+def cors_policy(policy: CorsPolicy, path: Path) -> Iterator[Problem]:
+    """Istio's rules for a CorsPolicy."""
+    for index, origin in enumerate(policy.allowOrigins):
+        here = (*path, "allowOrigins", index)
+        if not (origin.exact or origin.prefix or origin.regex):
+            yield error(here, "an origin needs one of exact, prefix or regex with a value")
+        else:
+            yield from fields.string_match(origin, here)
+    for index, method in enumerate(policy.allowMethods):
+        if method not in METHODS:
+            yield error((*path, "allowMethods", index), f'"{method}" is not an HTTP method: {", ".join(METHODS)}')
+    for name in ("allowHeaders", "exposeHeaders"):
+        for index, header in enumerate(getattr(policy, name)):
+            if header != "*":
+                yield from fields.header_name(header, (*path, name, index))
+    if policy.maxAge is not None:
+        yield from fields.duration(policy.maxAge, (*path, "maxAge"))
+        if policy.maxAge >= fields.SHORTEST_DURATION and not float(policy.maxAge).is_integer():
+            yield error((*path, "maxAge"), "browsers accept only whole seconds for maxAge")
+
+
+# Validation of fault injection.
+
+GRPC_CODES = (
+    *("OK", "CANCELLED", "UNKNOWN", "INVALID_ARGUMENT", "DEADLINE_EXCEEDED", "NOT_FOUND", "ALREADY_EXISTS"),
+    *("PERMISSION_DENIED", "RESOURCE_EXHAUSTED", "FAILED_PRECONDITION", "ABORTED", "OUT_OF_RANGE", "UNIMPLEMENTED"),
+    *("INTERNAL", "UNAVAILABLE", "DATA_LOSS", "UNAUTHENTICATED"),
+)
+"""The HTTP/2 error codes by number."""
+
+SMALLEST_SHARE = 0.0001
+"""The smallest percentage, because Envoy counts in millionths."""
+
+
+def http2_error(text: str) -> int:
+    """The number of an HTTP/2 error code, given by its name (``REFUSED_STREAM``) or its number; -1 if it is neither."""
+    name = text.strip().upper()
+    if name in HTTP2_CODES:
+        return HTTP2_CODES.index(name)
+    return int(name) if name.isdecimal() and name.isascii() and len(name) < 3 and int(name) < len(HTTP2_CODES) else -1
+
+
+def fault_injection(fault: HTTPFaultInjection, path: Path) -> Iterator[Problem]:
+    """Istio's rules for an HTTPFaultInjection."""
+    if fault.delay is None and fault.abort is None:
+        yield error(path, "a fault needs delay or abort", at_value=False)
+    if fault.delay is not None:
+        yield from _delay(fault.delay, (*path, "delay"))
+    if fault.abort is not None:
+        yield from _abort(fault.abort, (*path, "abort"))
+
+
+def _delay(delay: Delay, path: Path) -> Iterator[Problem]:
+    if delay.exponentialDelay is not None:
+        yield _ours((*path, "exponentialDelay"))
+        if delay.fixedDelay is not None:
+            yield error(path, "fixedDelay and exponentialDelay cannot both be given: choose one", at_value=False)
+    elif delay.fixedDelay is None:
+        yield warning(path, "without a fixedDelay there is no delay", code=FIELD_WITHOUT_EFFECT)
+    yield from fields.duration(delay.fixedDelay, (*path, "fixedDelay"))
+    yield from fields.duration(delay.exponentialDelay, (*path, "exponentialDelay"))
+    yield from fields.percent(delay.percentage, (*path, "percentage", "value"), least=SMALLEST_SHARE)
+    yield from fields.percent(delay.percent, (*path, "percent"))
+    if delay.percentage is None and delay.percent is None:
+        yield _never(path)
+
+
+def _abort(abort: Abort, path: Path) -> Iterator[Problem]:
+    given = [name for name in ("httpStatus", "grpcStatus", "http2Error") if getattr(abort, name) is not None]
+    if len(given) > 1:
+        yield error(path, f"{' and '.join(given)} cannot both be given: choose one", at_value=False)
+    elif not given:
+        yield warning(path, "without httpStatus or grpcStatus there is no abort")
+    if abort.http2Error is not None:
+        yield _ours((*path, "http2Error"))
+        if http2_error(abort.http2Error) < 0:
+            message = f'"{abort.http2Error}" is not an HTTP/2 error code such as REFUSED_STREAM'
+            yield error((*path, "http2Error"), message)
+    if abort.httpStatus is not None:
+        yield from fields.answer_status(abort.httpStatus, (*path, "httpStatus"))
+    if abort.grpcStatus is not None and abort.grpcStatus not in GRPC_CODES:
+        yield error((*path, "grpcStatus"), f'"{abort.grpcStatus}" is not a gRPC status such as UNAVAILABLE')
+    yield from fields.percent(abort.percentage, (*path, "percentage", "value"), least=SMALLEST_SHARE)
+    if abort.percentage is None:
+        yield _never(path)
+
+
+def _ours(path: Path) -> Problem:
+    return warning(path, "meshd supports this field; Istio has it but rejects documents that set it")
+
+
+def _never(path: Path) -> Problem:
+    return warning(
+        path, "without a percentage it has no effect: add percentage: {value: 100}", code=FIELD_WITHOUT_EFFECT
+    )
+
+
+# Validation of a single HTTP route of a VirtualService: its actions and settings.
+
+KIB = 1 << 10
+
+RETRY_ON = frozenset(
+    {
+        # HTTP
+        "5xx",
+        "gateway-error",
+        "reset",
+        "reset-before-request",
+        "connect-failure",
+        "envoy-ratelimited",
+        "retriable-4xx",
+        "refused-stream",
+        "retriable-status-codes",
+        "retriable-headers",
+        "http3-post-connect-failure",
+        # gRPC
+        "cancelled",
+        "deadline-exceeded",
+        "internal",
+        "resource-exhausted",
+        "unavailable",
+    }
+)
+"""Envoy's retry conditions."""
+
+_STATUSES = frozenset(str(status.value) for status in HTTPStatus)
+
+LARGEST_BODY = 1024 * KIB
+LARGE_BODY = 100 * KIB
+
+
+def http_route(route: HTTPRoute, path: Path, *, delegated: bool = False) -> Iterator[Problem]:
+    """Istio's rules for one entry of ``http``. The caller checks the destinations of ``route``.
+
+    ``delegated``: the VirtualService has no hosts, so it is a delegate of others.
+    """
+    yield from _actions(route, path, delegated=delegated)
+    for index, match in enumerate(route.match):
+        yield from http_match(match, (*path, "match", index))
+    if route.redirect is not None:
+        yield from _redirect(route.redirect, route, (*path, "redirect"))
+    if route.directResponse is not None:
+        yield from _direct_response(route.directResponse, (*path, "directResponse"))
+    if route.rewrite is not None:
+        yield from _rewrite(route.rewrite, (*path, "rewrite"))
+    yield from fields.duration(route.timeout, (*path, "timeout"))
+    if route.retries is not None:
+        yield from retries(route.retries, (*path, "retries"))
+    if route.fault is not None:
+        yield from fault_injection(route.fault, (*path, "fault"))
+    if route.corsPolicy is not None:
+        yield from cors_policy(route.corsPolicy, (*path, "corsPolicy"))
+    yield from _mirrors(route, path)
+    yield from headers(route.headers, (*path, "headers"))
+    yield from _one_authority(route, path)
+    for index, each in enumerate(route.route):
+        yield from headers(each.headers, (*path, "route", index, "headers"))
+
+
+def _actions(route: HTTPRoute, path: Path, *, delegated: bool) -> Iterator[Problem]:
+    """Exactly one of route, redirect, directResponse and delegate, and only the fields that belong to it."""
+    if route.delegate is not None and delegated:
+        yield error((*path, "delegate"), "a delegate cannot have delegates: write the route here")
+    elif route.delegate is not None:
+        yield from _beside_delegate(route, path)
+        return
+    actions = [name for name in ("route", "redirect", "directResponse", "delegate") if getattr(route, name)]
+    if not actions:
+        yield error(path, "the route has no action: set route, redirect or directResponse", at_value=False)
+    elif len(actions) > 1:
+        yield error(path, f"{' and '.join(actions)} cannot be combined: choose one", at_value=False)
+    alone = next((name for name in actions if name in ("redirect", "directResponse")), None)
+    for name in ("fault", "rewrite"):
+        if alone is not None and getattr(route, name) is not None:
+            yield error((*path, name), f"{name} cannot be combined with {alone}", at_value=False)
+
+
+def _beside_delegate(route: HTTPRoute, path: Path) -> Iterator[Problem]:
+    """Fields that are not allowed beside ``delegate``, because the delegate sets them."""
+    for name in ("route", "redirect"):
+        if getattr(route, name):
+            yield error((*path, name), f"delegate and {name} cannot be combined: choose one", at_value=False)
+    if route.directResponse is not None:
+        why = "the rules of the delegate set the response: this has no effect"
+        yield warning((*path, "directResponse"), why, code=FIELD_WITHOUT_EFFECT)
+
+
+def _one_authority(route: HTTPRoute, path: Path) -> Iterator[Problem]:
+    """Only one field may change the host of the request."""
+    names = host_header_changes(route.headers)
+    if route.rewrite is not None and route.rewrite.authority and names:
+        yield error((*path, "rewrite", "authority"), "headers.request sets the authority too: choose one")
+    elif len(names) > 1:
+        yield error((*path, "headers", "request"), f"{' and '.join(names)} both set the authority: choose one")
+
+
+def _redirect(redirect: HTTPRedirect, route: HTTPRoute, path: Path) -> Iterator[Problem]:
+    if redirect.uri and redirect.prefixRewrite:
+        yield error(path, "uri and prefixRewrite cannot both be given: choose one", at_value=False)
+    if redirect.port is not None and redirect.derivePort is not None:
+        yield error(path, "port and derivePort cannot both be given: choose one", at_value=False)
+    texts = (redirect.uri, redirect.prefixRewrite, redirect.authority, redirect.scheme)
+    if not any(texts) and redirect.port is None and redirect.derivePort is None:
+        yield error(path, "a redirect needs uri, authority, scheme, port or prefixRewrite", at_value=False)
+    if redirect.scheme not in ("", "http", "https"):
+        yield error((*path, "scheme"), f'"{redirect.scheme}" is not a scheme: http or https')
+    if redirect.port:
+        yield from fields.port(redirect.port, (*path, "port"))
+    for name in ("uri", "prefixRewrite"):
+        yield from fields.uri_path(getattr(redirect, name), (*path, name))
+    yield from fields.authority(redirect.authority, (*path, "authority"))
+    if redirect.prefixRewrite and any(match.uri is not None and match.uri.prefix is None for match in route.match):
+        yield error((*path, "prefixRewrite"), "prefixRewrite needs matches on the prefix of a uri")
+    code = redirect.redirectCode
+    if code and not 300 <= code <= 399:
+        yield error((*path, "redirectCode"), f"{code} is not a redirect: 301, 302, 303, 307 or 308")
+    elif code and code not in (301, 302, 303, 307, 308):
+        yield error((*path, "redirectCode"), f"the proxy cannot send {code}: use 301, 302, 303, 307 or 308")
+
+
+def _direct_response(response: HTTPDirectResponse, path: Path) -> Iterator[Problem]:
+    yield from fields.answer_status(response.status, (*path, "status"))
+    if response.body is None:
+        return
+    if response.body.string is not None and response.body.bytes is not None:
+        yield error((*path, "body"), "a body is either string or bytes: choose one", at_value=False)
+    size = len(response.body.string.encode()) if response.body.string else 0
+    if response.body.bytes is not None:
+        size = len(base64.b64decode(response.body.bytes))
+    if size > LARGEST_BODY:
+        yield error((*path, "body"), f"the body has {size} bytes, more than {LARGEST_BODY} (1MB)", at_value=False)
+    elif size > LARGE_BODY:
+        yield warning((*path, "body"), f"the body has {size} bytes; every proxy keeps it in memory")
+
+
+def _rewrite(rewrite: HTTPRewrite, path: Path) -> Iterator[Problem]:
+    pattern = rewrite.uriRegexRewrite
+    if rewrite.uri and pattern is not None:
+        yield error(path, "uri and uriRegexRewrite cannot both be given: choose one", at_value=False)
+    if not (rewrite.uri or rewrite.authority or pattern is not None):
+        yield error(path, "a rewrite needs uri, uriRegexRewrite or authority", at_value=False)
+    yield from fields.uri_path(rewrite.uri, (*path, "uri"))
+    yield from fields.authority(rewrite.authority, (*path, "authority"))
+    if pattern is not None:
+        here = (*path, "uriRegexRewrite")
+        if not pattern.match or not pattern.rewrite:
+            yield error(here, "both match and rewrite are needed", at_value=False)
+        if pattern.match:
+            yield from fields.regex(pattern.match, (*here, "match"), pattern.rewrite)
+        yield from fields.header_value(pattern.rewrite, (*here, "rewrite"))
+
+
+def retries(policy: HTTPRetry, path: Path) -> Iterator[Problem]:
+    """Istio's rules for an HTTPRetry."""
+    yield from fields.not_negative(policy.attempts, (*path, "attempts"))
+    yield from fields.duration(policy.perTryTimeout, (*path, "perTryTimeout"))
+    yield from fields.duration(policy.backoff, (*path, "backoff"))
+    others = (policy.perTryTimeout, policy.retryOn or None, policy.retryRemoteLocalities)
+    if not policy.attempts and any(other is not None for other in others):
+        given = "0 attempts" if policy.attempts == 0 else "attempts is not set, which means 0, so"
+        yield error((*path, "attempts"), f"{given} turn retries off: set attempts, or remove the other fields")
+    for token in policy.retryOn.split(","):
+        word = token.strip()
+        if word and word not in RETRY_ON and word not in _STATUSES:
+            yield error((*path, "retryOn"), f'"{word}" is not a retry condition or a status such as 503')
+
+
+def _mirrors(route: HTTPRoute, path: Path) -> Iterator[Problem]:
+    if route.mirror is not None and route.mirrors:
+        yield error(path, "mirror and mirrors cannot both be given: choose one", at_value=False)
+    if route.mirrorPercent is not None:
+        yield from fields.percent(route.mirrorPercent, (*path, "mirrorPercent"))
+        yield warning((*path, "mirrorPercent"), 'mirrorPercent is deprecated: use "mirrorPercentage: {value: ...}"')
+    yield from fields.percent(route.mirrorPercentage, (*path, "mirrorPercentage", "value"))
+    if route.mirror is not None:
+        yield from destination(route.mirror, (*path, "mirror"))
+    elif route.mirrorPercentage is not None or route.mirrorPercent is not None:
+        name = "mirrorPercentage" if route.mirrorPercentage is not None else "mirrorPercent"
+        yield warning((*path, name), "without a mirror it has no effect", code=FIELD_WITHOUT_EFFECT)
+    for index, policy in enumerate(route.mirrors):
+        here = (*path, "mirrors", index)
+        yield from destination(policy.destination, (*here, "destination"))
+        yield from fields.percent(policy.percentage, (*here, "percentage", "value"))
+
+
+# Validation of a single VirtualService: hosts, gateways, TLS and TCP routes.
+
+MESH = "mesh"
+
+
+def validate(document: Document) -> Iterator[Problem]:
+    """Istio's rules for a VirtualService."""
+    service: VirtualService = document.resource
+    path: Path = ("spec",)
+    if service.hosts:
+        yield from _hosts(service, (*path, "hosts"))
+    else:
+        yield from _delegate(service, path)
+    yield from gateway_names(service.gateways, (*path, "gateways"))
+    if not (service.http or service.tls or service.tcp):
+        yield error(path, "there are no routes: http, tls or tcp is needed", at_value=False)
+    for index, route in enumerate(service.http):
+        here = (*path, "http", index)
+        yield from http_route(route, here, delegated=not service.hosts)
+        yield from destinations(route.route, (*here, "route"))
+        if _in_mesh(service):
+            yield from _claims(route, here)
+    for index, tls in enumerate(service.tls):
+        here = (*path, "tls", index)
+        if not tls.match:
+            yield error(here, "a tls route needs a match with sniHosts", at_value=False)
+        for at, attributes in enumerate(tls.match):
+            yield from _tls_match(attributes, service, (*here, "match", at))
+        yield from _opaque(tls.route, here)
+    for index, tcp in enumerate(service.tcp):
+        here = (*path, "tcp", index)
+        for at, match in enumerate(tcp.match):
+            yield from only_errors(_l4_match(match, (*here, "match", at)))
+        yield from _opaque(tcp.route, here)
+    yield from selectors.export_to(service.exportTo, (*path, "exportTo"), document.namespace)
+
+
+def _in_mesh(service: VirtualService) -> bool:
+    """Whether the VirtualService applies to sidecars too."""
+    return not service.gateways or MESH in service.gateways
+
+
+def _delegate(service: VirtualService, path: Path) -> Iterator[Problem]:
+    """A VirtualService without hosts is a delegate, and then it may only have HTTP routes."""
+    for name in ("gateways", "tls", "tcp"):
+        if getattr(service, name):
+            yield error(
+                (*path, name),
+                f"a VirtualService without hosts is a delegate and cannot have {name}: add hosts",
+                at_value=False,
+            )
+
+
+def _hosts(service: VirtualService, path: Path) -> Iterator[Problem]:
+    in_mesh = _in_mesh(service)
+    sni = not in_mesh and any(match.sniHosts for route in service.tls for match in route.match)
+    for index, host in enumerate(service.hosts):
+        here = (*path, index)
+        if fields.is_address(host):
+            pass
+        elif sni:
+            yield from fields.sni_host(host, here)
+        else:
+            yield from fields.wildcard_host(host, here)
+        if in_mesh and host == "*":
+            yield error(here, 'the host "*" is not allowed in the mesh: bind it to a gateway, or write host names')
+        for other in service.hosts[:index]:
+            if hosts.overlaps(host, other):
+                yield error(here, f'"{host}" and "{other}" overlap: it is not clear which one a request matches')
+                break
+
+
+def _claims(route: HTTPRoute, path: Path) -> Iterator[Problem]:
+    """Only gateways can match the claims of a token."""
+    for index, match in enumerate(route.match):
+        for field in ("headers", "withoutHeaders"):
+            for name in getattr(match, field):
+                if is_claim(name):
+                    yield error(
+                        (*path, "match", index, field, name),
+                        "only gateways can match claims: set gateways, without mesh",
+                        at_value=False,
+                    )
+
+
+def _opaque(routes: Sequence[RouteDestination], path: Path) -> Iterator[Problem]:
+    if not routes:
+        yield error(path, "there is no destination: set route", at_value=False)
+    yield from destinations(routes, (*path, "route"))
+
+
+def _tls_match(match: TLSMatchAttributes, service: VirtualService, path: Path) -> Iterator[Problem]:
+    if not match.sniHosts:
+        yield error((*path, "sniHosts"), "there are no sniHosts")
+    for index, sni in enumerate(match.sniHosts):
+        here = (*path, "sniHosts", index)
+        if fields.is_address(sni):
+            yield warning(here, f"{sni} is an IP address: TLS clients do not send one as SNI", at_value=True)
+            continue
+        yield from (fields.wildcard_host(sni, here) if MESH in service.gateways else fields.sni_host(sni, here))
+        if service.hosts and not any(hosts.covers(host, sni) for host in service.hosts):
+            own = ", ".join(service.hosts)
+            yield error(here, f'the SNI host "{sni}" is not one of the hosts of this VirtualService ({own})')
+    yield from _l4_match(match, path)
+
+
+def _l4_match(match: L4MatchAttributes | TLSMatchAttributes, path: Path) -> Iterator[Problem]:
+    for index, block in enumerate(match.destinationSubnets):
+        yield from fields.subnet(block, (*path, "destinationSubnets", index))
+    if match.port:
+        yield from fields.port(match.port, (*path, "port"))
+    yield from fields.labels(match.sourceLabels, (*path, "sourceLabels"))
+    yield from gateway_names(match.gateways, (*path, "gateways"))
+    if match.sourceNamespace:
+        yield from fields.foreign_namespace(match.sourceNamespace, (*path, "sourceNamespace"))

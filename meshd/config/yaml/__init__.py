@@ -1,0 +1,1 @@
+"""Reads YAML text to documents, with the position of every value."""

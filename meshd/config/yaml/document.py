@@ -1,0 +1,151 @@
+"""A document is one configuration resource with its position in a file. Pure.
+
+``meshd.config.yaml.loader`` creates documents from YAML. Sources without files (such as the registration of a
+sidecar) create them too. The control plane passes ``Document`` values on; ``resource`` is one of the classes in
+``meshd.config.kinds.registry``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from functools import cached_property
+from typing import Any
+
+import attrs
+
+from meshd.config.kinds.fields import DEFAULT_NAMESPACE, Labels, Map
+from meshd.config.kinds.registry import kind_of
+from meshd.config.yaml.positions import Positions
+from meshd.text import printable
+
+Path = tuple[str | int, ...]
+"""Steps into a document, with the names of the document: ``("spec", "http", 0, "timeout")``."""
+
+_STEP = re.compile(r"\[(\d+)\]|\[\"((?:[^\"\\]|\\.)*)\"\]|([^.\[\]]+)")
+_PLAIN = re.compile(r"[^.\[\]\"]+")
+
+
+@attrs.frozen(order=True)
+class Origin:
+    """A position: file (or the name of another source), line and column. Both start at 1; 0 means unknown."""
+
+    file: str = ""
+    line: int = 0
+    column: int = 0
+
+    def __str__(self) -> str:
+        if not self.line:
+            return self.file
+        return f"{self.file}:{self.line}:{self.column}" if self.column else f"{self.file}:{self.line}"
+
+
+def format_path(path: Sequence[str | int]) -> str:
+    """``("spec", "http", 0, "headers", "a.b")`` as ``spec.http[0].headers["a.b"]``."""
+    text = ""
+    for step in path:
+        if isinstance(step, int):
+            text += f"[{step}]"
+        elif not _PLAIN.fullmatch(step):
+            quoted = step.replace("\\", "\\\\").replace('"', '\\"')
+            text += f'["{quoted}"]'
+        else:
+            text += f".{step}" if text else step
+    return text
+
+
+def parse_path(text: str) -> Path:
+    """The opposite of ``format_path``."""
+    steps: list[str | int] = []
+    for match in _STEP.finditer(text):
+        index, quoted, plain = match.groups()
+        if index is not None:
+            steps.append(int(index))
+        elif quoted is not None:
+            steps.append(re.sub(r"\\(.)", r"\1", quoted))
+        else:
+            steps.append(plain)
+    return tuple(steps)
+
+
+@attrs.frozen(cache_hash=True)
+class Key:
+    """The identity of an object: two documents with the same key are the same object. Versions of a kind do not matter."""
+
+    group: str
+    kind: str
+    namespace: str
+    name: str
+
+    def __str__(self) -> str:
+        return printable(f"{self.kind} {self.namespace}/{self.name}" if self.namespace else f"{self.kind} {self.name}")
+
+
+@attrs.frozen
+class Document:
+    """One object.
+
+    ``namespace`` is "" only for kinds without namespaces. ``creation_timestamp`` is RFC 3339 in UTC, or "". Documents
+    that were not read from text have no ``marks``.
+    """
+
+    kind: str
+    api_version: str
+    namespace: str
+    name: str
+    resource: Any
+    origin: Origin = Origin()
+    labels: Labels = Map()
+    annotations: Labels = Map()
+    creation_timestamp: str = ""
+    status: Map[str, Any] = Map()
+    """The status that Istio or Kubernetes reported, as plain frozen data; kept only for kinds whose status meshd reads."""
+    marks: Positions | None = attrs.field(default=None, repr=False, eq=False)
+    stands_in: bool = False
+    """Whether the document is a substitute for a broken one. It applies until the operator corrects the original."""
+    generation: int = 0
+    """How often the content changed, as an API server counts it; 0 if the source does not count."""
+    cluster: str = ""
+    """The cluster that contains the object; "" for the cluster of the control plane (``config/model/discovery/networks.py``)."""
+    elsewhere: tuple[Document, ...] = ()
+    """The same object in other clusters."""
+
+    @classmethod
+    def of(cls, resource: object, name: str, *, namespace: str = DEFAULT_NAMESPACE, **others: Any) -> Document:
+        """A document around a resource, for sources and tests that have no YAML."""
+        kind = kind_of(resource)
+        return cls(kind.name, kind.api_version, namespace if kind.namespaced else "", name, resource, **others)
+
+    def origin_of(self, path: str | Path, *, value: bool = False) -> Origin:
+        """The position of a field: its key, or its value; for a field that was not set, its nearest ancestor.
+
+        Args:
+            path: ``spec.http[0].timeout``, or the same as a tuple of steps.
+            value: Return the position of the value instead of the key.
+        """
+        if self.marks is None:
+            return self.origin
+        steps = parse_path(path) if isinstance(path, str) else path
+        line, column = self.marks.locate(steps, value=value)
+        return Origin(self.origin.file, line, column)
+
+    def has(self, path: Path) -> bool:
+        """Whether a field was set, even to an empty value or null. False for documents that were not read from text."""
+        return self.marks is not None and self.marks.has(path)
+
+    @cached_property
+    def key(self) -> Key:
+        """The identity of the object."""
+        group = self.api_version.rpartition("/")[0]
+        return Key(group, self.kind, self.namespace, self.name)
+
+    @property
+    def seniority(self) -> tuple[str, str, str]:
+        """A sort key: objects with a creation timestamp first, the oldest first, then by name and namespace.
+
+        Istio sorts objects of equal age in the same way.
+        """
+        return (self.creation_timestamp or "~", self.name, self.namespace)
+
+    def __str__(self) -> str:
+        return str(self.key)

@@ -1,0 +1,488 @@
+"""Reads documents from YAML text, and from objects of a Kubernetes API server. Pure.
+
+``Loader`` reads a text and returns a ``Loaded`` for each object in it, in order, whether it is usable or not. It
+splits a ``kind: List`` into its items.
+
+A Kubernetes API server sends objects as JSON, so they have no line numbers: their origin is the address of the
+object, and findings name the path of the field.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from datetime import UTC, datetime
+from functools import cached_property
+from typing import Any
+
+import attrs
+
+from meshd.config.kinds.conversion import Converter, describe, suggestion
+from meshd.config.kinds.fields import DEFAULT_NAMESPACE, Map, Metadata, UntypedResource, freeze, look_up
+from meshd.config.kinds.kubernetes import ConfigMap
+from meshd.config.kinds.mesh.reader import NAME as SETTINGS_NAME
+from meshd.config.kinds.mesh.reader import NAMESPACE as SETTINGS_NAMESPACE
+from meshd.config.kinds.mesh.reader import SettingsReader, holds_settings
+from meshd.config.kinds.problems import (
+    KIND_NOT_SUPPORTED,
+    KIND_OF_NO_CONCERN,
+    SYNTAX_ERROR,
+    Level,
+    Problem,
+    any_error,
+    condensed,
+    discreet,
+    error,
+    info,
+    warning,
+)
+from meshd.config.kinds.registry import (
+    CORE,
+    CORE_KINDS,
+    FOREIGN_KINDS,
+    GATEWAY_API,
+    KINDS,
+    MESHD,
+    NOT_YET_GROUPS,
+    OLD_SECURITY,
+    PROTECTING_KINDS,
+    SECRET_SOURCES,
+    TEST_KINDS,
+    UNSUPPORTED_PROTECTIONS,
+    Kind,
+    is_attached_kind,
+)
+from meshd.config.yaml import hints
+from meshd.config.yaml.document import Document, Key, Origin, Path
+from meshd.config.yaml.parser import DEFAULT_LIMITS, Limits, Tree, parse
+from meshd.config.yaml.positions import Node, Positions, mark
+from meshd.text import printable, read_text
+
+# The common fields of all documents: kind, name, namespace, status.
+
+ENVELOPE = frozenset({"apiVersion", "kind", "metadata", "status"})
+
+
+def is_list(value: dict[str, Any]) -> bool:
+    """Whether an object is a ``kind: List`` of other objects."""
+    kind = value.get("kind")
+    return isinstance(kind, str) and kind.endswith("List") and isinstance(value.get("items"), list)
+
+
+def marks_of_item(marks: Positions, index: int) -> Any:
+    """The marks of one item of a list."""
+    root = marks.root
+    assert not isinstance(root, int)
+    assert isinstance(root[1], dict)
+    items = root[1]["items"]
+    assert not isinstance(items, int)
+    assert isinstance(items[1], list)
+    return items[1][index]
+
+
+def body_of(kind: Kind, value: dict[str, Any]) -> tuple[Any, Path]:
+    """The part of a document that becomes the resource."""
+    if kind.in_spec:
+        return value.get("spec"), ("spec",)
+    return {name: each for name, each in value.items() if name not in ENVELOPE}, ()
+
+
+def key_of(kind: Kind, value: dict[str, Any], otherwise: str) -> Key | None:
+    """The identity of an object, even if the rest of it is broken."""
+    metadata = value.get("metadata")
+    if not isinstance(metadata, dict):
+        return None
+    name = metadata.get("name") or (metadata.get("generateName") if kind.resource is UntypedResource else None)
+    namespace = metadata.get("namespace") or otherwise
+    if not isinstance(name, str) or not isinstance(namespace, str) or not name:
+        return None
+    return Key(kind.group, kind.name, namespace if kind.namespaced else "", name)
+
+
+def name_of(kind: str, value: dict[str, Any], otherwise: str) -> str:
+    """The name of an object in messages, ``VirtualService default/reviews``; only the kind if it has no name."""
+    metadata = value.get("metadata")
+    name = metadata.get("name") if isinstance(metadata, dict) else None
+    if not isinstance(name, str) or not name:
+        return printable(kind)
+    assert isinstance(metadata, dict)
+    namespace = metadata.get("namespace")
+    return printable(f"{kind} {namespace if isinstance(namespace, str) and namespace else otherwise}/{name}")
+
+
+def about_metadata(kind: Kind, metadata: Metadata | None) -> Iterator[Problem]:
+    """Errors in names and timestamps."""
+    if metadata is None:
+        return
+    if not metadata.name and not (metadata.generateName and kind.resource is UntypedResource):
+        generated = "; set it, because meshd does not generate names from generateName" if metadata.generateName else ""
+        yield error(("metadata",), f'the field "name" is missing{generated}', at_value=False)
+    if metadata.creationTimestamp and not utc(metadata.creationTimestamp):
+        yield error(
+            ("metadata", "creationTimestamp"),
+            f'"{metadata.creationTimestamp}" is not a time such as 2024-01-31T12:00:00Z',
+        )
+
+
+def utc(text: str) -> str:
+    """The time as RFC 3339 in UTC, so that times can be compared as text; "" if it is not a time."""
+    try:
+        moment = datetime.fromisoformat(text)
+    except ValueError:
+        return ""
+    if moment.tzinfo is None:
+        return ""
+    try:
+        return moment.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    except OverflowError:
+        return ""
+
+
+def status_of(kind: Kind, value: dict[str, Any]) -> Map[str, Any]:
+    """The conditions of Istio and of the Gateway API, and the addresses of Services, Ingresses, pods and nodes."""
+    status = value.get("status")
+    has_addresses = kind.name in ("Service", "Ingress", "Pod", "Node")
+    read = has_addresses or kind.group.endswith("istio.io") or kind.group == GATEWAY_API
+    return freeze(status) if read and isinstance(status, dict) else Map()
+
+
+# Conversion of text to documents, from YAML to resources.
+
+
+@attrs.frozen
+class Loaded:
+    """One object of a text.
+
+    ``document`` is None if the object cannot be used. ``key`` is None if even the identity of the object is unknown.
+    ``named`` is its name in messages, ``VirtualService default/reviews``, or "". ``shell`` is the object with its
+    metadata and status but without its resource, if the resource could not be read. ``readable`` is the object
+    without unknown fields, as Istio would read it; only analyses use it, the mesh does not. ``value`` is the plain
+    data of the object, if its kind is known.
+    """
+
+    origin: Origin
+    document: Document | None = None
+    key: Key | None = None
+    named: str = ""
+    problems: tuple[Problem, ...] = ()
+    marks: Positions | None = attrs.field(default=None, repr=False, eq=False)
+    shell: Document | None = None
+    readable: Document | None = None
+    value: Mapping[str, Any] | None = attrs.field(default=None, repr=False, eq=False)
+    creates: Key | None = None
+    """The Secret that another program creates for the object."""
+
+    def origin_of(self, problem: Problem) -> Origin:
+        """The position of a problem."""
+        if self.marks is None:
+            return self.origin
+        line, column = self.marks.locate(problem.path, value=problem.at_value)
+        return Origin(self.origin.file, line, column)
+
+
+@attrs.frozen
+class _Text:
+    """A file that is being read."""
+
+    file: str
+    source: bytes | str = attrs.field(repr=False)
+
+    @cached_property
+    def lines(self) -> list[str]:
+        """The lines of the file."""
+        return read_text(self.source).split("\n")
+
+    @cached_property
+    def suspect(self) -> bool:
+        """Whether the text may contain characters that look like others."""
+        return hints.may_hold_any(self.source)
+
+
+class Loader:
+    """Reads texts. Create one loader and reuse it (see ``Converter``).
+
+    Args:
+        limits: The limits for a text.
+        namespace: The namespace of documents that name none.
+        without_certificate: The level of the finding for a server of a Gateway that names no certificate. None if the
+            process orders such certificates itself (``--acme``).
+    """
+
+    def __init__(
+        self,
+        limits: Limits = DEFAULT_LIMITS,
+        *,
+        namespace: str = DEFAULT_NAMESPACE,
+        without_certificate: Level | None = Level.ERROR,
+    ) -> None:
+        self.limits = limits
+        self.without_certificate = without_certificate
+        self.namespace = namespace
+        self._converter = Converter()
+        self._lenient = Converter(protobuf=True)
+        self._settings = SettingsReader(limits)
+        self._kinds = {(kind.group, kind.name): kind for kind in (*KINDS, *FOREIGN_KINDS)}
+
+    def load(self, source: bytes | str, file: str) -> tuple[Loaded, ...]:
+        """All objects of a text, and all mistakes in it, in order.
+
+        Args:
+            source: The text; ``meshd.text`` describes how bytes are decoded.
+            file: The name of the file in origins.
+        """
+        parsed = parse(source, self.limits)
+        self._settings.forget()
+        whole = _Text(file, source)
+        found = [loaded for tree in parsed.trees for loaded in self._objects(tree, whole)]
+        for mistake in parsed.mistakes:
+            problem = Problem(SYNTAX_ERROR, Level.ERROR, (), str(mistake))
+            found.append(Loaded(Origin(file, mistake.line, mistake.column), problems=(problem,)))
+        return tuple(sorted(found, key=lambda loaded: (loaded.origin.line, loaded.origin.column)))
+
+    def load_settings(self, source: str, file: str, name: str) -> Loaded:
+        """A file that contains only a MeshConfig or MeshNetworks, as the ConfigMap that would contain it.
+
+        Args:
+            source: The text.
+            file: The name of the file in origins.
+            name: ``mesh`` or ``meshNetworks``.
+        """
+        self._settings.forget()
+        resource, marks, problems = self._settings.from_file(source, name)
+        origin = Origin(file, 1, 1)
+        document = Document.of(resource, SETTINGS_NAME, namespace=SETTINGS_NAMESPACE, origin=origin, marks=marks)
+        usable = None if any_error(problems) else document
+        return Loaded(origin, usable, document.key, str(document.key), tuple(condensed(problems)), marks)
+
+    def _objects(self, tree: Tree, whole: _Text) -> Iterator[Loaded]:
+        value = tree.value
+        if isinstance(value, dict) and is_list(value):
+            for index, item in enumerate(value["items"]):
+                line, column = tree.marks.locate(("items", index), value=True)
+                inner = Positions(marks_of_item(tree.marks, index))
+                yield self._object(item, inner, Origin(whole.file, line, column), whole)
+            return
+        yield self._object(value, tree.marks, Origin(whole.file, *tree.place), whole)
+
+    def _object(self, value: Any, marks: Positions, origin: Origin, whole: _Text) -> Loaded:
+        def refused(*problems: Problem, named: str = "") -> Loaded:
+            return Loaded(origin, named=named, problems=problems, marks=marks)
+
+        if problems := hints.about(value):
+            return refused(*problems)
+        api_version, kind_name = value["apiVersion"], value["kind"]
+        for name in ("apiVersion", "kind"):
+            if not isinstance(value[name], str):
+                return refused(error((name,), f"expected text, found {describe(value[name])}"))
+        group, _, version = api_version.rpartition("/")
+        kind = self._kinds.get((group, kind_name))
+        if kind is None:
+            changed = hints.about_kustomization(value) if group == hints.KUSTOMIZE else None
+            problem = changed or self._about_kind(group, version, kind_name)
+            if (group, kind_name) in UNSUPPORTED_PROTECTIONS or (
+                is_attached_kind(group, kind_name) and _is_attached(value)
+            ):
+                kind = Kind(group, (version,), kind_name, UntypedResource, in_spec=False, noted=problem.message)
+                loaded = self._known(kind, api_version, value, marks, origin)
+                return attrs.evolve(loaded, problems=(problem, *loaded.problems))
+            return self._misnamed(value, problem, marks, origin)
+        if version not in kind.versions and kind.resource is not UntypedResource:
+            known = ", ".join(f"{kind.group}/{each}" if kind.group else each for each in kind.versions)
+            problem = error(("apiVersion",), f"{kind_name} has no version {version}; known: {known}")
+            return self._misnamed(value, problem, marks, origin)
+        loaded = self._known(kind, api_version, value, marks, origin)
+        if kind.in_spec and kind.resource is not UntypedResource and whole.suspect:
+            # Labels have their own check, and annotations may have any value.
+            left_out = ("status", "metadata") if isinstance(value.get("metadata"), dict) else ("status",)
+            remarks = hints.remarks({name: each for name, each in value.items() if name not in left_out}, ())
+            loaded = attrs.evolve(loaded, problems=(*loaded.problems, *condensed(list(remarks))))
+        if kind.resource is ConfigMap and loaded.document is not None and holds_settings(loaded.document.name):
+            return self._with_settings(loaded, loaded.document, whole)
+        return loaded
+
+    def _misnamed(self, value: dict[str, Any], problem: Problem, marks: Positions, origin: Origin) -> Loaded:
+        """An object of an unknown kind or version. If a protecting kind was meant, it has the key of that kind."""
+        loaded = Loaded(origin, named=name_of(value["kind"], value, self.namespace), problems=(problem,), marks=marks)
+        meant = (
+            kind
+            for kind in self._kinds.values()
+            if kind.name in PROTECTING_KINDS and (kind.name == value["kind"] or f'"{kind.name}"?' in problem.message)
+        )
+        kind = next(meant, None) if problem.level is Level.ERROR else None
+        if kind is None:
+            return attrs.evolve(loaded, creates=_created_secret(value, self.namespace))
+        corrected = {**value, "apiVersion": kind.api_version, "kind": kind.name}
+        return attrs.evolve(loaded, key=key_of(kind, value, self.namespace), value=corrected)
+
+    def _with_settings(self, loaded: Loaded, document: Document, whole: _Text) -> Loaded:
+        assert document.marks is not None
+        resource, marks, problems = self._settings.read(document.resource, document.marks, whole.lines)
+        usable = None if any_error(problems) else attrs.evolve(document, resource=resource, marks=marks)
+        said = (*loaded.problems, *condensed(problems))
+        return attrs.evolve(loaded, document=usable, problems=said, marks=marks)
+
+    def _known(self, kind: Kind, api_version: str, value: dict[str, Any], marks: Positions, origin: Origin) -> Loaded:
+        problems: list[Problem] = []
+        metadata, found = self._converter.structure(value.get("metadata"), Metadata, ("metadata",))
+        problems += found
+        problems += about_metadata(kind, metadata)
+        key = key_of(kind, value, self.namespace)
+        body, path = body_of(kind, value)
+        problems += self._about_top(kind, value)
+        resource, found = self._resource(kind, body, path)
+        problems += found
+        document = shell = readable = None
+        if metadata is not None and key is not None:
+            document = Document(
+                kind.name,
+                api_version,
+                key.namespace,
+                key.name,
+                resource,
+                origin,
+                metadata.labels,
+                metadata.annotations,
+                utc(metadata.creationTimestamp),
+                status_of(kind, value),
+                marks,
+                generation=metadata.generation,
+            )
+            if resource is None or any_error(problems):
+                shell = attrs.evolve(document, resource=None)
+                part = (
+                    self._lenient.known_part(body, kind.resource) if kind.resource is not UntypedResource else resource
+                )
+                readable = attrs.evolve(document, resource=part) if part is not None else None
+                document = None
+        problems = condensed(discreet(kind, problems))
+        named = str(key) if key is not None else name_of(kind.name, value, self.namespace)
+        return Loaded(origin, document, key, named, tuple(problems), marks, shell, readable, value)
+
+    def load_again(self, loaded: Loaded, value: dict[str, Any]) -> Loaded:
+        """An object with a changed value, at the position of the original.
+
+        Args:
+            loaded: The original object, with its ``value``.
+            value: The new value; it has the same kind.
+        """
+        assert loaded.key is not None
+        assert loaded.marks is not None
+        group, name = loaded.key.group, loaded.key.kind
+        kind = self._kinds.get((group, name)) or Kind(group, (), name, UntypedResource, in_spec=False)
+        return self._known(kind, value["apiVersion"], value, loaded.marks, loaded.origin)
+
+    def _resource(self, kind: Kind, body: Any, path: Path) -> tuple[Any, tuple[Problem, ...]]:
+        if kind.resource is UntypedResource:
+            return UntypedResource(freeze(body)), () if kind.noted else (_about_foreign(kind),)
+        resource, problems = self._converter.structure(body, kind.resource, path)
+        return resource, problems if kind.supported else (_no_effect(kind.name), *problems)
+
+    def _about_top(self, kind: Kind, value: dict[str, Any]) -> Iterator[Problem]:
+        """Errors for fields beside ``metadata`` that do not belong to the kind."""
+        if not kind.in_spec:
+            return
+        for name in value:
+            if name not in ENVELOPE and name != "spec":
+                known = {*ENVELOPE, "spec"}
+                yield error((name,), f"unknown field{suggestion(name, known)}", at_value=False)
+
+    def _about_kind(self, group: str, version: str, name: str) -> Problem:
+        """The finding for a kind that meshd does not know."""
+        if group in OLD_SECURITY:
+            said = f"the kind {name} is from Istio 1.4, and meshd does not carry it out: convert it to a current kind with `meshd convert`"
+            return warning(("kind",), said, code=KIND_NOT_SUPPORTED)
+        if group in NOT_YET_GROUPS:
+            return _no_effect(name)
+        groups = sorted({kind.api_version for kind in (*KINDS, *FOREIGN_KINDS) if kind.name == name})
+        if groups and (not group or "istio" in group or "meshd" in group):
+            return error(("apiVersion",), f"{name} does not belong to {group or version}; write {' or '.join(groups)}")
+        ours = {each for owner, each in self._kinds if owner == group}
+        if group == MESHD and name not in TEST_KINDS:
+            return error(("kind",), f"unknown kind {name} in {group}{suggestion(name, ours | TEST_KINDS)}")
+        if ours and (group.endswith("istio.io") or (group == CORE and name not in CORE_KINDS)):
+            hint = suggestion(name, ours | (CORE_KINDS if group == CORE else frozenset()))
+            if group != CORE or "did you mean" in hint:
+                return error(("kind",), f"unknown kind {name} in {group or 'v1'}{hint}")
+        return info(("kind",), f"the kind {name} does not concern a mesh: meshd skips it", code=KIND_OF_NO_CONCERN)
+
+
+def _created_secret(value: dict[str, Any], otherwise: str) -> Key | None:
+    path = SECRET_SOURCES.get((value["apiVersion"].rpartition("/")[0], value["kind"]))
+    if path is None:
+        return None
+    plain = freeze(value)
+    name = look_up(plain, *path) or look_up(plain, "metadata", "name")
+    return Key(CORE, "Secret", str(look_up(plain, "metadata", "namespace") or otherwise), str(name))
+
+
+def _is_attached(value: dict[str, Any]) -> bool:
+    """Whether an object names a Gateway or a route of the Gateway API as its target."""
+    spec = value.get("spec")
+    if not isinstance(spec, dict):
+        return False
+    listed = spec.get("targetRefs")
+    targets = (*(listed if isinstance(listed, list) else ()), spec.get("targetRef"))
+    return any(isinstance(each, dict) and each.get("kind") in ("Gateway", "HTTPRoute", "GRPCRoute") for each in targets)
+
+
+def _no_effect(name: str) -> Problem:
+    return warning(("kind",), f"meshd does not support the kind {name} yet: it has no effect", code=KIND_NOT_SUPPORTED)
+
+
+def _about_foreign(kind: Kind) -> Problem:
+    if kind.never:
+        return warning(("kind",), kind.never, code=KIND_NOT_SUPPORTED)
+    if kind.group.endswith("istio.io"):
+        said = f"meshd does not support the kind {kind.name} yet: it has no effect, but if it could refuse requests, "
+        return warning(("kind",), f"{said}proxies refuse all that it selects", code=KIND_NOT_SUPPORTED)
+    if kind.group == GATEWAY_API:
+        return _no_effect(kind.name)
+    return info(("kind",), f"the kind {kind.name} configures no proxy: only analyses read it", code=KIND_OF_NO_CONCERN)
+
+
+# Conversion of the objects of a Kubernetes API server to documents.
+
+NOWHERE = (0, 0)
+_MARK = mark(NOWHERE, NOWHERE)
+
+
+class _TooDeep(Exception):
+    """The object is nested too deeply. Raised and caught only in this module."""
+
+
+class ObjectLoader(Loader):
+    """A ``Loader`` for texts that are JSON, with one object each."""
+
+    def load(self, source: bytes | str, file: str) -> tuple[Loaded, ...]:
+        """The object of a text, or the reason why it cannot be read.
+
+        Args:
+            source: JSON.
+            file: The address of the object, for its origin.
+        """
+        if len(source) > self.limits.max_bytes:
+            return _refused(file, f"the object has {len(source)} bytes, but the limit is {self.limits.max_bytes}")
+        try:
+            value = json.loads(source)
+            marks = Positions(_marks(value, self.limits.max_depth))
+        except ValueError as error:
+            return _refused(file, f"this is not valid JSON: {error}")
+        except (_TooDeep, RecursionError):
+            return _refused(file, f"this is nested more than {self.limits.max_depth} levels deep")
+        self._settings.forget()
+        return tuple(self._objects(Tree(value, marks, NOWHERE), _Text(file, source)))
+
+
+def _refused(file: str, message: str) -> tuple[Loaded, ...]:
+    return (Loaded(Origin(file), problems=(Problem(SYNTAX_ERROR, Level.ERROR, (), message),)),)
+
+
+def _marks(value: Any, levels: int) -> Node:
+    """Marks without positions. They only record which fields were set."""
+    if not isinstance(value, dict | list):
+        return _MARK
+    if not levels:
+        raise _TooDeep
+    if isinstance(value, dict):
+        return _MARK, {name: _marks(each, levels - 1) for name, each in value.items()}
+    return _MARK, [_marks(each, levels - 1) for each in value]

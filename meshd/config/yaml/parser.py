@@ -1,0 +1,570 @@
+"""Parses YAML text to plain data with the line and column of every key and value, and explains syntax errors. Pure.
+
+``---`` at the start of a line always begins a new YAML document, also inside quotes and block scalars. JSON objects
+may follow each other without a separator, as in ``kubectl``.
+
+The parser uses the *events* of libyaml, because the C composer of PyYAML overflows the stack on deep nesting, and
+because events have positions. The rules:
+
+- Scalars have the same meaning as in kubectl (``meshd.config.yaml.subset``).
+- Duplicate keys, tags and keys that are not scalars are errors.
+- Anchors, aliases and merge keys (``<<``) work. The content of an alias counts
+  against the node limit each time it is used.
+- Bytes, depth and nodes are limited. Every error is returned as a ``Mistake``, never
+  raised as an exception.
+- Simple documents are read line by line (``meshd.config.yaml.subset``),
+  which returns the same result much faster.
+- Each document of a file is parsed alone, so that a mistake in one does not affect the others.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final
+
+import attrs
+import yaml
+from yaml.events import (
+    AliasEvent,
+    DocumentEndEvent,
+    DocumentStartEvent,
+    MappingEndEvent,
+    MappingStartEvent,
+    ScalarEvent,
+    SequenceEndEvent,
+    StreamEndEvent,
+)
+
+from meshd.config.yaml.items import Part, SplitList, split
+from meshd.config.yaml.positions import Node, Positions, mark
+from meshd.config.yaml.subset import DEEPEST, Scalar, key_text, read_usual, resolve
+from meshd.text import NotText, printable, read_text
+
+# Splitting of a text into its documents, so that each can be parsed alone.
+
+_MARKER = re.compile(r"^---(?=[ \t\r\n]|\Z)", re.MULTILINE)
+_DIRECTIVE = re.compile(r"^%", re.MULTILINE)
+_NOTHING = re.compile(r"(?:[ \t]*(?:#[^\n]*)?(?:\r?\n|\Z))*\Z")
+_SPACE = re.compile(r"[ \t\r\n]*")
+_PAIR = re.compile(r"(?<!\\)((?:\\\\)*)\\u([dD][89abAB][0-9a-fA-F]{2})\\u([dD][c-fC-F][0-9a-fA-F]{2})")
+
+
+def parts(text: str) -> Iterator[tuple[int, str]]:
+    """The documents of the text, and the number of lines before each."""
+    starts = [0, *(match.start() for match in _MARKER.finditer(text) if match.start())]
+    line = 0
+    for start, end in zip(starts, [*starts[1:], len(text)], strict=True):
+        part = text[start:end]
+        lines = part.count("\n")
+        # A directive (``%YAML 1.2``) is before the ``---`` of its document, so it is in a part of its own.
+        if "%" in part:
+            part = _DIRECTIVE.sub("#", part) if not part.startswith("---") else part
+        if part.lstrip().startswith("{"):
+            yield from ((line + before, each) for before, each in _objects(part))
+        elif not _NOTHING.match(part.removeprefix("---")):
+            yield line, part
+        line += lines
+
+
+def _objects(text: str) -> list[tuple[int, str]]:
+    """All JSON objects of a text; for any other text, the text itself."""
+    decoder = json.JSONDecoder()
+    found = []
+    at = _end_of_space(text, 0)
+    while at < len(text):
+        try:
+            _, end = decoder.raw_decode(text, at)
+        except (ValueError, RecursionError):
+            return [(0, text)]
+        # Spaces replace the text before the object in its line, so that columns stay correct.
+        column = at - (text.rfind("\n", 0, at) + 1)
+        found.append((text.count("\n", 0, at), " " * column + _without_pairs(text[at:end])))
+        at = _end_of_space(text, end)
+    return found
+
+
+def _end_of_space(text: str, start: int) -> int:
+    space = _SPACE.match(text, start)
+    return start if space is None else space.end()
+
+
+def _without_pairs(text: str) -> str:
+    r"""JSON may escape an emoji as two surrogates (``\ud83d\ude00``), which YAML does not support."""
+    if "\\ud" not in text and "\\uD" not in text:
+        return text
+    return _PAIR.sub(lambda pair: pair[1] + json.loads(f'"\\u{pair[2]}\\u{pair[3]}"'), text)
+
+
+# Explanations of YAML syntax errors, with advice for the usual causes.
+
+TEMPLATE: Final = "this is a template, not YAML"
+
+_IPV6_IN_LIST = re.compile(r"[\[,]\s*(?:::|[0-9a-fA-F]+:+[0-9a-fA-F:]*)")
+_ACTION = re.compile(r"""[^"'#]*\{[{%]""")
+_SEPARATOR = re.compile(r"\s*(?:--|-{4,}|[–—]+|[ \t]+---)\s*")  # noqa: RUF001  what word processors make of "--"
+
+
+def explain(error: yaml.YAMLError, text: str, first_line: int) -> tuple[tuple[int, int], str, str]:
+    """The position and the message of an error of libyaml, and how to correct it."""
+    mark_ = getattr(error, "problem_mark", None) or getattr(error, "context_mark", None)
+    if mark_ is None:
+        reason = str(error).splitlines()[0]
+        position = getattr(error, "position", 0) or 0
+        return (first_line + text.count("\n", 0, position) + 1, 1), f"not YAML: {reason}", ""
+    line, column = mark_.line, mark_.column
+    problem = getattr(error, "problem", None) or "it cannot be read"
+    context = getattr(error, "context", None)
+    began = getattr(error, "context_mark", None)
+    message = f"not YAML: {problem}"
+    if context:
+        message += f" {context}"
+        if began is not None and began.line != line:
+            message += f" that begins in line {first_line + began.line + 1}"
+    lines = text.split("\n")
+    here = lines[line] if line < len(lines) else ""
+    # The parser often notices an omission only in the next line.
+    before = lines[line - 1] if 0 < line <= len(lines) else ""
+    return (first_line + line + 1, column + 1), message, _hint(here, before, column, f"{problem} {context}")
+
+
+def is_template(text: str, line: int) -> bool:
+    """Whether an error in this line comes from the ``{{ ... }}`` of a template that was not rendered."""
+    return any(_ACTION.match(each) is not None for each in text.split("\n")[max(line - 2, 0) : line])
+
+
+def twice(key: str, depth: int) -> str:
+    """How to correct a duplicate key in a mapping of this depth."""
+    if depth == 1 and key in ("apiVersion", "kind"):
+        return 'write a line "---" between two objects'
+    return "remove one of them"
+
+
+def _hint(line: str, before: str, column: int, problem: str) -> str:
+    # This module imports all kinds, and most texts have no error, so it is imported only here.
+    from meshd.config.yaml.hints import out_of_place
+
+    character = line[column : column + 1]
+    if "\t" in line[: len(line) - len(line.lstrip())]:
+        return "indent with spaces, not tabs"
+    if _IPV6_IN_LIST.search(line):
+        return "write an IPv6 address inside [ ] in quotes"
+    if _SEPARATOR.fullmatch(line) or _SEPARATOR.fullmatch(before) or "<document start>" in problem:
+        return 'write a line "---" between two documents, without spaces before it'
+    if line.startswith("```"):
+        return "this is Markdown around YAML: remove the lines that begin with ```"
+    if found := out_of_place(line) or out_of_place(before):
+        return found
+    if "alias" in problem:
+        return 'write a value that begins with "*" in quotes'
+    if character in ("@", "`", "%"):
+        return f'write a value that begins with "{character}" in quotes'
+    if "mapping values" in problem:
+        return 'write a value that contains ": " in quotes, and check the indentation'
+    return ""
+
+
+# A YAML parser that returns plain values, with the line and column of every key and value.
+
+_EventParser: Callable[[str], Any]
+try:
+    from yaml._yaml import CParser as _EventParser
+except ImportError:  # PyYAML without libyaml: the events are the same, but it is ten times slower.
+    from meshd.config.yaml.fallback import PythonParser as _EventParser
+
+MIB = 1 << 20
+Place = tuple[int, int]
+
+
+LEAST_VALUE: Final = 4
+"""Bytes of a text for each value: JSON without spaces needs about 6. So aliases cannot make a document much larger."""
+
+
+@attrs.frozen
+class Limits:
+    """The limits for a file."""
+
+    max_bytes: int = 64 * MIB
+    """The size of the file in bytes. kubectl and etcd accept at most 1.5 MiB for one object; a file may have many
+    objects, such as the output of `kubectl get -A -o yaml`. Reading it takes about 15 times as much memory."""
+    max_depth: int = 64
+    """The depth of a document. The deepest field of Istio's API is at level 15."""
+    max_nodes: int = 200_000
+    """The number of values of a document, including the content of aliases. A full EndpointSlice has about 12,000. A
+    longer document may have one value for every 4 bytes of its text, because it can be a list of many objects."""
+
+    def nodes_of(self, text: str) -> int:
+        """The number of values that a document with this text may have."""
+        return max(self.max_nodes, len(text) // LEAST_VALUE)
+
+
+DEFAULT_LIMITS = Limits()
+
+
+@attrs.frozen
+class Mistake:
+    """The reason why a text is not valid YAML. ``hint`` describes how to correct it, or is ""."""
+
+    line: int
+    column: int
+    message: str
+    hint: str = ""
+
+    def __str__(self) -> str:
+        return printable(f"{self.message}; {self.hint}" if self.hint else self.message)
+
+
+@attrs.frozen
+class Tree:
+    """One document: plain dicts, lists and scalars, and the positions of all of them."""
+
+    value: Any
+    marks: Positions
+    place: Place
+    nodes: int = attrs.field(default=0, eq=False)
+    """The number of values, if aliases may have multiplied them."""
+
+
+@attrs.frozen
+class Parsed:
+    """The trees and the mistakes of a text, each in order."""
+
+    trees: tuple[Tree, ...] = ()
+    mistakes: tuple[Mistake, ...] = ()
+
+
+_OF_WHOLE_DOCUMENT = ("the alias ", "the document has more than ")
+"""The beginnings of mistakes that can only be found in a complete document."""
+
+
+class _Refused(Exception):
+    """The document cannot be read further. Raised and caught only in this module."""
+
+    def __init__(self, place: Place, message: str, hint: str = "") -> None:
+        super().__init__(message)
+        self.mistake = Mistake(*place, message, hint)
+
+
+def parse(source: bytes | str, limits: Limits = DEFAULT_LIMITS) -> Parsed:
+    """Read all documents of a text. Empty documents are skipped."""
+    size = len(source)
+    if size > limits.max_bytes:
+        return _only(too_large(size, limits.max_bytes))
+    try:
+        text = read_text(source)
+    except NotText as error:
+        return _only(Mistake(*error.place, error.message, error.hint))
+    trees: list[Tree] = []
+    mistakes: list[Mistake] = []
+    for first_line, part in parts(text):
+        try:
+            trees.extend(_list(part, first_line, limits) or _document(part, first_line, limits))
+        except _Refused as refused:
+            mistake = refused.mistake
+            if is_template(part, mistake.line - first_line):
+                # All documents of a template fail for the same reason, so it is reported once.
+                if any(each.message == TEMPLATE for each in mistakes):
+                    continue
+                mistake = Mistake(
+                    mistake.line, mistake.column, TEMPLATE, "render it first, for example with `helm template`"
+                )
+            mistakes.append(mistake)
+    return Parsed(tuple(trees), tuple(mistakes))
+
+
+def too_large(size: int, limit: int) -> Mistake:
+    """The error for a file that is too large to be read."""
+    return Mistake(1, 1, f"the file has {size} bytes, but the limit is {limit}", "split it into several files")
+
+
+def _only(mistake: Mistake) -> Parsed:
+    return Parsed((), (mistake,))
+
+
+def _document(text: str, first_line: int, limits: Limits, scalars: dict[str, Any] | None = None) -> Iterable[Tree]:
+    """The document of a text, or several if the text is JSON."""
+    if limits.max_depth > DEEPEST:
+        usual = read_usual(text, first_line, limits.nodes_of(text), scalars)
+        if usual is not None:
+            return (Tree(*usual),)
+    return _documents(text, first_line, limits)
+
+
+def _list(text: str, first_line: int, limits: Limits) -> tuple[Tree] | None:
+    """A document with many objects, read one by one; None if it is another document, or must be read as a whole.
+
+    Raises:
+        _Refused: an object is not valid.
+    """
+    found = split(text) if limits.max_depth > DEEPEST else None
+    if found is None:
+        return None
+    inside = attrs.evolve(limits, max_depth=limits.max_depth - 2)
+    scalars: dict[str, Any] = {}
+    items: list[Tree] = []
+    nodes = 0
+    item: Part | None = None
+    try:
+        before = list(_document(found.before, first_line, limits, scalars))
+        after = list(_document(found.after.text, first_line + found.after.line, limits, scalars))
+        for item in found.items():
+            (tree,) = _document(item.text, first_line + item.line, inside, scalars)
+            nodes += tree.nodes
+            items.append(tree)
+    except ValueError:
+        return None
+    except _Refused:
+        # Fields before the list that do not fit to it are an earlier mistake than one in an object.
+        if item is not None and _joined([*before, _listed(found, first_line, [])]) is not None:
+            _refuse_rest(found.text[item.start :], first_line + item.line, limits)
+        return None
+    return None if nodes > limits.nodes_of(text) else _joined([*before, _listed(found, first_line, items), *after])
+
+
+def _refuse_rest(text: str, first_line: int, limits: Limits) -> None:
+    """Report the mistake in the first of these items, without reading the valid items before it again.
+
+    Raises:
+        _Refused: the reason. Nothing is raised if it may depend on the other items.
+    """
+    try:
+        for _ in _documents(f"items:\n{text}", first_line - 1, limits):
+            pass
+    except _Refused as refused:
+        if not refused.mistake.message.startswith(_OF_WHOLE_DOCUMENT):
+            raise
+
+
+def _listed(found: SplitList, first_line: int, items: list[Tree]) -> Tree:
+    """The field ``items``."""
+    place = (first_line + found.items_line + 1, 1)
+    first = (first_line + found.first_line + 1, found.indentation + 1)
+    children: dict[str, Node] = {"items": (mark(place, first), [tree.marks.root for tree in items])}
+    return Tree({"items": [tree.value for tree in items]}, Positions((mark(place, place), children)), place)
+
+
+def _joined(fields: list[Tree]) -> tuple[Tree] | None:
+    """One document with the fields of several. None if it would not be valid."""
+    value: dict[str, Any] = {}
+    children: dict[str, Node] = {}
+    for each in fields:
+        node = each.marks.root
+        if not isinstance(each.value, dict) or isinstance(node, int) or each.value.keys() & value.keys():
+            return None
+        assert isinstance(node[1], dict)
+        value |= each.value
+        children |= node[1]
+    place = fields[0].place
+    return (Tree(value, Positions((mark(place, place), children)), place),)
+
+
+def _documents(text: str, first_line: int, limits: Limits) -> Iterator[Tree]:
+    try:
+        parser = _EventParser(text)
+        while True:
+            event = parser.get_event()
+            if event is None or isinstance(event, StreamEndEvent):
+                return
+            if isinstance(event, DocumentStartEvent):
+                tree = _Builder(parser, first_line, limits, limits.nodes_of(text)).build()
+                if tree.value is not None:
+                    yield tree
+    except yaml.YAMLError as error:
+        raise _Refused(*explain(error, text, first_line)) from error
+    except UnicodeEncodeError as error:
+        raise _Refused((first_line + 1, 1), "the text has a character that UTF-8 cannot encode") from error
+
+
+@attrs.define
+class _Open:
+    """A collection that is being read. ``key`` is the key of the next value."""
+
+    value: dict[str, Any] | list[Any]
+    children: dict[str, Node] | list[Node]
+    place: Place
+    anchor: str | None
+    nodes_before: int
+    height: int = 1
+    key: str | None = None
+    key_place: Place = (0, 0)
+    merging: bool = False
+    """Whether the next value is that of ``<<``."""
+    merged: set[str] = attrs.Factory(set)
+    """Keys that came from ``<<``; a key in the mapping itself may still replace them."""
+
+
+@attrs.frozen
+class _Anchor:
+    value: Any
+    node: Node
+    nodes: int
+    height: int
+
+
+class _Builder:
+    """Builds one document from the events after its start."""
+
+    def __init__(self, parser: Any, first_line: int, limits: Limits, max_nodes: int) -> None:
+        # The only mutable state: the open collections, the anchors so far, and the number of nodes.
+        self._stack: list[_Open] = []
+        self._anchors: dict[str, _Anchor | None] = {}
+        self._nodes = 0
+        self._parser = parser
+        self._first_line = first_line
+        self._limits = limits
+        self._max_nodes = max_nodes
+
+    def build(self) -> Tree:
+        """Read up to the end of the document.
+
+        Raises:
+            _Refused: The document violates a rule of this module.
+            yaml.YAMLError: The text is not YAML.
+        """
+        result: Tree | None = None
+        while True:
+            event = self._parser.get_event()
+            if isinstance(event, DocumentEndEvent):
+                assert result is not None
+                return result
+            built = self._take(event)
+            if built is not None:
+                value, node, place = built
+                result = Tree(value, Positions(node), place, self._nodes)
+
+    def _take(self, event: Any) -> tuple[Any, Node, Place] | None:
+        """Process one event. Returns the root value if this event completes it."""
+        kind = type(event)
+        if kind is MappingEndEvent or kind is SequenceEndEvent:
+            return self._close()
+        start = event.start_mark
+        place = (self._first_line + start.line + 1, start.column + 1)
+        self._count(1, place)
+        if kind is AliasEvent:
+            return self._alias(event.anchor, place)
+        if event.tag is not None:
+            raise _Refused(place, f"the tag {_tag(event.tag)} is not allowed", "remove the tag; write text in quotes")
+        if kind is ScalarEvent:
+            return self._scalar(event, place)
+        self._open(event, place)
+        return None
+
+    def _close(self) -> tuple[Any, Node, Place] | None:
+        done = self._stack.pop()
+        node: Node = (mark(done.place, done.place), done.children)
+        if done.anchor is not None:
+            self._anchors[done.anchor] = _Anchor(done.value, node, self._nodes - done.nodes_before, done.height)
+        return self._add(done.value, node, done.place, done.height)
+
+    def _scalar(self, event: ScalarEvent, place: Place) -> tuple[Any, Node, Place] | None:
+        value: Scalar = event.value
+        if not event.style:
+            try:
+                value = resolve(event.value)
+            except ValueError as error:
+                raise _Refused(place, str(error), "write it in quotes if it is text") from error
+        top = self._stack[-1] if self._stack else None
+        if top is not None and isinstance(top.value, dict) and top.key is None and not top.merging:
+            self._key(top, value, place, plain=not event.style)
+            return None
+        if event.anchor is not None:
+            self._anchors[event.anchor] = _Anchor(value, mark(place, place), 1, 0)
+        return self._add(value, mark(place, place), place, 0)
+
+    def _key(self, top: _Open, value: Scalar, place: Place, *, plain: bool) -> None:
+        if plain and value == "<<":
+            top.merging = True
+            top.key_place = place
+            return
+        key = key_text(value)
+        if key is None:
+            raise _Refused(place, "a key is empty", "write a name before the colon")
+        if key in top.value and key not in top.merged:
+            assert isinstance(top.children, dict)
+            first = _line(top.children[key])
+            raise _Refused(
+                place, f'the key "{key}" is here twice; it is first in line {first}', twice(key, len(self._stack))
+            )
+        top.merged.discard(key)
+        top.key, top.key_place = key, place
+
+    def _open(self, event: Any, place: Place) -> None:
+        if len(self._stack) >= self._limits.max_depth:
+            raise _Refused(place, f"this is nested more than {self._limits.max_depth} levels deep")
+        mapping = type(event) is MappingStartEvent
+        self._refuse_as_key(place)
+        value: dict[str, Any] | list[Any] = {} if mapping else []
+        children: dict[str, Node] | list[Node] = {} if mapping else []
+        if event.anchor is not None:
+            self._anchors[event.anchor] = None
+        self._stack.append(_Open(value, children, place, event.anchor, self._nodes - 1))
+
+    def _alias(self, name: str, place: Place) -> tuple[Any, Node, Place] | None:
+        if name not in self._anchors:
+            raise _Refused(place, f"the alias *{name} has no anchor &{name} before it")
+        anchor = self._anchors[name]
+        if anchor is None:
+            raise _Refused(place, f"the alias *{name} is inside its own anchor")
+        self._refuse_as_key(place)
+        self._count(anchor.nodes, place)
+        if len(self._stack) + anchor.height > self._limits.max_depth:
+            raise _Refused(place, f"this is nested more than {self._limits.max_depth} levels deep")
+        return self._add(anchor.value, anchor.node, place, anchor.height)
+
+    def _refuse_as_key(self, place: Place) -> None:
+        top = self._stack[-1] if self._stack else None
+        if top is not None and isinstance(top.value, dict) and top.key is None and not top.merging:
+            raise _Refused(place, "a key must be a plain word", "write text that begins with { [ or * in quotes")
+
+    def _add(self, value: Any, node: Node, place: Place, height: int) -> tuple[Any, Node, Place] | None:
+        """Add a complete value to the collection that contains it."""
+        if not self._stack:
+            return value, node, place
+        top = self._stack[-1]
+        top.height = max(top.height, height + 1)
+        if isinstance(top.value, list):
+            top.value.append(value)
+            top.children.append(node)  # type: ignore[union-attr]
+        elif top.merging:
+            self._merge(top, value, node, place)
+        else:
+            assert top.key is not None
+            assert isinstance(top.children, dict)
+            top.value[top.key] = value
+            packed = mark(top.key_place, place)
+            top.children[top.key] = packed if isinstance(node, int) else (packed, node[1])
+            top.key = None
+        return None
+
+    def _merge(self, top: _Open, value: Any, node: Node, place: Place) -> None:
+        """``<<: *defaults``: keys of the mapping itself have priority, then the earlier of several sources."""
+        assert isinstance(top.value, dict)
+        assert isinstance(top.children, dict)
+        top.merging = False
+        sources = value if isinstance(value, list) else [value]
+        nodes = node[1] if isinstance(value, list) and not isinstance(node, int) else [node]
+        for source, source_node in zip(sources, nodes, strict=True):
+            if not isinstance(source, dict) or not isinstance(source_node, tuple):
+                raise _Refused(place, "<< accepts only mappings", "write an alias of a mapping after it")
+            for key in source.keys() - top.value.keys():
+                top.merged.add(key)
+                top.value[key] = source[key]
+                top.children[key] = source_node[1][key]
+
+    def _count(self, nodes: int, place: Place) -> None:
+        self._nodes += nodes
+        if self._nodes > self._max_nodes:
+            raise _Refused(
+                place,
+                f"the document has more than {self._max_nodes} values",
+                "split it into several documents, or use fewer aliases",
+            )
+
+
+def _line(node: Node) -> int:
+    return Positions(node).locate(())[0]
+
+
+def _tag(tag: str) -> str:
+    return tag.replace("tag:yaml.org,2002:", "!!")

@@ -1,0 +1,1 @@
+"""The HTTPS API of the control plane."""

@@ -1,0 +1,121 @@
+"""The objects that all handlers of the control plane's API share, and the limits of requests."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+
+import attrs
+
+from meshd.config.model.findings import Finding
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.control.api.operator.credentials import Access
+from meshd.control.api.proxy.handlers import Handler, PollLimits, SecretLookup
+from meshd.control.ca.acme import OrderedCertificates
+from meshd.control.ca.authority import Authority
+from meshd.control.ca.issuer import Issuer, Refusal, Review
+from meshd.control.ca.tokens import TokenStore
+from meshd.control.graph.builder import CallReports
+from meshd.control.graph.calls import RecordedCallsApi
+from meshd.control.publisher import Publisher
+from meshd.control.quotas.counters import SharedQuotas
+from meshd.control.registry.proxies import Nodes
+from meshd.control.registry.status import BANNED, OTHER_DOMAINS, REVOCATION, Node, Standing
+from meshd.control.sources.sidecars.workloads import Workload
+from meshd.control.store.apply import ConfigurationChanger
+from meshd.net.backoff import Rate
+from meshd.protocol.messages.health import HealthResponse
+from meshd.protocol.messages.proxy import MAX_MESSAGE, NodeStatus
+from meshd.protocol.snapshot.formats import FIRST
+
+SECONDS = 1.0
+
+
+@attrs.frozen
+class ApiLimits:
+    """Limits for a client of the API."""
+
+    max_body: int = MAX_MESSAGE
+    """The size limit of a request's body in bytes."""
+    body_timeout: float = 15 * SECONDS
+    per_caller: Rate = Rate(50.0, 500.0)
+    """Requests by registered proxy, otherwise by identity, otherwise by peer address. A proxy sends about ten requests
+    at its start, and later one in several seconds."""
+    polls: PollLimits = PollLimits()
+
+
+async def _no_checks(_identity: str) -> HealthResponse:
+    raise Refusal(404, "not_found", "this control plane does not check its health")
+
+
+@attrs.define(eq=False)
+class HealthChecks:
+    """The control plane's mode sets these functions when it has created the parts to check."""
+
+    answer: Callable[[str], Awaitable[HealthResponse]] = _no_checks
+    """See ``control/api/operator/health.py``."""
+    webhooks: Callable[[], str] = str
+    """Returns why the webhook configurations of the cluster cannot be updated."""
+
+
+@attrs.frozen
+class ApiContext:
+    """The parts of the API."""
+
+    authority: Authority
+    issuer: Issuer
+    tokens: TokenStore
+    access: Access
+    nodes: Nodes
+    publisher: Publisher[object, ProxyAttributes]
+    wall_clock: Callable[[], float]
+    epoch: str
+    """A value that is different after each start of a control plane."""
+    secrets: SecretLookup = lambda _scope, _name: None
+    limits: ApiLimits = ApiLimits()
+    explain: Callable[[bytes], Awaitable[bytes]] | None = None
+    """Responds to questions about requests and services (``meshd explain``, ``describe``). Raises ConfigError for an
+    invalid question."""
+    findings: Callable[[], Iterable[Finding]] = tuple
+    """The findings about the configuration and about proxies that cannot run it."""
+    store: str = ""
+    """The directory of the resources, if they are in a directory."""
+    gone: Callable[[], tuple[str, ...]] = tuple
+    """The hosts of services that nothing declares any more and that no operator has removed."""
+    forget: Callable[[str, str], str] = lambda _service, _namespace: ""
+    """Removes such a service. Returns its host, or "" if there is none."""
+    refusal: Callable[[Workload], str] = lambda _workload: ""
+    """Returns why a registering workload cannot be an endpoint of the services that select it, "" if it can."""
+    record: Callable[..., None] = lambda _event, **_fields: None
+    """Writes a line of the audit log. Raises IdentityError if this fails; the action must then not happen."""
+    count: Callable[[str, int], None] = lambda _endpoint, _status: None
+    """Called for every response with the endpoint's name and the status."""
+    routes: Mapping[tuple[bytes, str], Handler] = attrs.field(factory=dict)
+    """Additional routes, for the node agents."""
+    machines: Callable[[], tuple[NodeStatus, ...]] = tuple
+    """The node agents, as rows of ``proxy-status``."""
+
+    changing: ConfigurationChanger | None = None
+    """Changes the configuration for operators."""
+    review: Review | None = None
+    """Finds the owner of a service account token. None: no such tokens are accepted."""
+    bank: SharedQuotas = attrs.field(factory=lambda: SharedQuotas(None, lambda: 0.0))
+    """The shared counters of all proxies."""
+    ordered: OrderedCertificates = attrs.field(factory=OrderedCertificates)
+    """The certificates that the control plane orders itself."""
+    graph: CallReports = attrs.field(factory=CallReports)
+    """The service graph."""
+    calls: RecordedCallsApi | None = None
+    """The record of the kinds of calls. None: proxies report none."""
+    health: HealthChecks = attrs.field(factory=HealthChecks)
+
+    def standing(self, node: Node) -> Standing:
+        """Return how the configuration of a proxy differs from the published one.
+
+        This includes bans that its release cannot apply.
+        """
+        found = self.publisher.standing(node.scope)
+        if node.scope.reads > FIRST:
+            return found
+        bundle = self.authority.bundle
+        beside = ((bundle.revocations, REVOCATION), (bundle.banned, BANNED), (bundle.foreign, OTHER_DOMAINS))
+        return attrs.evolve(found, left_out=(*found.left_out, *(name for text, name in beside if text)))

@@ -1,0 +1,175 @@
+"""The control plane's listeners: accept connections, do the TLS handshake and serve HTTP. The Envoy mode uses this module too, so it must not load the API.
+
+Port 15012 uses TLS with the control plane's present certificate. The client certificate is optional, because a proxy
+needs this port to get its first certificate. Port 15014 uses plain HTTP.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Protocol
+
+import attrs
+import trio
+
+from meshd.certs.tls.contexts import TlsContexts
+from meshd.certs.tls.peers import verify_spiffe
+from meshd.errors import ConnectionLost, DeadlineExceeded, IdentityError, ProtocolError
+from meshd.net.abc import Connection, Listener
+from meshd.net.http.handler import Drain, Handler
+from meshd.net.http.limits import HttpLimits
+from meshd.net.http.server import serve_connection
+from meshd.net.log_limit import LogLimit
+from meshd.net.timers import Timers
+from meshd.net.tls.connection import wrap_server
+
+log = logging.getLogger(__name__)
+
+SECONDS = 1.0
+ALPN = ("http/1.1",)
+"""A waiting poll occupies its connection for half a minute. One connection for each poll is simple and cheap enough (29
+KiB)."""
+
+
+@attrs.frozen
+class ServingLimits:
+    """Limits of the listeners."""
+
+    handshake_timeout: float = 10 * SECONDS
+    max_connections: int = 25_000
+    max_anonymous: int = 1_000
+    """Connections without a finished handshake or without a client certificate. The limit keeps room for the proxies of
+    the mesh."""
+    http: HttpLimits = attrs.field(
+        factory=lambda: HttpLimits(header_timeout=10 * SECONDS, idle_timeout=120 * SECONDS, h2_max_streams=64)
+    )
+
+
+class TlsHandshaker(Protocol):
+    """Makes the TLS server side of an accepted connection."""
+
+    async def __call__(self, connection: Connection) -> Connection:
+        """Perform the handshake. Raises as ``wrap_server``."""
+        ...
+
+
+def make_tls_handshaker(contexts: TlsContexts, trust_domain: str) -> TlsHandshaker:
+    """Return TLS with the present certificate. It accepts clients of the mesh, and clients without a certificate."""
+    verify = verify_spiffe(trust_domains=(trust_domain,), optional=True, machines=True)
+
+    async def secure(connection: Connection) -> Connection:
+        context = contexts.mesh_server(alpn=ALPN, require_client_certificate=False)
+        return await wrap_server(connection, context, verify=verify)
+
+    return secure
+
+
+class ApiListener:
+    """Serves one listener until it is drained. Created by the control plane's mode."""
+
+    def __init__(
+        self,
+        handler: Handler,
+        timers: Timers,
+        *,
+        secure: TlsHandshaker | None = None,
+        limits: ServingLimits | None = None,
+        on_refused: Callable[[str], None] = lambda _why: None,
+    ) -> None:
+        """Connect the parts.
+
+        Args:
+            handler: Responds to each request.
+            timers: For idle timeouts.
+            secure: TLS; None serves plain HTTP.
+            limits: Limits.
+            on_refused: Called with the reason when a connection was rejected (for metrics).
+        """
+        self._handler = handler
+        self._timers = timers
+        self._secure = secure
+        self._limits = limits or ServingLimits()
+        self._on_refused = on_refused
+        self._log_limit = LogLimit(timers)
+        # All mutable state: the drain, the number of connections, and the number of those without a client certificate.
+        self._drain = Drain()
+        self._open = 0
+        self._anonymous = 0
+
+    def statistics(self) -> dict[str, int]:
+        """Return the number of connections, and of those without a client certificate."""
+        return {"connections": self._open, "anonymous": self._anonymous}
+
+    def drain(self) -> None:
+        """Close idle connections now, and busy ones after their present request."""
+        self._drain.begin()
+
+    def end_connections(self) -> None:
+        """Close the present connections as ``drain`` does, so that every client needs a new handshake."""
+        if not self._drain.active:
+            present, self._drain = self._drain, Drain()
+            present.begin()
+
+    async def serve(self, listener: Listener) -> None:
+        """Accept connections until cancelled. An error in one connection does not affect others.
+
+        Cancellation: closes the listener and every connection.
+        """
+        try:
+            # The task of a connection handles all errors that its peer can cause. Any other error is a bug: the control
+            # plane ends, and its supervisor restarts it.
+            async with trio.open_nursery() as connections:
+                while True:
+                    connection = await listener.accept()
+                    if self._open >= self._limits.max_connections or self._anonymous >= self._limits.max_anonymous:
+                        self._on_refused("connection limit")
+                        connection.close()
+                        continue
+                    self._open += 1
+                    self._anonymous += 1
+                    connections.start_soon(self._serve_one, connection)
+        finally:
+            listener.close()
+
+    async def _serve_one(self, connection: Connection) -> None:
+        # The accepting task counts the connections, because it may accept several before their tasks run.
+        known = False
+        try:
+            secured = await self._shake_hands(connection)
+            if secured is None:
+                return
+            if secured.tls is not None and secured.tls.peer_uri:
+                known = True
+                self._anonymous -= 1
+            await serve_connection(
+                secured,
+                self._handler,
+                timers=self._timers,
+                limits=self._limits.http,
+                protocol="http/1.1" if self._secure else "auto",
+                drain=self._drain,
+                on_bug=self._on_bug,
+            )
+        finally:
+            self._open -= 1
+            self._anonymous -= 0 if known else 1
+            connection.close()
+
+    def _on_bug(self, error: BaseException) -> None:
+        self._log_limit.log(log, logging.ERROR, "a bug in meshd", error=error)
+
+    async def _shake_hands(self, connection: Connection) -> Connection | None:
+        if self._secure is None:
+            return connection
+        try:
+            with trio.fail_after(self._limits.handshake_timeout):
+                return await self._secure(connection)
+        except (IdentityError, ProtocolError, ConnectionLost, DeadlineExceeded) as error:
+            why = str(error)
+        except trio.TooSlowError:
+            why = "the handshake took too long"
+        self._on_refused("handshake")
+        peer = str(connection.peer)
+        self._log_limit.log(log, logging.INFO, "a connection to the API was rejected", extra={"peer": peer, "why": why})
+        return None

@@ -1,0 +1,322 @@
+"""The control plane's plain HTTP server for operators (port 15014): the console's pages and the requests of the console and of commands.
+
+The console's pages contain no data of the mesh, so every client can read them, under any host name. The console reads
+its data through the API, with the rights of its user.
+
+For the protocol see ``docs/reference/control-api.md``.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from functools import cache
+from importlib import resources
+from urllib.parse import parse_qsl
+
+import attrs
+import trio
+
+from meshd.control.api.context import ApiContext
+from meshd.control.api.operator.handlers import configuration, found, handle_explain_request, ordered_certificates
+from meshd.control.api.operator.roles import NOBODY, Role
+from meshd.control.api.proxy.handlers import JSON, Answer, Request
+from meshd.control.api.server import ControlApi, bearer, path_of, read_body, refused, respond, with_resources
+from meshd.control.audit import NotWritten
+from meshd.control.ca.issuer import Caller, Refusal
+from meshd.control.ca.signing.rotation import Report
+from meshd.control.sources.supervisor import SourceStatus
+from meshd.errors import ConfigError, ConnectionLost, DeadlineExceeded, ProtocolError
+from meshd.net.address import is_ip_literal
+from meshd.net.http.abc import ServerStream
+from meshd.net.http.headers import Headers
+from meshd.protocol.messages.proxy import read, write
+from meshd.protocol.messages.quota import QuotaRequest
+
+# The files of the console, from ``console/``.
+
+PAGE = "index.html"
+BELOW = "/console/"
+KINDS = {
+    "html": b"text/html; charset=utf-8",
+    "css": b"text/css; charset=utf-8",
+    "js": b"text/javascript; charset=utf-8",
+    "svg": b"image/svg+xml",
+}
+POLICY = (
+    b"default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
+    b"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+)
+"""The browser runs only scripts from the control plane and sends nothing elsewhere, even if a name in the mesh contains
+HTML."""
+GUARDS = (
+    (b"content-security-policy", POLICY),
+    (b"x-content-type-options", b"nosniff"),
+    (b"referrer-policy", b"no-referrer"),
+    (b"cross-origin-opener-policy", b"same-origin"),
+    (b"cross-origin-resource-policy", b"same-origin"),
+    # Another release may have other files. A revalidation is cheap here.
+    (b"cache-control", b"no-cache"),
+)
+
+
+@cache
+def _files() -> dict[str, tuple[bytes, bytes, bytes]]:
+    """Return every file by its path: content type, entity tag, content."""
+    found = {}
+    for file in resources.files("meshd.control").joinpath("console").iterdir():
+        kind = KINDS.get(file.name.rpartition(".")[2])
+        if kind is not None:
+            content = file.read_bytes()
+            path = "/" if file.name == PAGE else BELOW + file.name
+            found[path] = (kind, f'"{hashlib.sha256(content).hexdigest()[:16]}"'.encode(), content)
+    return found
+
+
+def page(path: str, headers: Headers) -> Answer | None:
+    """Return the response with a file of the console, None if there is none at this path."""
+    file = _files().get(path)
+    if file is None:
+        return None
+    kind, tag, content = file
+    if headers.get(b"if-none-match") == tag:
+        return Answer(304, headers=((b"etag", tag), *GUARDS))
+    return Answer(200, content, ((b"content-type", kind), (b"etag", tag), *GUARDS))
+
+
+# The control plane's plain HTTP port for operators (15014), with the console and its data.
+
+OPEN = frozenset({"/ready", "/metrics"})
+"""Paths for probes and Prometheus, which send no credential."""
+ONLY_GET = Refusal(405, "method_not_allowed", "only GET")
+READING = frozenset({b"GET", b"HEAD"})
+MOST_FIELDS = 20
+"""The highest number of fields in a query."""
+NO_OTHERS: Mapping[str, Callable[[Mapping[str, str]], Awaitable[bytes]]] = {}
+LOCAL_NAMES = frozenset({"localhost", "127.0.0.1", "::1"})
+
+
+class OperatorApi:
+    """The plain HTTP of port 15014: the console, ``/ready``, ``/metrics`` and ``/debug/...``.
+
+    It is meant for loopback.
+
+    Every client has the rights of a viewer, unless the port is ``private``. The Host header must be one of the
+    configured names, or the request must have an operator's credential. This protects against web pages that reach
+    the port through their own DNS name (DNS rebinding), because they have no credential.
+    """
+
+    def __init__(
+        self,
+        parts: ApiContext,
+        api: ControlApi,
+        *,
+        ready: Callable[[], str],
+        metrics: Callable[[], Iterator[bytes]],
+        sources: Callable[[], Iterable[SourceStatus]] = tuple,
+        authority: Callable[[], Report] = Report,
+        others: Mapping[str, Callable[[Mapping[str, str]], Awaitable[bytes]]] = NO_OTHERS,
+        names: frozenset[str] = LOCAL_NAMES,
+        private: bool = False,
+    ) -> None:
+        """Connect the parts.
+
+        Args:
+            parts: As for ``ControlApi``.
+            api: Returns the status of the proxies.
+            ready: Returns why the control plane is not ready, "" if it is ready.
+            metrics: The metrics page, in slices.
+            sources: The status of every source of resources.
+            authority: The signing CA and the trusted roots.
+            others: More paths for viewers. Each function gets the query and returns JSON. It may raise Refusal.
+            names: The accepted names in the Host header.
+            private: Whether only operators can use the port.
+        """
+        self._parts = parts
+        self._api = api
+        self._ready = ready
+        self._metrics = metrics
+        self._sources = sources
+        self._authority = authority
+        self._others = others
+        self._names = names
+        self._private = private
+
+    async def handle(self, stream: ServerStream) -> None:
+        """Respond to one request on port 15014."""
+        try:
+            if stream.request.method in READING and (part := page(path_of(stream), stream.request.headers)):
+                # The files of the console contain no data of the mesh. The console needs a right for every request that
+                # it sends.
+                await respond(stream, part)
+                return
+            operator = self._operator(stream)
+            if not operator and not self._is_named(stream):
+                answer = refused(
+                    Refusal(
+                        421,
+                        "misdirected",
+                        "the host in this request is not a name of the control plane",
+                        mend="open the console at the address in the log of the control plane, or send a credential "
+                        "from `meshd operator add`",
+                    )
+                )
+            elif not self._own_page(stream, operator=operator):
+                answer = refused(Refusal(403, "from_a_page", "web pages of other origins cannot use the control plane"))
+            elif not operator and path_of(stream) not in OPEN and self._private:
+                mend = "send the credential from `meshd operator add` in the header authorization: Bearer ..."
+                answer = refused(Refusal(401, "no_credential", "only operators can use the console", mend=mend))
+            elif stream.request.method == b"POST":
+                answer = await self._answer_question(stream, path_of(stream).removeprefix("/debug/"))
+            elif stream.request.method not in READING:
+                answer = refused(ONLY_GET)
+            elif path_of(stream) == "/debug/graph":
+                answer = await self._api.graph.show(stream.request.query.decode("ascii", "replace"))
+            elif path_of(stream) == "/debug/calls" and self._parts.calls is not None:
+                answer = await self._parts.calls.show(stream.request.query.decode("ascii", "replace"))
+            elif (other := self._others.get(path_of(stream))) is not None:
+                answer = Answer(200, await other(_query(stream)), (JSON, (b"cache-control", b"no-store")))
+            else:
+                answer = await self._answer(path_of(stream))
+            await respond(stream, answer)
+        except Refusal as refusal:
+            await respond(stream, refused(refusal))
+        except ConfigError as error:
+            await respond(stream, refused(Refusal(400, "bad_request", str(error))))
+        except NotWritten as error:
+            await respond(stream, refused(Refusal(503, "not_written", str(error))))
+        except (ConnectionLost, DeadlineExceeded, ProtocolError) as error:
+            stream.abort(error)
+
+    def _is_named(self, stream: ServerStream) -> bool:
+        """Whether the Host header is allowed.
+
+        Probes and Prometheus may use an IP address, which DNS rebinding cannot do.
+        """
+        host = _host_of(stream.request.authority)
+        return host in self._names or (path_of(stream) in OPEN and is_ip_literal(host))
+
+    def _operator(self, stream: ServerStream) -> bool:
+        """Whether an operator sent the request.
+
+        Raises:
+            Refusal: the credential is not valid.
+        """
+        credential = bearer(stream.request.headers)
+        if not credential:
+            return False
+        caller = Caller(stream.connection.peer, bearer=credential)
+        return bool(self._parts.access.require(caller, Role.VIEWER, "see the console"))
+
+    async def _requests(self, stream: ServerStream) -> Answer:
+        """Return the last requests.
+
+        Only editors can see them: other clients prove only that they are on this machine.
+        """
+        caller = Caller(stream.connection.peer, bearer=bearer(stream.request.headers))
+        body = await read_body(stream, self._parts.limits)
+        asked = Request(stream.request.method, path_of(stream), stream.request.headers, body, caller)
+        return await self._api.tapping.tap(asked)
+
+    def _own_page(self, stream: ServerStream, *, operator: bool) -> bool:
+        """Whether the request comes from a page of the control plane, or from no web page.
+
+        An operator may use the control plane under another name.
+        """
+        origin = stream.request.headers.get(b"origin")
+        if origin is None:
+            return True
+        host = origin.partition(b"://")[2]
+        return _host_of(host) in self._names or (operator and host == stream.request.authority)
+
+    async def _answer_question(self, stream: ServerStream, name: str) -> Answer:
+        """Respond to a request with a body. Names and responses are the same as in the API."""
+        limits, questions = self._parts.limits, self._api.questions
+        match name:
+            case "requests":
+                return await self._requests(stream)
+            case "configuration":
+                return configuration(self._parts, await read_body(stream, limits))
+            case "explain" | "describe":
+                return await handle_explain_request(self._parts, await read_body(stream, limits))
+            case "quotas":
+                return questions.quotas.answer(read(QuotaRequest, await read_body(stream, limits)))
+            case "traffic" if self._parts.calls is not None:
+                return await self._parts.calls.answer(await read_body(stream, with_resources(limits)))
+        if questions.changes is not None and (ask := questions.changes.asked.get(name)):
+            body = await read_body(stream, with_resources(limits))
+            return await questions.changes.answer(ask, body, NOBODY)
+        return refused(ONLY_GET)
+
+    async def _answer(self, path: str) -> Answer:
+        plain = (b"content-type", b"text/plain; charset=utf-8")
+        match path:
+            case "/ready":
+                reason = self._ready()
+                return Answer(503 if reason else 200, (reason or "ready").encode() + b"\n", (plain,))
+            case "/metrics":
+                slices = []
+                for piece in self._metrics():
+                    slices.append(piece)
+                    # A page with many series must not block the event loop.
+                    await trio.lowlevel.checkpoint()
+                return Answer(200, b"".join(slices), ((b"content-type", b"text/plain; version=0.0.4; charset=utf-8"),))
+            case "/debug/nodes":
+                return Answer(200, write(self._api.questions.nodes_response()))
+            case "/debug/health":
+                return Answer(200, write(await self._parts.health.answer("")))
+            case "/debug/history" if self._api.questions.changes is not None:
+                changes = self._api.questions.changes
+                return await changes.answer(changes.asked["history"], b"", NOBODY)
+            case "/debug/findings":
+                return found(self._parts)
+            case "/debug/certificates":
+                return ordered_certificates(self._parts)
+            case "/debug/quotas":
+                return self._api.questions.quotas.answer(QuotaRequest())
+            case "/debug/statistics":
+                return Answer(200, json.dumps(self.statistics()).encode())
+            case "/debug/authority":
+                return Answer(200, json.dumps(attrs.asdict(self._authority())).encode())
+            case "/debug/sources":
+                return Answer(200, json.dumps([attrs.asdict(each) for each in self._sources()]).encode())
+        return refused(
+            Refusal(
+                404,
+                "not_found",
+                "the available paths are / (the console), /ready, /metrics, /debug/nodes, /debug/graph, "
+                "/debug/calls, /debug/health, /debug/findings, /debug/certificates, /debug/sources, "
+                f"/debug/authority, /debug/quotas, /debug/statistics, {', '.join((*self._others, ''))}"
+                "and (POST) /debug/explain, /debug/describe, /debug/configuration, /debug/requests, "
+                "/debug/traffic",
+            )
+        )
+
+    def statistics(self) -> dict[str, object]:
+        """Return the counters of the control plane's parts."""
+        issuer = self._parts.issuer
+        return {
+            "publisher": self._parts.publisher.statistics(),
+            "nodes": self._parts.nodes.statistics(),
+            "polls": {"waiting": self._api.polling.waiting},
+            "shared": self._parts.bank.accounts.statistics(),
+            "certificates": {"issued": issuer.issued, "refused": issuer.refused},
+        }
+
+
+def _query(stream: ServerStream) -> Mapping[str, str]:
+    text = stream.request.query.decode("ascii", "replace")
+    try:
+        return dict(parse_qsl(text, max_num_fields=MOST_FIELDS))
+    except ValueError as error:
+        raise Refusal(
+            400, "bad_request", f"the query has more than {MOST_FIELDS} fields, which is the limit"
+        ) from error
+
+
+def _host_of(authority: bytes) -> str:
+    host = authority.decode("ascii", "replace").lower()
+    if host.startswith("["):
+        return host[1:].partition("]")[0]
+    return (host.rpartition(":")[0] if ":" in host else host).removesuffix(".")

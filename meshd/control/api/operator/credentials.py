@@ -1,0 +1,180 @@
+"""Authentication of operators: their stored credentials, and which operator sends a request.
+
+Every user with write access to the state directory can add and remove operators, also while a control plane runs. The
+control plane reads the file of operators for every request, so removing an operator takes effect immediately.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import secrets
+from collections.abc import Callable
+from pathlib import Path
+
+import attrs
+
+from meshd.certs import files
+from meshd.control.api.operator.roles import Operator, Role
+from meshd.control.ca.hashes import hash_of, matches_secret_hash, read_record
+from meshd.control.ca.issuer import Caller, Refusal
+from meshd.errors import ConfigError, IdentityError
+from meshd.protocol.messages.proxy import is_name
+
+# The operators that can use the control plane from other machines, each in a file of its state directory.
+
+OPERATORS = "operators"
+"""The name of the directory within the state directory."""
+DAYS = 24 * 60 * 60.0
+DEFAULT_TTL = 90 * DAYS
+MAX_TTL = 3650 * DAYS
+MAX_CREDENTIAL = 512
+"""The longest accepted credential, in characters."""
+_CREDENTIAL = re.compile(r"meshdop1\.([A-Za-z0-9._-]{1,253})\.([A-Za-z0-9_-]{32,64})")
+
+
+@attrs.frozen
+class Record:
+    """The stored facts about an operator. Times are seconds since the epoch."""
+
+    name: str
+    role: str
+    created: float
+    expires: float
+    hash: str = attrs.field(repr=False)
+
+
+class OperatorStore:
+    """The operators of one directory. It has no state in memory; several instances may use the same directory."""
+
+    def __init__(self, directory: Path, wall_clock: Callable[[], float]) -> None:
+        self._directory = directory
+        self._wall_clock = wall_clock
+
+    def add(self, name: str, role: Role, *, ttl: float = DEFAULT_TTL) -> tuple[Record, str]:
+        """Add an operator, or give an existing one a new role and credential.
+
+        Returns:
+            The stored record, and the credential, which is shown once and not stored.
+
+        Raises:
+            ConfigError: the name or the lifetime is not allowed, or the directory cannot be written.
+        """
+        if not is_name(name):
+            raise ConfigError(f"{name!r} is not a valid operator name: use letters, digits, '-', '_' and '.'")
+        if not 1 <= ttl <= MAX_TTL:
+            raise ConfigError(f"the lifetime of a credential must be between 1 second and {MAX_TTL / DAYS:.0f} days")
+        now = self._wall_clock()
+        secret = secrets.token_urlsafe(32)
+        record = Record(name, role.word, float(now), float(now + ttl), hash_of(secret))
+        files.ensure_directory(self._directory)
+        try:
+            files.write(self._file(name), json.dumps(attrs.asdict(record)).encode())
+        except OSError as error:
+            raise ConfigError(
+                f"the operator cannot be stored: {error.strerror}", origin=str(self._file(name))
+            ) from error
+        return record, f"meshdop1.{name}.{secret}"
+
+    def list(self) -> tuple[Record, ...]:
+        """Return all operators by name, including those with an expired credential."""
+        found = (self._load(path.stem) for path in sorted(self._directory.glob("*.json")))
+        return tuple(record for record in found if record is not None)
+
+    def remove(self, name: str) -> bool:
+        """Remove an operator. Return False if the name does not exist."""
+        return is_name(name) and files.remove(self._file(name))
+
+    def check(self, credential: str) -> Operator:
+        """Return the operator with this credential.
+
+        Raises:
+            IdentityError: the credential is unknown or has expired.
+        """
+        match = _CREDENTIAL.fullmatch(credential) if len(credential) <= MAX_CREDENTIAL else None
+        record = self._load(match[1]) if match is not None else None
+        if match is None or record is None or not matches_secret_hash(match[2], record.hash):
+            raise IdentityError(
+                "the control plane does not know this operator credential: create a new one with `meshd operator add`"
+            )
+        if self._wall_clock() >= record.expires:
+            raise IdentityError(
+                f"the credential of {record.name} has expired: create a new one with `meshd operator add`"
+            )
+        return Operator(record.name, Role[record.role.upper()])
+
+    def _load(self, name: str) -> Record | None:
+        try:
+            plain = read_record(files.read(self._file(name)))
+            record = Record(**plain) if plain is not None else None
+        except (OSError, TypeError):
+            return None
+        if record is None or tuple(map(type, attrs.astuple(record))) != (str, str, float, float, str):
+            return None
+        return record if record.name == name and record.role.upper() in Role.__members__ else None
+
+    def _file(self, name: str) -> Path:
+        return self._directory / f"{name}.json"
+
+
+# Finds out which operator sent a request, and whether the operator has the necessary role.
+
+OWNER = Operator("owner", Role.ADMIN)
+"""The holder of the local credential can read and write the state directory, and therefore already has every right."""
+
+
+@attrs.frozen
+class Access:
+    """Checks the credentials of operators.
+
+    ``is_local``: whether a caller is the control plane's own user on the same machine. ``admins``: SPIFFE IDs of
+    workloads that have the role admin.
+    """
+
+    operators: OperatorStore
+    is_local: Callable[[Caller], bool]
+    admins: frozenset[str] = frozenset()
+
+    def require(self, caller: Caller, role: Role, what: str) -> Operator:
+        """Return the operator who sent the request, if the operator has at least this role.
+
+        Args:
+            caller: The sender of the request.
+            role: The lowest role that is sufficient.
+            what: The action, for the error message: "list the proxies".
+
+        Raises:
+            Refusal: the caller is not an operator, or its role is too low.
+        """
+        operator = self._find(caller)
+        if operator is None:
+            shown = "; the credential in the request is not valid for an operator" if caller.bearer else ""
+            raise Refusal(
+                403,
+                "not_admin",
+                f"only operators can {what}{shown}",
+                mend="run this command on the control plane's machine as its user, or with `sudo` if systemd runs it; or log in"
+                " with `meshd login`",
+            )
+        if operator.role < role:
+            raise Refusal(
+                403,
+                "not_admin",
+                f"only operators with the role {role.word} can {what}; {operator.name} has the role "
+                f"{operator.role.word}",
+                mend="run on the control plane's machine, with `sudo` if systemd runs it: "
+                f"meshd operator add {operator.name} --role {role.word}",
+            )
+        return operator
+
+    def _find(self, caller: Caller) -> Operator | None:
+        if self.is_local(caller):
+            return OWNER
+        if caller.spiffe is not None and str(caller.spiffe) in self.admins:
+            return Operator(str(caller.spiffe), Role.ADMIN)
+        if not caller.bearer.startswith("meshdop1."):
+            return None
+        try:
+            return self.operators.check(caller.bearer)
+        except IdentityError as error:
+            raise Refusal(401, "no_credential", str(error)) from error

@@ -1,0 +1,390 @@
+"""The API that proxies use: registration, polls for configuration, parts of snapshots and secrets.
+
+A proxy can read only its own configuration. Its scope comes from its certificate and its registration. It can fetch
+only the parts of its own last versions, and only the secrets that its present configuration names.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from urllib.parse import unquote
+
+import attrs
+import trio
+
+from meshd.certs.spiffe.id import SpiffeId
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.control.api.proxy.broadcast import ProxyRequests
+from meshd.control.ca.issuer import Caller, Refusal
+from meshd.control.graph.builder import interval
+from meshd.control.publisher import Published, Publisher
+from meshd.control.registry.proxies import Nodes, TooManyNodes
+from meshd.control.registry.status import Node, NodeKey
+from meshd.control.sources.sidecars.workloads import Workload
+from meshd.errors import ConfigError, IdentityError
+from meshd.net.http.headers import Headers
+from meshd.protocol.messages.certs import CERTIFICATES_HEADER, FileCertificates
+from meshd.protocol.messages.graph import CALLS_HEADER, SIGNALS_HEADER
+from meshd.protocol.messages.proxy import (
+    BUNDLE_HEADER,
+    FORMAT_HEADER,
+    GENERATION_HEADER,
+    MAX_BATCH,
+    STATUS_HEADER,
+    TELLS_HEADER,
+    PartsRequest,
+    PollStatus,
+    Registration,
+    RegistrationReply,
+    SecretResponse,
+    format_of,
+    is_name,
+    read,
+    write,
+)
+from meshd.protocol.messages.reports import EJECTED_HEADER, NONE, TROUBLES_HEADER, Ejections, Troubles
+from meshd.protocol.snapshot.decoder import MOST_BYTES, NEWS_HEADER
+from meshd.protocol.snapshot.formats import FORMAT
+
+SECONDS = 1.0
+
+_VERSION = re.compile(rb'(?:W/)?"([0-9a-f]{64})"')
+_WAIT = re.compile(rb"(?:^|[,;]\s*)wait=(\d{1,6})\b")
+
+JSON = (b"content-type", b"application/json")
+LINES = (b"content-type", b"application/jsonl")
+
+SecretLookup = Callable[[ProxyAttributes, str], SecretResponse | None]
+"""Returns a secret for a scope; None if there is none."""
+
+
+@attrs.frozen
+class PollLimits:
+    """How long polls wait, and how many may wait."""
+
+    max_wait: float = 60 * SECONDS
+    start_wait: float = 5 * SECONDS
+    """How long a poll waits while the control plane has not read its store yet."""
+    max_waiting: int = 20_000
+    """Source: 24 to 29 KiB for each waiting connection, measured: half a gigabyte."""
+    max_waiting_per_node: int = 4
+    """A proxy sends one poll at a time. More polls come from broken connections."""
+
+
+@attrs.frozen
+class Answer:
+    """A response of the API."""
+
+    status: int
+    body: bytes = b""
+    headers: tuple[tuple[bytes, bytes], ...] = (JSON,)
+
+
+@attrs.frozen
+class Request:
+    """A request of the API, with its complete body and the proven identity of its sender."""
+
+    method: bytes
+    path: str
+    headers: Headers
+    body: bytes = attrs.field(repr=False)
+    caller: Caller
+    query: str = ""
+    """The part of the URL after ``?``."""
+
+
+Handler = Callable[[Request], Awaitable[Answer]]
+
+
+class Polling:
+    """Created by ``ControlApi``."""
+
+    def __init__(
+        self,
+        publisher: Publisher[object, ProxyAttributes],
+        nodes: Nodes,
+        *,
+        epoch: str,
+        bundle_version: Callable[[int], str],
+        secrets: SecretLookup,
+        limits: PollLimits,
+        refusal: Callable[[Workload], str] = lambda _workload: "",
+        record: Callable[..., None] = lambda _event, **_fields: None,
+        calls: Callable[[], bytes] = bytes,
+    ) -> None:
+        """Connect the parts.
+
+        For ``refusal`` and ``record`` see ``ApiContext``. ``calls`` returns the value of ``CALLS_HEADER``, b"" for none.
+        """
+        self._publisher = publisher
+        self._nodes = nodes
+        self._epoch = epoch
+        self._bundle_version = bundle_version
+        self._secrets = secrets
+        self._limits = limits
+        self._refusal = refusal
+        self._record = record
+        self._calls = calls
+        self.asking = ProxyRequests()
+        # The rest of the mutable state: the waiting polls by proxy, their total, and whether new polls may wait.
+        self._waiting: dict[NodeKey, int] = {}
+        self._waits = 0
+        self._draining = False
+
+    @property
+    def waiting(self) -> int:
+        """The number of waiting polls."""
+        return self._waits
+
+    def drain(self) -> None:
+        """Respond to every waiting poll now, and let no more polls wait."""
+        self._draining = True
+        self._publisher.wake()
+
+    async def register(self, request: Request) -> Answer:
+        """``PUT /v1/registration``."""
+        spiffe, key = self._identify(request)
+        registration = read(Registration, request.body)
+        workload = Workload(spiffe.namespace, spiffe.service_account, key.name, registration)
+        workload = attrs.evolve(workload, refused=self._refusal(workload))
+        before = self._nodes.get(key)
+        if workload.refused and (before is None or before.workload.refused != workload.refused):
+            who = {"identity": str(spiffe), "node": key.name, "peer": str(request.caller.peer)}
+            with suppress(IdentityError):
+                # The event is also in the log. A full disk is no reason to withhold the configuration from the proxy.
+                self._record("endpoint_refused", **who, reason=workload.refused)
+        scope = before.scope if before else None
+        try:
+            expiry, via = request.caller.certificate_expiry, request.caller.from_outside
+            node = self._nodes.register(key, workload, spiffe.trust_domain, expiry, via=via)
+        except TooManyNodes as error:
+            raise Refusal(429, "too_many_nodes", str(error), retry_after=30 * SECONDS) from error
+        if request.headers.get(STATUS_HEADER) is not None:
+            # The proxy also knows other control planes, and polls one of them.
+            self._nodes.report(node, _status(request.headers), format_of(request.headers))
+        self._hear(node, request.headers)
+        if scope is not None and scope != node.scope:
+            self._publisher.wake()
+        ttl = max(1, int(self._nodes.limits.ttl))
+        calls = self._calls()
+        # Add new members only for agents that announce support for them.
+        return Answer(
+            200,
+            write(RegistrationReply(ttl, str(spiffe), workload.refused)),
+            (
+                JSON,
+                (FORMAT_HEADER, str(FORMAT).encode()),
+                (SIGNALS_HEADER, str(interval(len(self._nodes))).encode()),
+                *(((CALLS_HEADER, calls),) if calls else ()),
+            ),
+        )
+
+    async def unregister(self, request: Request) -> Answer:
+        """``DELETE /v1/registration``."""
+        _, key = self._identify(request)
+        if self._nodes.remove(key):
+            self._publisher.wake()
+        return Answer(204, headers=())
+
+    async def config(self, request: Request) -> Answer:
+        """``GET /v1/config``: the manifest, immediately or when it changes.
+
+        Cancellation: the client has disconnected. Its proxy must return within the grace period.
+        """
+        node = self.node_of(request)
+        status = _status(request.headers)
+        self._nodes.report(node, status, format_of(request.headers))
+        self._hear(node, request.headers)
+        # The first release does not report its trust bundle, but it fetches the bundle of the last response before it
+        # polls again.
+        node.tells = request.headers.get(TELLS_HEADER) is not None
+        node.trusts = (request.headers.get(BUNDLE_HEADER) or node.told.encode()).decode("ascii", "replace")
+        known = versions_of(request.headers)
+        wait = (
+            0.0
+            if self._draining or self.asking.pending(node.key)
+            else min(wait_of(request.headers), self._limits.max_wait)
+        )
+        try:
+            if not self._publisher.generation:
+                # The control plane has just started. A short delay is better than an error and a retry.
+                await self._await_other(node, frozenset(), self._limits.start_wait)
+            published = self._now(node.scope)
+            if published.version in known and wait > 0:
+                published = await self._await_other(node, known, wait) or published
+        except trio.Cancelled:
+            # During a hot restart, another process of the same proxy may be polling.
+            if node.key not in self._waiting:
+                self._nodes.broke_off(node)
+            raise
+        if node.key not in self._waiting:
+            self._nodes.expect_poll(node)
+        node.told = self._bundle_version(node.scope.reads)
+        headers = (
+            (b"etag", f'"{published.version}"'.encode()),
+            (BUNDLE_HEADER, node.told.encode()),
+            (GENERATION_HEADER, f"{self._epoch}.{self._publisher.generation}".encode()),
+            (b"cache-control", b"no-store"),
+            *self.asking.take(node.key),
+        )
+        if published.version in known:
+            return Answer(304, headers=headers)
+        taken = request.headers.get(NEWS_HEADER) or b""
+        most = min(int(taken), MOST_BYTES) if taken.isdigit() and len(taken) < 10 else 0
+        parts = self._publisher.news(node.scope, published, known, most) if most else ()
+        if not parts:
+            return Answer(200, published.manifest, (JSON, *headers))
+        told = (NEWS_HEADER, str(len(parts)).encode())
+        return Answer(200, b"\n".join((published.manifest, *parts)), (LINES, told, *headers))
+
+    async def part(self, request: Request) -> Answer:
+        """``GET /v1/parts/{digest}``."""
+        node = self.node_of(request)
+        digest = request.path.rpartition("/")[2]
+        part = self._publisher.held(node.scope, digest)
+        if part is None:
+            raise _no_part(digest)
+        return Answer(200, part, (JSON, (b"etag", f'"{digest}"'.encode()), (b"cache-control", b"no-store")))
+
+    async def parts(self, request: Request) -> Answer:
+        """``POST /v1/parts``: several parts, each on its own line, in the order of the request."""
+        node = self.node_of(request)
+        asked = read(PartsRequest, request.body)
+        digests = asked.digests[:MAX_BATCH]
+        lines = []
+        for digest, part in zip(digests, self._publisher.held_of(node.scope, digests), strict=True):
+            if part is None:
+                raise _no_part(digest)
+            lines.append(part)
+        # The last line also needs a line end.
+        return Answer(200, b"\n".join((*lines, b"")), (LINES, (b"cache-control", b"no-store")))
+
+    async def secret(self, request: Request) -> Answer:
+        """``GET /v1/secrets/{name}``: only a secret that the proxy's configuration names."""
+        node = self.node_of(request)
+        name = unquote(request.path.removeprefix("/v1/secrets/"))
+        version = self._now(node.scope).secrets.get(name)
+        found = self._secrets(node.scope, name) if version is not None else None
+        if found is None:
+            raise Refusal(404, "no_secret", f"the configuration of {node.key.name} names no secret {name[:80]!r}")
+        return Answer(200, write(found), (JSON, (b"cache-control", b"no-store")))
+
+    def version_of(self, node: Node) -> str:
+        """Return the version that a proxy should run now, "" if there is none, or none that it can run."""
+        try:
+            published = self._publisher.current(node.scope)
+        except ConfigError:
+            return ""
+        return published.version if published and not self._publisher.standing(node.scope).held_back else ""
+
+    async def _await_other(self, node: Node, known: frozenset[str], wait: float) -> Published | None:
+        if self.waiting >= self._limits.max_waiting:
+            raise Refusal(429, "too_many_polls", "too many polls are waiting", retry_after=5 * SECONDS)
+        if self._waiting.get(node.key, 0) >= self._limits.max_waiting_per_node:
+            raise Refusal(
+                429,
+                "too_many_polls",
+                f"the proxy {node.key.name} already has several waiting polls",
+                retry_after=SECONDS,
+            )
+        reads = node.scope.reads
+        bundle = self._bundle_version(reads)
+
+        def scope_of() -> ProxyAttributes | None:
+            if self._draining or self._bundle_version(reads) != bundle or self.asking.pending(node.key):
+                return None
+            present = self._nodes.get(node.key)
+            # During a hot restart of a proxy two processes poll. The old process must not get the configuration of the
+            # new one.
+            return present.scope if present and present.scope.reads == reads else None
+
+        self._waiting[node.key] = self._waiting.get(node.key, 0) + 1
+        self._waits += 1
+        try:
+            return await self._publisher.wait(scope_of, known, wait)
+        finally:
+            self._waits -= 1
+            self._waiting[node.key] -= 1
+            if not self._waiting[node.key]:
+                del self._waiting[node.key]
+
+    def _hear(self, node: Node, headers: Headers) -> None:
+        """Store the additional reports of a proxy."""
+        node.counts_calls = headers.get(CALLS_HEADER) is not None
+        files = headers.get(CERTIFICATES_HEADER)
+        certificates = read(FileCertificates, files, lenient=True) if files is not None else FileCertificates()
+        self._nodes.hear(node, _ejections(headers), _troubles(headers), certificates)
+
+    def _now(self, scope: ProxyAttributes) -> Published:
+        try:
+            published = self._publisher.current(scope)
+        except ConfigError as error:
+            message = f"the configuration for this proxy cannot be compiled: {error}"
+            raise Refusal(503, "no_configuration", message, retry_after=5 * SECONDS) from error
+        if published is None:
+            raise Refusal(503, "not_ready", "the control plane has not read its store yet", retry_after=SECONDS)
+        return published
+
+    def _identify(self, request: Request) -> tuple[SpiffeId, NodeKey]:
+        spiffe = request.caller.spiffe
+        if spiffe is None:
+            raise Refusal(
+                401,
+                "certificate_required",
+                "this request needs a client certificate of the mesh",
+                mend="get a certificate at POST /v1/certificates with a join token",
+            )
+        if not spiffe.namespace:
+            raise Refusal(
+                403, "no_workload", f"{spiffe} does not have the form spiffe://DOMAIN/ns/NAMESPACE/sa/ACCOUNT"
+            )
+        if not is_name(request.caller.node):
+            raise Refusal(400, "node_required", "the header meshd-node with the name of the node is missing")
+        return spiffe, NodeKey(str(spiffe), request.caller.node)
+
+    def node_of(self, request: Request, *, left: bool = False) -> Node:
+        """Return the registered proxy that sent the request. ``left``: also accept a recently unregistered one.
+
+        Raises:
+            Refusal: the request has no workload certificate, or the proxy is not registered.
+        """
+        _, key = self._identify(request)
+        node = self._nodes.lately(key) if left else self._nodes.get(key)
+        if node is None:
+            raise Refusal(
+                409, "unregistered", f"the proxy {key.name} is not registered", mend="register at PUT /v1/registration"
+            )
+        return node
+
+
+def _status(headers: Headers) -> PollStatus:
+    value = headers.get(STATUS_HEADER)
+    return read(PollStatus, value) if value is not None else PollStatus()
+
+
+def _ejections(headers: Headers) -> Ejections:
+    value = headers.get(EJECTED_HEADER)
+    return read(Ejections, value, lenient=True) if value is not None else NONE
+
+
+def _troubles(headers: Headers) -> Troubles:
+    value = headers.get(TROUBLES_HEADER)
+    return read(Troubles, value, lenient=True) if value is not None else Troubles()
+
+
+def versions_of(headers: Headers) -> frozenset[str]:
+    """Return the versions that the sender has, from ``If-None-Match``."""
+    return frozenset(each.decode() for each in _VERSION.findall(headers.get(b"if-none-match") or b""))
+
+
+def wait_of(headers: Headers) -> float:
+    """Return the seconds of ``Prefer: wait=N`` (RFC 7240 section 4.3); 0 if it is missing."""
+    found = _WAIT.search(headers.get(b"prefer") or b"")
+    return float(found[1]) if found else 0.0
+
+
+def _no_part(digest: str) -> Refusal:
+    mend = "a newer configuration was published in the meantime: poll again"
+    return Refusal(404, "no_part", f"the configuration of this proxy has no part {digest[:64]!r}", mend=mend)

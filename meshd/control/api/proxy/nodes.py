@@ -1,0 +1,323 @@
+"""The API for node agents: which identities the workloads of a machine may have, and their certificates and tokens.
+
+A node agent has a certificate for its machine, not for a workload. It receives the entries of its machine as soon as
+they change, and gets certificates and tokens only for these identities. The private keys are created on the machine.
+The audit log records every certificate and token.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping
+
+import attrs
+import trio
+
+from meshd.config.kinds.meshd import WorkloadIdentity
+from meshd.config.model.resource import NamedResource
+from meshd.control.api.proxy.handlers import JSON, Answer, Request, versions_of, wait_of
+from meshd.control.api.proxy.identities import entries_for
+from meshd.control.audit import AuditLog
+from meshd.control.ca.authority import Authority
+from meshd.control.ca.issuer import Refusal
+from meshd.control.ca.jwt import JwtAuthority
+from meshd.errors import IdentityError
+from meshd.net.backoff import Buckets, Rate
+from meshd.protocol.messages.node import (
+    EntriesResponse,
+    Entry,
+    JwtRequest,
+    WorkloadCertificate,
+    WorkloadCertificates,
+    WorkloadRequest,
+    WorkloadRequests,
+)
+from meshd.protocol.messages.proxy import BUNDLE_HEADER, NodeStatus, read, write
+from meshd.protocol.snapshot.formats import FORMAT
+
+SECONDS = 1.0
+NO_STORE = (b"cache-control", b"no-store")
+
+Identities = tuple[NamedResource[WorkloadIdentity], ...]
+
+
+@attrs.frozen
+class WorkloadLimits:
+    """Limits for the requests of a machine."""
+
+    certificates: Rate = Rate(2.0, 400.0)
+    """Requests by machine, each for several certificates (``MOST_AT_ONCE``). The agent requests each certificate
+    once in half a lifetime, and all of them at its start."""
+    tokens: Rate = Rate(50.0, 500.0)
+    """By machine. The agent caches each token for half of its lifetime."""
+    max_wait: float = 60 * SECONDS
+    start_wait: float = 5 * SECONDS
+    """How long a request waits while the control plane has not read its store yet."""
+    max_waiting: int = 4
+    """Waiting requests of one machine. Its agent has one; more come from broken connections."""
+
+
+@attrs.frozen
+class EncodedWorkloadEntries:
+    """The present entries of a machine, ready to send."""
+
+    entries: tuple[Entry, ...]
+    body: bytes = attrs.field(repr=False)
+    version: str
+
+
+@attrs.frozen
+class KnownNodeAgent:
+    """An agent that has sent requests. Times are seconds since the epoch."""
+
+    at: float
+    certificate_expiry: float
+    address: str
+    known: frozenset[str]
+    """The versions of the entries that it has."""
+
+
+class Workloads:
+    """Created by the control plane's mode, which passes ``routes`` to the API."""
+
+    def __init__(
+        self,
+        authority: Authority,
+        tokens: JwtAuthority,
+        audit: AuditLog,
+        *,
+        identities: Callable[[], Identities | None],
+        changed: Callable[[], trio.Event],
+        wall_clock: Callable[[], float],
+        limits: WorkloadLimits | None = None,
+    ) -> None:
+        """Connect the parts.
+
+        Args:
+            authority: Signs certificates.
+            tokens: Signs tokens.
+            audit: Records each of them.
+            identities: All WorkloadIdentity resources; None before the store was read.
+            changed: An event that is set when the identities, the roots or the revocation lists may have changed.
+            wall_clock: Seconds since the epoch.
+            limits: Limits.
+        """
+        self._authority = authority
+        self._tokens = tokens
+        self._audit = audit
+        self._identities = identities
+        self._changed = changed
+        self._wall_clock = wall_clock
+        self._limits = limits or WorkloadLimits()
+        # All mutable state: the entries of each machine, and what they were made from; the agents that have sent
+        # requests, their request counts and waiting requests; and whether requests may still wait.
+        self._made_of: tuple[Identities, str, tuple[tuple[str, str], ...]] = ((), "", ())
+        self._told: dict[str, EncodedWorkloadEntries] = {}
+        self._seen: dict[str, KnownNodeAgent] = {}
+        self._certified = Buckets(self._limits.certificates)
+        self._signed = Buckets(self._limits.tokens)
+        self._waiting: Counter[str] = Counter()
+        self._draining = False
+
+    @property
+    def routes(self) -> Mapping[tuple[bytes, str], Callable[[Request], Awaitable[Answer]]]:
+        """The handlers by method and path."""
+        return {
+            (b"GET", "/v1/jwks"): self.jwks,
+            (b"GET", "/v1/node/entries"): self.entries,
+            (b"POST", "/v1/node/certificates"): self.certificates,
+            (b"POST", "/v1/node/jwt"): self.jwt,
+        }
+
+    def drain(self) -> None:
+        """Let no more requests wait. ``changed`` wakes those that wait now."""
+        self._draining = True
+
+    def rows(self) -> tuple[NodeStatus, ...]:
+        """The agents with a valid certificate, for ``proxy-status``."""
+        now = self._wall_clock()
+        self._seen = {node: seen for node, seen in self._seen.items() if seen.certificate_expiry > now}
+        return tuple(self._row(node, self._seen[node]) for node in sorted(self._seen))
+
+    def _row(self, node: str, seen: KnownNodeAgent) -> NodeStatus:
+        told = self._now(node)
+        published = told.version if told is not None else ""
+        applied = published if published in seen.known else next(iter(seen.known), "")
+        banned = self._banned(node)
+        current = published and applied == published and not banned
+        return NodeStatus(
+            name=node,
+            namespace="",
+            service_account="",
+            kind="agent",
+            service="",
+            address=seen.address,
+            status="SYNCED" if current else "STALE" if applied else "NEVER",
+            applied=applied,
+            published=published,
+            reason=banned,
+            last_seen=self._wall_clock() if node in self._waiting else seen.at,
+            certificate_expiry=seen.certificate_expiry,
+            healthy=True,
+            release="",
+        )
+
+    def _banned(self, node: str) -> str:
+        """Return why a machine gets no certificates any more, "" if it is not banned."""
+        try:
+            self._authority.bans.check("", node=node)
+        except IdentityError as error:
+            return str(error)
+        return ""
+
+    async def jwks(self, _: Request) -> Answer:
+        """``GET /v1/jwks``: for every client."""
+        return Answer(200, self._tokens.jwks.encode(), (JSON,))
+
+    async def entries(self, request: Request) -> Answer:
+        """``GET /v1/node/entries``: immediately, or when they change."""
+        node = self._machine(request)
+        known = versions_of(request.headers)
+        caller = request.caller
+        self._seen[node] = KnownNodeAgent(self._wall_clock(), caller.certificate_expiry, caller.peer.host, known)
+        told = self._now(node)
+        # The roots may have changed since the last response.
+        bundle = (request.headers.get(BUNDLE_HEADER) or self._bundle.encode()).decode("latin-1")
+        if told is None:
+            # The control plane has just started. A short delay is better than an error and a retry.
+            told = await self._await_other(node, frozenset(), bundle, self._limits.start_wait)
+        elif told.version in known and (wait := wait_of(request.headers)):
+            told = await self._await_other(node, known, bundle, min(wait, self._limits.max_wait))
+        if told is None:
+            raise Refusal(503, "not_ready", "the control plane has not read its store yet", retry_after=SECONDS)
+        headers = ((b"etag", f'"{told.version}"'.encode()), (BUNDLE_HEADER, self._bundle.encode()), NO_STORE)
+        return Answer(304, headers=headers) if told.version in known else Answer(200, told.body, (JSON, *headers))
+
+    async def certificates(self, request: Request) -> Answer:
+        """``POST /v1/node/certificates``."""
+        node = self._machine(request)
+        asked = read(WorkloadRequests, request.body)
+        self._limit(self._certified, node, "certificates")
+        made = await self._authority.agreement.settle(
+            lambda: tuple(self._certificate(request, node, each) for each in asked.requests)
+        )
+        return Answer(200, write(WorkloadCertificates(made)), (JSON, NO_STORE))
+
+    async def jwt(self, request: Request) -> Answer:
+        """``POST /v1/node/jwt``."""
+        node = self._machine(request)
+        asked = read(JwtRequest, request.body)
+        self._limit(self._signed, node, "tokens")
+        entry = self._entry(node, asked.entry)
+        self._authority.bans.check(entry.spiffe_id)
+        made = self._tokens.sign(entry.spiffe_id, asked.audiences)
+        self._audit.write(
+            "token_issued",
+            identity=entry.spiffe_id,
+            audiences=" ".join(asked.audiences),
+            expires=made.expires_at,
+            by=f"entry {entry.name}",
+            node=node,
+            peer=str(request.caller.peer),
+        )
+        return Answer(200, write(made), (JSON, NO_STORE))
+
+    @property
+    def _bundle(self) -> str:
+        return self._authority.version_for(FORMAT)
+
+    async def _await_other(
+        self, node: str, known: frozenset[str], bundle: str, wait: float
+    ) -> EncodedWorkloadEntries | None:
+        if self._waiting[node] >= self._limits.max_waiting:
+            raise Refusal(
+                429, "too_many_polls", f"the agent of {node} already has several waiting requests", retry_after=SECONDS
+            )
+        self._waiting[node] += 1
+        try:
+            with trio.move_on_after(wait):
+                while (told := self._now(node)) is None or (told.version in known and self._bundle == bundle):
+                    if self._draining:
+                        break
+                    await self._changed().wait()
+        finally:
+            self._waiting[node] -= 1
+            if not self._waiting[node]:
+                del self._waiting[node]
+            if node in self._seen:
+                self._seen[node] = attrs.evolve(self._seen[node], at=self._wall_clock())
+        return self._now(node)
+
+    def _machine(self, request: Request) -> str:
+        """Return the machine whose agent sent the request.
+
+        Raises:
+            Refusal: the sender is not a node agent, or is banned.
+        """
+        spiffe = request.caller.spiffe
+        if spiffe is None:
+            mend = "let the machine join: run `meshd agent` with a token from `meshd token create --node NAME`"
+            raise Refusal(401, "certificate_required", "this request needs the certificate of a node agent", mend=mend)
+        if not spiffe.node:
+            raise Refusal(403, "no_node", f"{spiffe} is not the identity of a node agent")
+        try:
+            self._authority.bans.check(str(spiffe), node=spiffe.node)
+        except IdentityError as error:
+            raise Refusal(403, "banned", str(error)) from error
+        return spiffe.node
+
+    def _now(self, node: str) -> EncodedWorkloadEntries | None:
+        identities = self._identities()
+        if identities is None:
+            return None
+        made_of = identities, self._tokens.jwks, self._authority.others.tokens
+        if made_of != self._made_of:
+            self._made_of = made_of
+            self._told.clear()
+        if node not in self._told:
+            entries = entries_for(identities, self._authority.trust_domain, node)
+            body = write(EntriesResponse(node, entries, *made_of[1:]))
+            self._told[node] = EncodedWorkloadEntries(entries, body, hashlib.sha256(body).hexdigest())
+        return self._told[node]
+
+    def _entry(self, node: str, name: str) -> Entry:
+        """Return an entry of a machine.
+
+        Raises:
+            IdentityError: it has no entry with this name.
+        """
+        told = self._now(node)
+        for entry in told.entries if told is not None else ():
+            if entry.name == name:
+                return entry
+        raise IdentityError(f"there is no WorkloadIdentity {name[:512]!r} for the machine {node!r}")
+
+    def _certificate(self, request: Request, node: str, asked: WorkloadRequest) -> WorkloadCertificate:
+        peer = str(request.caller.peer)
+        by = f"entry {asked.entry}"
+        try:
+            entry = self._entry(node, asked.entry)
+            issued = self._authority.issue(asked.csr, entry.spiffe_id, dns=entry.dns_names)
+            self._audit.write(
+                "certificate_issued",
+                identity=entry.spiffe_id,
+                serial=issued.facts.serial,
+                not_after=issued.facts.not_after,
+                key=issued.facts.pin,
+                by=by,
+                node=node,
+                peer=peer,
+            )
+            # A ban of a machine reads the affected certificates from the audit log. Until the log has this certificate,
+            # no ban may be missed.
+            self._authority.bans.check(entry.spiffe_id, node=node)
+        except IdentityError as error:
+            identity = str(request.caller.spiffe)
+            self._audit.write("certificate_refused", identity=identity, by=by, node=node, peer=peer, why=str(error))
+            return WorkloadCertificate(asked.entry, refused=str(error))
+        return WorkloadCertificate(asked.entry, issued.chain_pem)
+
+    def _limit(self, buckets: Buckets, node: str, what: str) -> None:
+        if wait := buckets.take(node, trio.current_time()):
+            raise Refusal(429, "too_many_requests", f"too many requests for {what}", retry_after=wait)

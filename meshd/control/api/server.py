@@ -1,0 +1,328 @@
+"""The control plane's HTTPS API (port 15012): the table of routes, the authentication of clients, and the form of errors.
+
+One table maps paths to functions. All input is limited in size before it is parsed. The sender's identity comes from
+its certificate, its token, or the local credential, and never from other content of the request. Every error has the
+same form: ``{"code", "message", "mend"}``.
+
+For the protocol see ``docs/reference/control-api.md``.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Mapping
+from functools import lru_cache
+
+import attrs
+import trio
+from cryptography import x509
+
+from meshd.certs.spiffe.id import SpiffeId
+from meshd.control.api.context import ApiContext, ApiLimits
+from meshd.control.api.operator.handlers import OperatorApiHandlers
+from meshd.control.api.operator.recorder import RecordedRequestSearch, RecordedRequestWatch
+from meshd.control.api.operator.roles import Role
+from meshd.control.api.proxy.handlers import JSON, Answer, Handler, Polling, Request
+from meshd.control.audit import NotWritten
+from meshd.control.ca.issuer import Caller, Refusal
+from meshd.control.graph.api import ServiceGraphApi
+from meshd.control.quotas.api import QuotaLeaseApi
+from meshd.control.registry.status import NodeKey
+from meshd.control.replicas.agreement import SharedStateUnavailable
+from meshd.errors import ConfigError, ConnectionLost, DeadlineExceeded, IdentityError, ProtocolError
+from meshd.net.backoff import Buckets
+from meshd.net.http.abc import ServerStream
+from meshd.net.http.headers import Headers, ResponseHead
+from meshd.protocol.messages.operator import MOST_SENT, SEND_TIMEOUT
+from meshd.protocol.messages.proxy import NODE_HEADER, BundleResponse, CertificateRequest, ErrorBody, read, write
+
+log = logging.getLogger(__name__)
+
+AFTER_A_FULL_DISK = 10.0
+"""Seconds after which clients should retry when a file could not be written."""
+
+
+BRING_OBJECTS = frozenset({"/v1/apply", "/v1/delete", "/v1/traffic"})
+
+
+def with_resources(limits: ApiLimits) -> ApiLimits:
+    """The limits for a request that contains resources."""
+    return attrs.evolve(limits, max_body=MOST_SENT, body_timeout=SEND_TIMEOUT)
+
+
+class ControlApi:
+    """Responds to API requests. Created by the control plane's mode; ``handle`` is passed to the HTTP server."""
+
+    def __init__(self, parts: ApiContext) -> None:
+        self._parts = parts
+        self.polling = Polling(
+            parts.publisher,
+            parts.nodes,
+            epoch=parts.epoch,
+            bundle_version=parts.authority.version_for,
+            secrets=parts.secrets,
+            limits=parts.limits.polls,
+            refusal=parts.refusal,
+            record=parts.record,
+            calls=parts.calls.header if parts.calls is not None else bytes,
+        )
+        self.graph = ServiceGraphApi(parts.graph, parts.nodes, self.polling, parts.wall_clock)
+        self.questions = OperatorApiHandlers(parts, self.polling.version_of, self.graph.show)
+        self.tapping = RecordedRequestWatch(parts, self.polling)
+        # All mutable state: the request counts by caller.
+        self._asked = Buckets(parts.limits.per_caller)
+        polling = self.polling
+        self._exact: dict[tuple[bytes, str], Handler] = {
+            (b"GET", "/v1/bundle"): self._bundle,
+            (b"POST", "/v1/certificates"): self._certificates,
+            (b"PUT", "/v1/registration"): polling.register,
+            (b"DELETE", "/v1/registration"): polling.unregister,
+            (b"GET", "/v1/config"): polling.config,
+            (b"POST", "/v1/parts"): polling.parts,
+            **QuotaLeaseApi(parts.bank, polling, parts.publisher).routes,
+            **self.questions.handlers,
+            **RecordedRequestSearch(parts, polling).routes,
+            **self.tapping.routes,
+            **self.graph.routes,
+            **self._routes_of_calls(),
+            **parts.routes,
+        }
+        self._below: dict[tuple[bytes, str], Handler] = {
+            (b"GET", "/v1/parts/"): polling.part,
+            (b"GET", "/v1/secrets/"): polling.secret,
+        }
+
+    def _routes_of_calls(self) -> Mapping[tuple[bytes, str], Handler]:
+        """The handlers for the record of the kinds of calls."""
+        calls = self._parts.calls
+        if calls is None:
+            return {}
+
+        async def show(request: Request) -> Answer:
+            self._parts.access.require(request.caller, Role.VIEWER, "see the recorded calls")
+            return await calls.show(request.query)
+
+        async def evaluate(request: Request) -> Answer:
+            self._parts.access.require(request.caller, Role.VIEWER, "evaluate the recorded calls")
+            return await calls.answer(request.body)
+
+        return {**calls.routes(self.polling), (b"GET", "/v1/calls"): show, (b"POST", "/v1/traffic"): evaluate}
+
+    def drain(self) -> None:
+        """Respond to every waiting poll now, because the control plane is about to stop."""
+        self.polling.drain()
+
+    async def handle(self, stream: ServerStream) -> None:
+        """Respond to one request on port 15012."""
+        method, path = stream.request.method, path_of(stream)
+        name, handler = self._find(method, path)
+        try:
+            with _while_client_stays(stream):
+                answer = await self._answer(stream, path, handler)
+                await respond(stream, answer)
+                self._parts.count(name, answer.status)
+        except (ConnectionLost, DeadlineExceeded, ProtocolError) as error:
+            # The client closed its own connection, so there is nothing to report.
+            log.debug("an API request ended early", extra={"endpoint": name, "error": str(error)})
+            stream.abort(error)
+
+    async def _answer(self, stream: ServerStream, path: str, handler: Handler | None) -> Answer:
+        try:
+            caller = self._admit(stream)
+            if handler is None:
+                return refused(self._unknown(stream.request.method, path))
+            body = await read_body(stream, self._limits_for(path, caller))
+            query = stream.request.query.decode("ascii", "replace")
+            return await handler(Request(stream.request.method, path, stream.request.headers, body, caller, query))
+        except Refusal as refusal:
+            return refused(refusal)
+        except ConfigError as error:
+            return refused(Refusal(400, "bad_request", str(error)))
+        except IdentityError as error:
+            return refused(Refusal(403, "identity_refused", str(error)))
+        except SharedStateUnavailable as error:
+            # Another control plane may be able to decide immediately, so the response has no retry time.
+            return refused(Refusal(503, "not_agreed", str(error)))
+        except NotWritten as error:
+            return refused(Refusal(503, "not_written", str(error), retry_after=AFTER_A_FULL_DISK))
+
+    def _limits_for(self, path: str, caller: Caller) -> ApiLimits:
+        """Return the limits for a request. Requests with resources may be larger, but only for operators.
+
+        Raises:
+            Refusal: the sender is not an operator.
+        """
+        limits = self._parts.limits
+        if path not in BRING_OBJECTS:
+            return limits
+        self._parts.access.require(caller, Role.VIEWER, "see the configuration")
+        return with_resources(limits)
+
+    def _find(self, method: bytes, path: str) -> tuple[str, Handler | None]:
+        if handler := self._exact.get((method, path)):
+            return path, handler
+        for (known, prefix), handler in self._below.items():
+            if known == method and path.startswith(prefix) and len(path) > len(prefix):
+                return prefix + "*", handler
+        return "unknown", None
+
+    def _unknown(self, method: bytes, path: str) -> Refusal:
+        known = {at for _, at in self._exact} | {prefix for _, prefix in self._below}
+        if path in known or any(path.startswith(prefix) for _, prefix in self._below):
+            return Refusal(
+                405, "method_not_allowed", f"the method {method.decode('latin-1')[:16]} is not allowed for {path[:80]}"
+            )
+        return Refusal(
+            404, "not_found", f"the path {path[:80]!r} does not exist", mend="see docs/reference/control-api.md"
+        )
+
+    def _admit(self, stream: ServerStream) -> Caller:
+        caller = self._caller(stream)
+        # Many proxies may share an identity. Each registered proxy has its own limit.
+        registered = caller.spiffe is not None and self._parts.nodes.get(NodeKey(str(caller.spiffe), caller.node))
+        key = f"{caller.key} {caller.node}" if registered else caller.key
+        wait = self._asked.take(key, trio.current_time())
+        if wait:
+            raise Refusal(429, "too_many_requests", "too many requests", retry_after=wait)
+        return caller
+
+    def _caller(self, stream: ServerStream) -> Caller:
+        tls = stream.connection.tls
+        headers = stream.request.headers
+        spiffe, expiry = None, 0.0
+        if tls is not None and tls.peer_uri:
+            spiffe, expiry = _read_identity(tls.peer_uri, tls.peer_certificate)
+            if spiffe.trust_domain != self._parts.authority.trust_domain:
+                raise Refusal(403, "other_mesh", f"{spiffe} belongs to another mesh")
+            # The handshake may have been long ago. A connection must not be used after its certificate has expired.
+            if expiry <= self._parts.wall_clock():
+                raise Refusal(
+                    401, "certificate_expired", "the client certificate has expired since the connection was opened"
+                )
+            self._refuse_banned(spiffe, headers, tls.peer_certificate)
+        connection, node = stream.connection, _text(headers.get(NODE_HEADER))
+        return Caller(connection.peer, spiffe, expiry, bearer(headers), node, connection.local.host)
+
+    def _refuse_banned(self, spiffe: SpiffeId, headers: Headers, certificate: bytes) -> None:
+        node = _text(headers.get(NODE_HEADER))
+        try:
+            self._parts.authority.bans.check(str(spiffe), node=node, certificate=certificate, look=False)
+        except IdentityError as error:
+            raise Refusal(403, "banned", str(error)) from error
+
+    async def _bundle(self, request: Request) -> Answer:
+        bundle = self._parts.authority.bundle
+        etag = f'"{bundle.version}"'.encode()
+        if (request.headers.get(b"if-none-match") or b"") == etag:
+            return Answer(304, headers=((b"etag", etag),))
+        return Answer(
+            200,
+            write(BundleResponse(bundle.trust_domain, bundle.pem, bundle.revocations, bundle.foreign, bundle.banned)),
+            (JSON, (b"etag", etag)),
+        )
+
+    async def _certificates(self, request: Request) -> Answer:
+        asked = read(CertificateRequest, request.body)
+        caller, issuer = request.caller, self._parts.issuer
+        if self._parts.review is not None and caller.may_be_of_cluster:
+            caller = await issuer.vouched(caller, self._parts.review, trio.current_time())
+        response = await self._parts.authority.agreement.settle(
+            lambda: issuer.issue(caller, asked, trio.current_time())
+        )
+        return Answer(200, write(response), (JSON, (b"cache-control", b"no-store")))
+
+
+class _while_client_stays:  # noqa: N801 - used as a context manager
+    """Cancels the block when the client disconnects, so that no poll waits for a closed connection."""
+
+    def __init__(self, stream: ServerStream) -> None:
+        self._stream = stream
+        self._scope = trio.CancelScope()
+
+    def __enter__(self) -> None:
+        self._scope.__enter__()
+        self._stream.on_abort = lambda _: self._scope.cancel()
+
+    def __exit__(self, *exception: object) -> bool:
+        self._stream.on_abort = None
+        handled = bool(self._scope.__exit__(*exception))  # type: ignore[arg-type]
+        if self._scope.cancelled_caught:
+            # Otherwise the metrics would show a request without a response.
+            self._stream.abort(ConnectionLost("the client disconnected while it waited"))
+        return handled
+
+
+async def read_body(stream: ServerStream, limits: ApiLimits) -> bytes:
+    """Read the body of a request.
+
+    Raises:
+        Refusal: it is too large, or too slow.
+    """
+    if stream.body.ended:
+        return b""
+    declared = stream.request.length
+    if declared is not None and declared > limits.max_body:
+        raise _too_large(limits.max_body)
+    pieces, size = [], 0
+    with trio.move_on_after(limits.body_timeout) as scope:
+        while piece := await stream.body.receive():
+            size += len(piece)
+            if size > limits.max_body:
+                raise _too_large(limits.max_body)
+            pieces.append(piece)
+    if scope.cancelled_caught:
+        raise Refusal(408, "timeout", f"the request body did not arrive within {limits.body_timeout:.0f} s")
+    return b"".join(pieces)
+
+
+def _too_large(limit: int) -> Refusal:
+    return Refusal(413, "too_large", f"the request body is larger than the limit of {limit} bytes")
+
+
+def refused(refusal: Refusal) -> Answer:
+    """Make the error response of a refusal."""
+    headers: tuple[tuple[bytes, bytes], ...] = (JSON, (b"cache-control", b"no-store"))
+    if refusal.retry_after > 0:
+        headers = (*headers, (b"retry-after", str(math.ceil(refusal.retry_after)).encode()))
+    body = ErrorBody(refusal.code, refusal.message[:2048], refusal.mend)
+    return Answer(refusal.status, write(body), headers)
+
+
+async def respond(stream: ServerStream, answer: Answer) -> None:
+    """Send a response. If the request's body was not read, the connection is closed afterwards."""
+    if not stream.body.ended:
+        # The request was rejected before its body was read. The rest of the body is not needed.
+        stream.close_after()
+    head = ResponseHead(answer.status, Headers.of(answer.headers), length=len(answer.body))
+    if answer.status == 304:
+        head.length = None
+    body = b"" if stream.request.method == b"HEAD" else answer.body
+    await stream.respond(head, body, end=True)
+
+
+def path_of(stream: ServerStream) -> str:
+    """Return the path of the request."""
+    return stream.request.path.decode("ascii", "replace")
+
+
+def _text(value: bytes | None) -> str:
+    return "" if value is None else value.decode("ascii", "replace")
+
+
+def bearer(headers: Headers) -> str:
+    """Return the bearer credential of a request, "" if there is none."""
+    scheme, _, credential = _text(headers.get(b"authorization")).partition(" ")
+    return credential.strip() if scheme.lower() == "bearer" else ""
+
+
+@lru_cache(maxsize=1 << 14)
+def _read_identity(uri: str, certificate: bytes) -> tuple[SpiffeId, float]:
+    """Return the identity of a client, and when its certificate expires.
+
+    This is checked for every request of a connection.
+    """
+    try:
+        return SpiffeId.parse(uri), x509.load_der_x509_certificate(certificate).not_valid_after_utc.timestamp()
+    except ValueError as error:
+        raise Refusal(403, "identity_refused", "the client certificate cannot be read") from error

@@ -1,0 +1,220 @@
+"""The audit log: one JSON object a line for each issued certificate and each refused attempt.
+
+The file is append-only, has the mode 0600, and is flushed after each line. A line contains the peer, identity and
+node, the action, the serial number, and the reason for the decision. It never contains a key, a token or a request.
+If the audit log cannot be written, the action is rejected, so that nothing is signed without a record.
+
+This module also lists the certificates that are still valid. This is only necessary for a ban, which is rare.
+Therefore no separate list is kept.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import datetime
+import gzip
+import json
+import os
+import zlib
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import attrs
+
+from meshd.certs.files import ensure_directory
+from meshd.errors import ConfigError, MeshdError
+
+# The audit log: one JSON object a line for every issued certificate and every rejected request for one.
+
+MAX_FIELD = 512
+"""Characters of one value. The limit prevents a peer from filling the disk with long values."""
+
+
+class NotWritten(MeshdError):
+    """The disk rejected a record that must be written before the action.
+
+    The caller did nothing wrong, and a retry may succeed.
+    """
+
+
+class AuditLog:
+    """An open audit log file. The control plane opens and closes it. Several processes may append to the same file."""
+
+    def __init__(self, path: Path, wall_clock: Callable[[], float]) -> None:
+        """Open the file for appending. Create it if it does not exist.
+
+        Raises:
+            ConfigError: its directory cannot be made private, or the file cannot be opened.
+        """
+        ensure_directory(path.parent)
+        self._path = path
+        self._wall_clock = wall_clock
+        # All mutable state: the open file, whether its last line is incomplete, and whether the last write has failed.
+        try:
+            self._descriptor = _open(path)
+        except OSError as error:
+            raise ConfigError(f"the audit log cannot be opened: {error.strerror}", origin=str(path)) from error
+        self._torn = _ends_within_a_line(path)
+        self._held: list[bytes] | None = None
+        self._failed = False
+
+    @contextlib.contextmanager
+    def holding(self) -> Iterator[list[bytes]]:
+        """Collect the lines that are written within the block, and write none of them to the file.
+
+        The caller must store them.
+        """
+        held = self._held = []
+        try:
+            yield held
+        finally:
+            self._held = None
+
+    def write(self, event: str, **fields: str | float) -> None:
+        """Append one event.
+
+        Raises:
+            NotWritten: the file could not be written.
+        """
+        now = datetime.datetime.fromtimestamp(self._wall_clock(), tz=datetime.UTC)
+        record: dict[str, str | float] = {"time": now.isoformat(timespec="milliseconds"), "event": event}
+        for name, value in fields.items():
+            record[name] = value[:MAX_FIELD] if isinstance(value, str) else value
+        line = json.dumps(record, separators=(",", ":")).encode("ascii") + b"\n"
+        self.append(line)
+
+    def append(self, line: bytes) -> None:
+        """Append whole lines.
+
+        Raises:
+            NotWritten: the file could not be written.
+        """
+        if self._held is not None:
+            self._held.append(line)
+            return
+        if self._torn:
+            # After a full disk the last line may be incomplete. The new record must begin on a line of its own.
+            line = b"\n" + line
+        self._failed = True
+        try:
+            # A single write that is shorter than PIPE_BUF is not mixed with an append by another process.
+            written = os.write(self._descriptor, line)
+        except OSError as error:
+            raise NotWritten(f"the audit log {self._path} cannot be written: {error.strerror}") from error
+        self._torn = written != len(line)
+        if self._torn:
+            raise NotWritten(f"the audit log {self._path} cannot be written: the disk is full")
+        self._failed = False
+
+    def probe(self) -> str:
+        """Return why the file cannot be written; "" if it can. After a failure, this writes an event to find it out."""
+        try:
+            if self._failed:
+                self.write("audit_log_tested")
+        except NotWritten as error:
+            return str(error)
+        return ""
+
+    def tail(self, size: int) -> frozenset[bytes]:
+        """Return the last lines, at most this number of bytes."""
+        with contextlib.suppress(OSError), self._path.open("rb") as file:
+            file.seek(max(0, file.seek(0, os.SEEK_END) - size))
+            return frozenset(file.read(size).splitlines(keepends=True))
+        return frozenset()
+
+    def reopen(self) -> None:
+        """Continue in a new file, after a log rotation moved the old one away.
+
+        Raises:
+            OSError: the new file cannot be opened. The old file stays in use.
+        """
+        descriptor = _open(self._path)
+        os.close(self._descriptor)
+        self._descriptor = descriptor
+        self._torn = False
+
+    def close(self) -> None:
+        """Close the file."""
+        os.close(self._descriptor)
+
+
+def _open(path: Path) -> int:
+    return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
+
+
+def _ends_within_a_line(path: Path) -> bool:
+    try:
+        with path.open("rb") as file:
+            return file.seek(0, os.SEEK_END) > 0 and file.seek(-1, os.SEEK_END) >= 0 and file.read(1) != b"\n"
+    except OSError:
+        return False
+
+
+def end_of(line: bytes) -> float:
+    """Return when the certificate of a log line expires, or 0 if the line has no certificate."""
+    if b'"not_after"' in line:
+        with contextlib.suppress(ValueError, KeyError, TypeError):
+            return float(json.loads(line)["not_after"])
+    return 0.0
+
+
+def latest_end(path: Path) -> float:
+    """Return when the last certificate in an audit log expires, or 0 if the log has no certificate."""
+    latest = 0.0
+    with contextlib.suppress(OSError), path.open("rb") as file:
+        for line in file:
+            if b'"certificate_issued"' in line:
+                latest = max(latest, end_of(line))
+    return latest
+
+
+# Reads the valid certificates from the audit log, including its rotated and compressed files.
+
+
+@attrs.frozen
+class Issued:
+    """One certificate. ``not_after``: seconds since the epoch."""
+
+    identity: str
+    serial: str
+    not_after: float
+    node: str
+
+
+def live(log: Path, now: float) -> Iterator[Issued]:
+    """Yield the certificates of the log that have not expired, in no particular order.
+
+    Raises:
+        OSError: a file of the log cannot be read.
+    """
+    return (found for _, found in _live(log, now))
+
+
+def live_lines(log: Path, now: float) -> Iterator[tuple[bytes, float]]:
+    """Yield the same certificates as log lines, each with its expiry time. Raises as ``live``."""
+    return ((line, found.not_after) for line, found in _live(log, now))
+
+
+def _live(log: Path, now: float) -> Iterator[tuple[bytes, Issued]]:
+    for path in sorted(log.parent.glob(f"{log.name}*")):
+        for line in _lines(path):
+            if b'"certificate_issued"' not in line:
+                continue
+            try:
+                row = json.loads(line)
+                found = Issued(row["identity"], row["serial"], float(row["not_after"]), row["node"])
+            except (ValueError, KeyError, TypeError):
+                # An incomplete line after a full disk.
+                continue
+            if found.not_after > now:
+                yield line, found
+
+
+def _lines(path: Path) -> Iterator[bytes]:
+    """Yield the lines of one log file, which ``logrotate`` may have compressed."""
+    with gzip.open(path) if path.suffix == ".gz" else path.open("rb") as stream:
+        try:
+            yield from stream
+        except (EOFError, zlib.error):
+            # The file is being compressed.
+            return

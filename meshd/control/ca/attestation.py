@@ -1,0 +1,181 @@
+"""Node attestation: a node agent proves which machine it runs on, and gets a join token for that machine.
+
+Every node agent therefore joins in the same way: with a token that can be used once. The routes of this module give
+the token, without an operator, to agents that send one of these proofs:
+
+- a certificate that the machine already has, issued by an authority that the
+  control plane was configured with, and a challenge signed with its key;
+- a Kubernetes service account token, projected into the agent's pod and
+  confirmed by the API server that the control plane was configured with;
+- the credential of this control plane's own user, sent from this machine.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import math
+import secrets
+from collections.abc import Awaitable, Callable, Mapping
+
+import attrs
+import trio
+
+from meshd.certs.spiffe import x509pop
+from meshd.control.api.proxy.handlers import JSON, Answer, Request
+from meshd.control.audit import AuditLog
+from meshd.control.ca.issuer import Issuer, Refusal
+from meshd.control.ca.tokens import TokenStore
+from meshd.control.replicas.agreement import Agreement, SingleControlPlane
+from meshd.errors import IdentityError
+from meshd.net.backoff import Buckets, Rate
+from meshd.protocol.messages.node import Challenge, JoinRequest, JoinToken
+from meshd.protocol.messages.proxy import is_name, read, write
+
+SECONDS = 1.0
+MINUTES = 60 * SECONDS
+
+CHALLENGE_LIFE = 1 * MINUTES
+TOKEN_LIFE = 1 * MINUTES
+"""The agent uses the token immediately."""
+PRUNE = 60 * MINUTES
+"""Time between two removals of expired tokens."""
+NO_STORE = (b"cache-control", b"no-store")
+MEND = "join with a token instead: `meshd token create --node NAME`"
+
+
+@attrs.frozen
+class KubernetesNode:
+    """The node and pod of a service account token."""
+
+    node: str
+    pod: str
+    """``namespace/name``."""
+
+
+Review = Callable[[str], Awaitable[KubernetesNode]]
+"""Asks Kubernetes for the owner of a service account token. Raises IdentityError if the token is invalid."""
+
+
+@attrs.frozen
+class AttestationMethods:
+    """The accepted proofs, in addition to the local credential."""
+
+    roots: str = ""
+    """Authorities that issue certificates for machines, PEM; "" if there are none."""
+    review: Review | None = None
+
+
+class NodeAttestation:
+    """Created by the control plane's mode, which passes ``routes`` to the API."""
+
+    def __init__(
+        self,
+        issuer: Issuer,
+        tokens: TokenStore,
+        audit: AuditLog,
+        wall_clock: Callable[[], float],
+        ways: AttestationMethods | None = None,
+        *,
+        rate: Rate = Rate(1.0, 20.0),
+        agreement: Agreement | None = None,
+    ) -> None:
+        """``rate``: attempts by peer address. Source: SPIRE's attestation limit of 1/s per address."""
+        self._agreement = agreement or SingleControlPlane()
+        self._issuer = issuer
+        self._tokens = tokens
+        self._audit = audit
+        self._wall_clock = wall_clock
+        self._ways = ways or AttestationMethods()
+        # The control plane recognizes its challenges with this key and does not store them, so unknown clients cannot
+        # fill the memory.
+        self._secret = secrets.token_bytes(32)
+        # All mutable state: the attempts by peer address, and when expired tokens were removed last.
+        self._tried = Buckets(rate)
+        self._pruned = -math.inf
+
+    @property
+    def routes(self) -> Mapping[tuple[bytes, str], Callable[[Request], Awaitable[Answer]]]:
+        """The handlers by method and path."""
+        return {(b"POST", "/v1/node/challenge"): self.challenge, (b"POST", "/v1/node/join"): self.join}
+
+    async def challenge(self, _: Request) -> Answer:
+        """``POST /v1/node/challenge``."""
+        text = f"{int(self._wall_clock() + CHALLENGE_LIFE)}.{secrets.token_hex(16)}"
+        return Answer(200, write(Challenge(f"{text}.{self._seal(text)}")), (JSON, NO_STORE))
+
+    async def join(self, request: Request) -> Answer:
+        """``POST /v1/node/join``."""
+        caller = request.caller
+        asked = read(JoinRequest, request.body)
+        if wait := self._tried.take(caller.peer.host, trio.current_time()):
+            raise Refusal(429, "too_many_requests", "too many join attempts from this address", retry_after=wait)
+        peer = str(caller.peer)
+        try:
+            node, by = await self._prove(request, asked)
+            prune = self._is_time_to_prune()
+
+            def make() -> str:
+                self._audit.write("node_proven", node=node, by=by, peer=peer)
+                return self._tokens.create("", "", ttl=TOKEN_LIFE, node=node, prune=prune)[1]
+
+            token = await self._agreement.settle(make)
+        except IdentityError as error:
+            self._audit.write("node_refused", node=asked.node, peer=peer, why=str(error))
+            raise Refusal(403, "identity_refused", str(error), mend=MEND) from error
+        return Answer(200, write(JoinToken(node, token)), (JSON, NO_STORE))
+
+    def _is_time_to_prune(self) -> bool:
+        """Limits the removal of expired tokens, for example when a thousand machines join together."""
+        now = trio.current_time()
+        if now < self._pruned + PRUNE:
+            return False
+        self._pruned = now
+        return True
+
+    async def _prove(self, request: Request, asked: JoinRequest) -> tuple[str, str]:
+        """Return the name of the machine, and the proof for it."""
+        if asked.certificate:
+            return self._by_certificate(asked)
+        if asked.service_account_token:
+            return await self._by_kubernetes(asked)
+        if not self._issuer.is_local(request.caller):
+            raise IdentityError("the request does not prove which machine it comes from")
+        if not is_name(asked.node):
+            raise IdentityError(f"{asked.node[:80]!r} is not a valid machine name: set the name with --node")
+        return asked.node, "local"
+
+    def _by_certificate(self, asked: JoinRequest) -> tuple[str, str]:
+        if not self._ways.roots:
+            raise IdentityError(
+                "this control plane accepts no machine certificates (configure it with meshd control --node-ca FILE)"
+            )
+        text, _, seal = asked.challenge.rpartition(".")
+        expiry = text.partition(".")[0]
+        now = self._wall_clock()
+        ours = asked.challenge.isascii() and hmac.compare_digest(seal, self._seal(text))
+        if not ours or int(expiry) < now:
+            raise IdentityError("the challenge has expired, or another control plane made it: request a new one")
+        proven = x509pop.verify(asked.certificate, self._ways.roots, asked.challenge, asked.signature, now)
+        by = f"certificate {proven.fingerprint}"
+        names = [each for each in proven.names if is_name(each)]
+        if asked.node in names:
+            return asked.node, by
+        shown = ", ".join(names[:8])
+        if asked.node or not names:
+            raise IdentityError(f"the machine's certificate is for {shown or 'no name'}, not for {asked.node[:80]!r}")
+        return names[0], by
+
+    async def _by_kubernetes(self, asked: JoinRequest) -> tuple[str, str]:
+        if self._ways.review is None:
+            raise IdentityError(
+                "this control plane accepts no Kubernetes tokens (configure it with meshd control "
+                "--node-kubernetes FILE)"
+            )
+        found = await self._ways.review(asked.service_account_token)
+        if asked.node not in ("", found.node):
+            raise IdentityError(f"the pod {found.pod} runs on {found.node}, not on {asked.node[:80]!r}")
+        return found.node, f"pod {found.pod}"
+
+    def _seal(self, text: str) -> str:
+        return hmac.new(self._secret, text.encode(), hashlib.sha256).hexdigest()

@@ -1,0 +1,476 @@
+"""The certificate authority of the mesh in the control plane: its signing certificate, the trusted roots, the revocation lists, and the control plane's own certificate.
+
+The signing CA comes from a ``Source`` (``control/ca/signing/``): the state directory, files of the user, or a service.
+The CA may change while the control plane runs. A new CA below the same root signs immediately. A new CA below another
+root signs when every proxy trusts that root, unless the operator forces the change.
+
+If a new revocation list cannot be used, the last valid one stays in force, and the log contains the reason. Source:
+Istio's ``pilot/pkg/bootstrap/istio_ca.go``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import math
+from collections.abc import Callable, Hashable
+from pathlib import Path
+from typing import Final
+
+import attrs
+
+from meshd.certs import files
+from meshd.certs.authority import CaMaterial, CertificateAuthority, Issued, Lifetimes, Subject, verify_mtls_handshake
+from meshd.certs.spiffe.federation import FederatedTrust
+from meshd.certs.spiffe.svid import Identity, utc_text
+from meshd.certs.x509.crl import list_blocks, read_lists
+from meshd.certs.x509.crypto import describe, make_key_and_request
+from meshd.certs.x509.roots import TrustBundle
+from meshd.control.audit import latest_end
+from meshd.control.ca.bans import Bans
+from meshd.control.ca.signing.roots import OwnCa, Roots, id_of, usable
+from meshd.control.ca.signing.source import Given, Source
+from meshd.control.replicas.agreement import Agreement, SingleControlPlane
+from meshd.errors import ConfigError, IdentityError
+from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_PEM
+from meshd.protocol.snapshot.formats import FIRST
+from meshd.text import NotText, read_text
+
+# The revocation lists of the mesh's CA: Istio's ``ca-crl.pem``, which is read again after every change.
+
+log = logging.getLogger(__name__)
+
+NONE = (0, 0, 0)
+
+
+@attrs.define(eq=False)
+class Lists:
+    """The file with the revocation lists. It is optional unless the operator configured it."""
+
+    path: Path
+    wall_clock: Callable[[], float]
+    needed: bool = False
+    # All mutable state: the last valid lists, when the first of them should be renewed and whether this was logged, the
+    # file's version at the last read, and why that version cannot be used.
+    problem: str = attrs.field(default="", init=False)
+    _reminded: bool = attrs.field(default=False, init=False)
+    _text: str = attrs.field(default="", init=False, repr=False)
+    _due: float = attrs.field(default=math.inf, init=False)
+    _seen: tuple[int, int, int] = attrs.field(default=NONE, init=False)
+
+    def changed(self) -> bool:
+        """Whether the file has changed since it was read last."""
+        return self._stamp() != self._seen
+
+    @property
+    def overdue(self) -> str:
+        """The file and the time if a list is overdue, otherwise ""."""
+        return f"{self.path}: its renewal was due at {utc_text(self._due)}" if self.wall_clock() > self._due else ""
+
+    def remind(self) -> None:
+        """Log one warning when a list is overdue."""
+        if self.overdue and not self._reminded:
+            log.warning(
+                "a revocation list is overdue for renewal; it stays in force",
+                extra={"file": str(self.path), "due": utc_text(self._due)},
+            )
+            self._reminded = True
+
+    def open(self, ca: CertificateAuthority) -> None:
+        """Read the file for the first time.
+
+        Raises:
+            OSError: the file is required and cannot be read.
+            IdentityError: its content cannot be used.
+        """
+        self._seen = _, size, _ = self._stamp()
+        if self.needed or size:
+            try:
+                self._text = self._read(ca)
+            except IdentityError as error:
+                raise IdentityError(f"{self.path}: {error}") from error
+
+    def read(self, ca: CertificateAuthority) -> str:
+        """Return the lists in force, PEM; "" if there are none."""
+        if not self.changed():
+            return self._text
+        # The file may be missing or incomplete for a moment while it is replaced.
+        self._seen = self._stamp()
+        try:
+            self._text, self.problem = self._read(ca), ""
+        except (OSError, IdentityError) as error:
+            self.problem = f"{self.path}: {error}"
+            log.error(  # noqa: TRY400 - no bug of ours
+                "the revocation lists cannot be used; the last valid ones stay in force",
+                extra={"file": str(self.path), "error": str(error)},
+            )
+        return self._text
+
+    def _read(self, ca: CertificateAuthority) -> str:
+        try:
+            text = "\n".join([*list_blocks(read_text(self.path.read_bytes())), ""])
+        except NotText as error:
+            raise IdentityError("the file is not text: expected PEM") from error
+        if len(text) > MAX_PEM:
+            raise IdentityError(
+                f"the file has {len(text)} characters; the limit is {MAX_PEM}, because every proxy receives it"
+            )
+        ca.check_lists(text)
+        lists = read_lists(text)
+        revoked = sum(len(each.serials) for each in lists)
+        log.info(
+            "the revocation lists were read", extra={"file": str(self.path), "lists": len(lists), "revoked": revoked}
+        )
+        self._due, self._reminded = min(each.next_update for each in lists), False
+        self.remind()
+        return text
+
+    def _stamp(self) -> tuple[int, int, int]:
+        try:
+            found = self.path.stat()
+        except OSError:
+            return NONE
+        return found.st_mtime_ns, found.st_size, found.st_ino
+
+
+# The mesh's certificate authority in the control plane.
+
+BANS: Final = "bans"
+"""The directory with the bans, within the state directory."""
+SIGNING_ROOT: Final = "signing-root.pem"
+"""The file with the root certificate that joining proxies must pin, within the state directory. It also marks the
+directory as a state directory."""
+AUDIT_LOG: Final = "audit.log"
+ANOTHER: Final = "`meshd ca rotate prepare` and `meshd ca rotate activate --force`"
+
+
+class Authority:
+    """Signs certificates, and has the list of trusted roots. Created by ``open_authority``."""
+
+    def __init__(
+        self,
+        source: Source,
+        make: Callable[[CaMaterial], CertificateAuthority],
+        roots: Roots,
+        wall_clock: Callable[[], float],
+        *,
+        extra_roots: tuple[str, ...] = (),
+        lists: Lists | None = None,
+    ) -> None:
+        """Load the signing CA.
+
+        Raises:
+            ConfigError, IdentityError, OSError: the content of the source cannot be used.
+        """
+        self.source = source
+        self._make = make
+        self._lists = lists
+        self.bans = Bans(roots.directory.parent / BANS, wall_clock)
+        self._banned = self._bans_problem = ""
+        self.agreement: Agreement = SingleControlPlane()
+        """The agreement for changes of the state directory. It is replaced when control planes share the state by other
+        means than a disk."""
+        self.others = FederatedTrust()
+        """The roots of other trust domains; see ``trust_also``."""
+        self._roots = roots
+        self.wall_clock = wall_clock
+        self._extra_roots = extra_roots
+        # All mutable state: the signing CA, the ID of its root, and the version of the source that was read last; the
+        # CA that signs as soon as every proxy trusts its root; the reason why the source cannot be used; the trusted
+        # roots.
+        self._seen: Hashable = source.stamp()
+        self._ca = make(source.read())
+        self.root = id_of(self._ca.bundle.roots[0])
+        self.coming: CertificateAuthority | None = None
+        self.problem = ""
+        if lists is not None:
+            lists.open(self._ca)
+        self.trust_domain = self._ca.bundle.trust_domain
+        self._settle(self._ca)
+        self.bundle, self._vouched = self._gather()
+        """Every trusted root, the signing root first, and the revocation lists."""
+        self._versions = _versions_of(self.bundle)
+
+    @property
+    def state(self) -> Path:
+        """The state directory."""
+        return self._roots.directory.parent
+
+    @property
+    def signer(self) -> CertificateAuthority:
+        """The CA that signs now."""
+        return self._ca
+
+    @property
+    def unsent(self) -> tuple[str, str]:
+        """Why proxies do not get the newest revocation lists, and the newest bans; "" if they do."""
+        return self._lists.problem if self._lists is not None else "", self._bans_problem
+
+    @property
+    def overdue(self) -> str:
+        """See ``Lists.overdue``."""
+        return self._lists.overdue if self._lists is not None else ""
+
+    def issue(self, csr_pem: str, spiffe_id: str, ttl: float = 0.0, *, dns: tuple[str, ...] = ()) -> Issued:
+        """Sign a certificate for an identity that the caller has authenticated, unless the identity is banned.
+
+        Args, Raises: see ``CertificateAuthority.issue``. ``dns``: DNS names that the certificate has in addition to
+        the ID.
+        """
+        self.bans.check(spiffe_id)
+        return self._issue(csr_pem, Subject(spiffe_id, dns), ttl)
+
+    def _issue(self, csr_pem: str, subject: Subject, ttl: float) -> Issued:
+        issued = self._ca.issue(csr_pem, subject, ttl)
+        self._roots.note(self.root, issued.facts.not_after)
+        return attrs.evolve(issued, chain_pem=issued.chain_pem + self._vouched) if self._vouched else issued
+
+    def make_identity(self, subject: Subject, ttl: float = 0.0) -> Identity:
+        """Issue a certificate with a new key for this process."""
+        made = make_key_and_request()
+        issued = self._issue(made.csr_pem, subject, ttl)
+        return Identity(
+            spiffe_id=subject.spiffe_id,
+            chain_pem=issued.chain_pem,
+            key_pem=made.key_pem,
+            bundle_pem=self.bundle.pem,
+            not_before=issued.facts.not_before,
+            not_after=issued.facts.not_after,
+            serial=issued.facts.serial,
+            crl_pem=self.bundle.revocations,
+        )
+
+    @property
+    def pin(self) -> str:
+        """The value of ``--ca-hash`` for this mesh: the pin of the signing root."""
+        return describe(self.bundle.roots[0])[0].pin
+
+    def trust_also(self, others: FederatedTrust) -> bool:
+        """Also trust these roots from now on. Return whether they differ from the previous ones."""
+        before, self.others = self.others, others
+        self._renew_trust()
+        return others != before
+
+    def changed(self) -> bool:
+        """Return whether any file has changed since it was read last.
+
+        Also log a warning about overdue revocation lists.
+        """
+        return self.lists_changed() or self._source_changed() or self._roots.stamp() != self._roots_seen
+
+    def reload(self) -> bool:
+        """Read the signing CA, the trusted roots and the revocation lists again.
+
+        Return whether any of them has changed.
+
+        Unusable files are skipped and logged.
+        """
+        signs, before = self._renew_signer(), self._versions
+        self._renew_trust()
+        return signs or self._versions != before
+
+    def offer(self, ca: CertificateAuthority) -> bool:
+        """Sign with another CA: immediately, or when every proxy trusts its root. Return whether this changes anything.
+
+        Raises:
+            OSError: its root cannot be stored.
+        """
+        if ca.signs_as(self.signer):
+            self.coming = None
+            return False
+        if self.source.decided or ca.bundle.roots[0] == self._ca.bundle.roots[0]:
+            self._sign_with(ca)
+        else:
+            self._roots.remember(ca.bundle.roots[0])
+            self.coming = ca
+            log.info(
+                "a CA with a new root will sign as soon as every proxy trusts that root", extra={"root": _named(ca)}
+            )
+        return True
+
+    def activate(self) -> None:
+        """Sign with the CA in ``coming``, because every proxy trusts its root.
+
+        Raises:
+            OSError: the change cannot be stored.
+        """
+        if self.coming is not None:
+            self._sign_with(self.coming)
+            self._renew_trust()
+
+    def lists_changed(self) -> bool:
+        """Return whether a revocation list or a ban has changed since they were read last.
+
+        Also log a warning about an overdue list.
+        """
+        if self._lists is not None:
+            self._lists.remind()
+        return self.bans.changed() or (self._lists is not None and self._lists.changed())
+
+    def version_for(self, reads: int) -> str:
+        """Return the bundle's version for a proxy that reads this snapshot format.
+
+        The first format contains only the roots.
+        """
+        return self._versions[reads > FIRST]
+
+    def _source_changed(self) -> bool:
+        return self.source.stamp() != self._seen
+
+    def _renew_signer(self) -> bool:
+        if not self._source_changed():
+            return False
+        self._seen = self.source.stamp()
+        try:
+            changed = self.offer(self._make(self.source.read()))
+        except (ConfigError, IdentityError, OSError) as error:
+            if isinstance(error, OSError):
+                # Retry even if the source does not change: the cause may have been a full disk.
+                self._seen = None
+            if str(error) != self.problem:
+                log.error(  # noqa: TRY400 - no bug of ours
+                    "the new signing CA cannot be used; the previous one continues to sign",
+                    extra={"origin": self.source.origin, "error": str(error)},
+                )
+            self.problem = str(error)
+            return False
+        self.problem = ""
+        return changed
+
+    def _sign_with(self, ca: CertificateAuthority) -> None:
+        root = ca.bundle.roots[0]
+        if id_of(root) != self.root:
+            vouch_for(self._roots, self._ca, root)
+        self._settle(ca)
+        self._ca, self.root, self.coming = ca, id_of(root), None
+        log.info("the signing CA has changed", extra={"root": _named(ca), "not_after": utc_text(ca.not_after)})
+
+    def _settle(self, ca: CertificateAuthority) -> None:
+        """Store the signing root for proxies that join, and for the CAs that follow."""
+        for root in ca.bundle.roots:
+            self._roots.remember(root)
+        files.write(self.state / SIGNING_ROOT, ca.bundle.roots[0].encode("ascii"))
+
+    def _renew_trust(self) -> None:
+        self.bundle, self._vouched = self._gather()
+        self._versions = _versions_of(self.bundle)
+
+    def _gather(self) -> tuple[TrustBundle, str]:
+        """Collect the trusted roots, and the certificates that connect older roots to the signing root."""
+        self._roots_seen = self._roots.stamp()
+        bundle = self._ca.bundle
+        now = self.wall_clock()
+        given = (*self._extra_roots, *self.others.roots)
+        extra = [root for text in given for root in usable("a configured extra root", text, now)]
+        for root in (*extra, *self._roots.usable()):
+            try:
+                bundle = bundle.merge(TrustBundle.of(self.trust_domain, root))
+            except IdentityError as error:
+                log.warning("a trusted root is ignored", extra={"error": str(error)})
+        vouched = self._roots.vouched(self.root, bundle.pem)
+        revocations = self._lists.read(self._ca) if self._lists is not None else ""
+        try:
+            self._banned, self._bans_problem = self.bans.text(), ""
+        except IdentityError as error:
+            self._bans_problem = str(error)
+            log.error("the latest bans cannot be sent to the proxies", extra={"error": str(error)})  # noqa: TRY400 - no bug of ours
+        bundle = attrs.evolve(bundle, revocations=revocations, foreign=self.others.foreign, banned=self._banned)
+        return bundle, vouched
+
+
+def open_authority(
+    state: Path,
+    trust_domain: str,
+    wall_clock: Callable[[], float],
+    *,
+    plugin: CaMaterial | Source | None = None,
+    extra_roots: tuple[str, ...] = (),
+    lifetimes: Lifetimes | None = None,
+    lists: Lists | None = None,
+) -> Authority:
+    """Open the CA of a state directory: the given one, otherwise its own. Create its own CA if it does not exist.
+
+    Raises:
+        ConfigError: the directory or the CA cannot be used. The message says where and how to fix it.
+    """
+    files.ensure_directory(state)
+    roots = Roots(state, wall_clock)
+    own = OwnCa(state, trust_domain, wall_clock)
+    source: Source = Given(plugin) if isinstance(plugin, CaMaterial) else plugin or own
+    created: CaMaterial | None = None
+
+    def make(material: CaMaterial) -> CertificateAuthority:
+        earlier = "".join(roots.remembered().values())
+        ca = CertificateAuthority(material, trust_domain, wall_clock, lifetimes, earlier)
+        # Only a CA from files or from elsewhere can have properties that TLS rejects.
+        if material != created:
+            _try_out(ca, wall_clock)
+        return ca
+
+    try:
+        if source is own:
+            created = own.ensure()
+        _note_the_past(roots, state)
+        authority = Authority(source, make, roots, wall_clock, extra_roots=extra_roots, lists=lists)
+        if source is not own:
+            _part_from(own, authority, roots)
+    except IdentityError as error:
+        mend = "" if source is not own or not own.has_ended() else f"; {ANOTHER} make another"
+        raise ConfigError(f"{error}{mend}", origin=source.origin) from error
+    except OSError as error:
+        raise ConfigError(
+            f"the files of the CA cannot be read or written: {error.strerror}", origin=str(state)
+        ) from error
+    return authority
+
+
+def vouch_for(roots: Roots, before: CertificateAuthority, root: str) -> None:
+    """Cross-sign the next root with the previous signing root, and keep the certificates that signed the previous one.
+
+    Raises:
+        OSError: the result cannot be stored.
+    """
+    voucher = before.vouch_for(root)
+    if voucher:
+        trusted = "".join(roots.remembered().values())
+        roots.vouch(id_of(root), voucher + roots.vouched(id_of(before.bundle.roots[0]), trusted))
+
+
+def _part_from(own: OwnCa, authority: Authority, roots: Roots) -> None:
+    """Cross-sign the new root with the state directory's own root, which signed before.
+
+    Proxies that trust only the old root must accept the new one.
+    """
+    if own.directory.exists() and not roots.vouched(authority.root, authority.bundle.pem):
+        with contextlib.suppress(IdentityError, ConfigError):
+            before = CertificateAuthority(own.read(), authority.trust_domain, own.wall_clock)
+            if id_of(before.bundle.roots[0]) in roots.remembered():
+                vouch_for(roots, before, authority.bundle.roots[0])
+                authority.reload()
+
+
+def _note_the_past(roots: Roots, state: Path) -> None:
+    """Older releases did not store when the certificates of a former root end. Find it in the audit log."""
+    unknown = [name for name in roots.remembered() if roots.until(name) is None]
+    if unknown and (latest := latest_end(state / AUDIT_LOG)):
+        for name in unknown:
+            roots.note(name, latest)
+
+
+def _named(ca: CertificateAuthority) -> str:
+    return describe(ca.bundle.roots[0])[0].pin
+
+
+def _versions_of(bundle: TrustBundle) -> tuple[str, str]:
+    """The versions of the roots alone, and of the whole bundle. Kept, because every waiting poll compares them."""
+    return bundle.alone.version, bundle.version
+
+
+def _try_out(ca: CertificateAuthority, wall_clock: Callable[[], float]) -> None:
+    """Issue a test certificate, and raise IdentityError if proxies would reject it at every handshake."""
+    made = make_key_and_request()
+    spiffe_id = f"spiffe://{ca.bundle.trust_domain}{CONTROL_PATH}"
+    issued = ca.issue(made.csr_pem, Subject(spiffe_id))
+    facts = issued.facts
+    times = (facts.not_before, facts.not_after, facts.serial)
+    verify_mtls_handshake(Identity(spiffe_id, issued.chain_pem, made.key_pem, ca.bundle.pem, *times), wall_clock)

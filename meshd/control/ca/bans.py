@@ -1,0 +1,254 @@
+"""Banned identities, nodes and single certificates: one file for each in the state directory.
+
+Every user with write access to the state directory can ban, as with join tokens: ``meshd cert ban`` does not need a
+running control plane. A running control plane reads the directory before it signs anything, and every few seconds. It
+sends the bans to every proxy together with the mesh's roots.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import json
+import logging
+import os
+import re
+from collections.abc import Callable, Iterable, Mapping
+from pathlib import Path
+from typing import Final
+
+import attrs
+
+from meshd.certs import files as certs_files
+from meshd.certs.spiffe.federation import write_banned
+from meshd.certs.spiffe.id import SpiffeId
+from meshd.certs.x509.parser import read_certificate
+from meshd.errors import ConfigError, IdentityError
+from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_PEM, MAX_REASON, is_name
+
+IDENTITY: Final = "identity"
+NODE: Final = "node"
+SERIAL: Final = "serial"
+
+log = logging.getLogger(__name__)
+
+_FILE = re.compile(r"[0-9a-f]{32}\.json")
+_SERIAL = re.compile(r"[0-9a-f]{8,40}")
+NEVER: Final = (-1, -1)
+Stamp = frozenset[tuple[str, int, int]]
+
+
+@attrs.frozen
+class Ban:
+    """One ban. Times are seconds since the epoch."""
+
+    kind: str
+    """``identity``, ``node`` or ``serial``."""
+    name: str
+    """A SPIFFE ID, the name of a node, or a serial number in hexadecimal."""
+    since: float
+    reason: str = ""
+    serials: Mapping[str, float] = attrs.field(factory=dict)
+    """The certificates that proxies reject because of this ban, and when each would expire."""
+
+    @property
+    def key(self) -> tuple[str, str]:
+        """The ban's unique key."""
+        return self.kind, self.name
+
+
+def check_name(kind: str, name: str, trust_domain: str) -> str:
+    """Return the stored form of a name that can be banned.
+
+    Raises:
+        ConfigError: it cannot be banned.
+    """
+    if kind == NODE:
+        if not is_name(name):
+            raise ConfigError(f"{name!r} is not a valid node name; `meshd proxy-status` lists the nodes")
+        return name
+    if kind == SERIAL:
+        plain = name.lower().replace(":", "").lstrip("0")
+        if not _SERIAL.fullmatch(plain):
+            raise ConfigError(
+                f"{name!r} is not a serial number: expected 8 to 40 hexadecimal digits, as `meshd cert show` "
+                "prints them. For the name of a proxy or node, use --node"
+            )
+        return plain
+    try:
+        identity = SpiffeId.parse(name)
+    except IdentityError as error:
+        raise ConfigError(str(error)) from error
+    if not identity.path:
+        raise ConfigError(
+            f"{name} is a whole trust domain, which cannot be banned: remove its root certificates instead"
+        )
+    if (identity.trust_domain, identity.path) == (trust_domain, CONTROL_PATH):
+        raise ConfigError("the identity of the control plane cannot be banned")
+    return str(identity)
+
+
+class Bans:
+    """The bans of one directory. Several instances may use the same directory."""
+
+    def __init__(self, directory: Path, wall_clock: Callable[[], float]) -> None:
+        """Use a directory. The first ban creates it."""
+        self._directory = directory
+        self._wall_clock = wall_clock
+        # All mutable state: the bans by file name, the state of these files when they were read, and the state that was
+        # last sent to the proxies.
+        self._files: dict[str, Ban] = {}
+        self._known: tuple[Ban, ...] = ()
+        self._by_key: dict[tuple[str, str], Ban] = {}
+        self._seen: Stamp = frozenset()
+        self._told: Stamp = frozenset()
+        self._directory_then = NEVER
+
+    def add(self, ban: Ban) -> None:
+        """Add or replace a ban.
+
+        Raises:
+            ConfigError: it cannot be written.
+        """
+        certs_files.ensure_directory(self._directory)
+        try:
+            certs_files.write(self._path(ban.key), json.dumps(attrs.asdict(ban)).encode())
+        except OSError as error:
+            raise ConfigError(f"the ban cannot be stored: {error.strerror}", origin=str(self._directory)) from error
+
+    def remove(self, kind: str, name: str) -> bool:
+        """Remove a ban. Return False if it does not exist."""
+        return certs_files.remove(self._path((kind, name)))
+
+    def changed(self) -> bool:
+        """Return whether the bans have changed since the last call of ``text``."""
+        try:
+            return self._stamp() != self._told
+        except OSError:
+            return False
+
+    @property
+    def all(self) -> tuple[Ban, ...]:
+        """Every ban in force, the oldest first.
+
+        This is read for every signature, so it first checks whether the directory has changed.
+        """
+        try:
+            directory = self._directory_now()
+            if directory == self._directory_then:
+                return self._known
+            stamp = found = self._stamp()
+        except OSError:
+            # If the directory cannot be read, the known bans stay in force.
+            return self._known
+        if stamp != self._seen:
+            files: dict[str, Ban] = {}
+            for each in found:
+                name = each[0]
+                try:
+                    ban = self._files.get(name) if each in self._seen else _read(self._directory / name)
+                except OSError:
+                    # For example, too many open files. The known ban stays in force, and the file is read again next
+                    # time.
+                    ban, stamp = self._files.get(name), stamp - {each}
+                if ban is not None:
+                    files[name] = ban
+            self._files, self._seen = files, stamp
+            self._known = tuple(sorted(files.values(), key=lambda ban: ban.since))
+            self._by_key = {(SERIAL, serial): ban for ban in self._known for serial in ban.serials}
+            self._by_key |= {ban.key: ban for ban in self._known}
+        self._directory_then = directory if stamp is found else NEVER
+        return self._known
+
+    def identities(self) -> Mapping[str, str]:
+        """The banned identities with the reasons."""
+        return {ban.name: ban.reason for ban in self.all if ban.kind == IDENTITY}
+
+    def text(self) -> str:
+        """The text that proxies receive (``certs/spiffe/federation.py``). It contains only certificates that have not expired."""
+        now = self._wall_clock()
+        # Two bans within one clock tick leave the directory's modification time unchanged.
+        self._directory_then = NEVER
+        bans = self.all
+        self._told = self._seen
+        serials = {int(serial, 16) for ban in bans for serial, end in ban.serials.items() if end > now}
+        found = write_banned((ban.name for ban in bans if ban.kind == IDENTITY), serials)
+        if len(found) > MAX_PEM:
+            raise IdentityError(
+                f"{len(found.splitlines())} bans are more than proxies can receive: create a new root certificate "
+                "instead"
+            )
+        return found
+
+    def check(self, identity: str, *, node: str = "", certificate: bytes = b"", look: bool = True) -> None:
+        """Check whether the sender of a request is banned.
+
+        Args:
+            identity: The SPIFFE ID.
+            node: The name of the node, "" if it is unknown.
+            certificate: The client certificate (DER), b"" if there is none.
+            look: Whether to read new bans first.
+
+        Raises:
+            IdentityError: it is banned. The message contains the reason if one was given.
+        """
+        if not (self.all if look else self._known):
+            return
+        serial = f"{int.from_bytes(read_certificate(certificate).serial):x}" if certificate else ""
+        for key in ((IDENTITY, identity), (NODE, node), (SERIAL, serial)):
+            if (ban := self._by_key.get(key)) is not None:
+                whose = "this certificate" if ban.kind == SERIAL else f"{ban.kind} {ban.name}"
+                why = f": {ban.reason}" if ban.reason else ""
+                raise IdentityError(f"{whose} is banned from the mesh{why}; `meshd cert unban` removes the ban")
+
+    def _path(self, key: tuple[str, str]) -> Path:
+        return self._directory / f"{hashlib.sha256(' '.join(key).encode()).hexdigest()[:32]}.json"
+
+    def _directory_now(self) -> tuple[int, int]:
+        """A value that changes whenever a ban is added or removed. Raises OSError."""
+        try:
+            status = self._directory.stat()
+        except FileNotFoundError:
+            return 0, 0
+        return status.st_mtime_ns, status.st_ino
+
+    def _stamp(self) -> Stamp:
+        """The names and versions of all files. Raises OSError."""
+        found = []
+        try:
+            with os.scandir(self._directory) as entries:
+                for entry in entries:
+                    with contextlib.suppress(FileNotFoundError):  # The file was removed in the meantime.
+                        status = entry.stat()
+                        found.append((entry.name, status.st_mtime_ns, status.st_ino))
+        except FileNotFoundError:
+            return frozenset()
+        return frozenset(each for each in found if _FILE.fullmatch(each[0]))
+
+
+def _read(path: Path) -> Ban | None:
+    """Read a ban. Return None if the file does not exist or is invalid.
+
+    Raises:
+        OSError: the file cannot be read now.
+    """
+    source = certs_files.read(path)
+    if source is None:
+        return None
+    try:
+        ban = Ban(**json.loads(source))
+    except (ValueError, TypeError, RecursionError):
+        log.error("a ban file is invalid and has no effect: repeat the ban", extra={"file": str(path)})  # noqa: TRY400
+        return None
+    texts = (ban.kind, ban.name, ban.reason, *ban.serials) if isinstance(ban.serials, dict) else (None,)
+    return ban if all(isinstance(each, str) for each in texts) and isinstance(ban.since, int | float) else None
+
+
+def one_line(text: str) -> str:
+    """Return the reason on one line, with printable characters only."""
+    return "".join(each if each.isprintable() else " " for each in text)[:MAX_REASON]
+
+
+def in_force(bans: Iterable[Ban], now: float) -> tuple[Ban, ...]:
+    """Leave out the bans of certificates that have expired."""
+    return tuple(ban for ban in bans if ban.kind != SERIAL or any(end > now for end in ban.serials.values()))

@@ -1,0 +1,236 @@
+"""The roots of other trust domains, from ``caCertificates`` in MeshConfig.
+
+Roots that a domain publishes at an endpoint are refreshed.
+
+If a domain's endpoint does not respond, its last bundle stays valid, also after a restart. If a domain publishes no
+root any more, it is no longer trusted. Errors here do not affect the mesh's own certificates.
+
+Source: Istio's ``MeshConfig.CertificateData``; SPIFFE Federation, sections 5 and 6.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import math
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from pathlib import Path
+from typing import Final
+
+import attrs
+import trio
+
+from meshd.certs import files
+from meshd.certs.spiffe.bundle import SpiffeBundle, read_bundle
+from meshd.certs.spiffe.federation import FederatedTrust, write_federated_roots
+from meshd.certs.spiffe.id import SCHEME
+from meshd.certs.x509.crypto import describe
+from meshd.certs.x509.roots import split_pem
+from meshd.config.kinds.mesh.config import CertificateData
+from meshd.config.kinds.problems import Level
+from meshd.config.model.findings import Finding
+from meshd.errors import IdentityError, MeshdError
+from meshd.protocol.messages.proxy import MAX_PEM
+
+log = logging.getLogger(__name__)
+
+SILENT: Final = "MD0082"
+FIRST_TRIES: Final = 10.0
+"""Seconds between attempts while an endpoint has never responded. Until then, all workloads of its domain are
+rejected."""
+
+
+@attrs.frozen
+class Endpoint:
+    """Where a domain publishes its bundle, and how the endpoint is authenticated."""
+
+    url: str
+    spiffe_id: str = ""
+    """The endpoint's SPIFFE ID for the profile ``https_spiffe``. "" is the profile ``https_web``, which uses the
+    system's certificate authorities."""
+    roots: str = attrs.field(default="", repr=False)
+    """The roots of the domain of ``spiffe_id``, PEM."""
+
+
+Fetch = Callable[[Endpoint], Awaitable[bytes]]
+"""Fetches a bundle from an endpoint. Raises MeshdError."""
+
+
+@attrs.define(eq=False)
+class Domains:
+    """Created by the control plane's mode, which runs ``run``."""
+
+    directory: Path
+    """The directory with the last valid bundles."""
+    trust_domain: str
+    """The mesh's own trust domain."""
+    endpoint_ids: Mapping[str, str]
+    """The SPIFFE ID of each trust domain's bundle endpoint."""
+    fetch: Fetch
+    on_change: Callable[[FederatedTrust], None]
+    # All mutable state: the entries of MeshConfig, the last valid bundle of each URL and the time of the next fetch,
+    # the resulting trust, the last errors, and an event that ends the wait.
+    _said: tuple[CertificateData, ...] = attrs.field(default=(), init=False)
+    _bundles: dict[str, SpiffeBundle] = attrs.field(factory=dict, init=False)
+    _due: dict[str, float] = attrs.field(factory=dict, init=False)
+    _others: FederatedTrust = attrs.field(factory=FederatedTrust, init=False)
+    _trouble: dict[str, str] = attrs.field(factory=dict, init=False)
+    _news: trio.Event = attrs.field(factory=trio.Event, init=False)
+
+    @property
+    def findings(self) -> tuple[Finding, ...]:
+        """A finding for each domain whose roots cannot be fetched."""
+        return tuple(
+            Finding(
+                SILENT,
+                Level.WARNING,
+                f"the roots of {', '.join(each.trustDomains) or 'the mesh'} cannot be fetched: {why}",
+            )
+            for each in self._said
+            if (why := self._trouble.get(each.spiffeBundleUrl or ""))
+        )
+
+    def adopt(self, said: tuple[CertificateData, ...]) -> None:
+        """Use the entries of a new MeshConfig."""
+        if said == self._said:
+            return
+        self._said = said
+        urls = {each.spiffeBundleUrl for each in said if each.spiffeBundleUrl}
+        for url in urls - self._due.keys():
+            self._due[url] = -math.inf
+            if (kept := self._kept(url)) is not None:
+                self._bundles[url] = kept
+        for url in self._due.keys() - urls:
+            del self._due[url]
+            self._bundles.pop(url, None)
+        self._settle()
+        self._news.set()
+
+    async def run(self) -> None:
+        """Fetch published bundles regularly, until cancelled. Errors are logged, and the fetch is repeated."""
+        while True:
+            self._news = trio.Event()
+            now = trio.current_time()
+            for url in [url for url, due in self._due.items() if due <= now]:
+                await self._look(url)
+            with trio.move_on_at(min(self._due.values(), default=math.inf)):
+                await self._news.wait()
+
+    async def _look(self, url: str) -> None:
+        try:
+            source = await self.fetch(self._endpoint(url))
+            bundle = read_bundle(source)
+        except MeshdError as error:
+            known = self._bundles.get(url)
+            self._tell(url, str(error))
+            self._put_off(url, known.refresh if known else FIRST_TRIES)
+            return
+        self._tell(url, "")
+        self._put_off(url, bundle.refresh)
+        if url in self._due and bundle != self._bundles.get(url):
+            self._bundles[url] = bundle
+            self._keep(url, source)
+            self._settle()
+
+    def _put_off(self, url: str, pause: float) -> None:
+        # MeshConfig may have removed the URL in the meantime.
+        if url in self._due:
+            self._due[url] = trio.current_time() + pause
+
+    def _tell(self, url: str, trouble: str) -> None:
+        if trouble and trouble != self._trouble.get(url):
+            log.warning(
+                "the bundle of another trust domain cannot be fetched; the last one stays in force",
+                extra={"url": url, "error": trouble},
+            )
+        self._trouble[url] = trouble
+
+    def _endpoint(self, url: str) -> Endpoint:
+        domains = next(each.trustDomains for each in self._said if each.spiffeBundleUrl == url)
+        spiffe_id = next((self.endpoint_ids[each] for each in domains if each in self.endpoint_ids), "")
+        if not spiffe_id:
+            return Endpoint(url)
+        domain = spiffe_id.removeprefix(SCHEME).partition("/")[0]
+        roots = "".join(pem for name, pem in self._roots() if name == domain)
+        if not roots:
+            raise IdentityError(
+                f"no root certificate is known for {spiffe_id}: add the first roots of {domain} to caCertificates "
+                "as pem"
+            )
+        return Endpoint(url, spiffe_id, roots)
+
+    def _roots(self) -> Iterator[tuple[str, str]]:
+        """Every domain with its roots. The same domain may occur several times."""
+        published = {each for said in self._said if said.spiffeBundleUrl in self._bundles for each in said.trustDomains}
+        # If the first roots authenticate a published bundle, the bundle replaces them.
+        replaced = published & self.endpoint_ids.keys()
+        for each in self._said:
+            bundle = self._bundles.get(each.spiffeBundleUrl or "")
+            pem = "".join(bundle.roots) if bundle is not None else _authorities(each.pem or "")
+            for domain in each.trustDomains or (self.trust_domain,):
+                if bundle is not None or domain not in replaced:
+                    yield domain, pem
+
+    def _tokens(self) -> Iterator[tuple[str, str]]:
+        """The token keys of each domain. If a domain publishes several bundles, the first one counts."""
+        told: set[str] = {self.trust_domain}
+        for each in self._said:
+            bundle = self._bundles.get(each.spiffeBundleUrl or "")
+            if bundle is None or not bundle.tokens:
+                continue
+            for domain in each.trustDomains:
+                if domain not in told:
+                    told.add(domain)
+                    yield domain, bundle.tokens
+
+    def _settle(self) -> None:
+        """Compute the resulting trust, and report it if it has changed."""
+        found: dict[str, str] = {}
+        for domain, pem in self._roots():
+            found[domain] = found.get(domain, "") + pem
+        own = found.pop(self.trust_domain, "")
+        others = FederatedTrust(split_pem(own) if own else (), _bounded(found), tuple(self._tokens()))
+        if others != self._others:
+            self._others = others
+            self.on_change(others)
+
+    def _path(self, url: str) -> Path:
+        return self.directory / f"{hashlib.sha256(url.encode()).hexdigest()[:32]}.json"
+
+    def _kept(self, url: str) -> SpiffeBundle | None:
+        try:
+            source = files.read(self._path(url))
+            return None if source is None else read_bundle(source)
+        except (OSError, IdentityError):
+            return None
+
+    def _keep(self, url: str, source: bytes) -> None:
+        try:
+            files.ensure_directory(self.directory)
+            files.write(self._path(url), source)
+        except (OSError, MeshdError) as error:
+            log.warning("the bundle of another trust domain cannot be stored", extra={"error": str(error)})
+
+
+def _authorities(pem: str) -> str:
+    """Return the CA certificates of a PEM text."""
+    try:
+        return "".join(each for each in split_pem(pem) if describe(each)[0].is_ca) if pem else ""
+    except IdentityError as error:
+        log.warning("an entry of caCertificates is ignored", extra={"error": str(error)})
+        return ""
+
+
+def _bounded(roots: Mapping[str, str]) -> str:
+    """Leave out the roots that exceed the limit of the proxies."""
+    found: dict[str, str] = {}
+    for domain in sorted(roots):
+        text = write_federated_roots({**found, domain: roots[domain]})
+        if len(text) > MAX_PEM:
+            log.error(
+                "the roots of a trust domain are ignored: they exceed the size that proxies accept",
+                extra={"domain": domain},
+            )
+            continue
+        found[domain] = roots[domain]
+    return write_federated_roots(found)

@@ -1,0 +1,370 @@
+"""Issues certificates: decides whether a caller may have one, signs it and records it. The control plane's own certificate also comes from this module.
+
+The order is important. The control plane authenticates the caller, checks the request, marks the join token as used,
+signs the certificate, writes the audit log, and only then sends the response. A rejected request does not use up a
+token.
+"""
+
+from __future__ import annotations
+
+import hmac
+import ipaddress
+import logging
+from collections.abc import Awaitable, Callable
+from random import Random
+
+import attrs
+import trio
+
+from meshd.certs.authority import Subject, check_request, request_pin
+from meshd.certs.renewal import Rotation
+from meshd.certs.spiffe.id import SpiffeId
+from meshd.certs.spiffe.svid import Identity
+from meshd.control.audit import AuditLog
+from meshd.control.ca.authority import Authority
+from meshd.control.ca.tokens import TokenStore
+from meshd.errors import IdentityError, MeshdError
+from meshd.net.address import Address
+from meshd.net.backoff import Buckets, Rate
+from meshd.protocol.messages.proxy import CONTROL_PATH, CertificateRequest, CertificateResponse
+
+# Issues certificates: the decision, the signature and the audit record.
+
+DEFAULT_NAMESPACE = "default"
+DEFAULT_ACCOUNT = "default"
+
+
+class Refusal(MeshdError):
+    """An API request that gets an error response.
+
+    Args:
+        status: HTTP status.
+        code: A word for programs.
+        message: For people: the problem.
+        mend: How to fix the problem, or "".
+        retry_after: Seconds after which a retry is useful, 0 if unknown.
+    """
+
+    def __init__(self, status: int, code: str, message: str, *, mend: str = "", retry_after: float = 0.0) -> None:
+        super().__init__(message)
+        self.status = status
+        self.code = code
+        self.message = message
+        self.mend = mend
+        self.retry_after = retry_after
+
+
+@attrs.frozen
+class ServiceAccount:
+    """The service account of a token, as the cluster that issued the token reports it."""
+
+    namespace: str
+    name: str
+    pod: str = ""
+
+
+@attrs.frozen
+class Caller:
+    """The sender of a request, as far as the connection proves it."""
+
+    peer: Address
+    spiffe: SpiffeId | None = None
+    """The identity in a verified client certificate of this mesh."""
+    certificate_expiry: float = 0.0
+    bearer: str = attrs.field(default="", repr=False)
+    """The bearer credential of the Authorization header, "" if there is none."""
+    node: str = ""
+    reached: str = ""
+    """The control plane's address that the caller connected to."""
+    account: ServiceAccount | None = None
+    """The service account that a cluster has confirmed for the bearer token."""
+
+    @property
+    def may_be_of_cluster(self) -> bool:
+        """Whether the bearer token has the format of a Kubernetes service account token (a JWT)."""
+        return self.bearer.startswith("ey") and self.bearer.count(".") == 2
+
+    @property
+    def is_owner(self) -> bool:
+        """Whether the request came through the owner's Unix socket. Its peer address is a path."""
+        return self.peer.host.startswith("/")
+
+    @property
+    def from_outside(self) -> str:
+        """The address by which another machine reached the control plane, "" for a caller on this machine."""
+        return "" if is_loopback(self.reached) or self.peer.host == self.reached else self.reached
+
+    @property
+    def key(self) -> str:
+        """The key for rate limits: the identity, or the address of the peer."""
+        return str(self.spiffe) if self.spiffe else self.peer.host
+
+
+def is_loopback(host: str) -> bool:
+    """Return whether the address belongs to this machine (loopback)."""
+    try:
+        address = ipaddress.ip_address(host.partition("%")[0])
+    except ValueError:
+        return False
+    # A listener for IPv4 and IPv6 reports IPv4 clients with mapped addresses.
+    mapped = getattr(address, "ipv4_mapped", None)
+    return (mapped or address).is_loopback
+
+
+Review = Callable[[str], Awaitable[ServiceAccount]]
+"""Finds the service account of a token in the configured clusters. Raises IdentityError if no cluster accepts it, and
+Refusal if a cluster does not respond."""
+
+
+@attrs.frozen
+class IssueRates:
+    """Rate limits for certificate requests."""
+
+    per_caller: Rate = Rate(2.0, 100.0)
+    """By identity, or by peer address for first certificates. Agents send one request in half a certificate
+    lifetime."""
+    failures: Rate = Rate(1.0, 20.0)
+    """Rejected requests by peer address. Source: SPIRE's attestation limit of 1/s per address."""
+
+
+class Issuer:
+    """Issues certificates. Created by the control plane's mode."""
+
+    def __init__(
+        self,
+        authority: Authority,
+        tokens: TokenStore,
+        audit: AuditLog,
+        *,
+        local_secret: str = "",
+        rates: IssueRates | None = None,
+    ) -> None:
+        """``local_secret``: the credential in the local descriptor, "" if there is none."""
+        self._authority = authority
+        self._tokens = tokens
+        self._audit = audit
+        self._local_secret = local_secret
+        rates = rates or IssueRates()
+        # All mutable state: the request counts by caller, and the totals.
+        self._asked = Buckets(rates.per_caller)
+        self._failed = Buckets(rates.failures)
+        self.issued = 0
+        self.refused = 0
+
+    def is_local(self, caller: Caller) -> bool:
+        """Whether the caller is the control plane's own user.
+
+        The caller sent the local credential from this machine, or used the owner's Unix socket.
+        """
+        return caller.is_owner or (
+            bool(self._local_secret)
+            and is_loopback(caller.peer.host)
+            and hmac.compare_digest(caller.bearer.encode(), self._local_secret.encode())
+        )
+
+    def issue(self, caller: Caller, request: CertificateRequest, now: float) -> CertificateResponse:
+        """Decide, sign and record.
+
+        Args:
+            caller: The sender.
+            request: The certificate request.
+            now: trio's clock.
+
+        Raises:
+            Refusal: the error response.
+        """
+        self._limit(caller, now)
+        by = "certificate" if caller.spiffe and not caller.bearer else "token"
+        try:
+            spiffe, by = self._authenticate(caller, request)
+            node = spiffe.node or caller.node
+            self._authority.bans.check(str(spiffe), node=node)
+            issued = self._authority.issue(request.csr, str(spiffe), float(request.ttl))
+            self._audit.write(
+                "certificate_issued",
+                identity=str(spiffe),
+                serial=issued.facts.serial,
+                not_after=issued.facts.not_after,
+                key=issued.facts.pin,
+                by=by,
+                node=node,
+                peer=str(caller.peer),
+            )
+            # A ban of a node reads the affected certificates from the audit log. Until the log has this certificate, no
+            # ban may be missed.
+            self._authority.bans.check(str(spiffe), node=node)
+        except IdentityError as error:
+            raise self._refuse(caller, by, error, now) from error
+        self.issued += 1
+        bundle = self._authority.bundle
+        return CertificateResponse(
+            issued.chain_pem,
+            bundle.pem,
+            bundle.trust_domain,
+            str(spiffe),
+            bundle.revocations,
+            bundle.foreign,
+            bundle.banned,
+        )
+
+    async def vouched(self, caller: Caller, review: Review, now: float) -> Caller:
+        """Return the caller with the service account that a cluster confirms for its token.
+
+        Raises:
+            Refusal: the token is invalid, the cluster does not respond, or this caller has failed too often.
+        """
+        if wait := self._failed.wait_for(caller.peer.host, now):
+            raise Refusal(429, "too_many_requests", "too many certificate requests failed", retry_after=wait)
+        try:
+            return attrs.evolve(caller, account=await review(caller.bearer))
+        except IdentityError as error:
+            raise self._refuse(caller, "service account", error, now) from error
+
+    def _limit(self, caller: Caller, now: float) -> None:
+        wait = self._asked.take(caller.key, now) or self._failed.wait_for(caller.peer.host, now)
+        if wait:
+            raise Refusal(429, "too_many_requests", "too many certificate requests", retry_after=wait)
+
+    def _authenticate(self, caller: Caller, request: CertificateRequest) -> tuple[SpiffeId, str]:
+        """Return the identity for the certificate, and the proof for it."""
+        domain = self._authority.trust_domain
+        if self.is_local(caller):
+            spiffe = SpiffeId.of_service_account(
+                domain, request.namespace or DEFAULT_NAMESPACE, request.service_account or DEFAULT_ACCOUNT
+            )
+            check_request(request.csr, str(spiffe))
+            return spiffe, "local"
+        if caller.account is not None:
+            account = caller.account
+            _expect(request, account.namespace, account.name, "service account's token")
+            spiffe = SpiffeId.of_service_account(domain, account.namespace, account.name)
+            check_request(request.csr, str(spiffe))
+            return spiffe, f"pod {account.namespace}/{account.pod}" if account.pod else "service account"
+        if caller.bearer:
+            return self._redeem(caller, request)
+        if caller.spiffe is None:
+            raise IdentityError("the request has neither a client certificate nor a join token")
+        _expect(request, caller.spiffe.namespace, caller.spiffe.service_account, "client certificate")
+        return caller.spiffe, "certificate"
+
+    def _redeem(self, caller: Caller, request: CertificateRequest) -> tuple[SpiffeId, str]:
+        if caller.bearer.startswith("local."):
+            raise IdentityError(
+                "the local credential is wrong, or was not sent from this machine. "
+                "The control plane may have been restarted: restart the proxy"
+            )
+        token = self._tokens.check(caller.bearer, node=caller.node)
+        if token.for_machine and (request.namespace or request.service_account):
+            raise IdentityError(
+                f"the join token is for the agent of the machine {token.node!r}: create a token for a proxy with "
+                "--service-account"
+            )
+        _expect(request, token.namespace, token.service_account, "join token")
+        spiffe = SpiffeId.parse(f"spiffe://{self._authority.trust_domain}/{token.identity}")
+        check_request(request.csr, str(spiffe))
+        self._tokens.redeem(caller.bearer, request_pin(request.csr), node=caller.node)
+        return spiffe, f"token {token.id}"
+
+    def _refuse(self, caller: Caller, by: str, error: IdentityError, now: float) -> Refusal:
+        self.refused += 1
+        self._failed.take(caller.peer.host, now)
+        self._record_refusal(caller, by, str(error))
+        if caller.spiffe is None and not caller.bearer:
+            mend = (
+                "create a join token with `meshd token create`, and pass it to the proxy with --token or --token-file"
+            )
+            return Refusal(401, "no_credential", str(error), mend=mend)
+        return Refusal(403, "identity_refused", str(error))
+
+    def _record_refusal(self, caller: Caller, by: str, why: str) -> None:
+        self._audit.write(
+            "certificate_refused",
+            identity=str(caller.spiffe or ""),
+            by=by,
+            node=caller.node,
+            peer=str(caller.peer),
+            why=why,
+        )
+
+
+def _expect(request: CertificateRequest, namespace: str, service_account: str, proof: str) -> None:
+    """Check that the requested identity is the identity of the proof.
+
+    A wrong flag must cause an error, not be ignored.
+    """
+    for flag, asked, proven in (
+        ("--namespace", request.namespace, namespace),
+        ("--service-account", request.service_account, service_account),
+    ):
+        if asked and asked != proven:
+            raise IdentityError(f"the {proof} is for {namespace}/{service_account}, but {flag} is {asked!r}")
+
+
+# The control plane's own certificate, with which it authenticates itself to proxies.
+
+log = logging.getLogger(__name__)
+
+
+@attrs.define
+class ControlIdentity:
+    """The control plane's own certificate, renewed while the process runs. An ``IdentitySource``.
+
+    Created by the control plane's mode, which runs ``run`` in its nursery.
+    """
+
+    _authority: Authority
+    _wall_clock: Callable[[], float]
+    _rng: Random
+    _dns: tuple[str, ...] = ("localhost",)
+    _ips: tuple[str, ...] = ("127.0.0.1", "::1")
+    # Only an operator can replace an expired CA, so more frequent attempts would not help.
+    _rotation: Rotation = Rotation(retry_expired=Rotation().retry_most)
+    _ttl: float = 0.0
+    # All mutable state.
+    current: Identity | None = attrs.field(default=None, init=False)
+
+    def renew(self) -> None:
+        """Issue a new certificate now. This is also necessary when the trusted roots have changed.
+
+        Raises:
+            IdentityError: the CA cannot sign any more.
+        """
+        spiffe_id = f"spiffe://{self._authority.trust_domain}{CONTROL_PATH}"
+        self.current = self._authority.make_identity(Subject(spiffe_id, self._dns, self._ips), self._ttl)
+        log.info(
+            "the control plane has renewed its own certificate",
+            extra={"identity": spiffe_id, "serial": self.current.serial},
+        )
+
+    async def run(self) -> None:
+        """Renew the certificate after half of its lifetime, until cancelled.
+
+        If the CA has expired, log an error and continue.
+        """
+        failures = 0
+        if self.current is None:
+            self.renew()
+        due = self._due()
+        while True:
+            wait = self._rotation.sleep(due, self._wall_clock())
+            if wait:
+                await trio.sleep(wait)
+                continue
+            try:
+                self.renew()
+                failures, due = 0, self._due()
+            except IdentityError as error:
+                failures += 1
+                log.error("the control plane cannot renew its own certificate", extra={"error": str(error)})  # noqa: TRY400 - no bug of ours
+                remaining = self._end() - self._wall_clock()
+                await trio.sleep(self._rotation.retry_after(failures, remaining, self._rng.uniform(0, 1)))
+
+    def _due(self) -> float:
+        if self.current is None:
+            return 0.0
+        return self._rotation.next_after(
+            self.current.not_before, self.current.not_after, self._wall_clock(), self._rng.uniform(-1, 1)
+        )
+
+    def _end(self) -> float:
+        return self.current.not_after if self.current else 0.0

@@ -1,0 +1,140 @@
+"""Signs JWT-SVIDs, tokens that prove the identity of a workload, and replaces the signing key each day.
+
+Each day (UTC) has its own key, in ``jwt/DAY.pem`` of the state directory. The key of the next day is created and
+published one day early, so that clients that cache the key set have every key before the first token that it signs.
+The key of the previous day stays published until all of its tokens have expired. The date determines the key, so
+control planes that share the directory use the same one.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+import attrs
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from meshd.certs import files
+from meshd.certs.jwt import signing
+from meshd.certs.x509.crypto import key_to_pem
+from meshd.errors import IdentityError
+from meshd.protocol.messages.node import JwtResponse
+
+log = logging.getLogger(__name__)
+
+SECONDS = 1.0
+MINUTES = 60 * SECONDS
+DAY = 24 * 60 * MINUTES
+
+LIFE = 5 * MINUTES
+"""Source: SPIRE's default_jwt_svid_ttl."""
+
+
+@attrs.frozen
+class _Key:
+    id: str
+    key: ec.EllipticCurvePrivateKey = attrs.field(repr=False)
+    public: dict[str, str]
+    """The public key as a JSON Web Key."""
+
+
+class JwtAuthority:
+    """The keys of one trust domain. Created by the control plane's mode."""
+
+    def __init__(self, directory: Path, trust_domain: str, wall_clock: Callable[[], float]) -> None:
+        """Use a directory. Create it and the first keys if necessary.
+
+        Raises:
+            ConfigError: it cannot be made private.
+        """
+        self._directory = files.ensure_directory(directory)
+        self._issuer = f"spiffe://{trust_domain}"
+        self._wall_clock = wall_clock
+        # All mutable state: the keys by day, and the day for which they were read.
+        self._keys: dict[int, _Key] = {}
+        self._today = -1
+        self._jwks = ""
+
+    @property
+    def jwks(self) -> str:
+        """The public keys as a JSON Web Key Set (RFC 7517). Unreadable keys are left out."""
+        self._turn()
+        return self._jwks
+
+    @property
+    def lasts(self) -> float:
+        """Seconds until the set of keys changes."""
+        return DAY - self._wall_clock() % DAY
+
+    def look_again(self) -> None:
+        """Read the keys again, because another control plane has changed them."""
+        self._today = -1
+
+    def sign(self, spiffe_id: str, audiences: Iterable[str]) -> JwtResponse:
+        """Sign a token that proves the identity of this workload to the audiences.
+
+        Raises:
+            IdentityError: there is no key to sign with.
+        """
+        key = self._turn()
+        if key is None:
+            raise IdentityError(
+                f"there is no usable key for signing tokens in {self._directory}: see the log for the reason"
+            )
+        now = int(self._wall_clock())
+        claims = {
+            "iss": self._issuer,
+            "sub": spiffe_id,
+            "aud": list(audiences),
+            "iat": now,
+            "exp": now + int(LIFE),
+        }
+        signed = f"{_encoded({'alg': 'ES256', 'kid': key.id, 'typ': 'JWT'})}.{_encoded(claims)}"
+        return JwtResponse(f"{signed}.{signing.sign(key.key, signed.encode())}", now, now + int(LIFE))
+
+    def _turn(self) -> _Key | None:
+        """Return today's key, and read the other published keys when the day has changed."""
+        today = int(self._wall_clock() // DAY)
+        if today != self._today:
+            days = (today - 1, today, today + 1)
+            found = {day: key for day in days if (key := self._key(day, make=day >= today)) is not None}
+            self._keys, self._today = found, today
+            self._jwks = json.dumps({"keys": [key.public for key in found.values()]}, separators=(",", ":"))
+            self._forget(before=today - 1)
+        return self._keys.get(today)
+
+    def _key(self, day: int, *, make: bool) -> _Key | None:
+        path = self._directory / f"{day}.pem"
+        try:
+            if make and not path.exists():
+                files.create(path, key_to_pem(ec.generate_private_key(ec.SECP256R1())).encode())
+            data = files.read(path)
+            return None if data is None else _read(data)
+        except OSError as error:
+            why = error.strerror or str(error)
+        except (ValueError, TypeError, UnsupportedAlgorithm):
+            why = "it contains no P-256 key: remove the file, and the control plane creates a new key"
+        log.error("a key for signing tokens cannot be used", extra={"file": str(path), "error": why})
+        return None
+
+    def _forget(self, *, before: int) -> None:
+        for path in self._directory.glob("*.pem"):
+            if path.stem.isdecimal() and int(path.stem) < before:
+                files.remove(path)
+
+
+def _read(data: bytes) -> _Key:
+    key = serialization.load_pem_private_key(data, None)
+    if not isinstance(key, ec.EllipticCurvePrivateKey) or not isinstance(key.curve, ec.SECP256R1):
+        raise TypeError("the key has another type")
+    public = signing.public_key_of(key)
+    name = signing.thumbprint_of(public)
+    return _Key(name, key, {**public, "kid": name, "alg": "ES256"})
+
+
+def _encoded(value: object) -> str:
+    return signing.to_base64url(json.dumps(value, separators=(",", ":")).encode())

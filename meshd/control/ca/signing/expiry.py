@@ -1,0 +1,82 @@
+"""Judges the remaining lifetime of the signing CA and its root, for ``meshd check``. Pure.
+
+No certificate is valid longer than the CA certificates above it, so all connections of the mesh fail when the first
+of them expires.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import attrs
+
+from meshd.certs.renewal import Rotation
+from meshd.protocol.messages.health import CONTROL, DAY, ERROR, OK, WARNING, Line, duration
+
+ROOT_SOON: Final = 30 * DAY
+"""All proxies must learn a new root before it can sign, so its warning comes early."""
+CA_SOON: Final = 14 * DAY
+"""The same as for the certificates of gateways. cert-manager renews a certificate earlier than this."""
+IMMINENT: Final = 1 * DAY
+
+ROOT: Final = "the root certificate of the mesh"
+CA: Final = "the CA certificate that signs for the mesh"
+BETWEEN: Final = "a certificate between the mesh's CA and its root"
+CURES: Final = {
+    "own": "replace it with `meshd ca rotate --all`; `meshd ca show` shows the progress",
+    "files": "replace the files of --ca-dir or --ca-cert; a running control plane loads them",
+    "vault": "create a new issuer in Vault's PKI engine, and then run `meshd ca rotate --all`",
+}
+"""The solution for each kind of source."""
+EXPIRED_CURES: Final = {
+    "own": "run `meshd ca rotate prepare` and `meshd ca rotate activate --force`",
+    "files": CURES["files"],
+    "vault": "make sure that Vault is unsealed and has a valid issuer; the control plane's log has its response",
+}
+
+
+@attrs.frozen
+class SigningChain:
+    """The times of the signing CA, in seconds since the epoch."""
+
+    source: str
+    """``own``, ``files`` or ``vault``."""
+    begins: float
+    ends: float
+    chain_ends: float
+    """When the first certificate from the CA to its root expires."""
+    root_ends: float
+    is_root: bool = False
+
+
+def check_chain(chain: SigningChain, now: float) -> Iterator[Line]:
+    """Yield a line for the root, and one for a CA below it."""
+    yield _judge(ROOT, chain.root_ends - now, ROOT_SOON, chain.source)
+    if chain.chain_ends < min(chain.ends, chain.root_ends):
+        yield _judge(BETWEEN, chain.chain_ends - now, CA_SOON, chain.source)
+    if chain.is_root or chain.ends >= chain.root_ends:
+        return
+    left = chain.ends - now
+    if chain.source != "vault":
+        yield _judge(CA, left, CA_SOON, chain.source)
+    elif left < Rotation().alarm * (chain.ends - chain.begins):
+        when = f"expires in {duration(left)}" if left > 0 else "has expired"
+        yield Line(CONTROL, ERROR, f"{CA} {when}, and Vault has not renewed it", mend=EXPIRED_CURES["vault"])
+    else:
+        yield Line(CONTROL, OK, f"{CA} is valid for {duration(left)}, and is renewed automatically")
+
+
+def expired(name: str, source: str) -> Line:
+    """Return the line for a CA certificate that has expired."""
+    cure = EXPIRED_CURES.get(source, "run `meshd check` on the machine of the control plane")
+    return Line(CONTROL, ERROR, f"{name} has expired", mend=f"{cure}; then the other machines must join again")
+
+
+def _judge(name: str, left: float, soon: float, source: str) -> Line:
+    if left <= 0:
+        return expired(name, source)
+    if left >= soon:
+        return Line(CONTROL, OK, f"{name} is valid for {duration(left)}")
+    text = f"{name} expires in {duration(left)}; then all connections in the mesh fail"
+    return Line(CONTROL, ERROR if left < IMMINENT else WARNING, text, mend=CURES[source])

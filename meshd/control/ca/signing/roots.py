@@ -1,0 +1,404 @@
+"""The root certificates in a state directory: the one that the control plane made and signs with, its successor, and the other trusted roots.
+
+A root that has signed stays trusted until it is removed, because certificates below it are still in use. Its file is
+``ID.pem``; the ID is the beginning of its key's hash. Files with other names belong to the operator. There may also
+be:
+
+- ``ID.retired``: remove the root when the last certificate below it has expired.
+- ``ID.vouched``: cross-signed certificates from earlier roots. They are sent with every certificate below this root.
+  Proxies that missed a change of roots, or joined with an old root, can then still verify the certificates.
+
+``in-use/ID`` contains when the last certificate below the root expires, in seconds since the epoch. The time may be
+too late, but never too early.
+
+``ca/root.pem`` and ``ca/key.pem`` are created together at the first start. The successor is completed in its own
+directory and then replaces them in three writes. After each write there is a key with its certificate, so that
+readers, and a control plane that starts after a crash, always find a usable pair.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import json
+import logging
+import os
+import shutil
+import tempfile
+from collections.abc import Callable, Iterator
+from functools import lru_cache
+from pathlib import Path
+
+import attrs
+
+from meshd.certs import files
+from meshd.certs.x509.ca_keys import CaMaterial, make_root
+from meshd.certs.x509.crypto import describe, load_certificates
+from meshd.certs.x509.roots import split_pem
+from meshd.errors import ConfigError, IdentityError
+from meshd.text import NotText, read_text
+
+# The trusted roots in addition to the signing one: ``roots/`` of a state directory.
+
+log = logging.getLogger(__name__)
+
+MARGIN = 0.05
+"""A fraction of a certificate's lifetime. The stored time is later by this amount, so that not every new certificate
+needs a write."""
+
+
+@lru_cache(maxsize=64)
+def id_of(root: str) -> str:
+    """Return the ID for a root's file names. The result is cached, because it is needed every few seconds.
+
+    Raises:
+        IdentityError: the text is not a certificate.
+    """
+    return describe(root)[0].pin.removeprefix("sha256:")[:16]
+
+
+@contextlib.contextmanager
+def locked(state: Path) -> Iterator[None]:
+    """Lock the roots of a state directory against changes by other tasks and processes that use this lock."""
+    descriptor = os.open(state, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        # Some network file systems do not support locks. There the last write wins.
+        with contextlib.suppress(OSError):
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+class Roots:
+    """The directory. Several instances may use it."""
+
+    def __init__(self, state: Path, wall_clock: Callable[[], float]) -> None:
+        """Use the directory of a state directory. Create it if necessary.
+
+        Raises:
+            ConfigError: it cannot be made private.
+        """
+        self._state = state
+        self.directory = files.ensure_directory(state / "roots")
+        self._in_use = files.ensure_directory(state / "in-use")
+        self._wall_clock = wall_clock
+        # All mutable state, a cache: the stored time for each root.
+        self._noted: dict[str, float] = {}
+
+    def stamp(self) -> tuple[int, ...]:
+        """A value that changes when a file is created, removed or replaced.
+
+        All files of this directory are written in these ways.
+        """
+        with contextlib.suppress(OSError):
+            about = self.directory.stat()
+            return about.st_mtime_ns, about.st_ino, sum(1 for _ in os.scandir(self.directory))
+        return ()
+
+    def usable(self) -> Iterator[str]:
+        """Yield all valid roots. Invalid ones are logged."""
+        try:
+            texts = [(str(path), read_text(path.read_bytes())) for path in sorted(self.directory.glob("*.pem"))]
+        except (OSError, NotText) as error:
+            log.warning(
+                "the trusted roots cannot be read", extra={"directory": str(self.directory), "error": str(error)}
+            )
+            return
+        for origin, text in texts:
+            yield from usable(origin, text, self._wall_clock())
+
+    def remember(self, root: str) -> None:
+        """Trust a root until it is removed.
+
+        Raises:
+            OSError: it cannot be written.
+        """
+        files.create(self.directory / f"{id_of(root)}.pem", root.encode("ascii"))
+
+    def remembered(self) -> dict[str, str]:
+        """Return the former, present and next signing roots by ID."""
+        found = {}
+        for path in sorted(self.directory.glob("*.pem")):
+            with contextlib.suppress(OSError, NotText, IdentityError):
+                root = split_pem(read_text(path.read_bytes()))[0]
+                if path.stem == id_of(root):
+                    found[path.stem] = root
+        return found
+
+    def forget(self, name: str) -> None:
+        """Remove a root of ``remembered``.
+
+        Raises:
+            OSError: it cannot be removed.
+        """
+        for kind in ("pem", "vouched", "retired"):
+            files.remove(self.directory / f"{name}.{kind}")
+        files.remove(self._in_use / name)
+        self._noted.pop(name, None)
+
+    def retire(self, name: str) -> None:
+        """Mark a root for removal after the last certificate below it has expired.
+
+        Raises:
+            OSError: it cannot be written.
+        """
+        files.create(self.directory / f"{name}.retired", b"")
+
+    def retired(self) -> tuple[str, ...]:
+        """Return the marked roots that no valid certificate depends on any more."""
+        now = self._wall_clock()
+        names = sorted(each.name[:-8] for each in os.scandir(self.directory) if each.name.endswith(".retired"))
+        return tuple(name for name in names if (self.until(name) or 0.0) < now)
+
+    def until(self, name: str) -> float | None:
+        """Return when the last certificate below a root expires; None if this was never stored."""
+        try:
+            return float(files.read(self._in_use / name) or b"x")
+        except (OSError, ValueError):
+            return None
+
+    def note(self, name: str, end: float) -> None:
+        """Record when a certificate below a root expires."""
+        if end <= self._noted.get(name, 0.0):
+            return
+        mark = end + MARGIN * max(0.0, end - self._wall_clock())
+        try:
+            with locked(self._state):
+                known = self.until(name) or 0.0
+                if known < end:
+                    files.write(self._in_use / name, f"{mark:.0f}\n".encode())
+                self._noted[name] = max(known, mark)
+        except OSError as error:
+            log.warning("the expiry time of a certificate cannot be stored", extra={"error": error.strerror})
+
+    def vouch(self, name: str, text: str) -> None:
+        """Store the cross-signed certificates for a root.
+
+        Raises:
+            OSError: they cannot be written.
+        """
+        files.write(self.directory / f"{name}.vouched", text.encode("ascii"))
+
+    def vouched(self, name: str, trusted: str) -> str:
+        """Return the valid cross-signed certificates that lead to a root in ``trusted`` (PEM)."""
+        try:
+            text = (files.read(self.directory / f"{name}.vouched") or b"").decode("ascii", "replace")
+            found = load_certificates(text) if text.strip() else []
+        except (OSError, IdentityError) as error:
+            log.warning(
+                "the cross-signed certificates for this root cannot be used", extra={"root": name, "error": str(error)}
+            )
+            return ""
+        issuers = {each.subject for each in load_certificates(trusted)}
+        now = self._wall_clock()
+        useful: list[str] = []
+        # The newest certificate comes first, and its issuer's certificate follows it.
+        for pem, each in reversed(list(zip(split_pem(text) if found else (), found, strict=True))):
+            if each.issuer in issuers and each.not_valid_after_utc.timestamp() > now:
+                issuers.add(each.subject)
+                useful.insert(0, pem)
+        return "".join(useful)
+
+
+def usable(origin: str, text: str, now: float) -> Iterator[str]:
+    """Yield the valid roots of a text. Invalid ones are logged."""
+    try:
+        for root in split_pem(text):
+            facts = describe(root)[0]
+            if facts.is_ca and facts.not_after > now:
+                yield root
+                continue
+            why = "the certificate has expired" if facts.is_ca else "the certificate is not a CA certificate"
+            log.warning("a trusted root is ignored", extra={"origin": origin, "error": why})
+    except IdentityError as error:
+        log.warning("a trusted root is ignored", extra={"origin": origin, "error": str(error)})
+
+
+# The control plane's own root, and its successor: ``ca/`` and ``next-ca/`` of the state directory.
+
+CERTIFICATE, KEY, PLAN = "root.pem", "key.pem", "plan.json"
+TRIES = 5
+"""Attempts to read a pair while another process replaces it."""
+
+
+@attrs.frozen
+class Successor:
+    """The root that will sign next."""
+
+    material: CaMaterial
+    prepared: float
+    """When it was created, in seconds since the epoch."""
+    by_itself: bool
+    """Whether the control plane takes the next steps automatically."""
+
+    @property
+    def name(self) -> str:
+        """The ID of its root."""
+        return id_of(self.material.certificate_pem)
+
+
+@attrs.frozen
+class OwnCa:
+    """A ``Source``. It has no state in memory; several instances may use the same state directory."""
+
+    state: Path
+    trust_domain: str
+    wall_clock: Callable[[], float]
+    kind: str = "own"
+    decided: bool = True
+
+    @property
+    def directory(self) -> Path:
+        """The directory of the signing root."""
+        return self.state / "ca"
+
+    @property
+    def origin(self) -> str:
+        """See ``Source``."""
+        return str(self.directory)
+
+    def stamp(self) -> tuple[int, ...]:
+        """See ``Source``."""
+        found: list[int] = []
+        for path in (self.directory / CERTIFICATE, self.directory / KEY):
+            with contextlib.suppress(OSError):
+                about = path.stat()
+                found += [about.st_mtime_ns, about.st_size, about.st_ino]
+            found.append(0)
+        return tuple(found)
+
+    def ensure(self) -> CaMaterial | None:
+        """Create a root if there is none, and return it. None if there is one already.
+
+        Raises:
+            OSError: it cannot be written.
+        """
+        if self.directory.exists():
+            return None
+        material = make_root(self.trust_domain, self.wall_clock())
+        _make(self.directory, material)
+        return material
+
+    def read(self) -> CaMaterial:
+        """See ``Source``."""
+        files.ensure_directory(self.directory)
+        key = self.directory / KEY
+        if key.exists() and key.stat().st_mode & 0o077:
+            log.warning(
+                "other users could read the key of the CA; the control plane has corrected the permissions",
+                extra={"file": str(key)},
+            )
+            key.chmod(0o600)
+        return _read(self.directory)
+
+    def has_ended(self) -> bool:
+        """Whether the root has expired.
+
+        This happens only after a long time without a control plane, which would have replaced it.
+        """
+        try:
+            return describe(_read(self.directory).certificate_pem)[0].not_after <= self.wall_clock()
+        except (IdentityError, OSError):
+            return False
+
+    def successor(self) -> Successor | None:
+        """Return the prepared next root, if there is one.
+
+        Raises:
+            ConfigError, IdentityError, OSError: it cannot be used.
+        """
+        plan = files.read(self._next / PLAN)
+        if plan is None:
+            return None
+        material = _read(self._next)
+        if material.key_pem == _read(self.directory).key_pem:
+            # A process was interrupted between its last two steps.
+            return None
+        try:
+            said = json.loads(plan)
+            return Successor(material, float(said["prepared"]), bool(said["by_itself"]))
+        except (ValueError, TypeError, KeyError) as error:
+            raise ConfigError(
+                "the next root cannot be read: remove the directory, and run `meshd ca rotate prepare` again",
+                origin=str(self._next),
+            ) from error
+
+    def prepare(self, *, by_itself: bool) -> Successor:
+        """Create a successor. The proxies must then learn to trust its root.
+
+        Raises:
+            OSError: it cannot be written.
+        """
+        self.give_up()
+        now = self.wall_clock()
+        made = Successor(make_root(self.trust_domain, now), now, by_itself)
+        _make(self._next, made.material, {PLAN: _plan(made)})
+        return made
+
+    def go_on(self, successor: Successor) -> None:
+        """Let the control plane take the next steps for a successor that an operator has prepared.
+
+        Raises:
+            OSError: this cannot be written.
+        """
+        files.write(self._next / PLAN, _plan(attrs.evolve(successor, by_itself=True)))
+
+    def activate(self, successor: Successor) -> None:
+        """Let the successor sign from now on.
+
+        Raises:
+            OSError: a file cannot be written. Either the old or the new root signs.
+        """
+        new = successor.material
+        before = files.read(self.directory / CERTIFICATE) or b""
+        # First write both certificates for the old key, then the new key, then only the new certificate.
+        files.write(self.directory / CERTIFICATE, new.certificate_pem.encode("ascii") + before)
+        files.write(self.directory / KEY, new.key_pem.encode("ascii"))
+        files.write(self.directory / CERTIFICATE, new.certificate_pem.encode("ascii"))
+        self.give_up()
+
+    def give_up(self) -> None:
+        """Remove the successor."""
+        if self._next.exists():
+            # Remove the plan first: without it, the remaining files are not used as a successor.
+            files.remove(self._next / PLAN)
+            shutil.rmtree(self._next)
+
+    @property
+    def _next(self) -> Path:
+        return self.state / "next-ca"
+
+
+def _plan(successor: Successor) -> bytes:
+    return json.dumps({"prepared": successor.prepared, "by_itself": successor.by_itself}).encode()
+
+
+def _read(directory: Path) -> CaMaterial:
+    certificate = files.read(directory / CERTIFICATE)
+    for _ in range(TRIES):
+        key = files.read(directory / KEY)
+        if certificate is None or key is None:
+            raise IdentityError(
+                "root.pem or key.pem is missing: restore both files, or remove the directory to create a new mesh"
+            )
+        before, certificate = certificate, files.read(directory / CERTIFICATE)
+        if certificate == before:
+            return CaMaterial(before.decode("ascii", "replace"), key.decode("ascii", "replace"))
+    raise IdentityError("root.pem changes continuously: find the process that writes it")
+
+
+def _make(directory: Path, material: CaMaterial, beside: dict[str, bytes] | None = None) -> None:
+    # Complete the files in a temporary directory first. If two control planes start together, one renames its
+    # directory, and the other uses the result.
+    temporary = Path(tempfile.mkdtemp(prefix=".ca.", dir=directory.parent))
+    try:
+        files.write(temporary / KEY, material.key_pem.encode("ascii"))
+        files.write(temporary / CERTIFICATE, material.certificate_pem.encode("ascii"))
+        for name, data in (beside or {}).items():
+            files.write(temporary / name, data)
+        temporary.rename(directory)
+    except OSError:
+        shutil.rmtree(temporary, ignore_errors=True)
+        if not directory.exists():
+            raise

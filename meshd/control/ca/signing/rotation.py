@@ -1,0 +1,508 @@
+"""Replaces the root certificate of the mesh in steps (prepare, activate, forget), by ``meshd ca rotate`` or automatically.
+
+The steps change files of a state directory, and running control planes read the changes. So a step has the same
+effect from the command and from a control plane, also when no control plane runs.
+
+``RootRotation`` runs in each control plane. Every few seconds it reads the changes on disk, writes a report, and
+takes the steps that are due (``schedule.py``). If control planes share a state directory, each of them
+does this; a step that one has taken is complete for the others.
+
+A report contains the signing CA, the trusted roots, and the proxies that do not trust all of them yet. Each control
+plane has a file in ``control-planes/`` and renews its timestamp while it runs. The last reports stay when all control
+planes have stopped, so that the root can also be replaced during that time.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+import math
+import os
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+import attrs
+import trio
+from cryptography import x509
+
+from meshd.certs import files
+from meshd.certs.authority import CertificateAuthority
+from meshd.certs.spiffe.svid import utc_text
+from meshd.certs.x509.crl import list_blocks
+from meshd.certs.x509.crypto import load_certificates
+from meshd.control.ca.authority import SIGNING_ROOT, Authority, vouch_for
+from meshd.control.ca.signing.roots import OwnCa, Roots, Successor, id_of, locked
+from meshd.control.ca.signing.schedule import Situation, Step, due, due_below_another
+from meshd.control.registry.status import Node
+from meshd.control.replicas.agreement import SharedStateUnavailable
+from meshd.errors import MeshdError
+
+# Reports of control planes in the state directory, for other control planes and ``meshd ca``.
+
+log = logging.getLogger(__name__)
+
+SECONDS = 1.0
+ALIVE = 60 * SECONDS
+"""If a file has not been renewed for this time, its control plane has stopped or cannot write. Others do not wait
+for it any more."""
+MOST_NAMED = 20
+
+
+@attrs.frozen
+class ProxiesWithoutRoot:
+    """Proxies that do not trust a root yet: some names, and the number of the others."""
+
+    names: tuple[str, ...] = ()
+    others: int = 0
+    untold: bool = False
+    """Whether a control plane does not know the root yet. It reads new roots within seconds."""
+
+    @classmethod
+    def of(cls, names: Iterable[str]) -> ProxiesWithoutRoot:
+        """Count all proxies, and keep the first names."""
+        found = sorted(names)
+        return cls(tuple(found[:MOST_NAMED]), len(found[MOST_NAMED:]))
+
+    def __bool__(self) -> bool:
+        return bool(self.names or self.others or self.untold)
+
+    def __str__(self) -> str:
+        others = f"{self.others} other{'s' if self.others > 1 else ''}" if self.others else ""
+        untold = "proxies that have not received it yet" if self.untold else ""
+        return " and ".join(filter(None, (", ".join(self.names), others, untold)))
+
+
+@attrs.frozen
+class Report:
+    """The report of one control plane."""
+
+    source: str = ""
+    """``own``, ``files``, or the name of the service that signs its CA certificate."""
+    origin: str = ""
+    root: str = ""
+    """The ID of the root above its certificates."""
+    not_after: float = 0.0
+    """When the first certificate expires that its signatures depend on."""
+    problem: str = ""
+    """Why it continues with its present CA although there is a new one."""
+    roots: tuple[str, ...] = ()
+    """The IDs of the trusted roots."""
+    lacking: ProxiesWithoutRoot = ProxiesWithoutRoot()
+    """Its proxies that do not trust all of these roots yet."""
+
+
+class Reports:
+    """The reports in one state directory."""
+
+    def __init__(self, state: Path, wall_clock: Callable[[], float], own: str = "") -> None:
+        """``own``: the name of the control plane that writes reports here."""
+        self._directory = state / "control-planes"
+        self._wall_clock = wall_clock
+        self._own = self._directory / f"{own}.json"
+        # All mutable state: the last written report, and when it was written.
+        self._told: Report | None = None
+        self._told_at = 0.0
+
+    def tell(self, report: Report) -> None:
+        """Write the report, or only renew its timestamp.
+
+        Raises:
+            ConfigError, OSError: it cannot be written.
+        """
+        now = self._wall_clock()
+        if report == self._told and 0 <= now - self._told_at < ALIVE / 3:
+            return
+        if self._told is None:
+            files.ensure_directory(self._directory)
+        if report != self._told or not self._own.exists():
+            files.write(self._own, json.dumps(attrs.asdict(report)).encode())
+        self._told, self._told_at = report, now
+        os.utime(self._own, (now, now))
+        for path in self._directory.glob("*.json"):
+            # The proxies of a stopped control plane have found another one, or register again when it returns.
+            if path != self._own and not self._lives(path):
+                files.remove(path)
+
+    def end(self) -> None:
+        """Mark this control plane as stopped. Its last report stays."""
+        with contextlib.suppress(OSError):
+            then = self._wall_clock() - ALIVE
+            os.utime(self._own, (then, then))
+
+    def read(self) -> tuple[tuple[Report, ...], bool]:
+        """Return the latest reports, and whether their control planes are running.
+
+        Reports of stopped ones are used only if none runs.
+        """
+        found = [(report, self._lives(path)) for path in self._directory.glob("*.json") if (report := _read(path))]
+        alive = tuple(report for report, lives in found if lives)
+        return alive or tuple(report for report, _ in found), bool(alive)
+
+    def _lives(self, path: Path) -> bool:
+        with contextlib.suppress(OSError):
+            return self._wall_clock() - path.stat().st_mtime < ALIVE
+        return False
+
+
+def proxies_without_root(reports: Iterable[Report], root: str) -> ProxiesWithoutRoot:
+    """Return the proxies that do not trust a root yet, according to the reports."""
+    names: list[str] = []
+    others, untold = 0, False
+    for report in reports:
+        if root in report.roots:
+            names += report.lacking.names
+            others += report.lacking.others
+        else:
+            untold = True
+    return ProxiesWithoutRoot(tuple(names[:MOST_NAMED]), others + len(names[MOST_NAMED:]), untold)
+
+
+def _read(path: Path) -> Report | None:
+    known = {field.name for field in attrs.fields(Report)}
+    try:
+        said = json.loads(files.read(path) or b"")
+        said["roots"] = tuple(said["roots"])
+        said["lacking"] = ProxiesWithoutRoot(tuple(said["lacking"]["names"]), said["lacking"]["others"])
+        return Report(**{name: value for name, value in said.items() if name in known})
+    except (OSError, ValueError, TypeError, KeyError) as error:
+        log.warning("the report of a control plane cannot be read", extra={"file": str(path), "error": str(error)})
+        return None
+
+
+# The steps from one own root of the mesh to the next: prepare, activate, forget.
+
+FORCE = "or continue anyway with --force"
+
+
+class Refused(MeshdError):
+    """The step would disconnect proxies, or a precondition is missing."""
+
+
+@attrs.frozen
+class Steps:
+    """The steps. The class has no state.
+
+    All of them raise ``ConfigError``, ``IdentityError`` or ``OSError`` if files cannot be used.
+    """
+
+    own: OwnCa
+    roots: Roots
+    reports: Reports
+
+    def prepare(self, *, by_itself: bool = False) -> Successor:
+        """Create the next root. It is trusted from now on.
+
+        Raises:
+            Refused: there already is one.
+        """
+        with locked(self.own.state):
+            found = self.own.successor()
+            if found is not None and by_itself:
+                self.own.go_on(found)
+                return found
+            if found is not None:
+                raise Refused(
+                    f"a root was already prepared at {utc_text(found.prepared)}: activate it, or let the control "
+                    "plane continue with --all"
+                )
+            made = self.own.prepare(by_itself=by_itself)
+            self.roots.remember(made.material.certificate_pem)
+            return made
+
+    def activate(self, *, force: bool = False) -> Successor:
+        """Let the prepared root sign.
+
+        Raises:
+            Refused: there is none, or some proxies do not trust it yet.
+        """
+        with locked(self.own.state):
+            successor = self.own.successor()
+            if successor is None:
+                raise Refused("no root is prepared: begin with `meshd ca rotate prepare`")
+            if not force and (who := self.lacking(successor.name)):
+                raise Refused(f"some proxies do not trust the new root yet: {who}. Wait for them, {FORCE}")
+            present = self.own.read()
+            if not self.own.has_ended():
+                before = CertificateAuthority(present, self.own.trust_domain, self.own.wall_clock)
+                vouch_for(self.roots, before, successor.material.certificate_pem)
+            if successor.by_itself:
+                for name in {id_of(present.certificate_pem), *self.old()}:
+                    self.roots.retire(name)
+            self.own.activate(successor)
+            if not self.reports.read()[1]:
+                # A running control plane also writes this file when it begins to sign.
+                files.write(self.own.state / SIGNING_ROOT, successor.material.certificate_pem.encode("ascii"))
+            return successor
+
+    def lacking(self, name: str) -> ProxiesWithoutRoot:
+        """Return the proxies that do not trust a root yet, as far as it is known."""
+        reports, alive = self.reports.read()
+        if alive or (reports and all(name in report.roots for report in reports)):
+            return proxies_without_root(reports, name)
+        # No control plane has sent them the root yet.
+        return ProxiesWithoutRoot.of(_registered(self.own.state / "nodes.json"))
+
+    @property
+    def is_own(self) -> bool:
+        """Whether the mesh signs with its own root."""
+        reports, _ = self.reports.read()
+        if reports:
+            return all(report.source == self.own.kind for report in reports)
+        try:
+            return self._joining == id_of(self.own.read().certificate_pem)
+        except MeshdError:
+            return False
+
+    @property
+    def signing(self) -> str:
+        """The ID of the signing root. Running control planes follow within seconds."""
+        return id_of(self.own.read().certificate_pem) if self.is_own else self._joining
+
+    @property
+    def _joining(self) -> str:
+        """The ID of the root that joining proxies pin."""
+        return id_of((files.read(self.own.state / SIGNING_ROOT) or b"").decode("ascii", "replace"))
+
+    def old(self) -> dict[str, str]:
+        """Return the former signing roots."""
+        successor = self.own.successor()
+        keep = {successor.name} if successor else set()
+        reports, alive = self.reports.read()
+        keep |= {self.signing, *(report.root for report in reports if alive)}
+        old = {name: root for name, root in self.roots.remembered().items() if name not in keep}
+        if self.is_own:
+            return old
+        # A root from other files is trusted for some time before it signs.
+        return {name: root for name, root in old.items() if self.roots.until(name) is not None}
+
+    def forget(self, *, force: bool = False) -> tuple[str, ...]:
+        """Stop trusting all former signing roots. Return their IDs.
+
+        Raises:
+            Refused: there is none, or certificates below one are still in use.
+        """
+        with locked(self.own.state):
+            old = self.old()
+            if not old:
+                raise Refused("there is no old root: only the present one has signed certificates")
+            last = max(self.roots.until(name) or 0.0 for name in old)
+            if last > self.own.wall_clock() and not force:
+                raise Refused(
+                    f"certificates below the old root may be in use until {utc_text(last)}: wait until then, {FORCE}"
+                )
+            for name, root in old.items():
+                self.drop(name, root)
+            return tuple(old)
+
+    def drop(self, name: str, root: str) -> None:
+        """Stop trusting one root, and remove its revocation lists."""
+        path = self.own.directory / "ca-crl.pem"
+        lists = list_blocks((files.read(path) or b"").decode("ascii", "replace"))
+        subject = load_certificates(root)[0].subject
+        kept = [each for each in lists if x509.load_pem_x509_crl(each.encode("ascii")).issuer != subject]
+        if len(kept) < len(lists):
+            files.write(path, "\n".join([*kept, ""]).encode("ascii"))
+        self.roots.forget(name)
+
+
+def _registered(path: Path) -> tuple[str, ...]:
+    """Return the proxies that were registered when the last control plane stopped. None of them knows a newer root."""
+    data = files.read(path, limit=256 * 1024 * 1024)
+    try:
+        return tuple(str(each["name"]) for each in json.loads(data or b"[]"))
+    except (ValueError, TypeError, KeyError):
+        return ()
+
+
+# Updates the signing CA and the trusted roots while a control plane runs.
+
+LOOK = 5.0
+"""Seconds between two checks."""
+FOLLOW = 60 * SECONDS
+"""The time in which connected proxies get changed roots, and replace a certificate whose root was removed."""
+
+
+class RootRotation:
+    """Created by the control plane's mode, which runs ``run`` in its nursery."""
+
+    def __init__(
+        self,
+        authority: Authority,
+        steps: Steps,
+        nodes: Iterable[Node],
+        *,
+        leaf_life: float,
+        on_change: Callable[[], None],
+    ) -> None:
+        """Connect the parts.
+
+        Args:
+            authority: The authority to update.
+            steps: The steps on the same state directory.
+            nodes: The proxies of this control plane.
+            leaf_life: The default lifetime of certificates.
+            on_change: Called when the signing CA or the trusted roots have changed, so that every proxy must be
+                informed.
+        """
+        self._authority = authority
+        self._steps = steps
+        self._nodes = nodes
+        self._leaf_life = leaf_life
+        self._on_change = on_change
+        self.above: Callable[[], str] = str
+        """Returns why the service above the mesh's CA does not sign any more, if there is one."""
+        self.on_root_removed: Callable[[], None] = lambda: None
+        """Called ``FOLLOW`` seconds after the removal of a root, to end the connections that it has verified."""
+        self.report = Report()
+        """The present state, as the other control planes receive it."""
+        self.problem = ""
+        """Why the last check has failed."""
+        # The other mutable state: since when a new root from outside waits to sign, the version of the trust bundle and
+        # since when it is known, and when to call ``on_root_removed``.
+        self._waits_since = 0.0
+        self._bundle = ("", math.inf)
+        self._removal_due = math.inf
+
+    @property
+    def outdated(self) -> ProxiesWithoutRoot:
+        """The proxies that have not taken the present roots, lists and bans in time."""
+        version, since = self._bundle
+        if version != self._authority.bundle.version or self._authority.wall_clock() < since + FOLLOW:
+            return ProxiesWithoutRoot()
+        return self._lacking(node for node in self._nodes if node.trusts and not node.lost_at)
+
+    async def run(self) -> None:
+        """Check regularly, until cancelled."""
+        try:
+            while True:
+                try:
+                    await self._authority.agreement.settle(self.look)
+                except SharedStateUnavailable:
+                    # Other control planes may take another step at the same time.
+                    self.look(steps=False)
+                await trio.sleep(LOOK)
+        finally:
+            self._steps.reports.end()
+
+    def look(self, *, anew: bool = False, steps: bool = True) -> None:
+        """Read changes, and take the step that is due. After an error, the next check tries again.
+
+        Args:
+            anew: Whether to read everything, even without a visible change.
+            steps: Whether to take steps.
+        """
+        trouble = ""
+        try:
+            if anew or self._authority.changed():
+                self._reload()
+            successor = self._steps.own.successor() if self._is_own else None
+            lacking = self._lacking(self._nodes) if successor or self._authority.coming else ProxiesWithoutRoot()
+            before, self.report = self.report, self._report(lacking)
+            self._follow_roots(before)
+            self._steps.reports.tell(self.report)
+            if steps:
+                self._advance(successor)
+        except Refused:
+            # Another control plane has already taken the step.
+            pass
+        except (MeshdError, OSError) as error:
+            trouble = str(error)
+            if trouble != self.problem:
+                log.error(  # noqa: TRY400 - not a bug
+                    "the signing CA and the trusted roots cannot be updated; the control plane retries",
+                    extra={"error": trouble},
+                )
+        self.problem = trouble
+
+    def _follow_roots(self, before: Report) -> None:
+        now, version = self._authority.wall_clock(), self._authority.bundle.version
+        if version != self._bundle[0]:
+            self._bundle = version, now
+        if not set(before.roots) <= set(self.report.roots):
+            self._removal_due = now + FOLLOW
+        elif now >= self._removal_due:
+            self._removal_due = math.inf
+            self.on_root_removed()
+
+    def _reload(self) -> None:
+        """Read everything again, and inform every proxy if something has changed."""
+        waited = self._authority.coming
+        if self._authority.reload():
+            self._on_change()
+        if self._authority.coming is not waited:
+            self._waits_since = self._steps.own.wall_clock()
+
+    @property
+    def _is_own(self) -> bool:
+        return self._authority.source.kind == self._steps.own.kind
+
+    def _lacking(self, nodes: Iterable[Node]) -> ProxiesWithoutRoot:
+        version_for = self._authority.version_for
+        return ProxiesWithoutRoot.of(node.key.name for node in nodes if node.trusts != version_for(node.scope.reads))
+
+    def _report(self, lacking: ProxiesWithoutRoot) -> Report:
+        authority = self._authority
+        return Report(
+            source=authority.source.kind,
+            origin=authority.source.origin,
+            root=authority.root,
+            not_after=authority.signer.not_after,
+            problem=authority.problem or self.above(),
+            roots=tuple(sorted(map(id_of, authority.bundle.roots))),
+            lacking=lacking,
+        )
+
+    def _advance(self, successor: Successor | None) -> None:
+        authority, steps = self._authority, self._steps
+        for name in steps.roots.retired():
+            root = steps.roots.remembered().get(name)
+            if root is not None and name != authority.root:
+                steps.drop(name, root)
+                log.info("an old root is no longer trusted", extra={"root": name})
+        if self._is_own:
+            self._rotate(successor)
+        elif authority.coming is not None:
+            name = id_of(authority.coming.bundle.roots[0])
+            who = steps.lacking(name)
+            now = steps.own.wall_clock()
+            step = due_below_another(now, self._waits_since, self._leaf_life, lacking=bool(who))
+            if step is not Step.NONE:
+                _warn(step, who)
+                before = authority.root
+                authority.activate()
+                if authority.source.kind != "files":
+                    # The operator who provides the files also decides how long the old root is trusted.
+                    steps.roots.retire(before)
+                self._on_change()
+
+    def _rotate(self, successor: Successor | None) -> None:
+        """Take the next step from our own root to another."""
+        steps, facts = self._steps, self._authority.signer.facts
+        who = steps.lacking(successor.name) if successor else ProxiesWithoutRoot()
+        situation = Situation(
+            now=steps.own.wall_clock(),
+            begins=facts.not_before,
+            ends=facts.not_after,
+            leaf_life=self._leaf_life,
+            prepared=successor.prepared if successor else None,
+            by_itself=successor.by_itself if successor else False,
+            lacking=bool(who),
+        )
+        step = due(situation)
+        if step in (Step.PREPARE, Step.GO_ON):
+            steps.prepare(by_itself=True)
+            log.info(
+                "a new root certificate is prepared, which will replace the present one",
+                extra={"why": "the present root certificate expires soon"},
+            )
+        elif step is not Step.NONE:
+            _warn(step, who)
+            steps.activate(force=True)
+        if step is not Step.NONE:
+            self._reload()
+
+
+def _warn(step: Step, who: ProxiesWithoutRoot) -> None:
+    if step is Step.INSIST:
+        log.warning("a new root signs now, although some proxies do not trust it yet", extra={"proxies": str(who)})

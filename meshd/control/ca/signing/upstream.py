@@ -1,0 +1,441 @@
+"""An intermediate certificate authority that an upstream service, such as Vault's PKI, signs and renews.
+
+The external service signs a short-lived intermediate, which signs the mesh's certificates. The intermediate's key is
+created here and never sent. The intermediate is stored in the state directory, so that control planes that share the
+directory use the same one, and continue while the service is not available. The intermediate is replaced after half
+of its lifetime. If the service rejects the request, the error is logged and the request is repeated. Source: SPIRE's
+upstream authorities.
+
+Source for Vault: its API documentation of the PKI secrets engine (``root/sign-intermediate``), of the authentication
+methods AppRole, Kubernetes and TLS certificates, and of tokens.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+from collections.abc import Callable
+from pathlib import Path
+from random import Random
+from typing import NoReturn, Protocol, TypeVar
+from urllib.parse import quote
+
+import attrs
+import trio
+
+from meshd.certs import files
+from meshd.certs.renewal import Freshness, Rotation
+from meshd.certs.tls.contexts import Credential
+from meshd.certs.x509.ca_keys import CaMaterial, backdate
+from meshd.certs.x509.crypto import describe, make_key_and_request
+from meshd.certs.x509.parser import KeyAndRequest
+from meshd.control.ca.signing.vault import VaultAt
+from meshd.errors import ConfigError, IdentityError, MeshdError
+from meshd.net.backoff import Backoff
+from meshd.net.clients import ClientContext, Limits, Service, ServiceClient, ServiceError, Trust
+from meshd.net.clients.service import PASSING
+from meshd.text import NotText, read_text
+
+# A CA above the mesh's own.
+
+log = logging.getLogger(__name__)
+
+FILE = "upstream-ca.json"
+LOOK = 30.0
+"""Seconds between two checks whether an operator has requested a new intermediate."""
+MOST_RETRY_PAUSE = 600.0
+"""The longest pause between two attempts in seconds. The present intermediate is valid for days."""
+SHORTENED = 0.9
+"""An intermediate with less than this share of the requested lifetime is reported."""
+HOURS = 3600.0
+
+
+class IntermediateSigner(Protocol):
+    """A service that signs intermediates."""
+
+    @property
+    def kind(self) -> str:
+        """The name of the service in one word."""
+        ...
+
+    @property
+    def origin(self) -> str:
+        """The address of the service."""
+        ...
+
+    async def sign(self, csr_pem: str, trust_domain: str, ttl: float) -> tuple[str, str]:
+        """Get an intermediate.
+
+        Returns:
+            Its certificate, and the certificates above it up to a root (PEM, in any order).
+
+        Raises:
+            ServiceError: the service does not sign.
+            ConfigError: the credential for the service cannot be read.
+        """
+        ...
+
+
+@attrs.frozen
+class UpstreamCa:
+    """A ``Source``: the latest intermediate."""
+
+    state: Path
+    kind: str
+    origin: str
+    decided: bool = False
+
+    def stamp(self) -> tuple[int, ...]:
+        """See ``Source``."""
+        with contextlib.suppress(OSError):
+            about = self._path.stat()
+            return about.st_mtime_ns, about.st_size, about.st_ino
+        return ()
+
+    def read(self) -> CaMaterial:
+        """See ``Source``."""
+        try:
+            return CaMaterial(**json.loads(files.read(self._path) or b""))
+        except (ValueError, TypeError) as error:
+            raise IdentityError(
+                f"the file {self._path} contains no valid intermediate: remove it, and the control plane gets a new one"
+            ) from error
+
+    def keep(self, material: CaMaterial) -> None:
+        """Sign with this intermediate from now on.
+
+        Raises:
+            OSError: it cannot be written.
+        """
+        files.write(self._path, json.dumps(attrs.asdict(material)).encode())
+        files.remove(self._wish)
+
+    def want_another(self) -> None:
+        """Request a new intermediate as soon as a control plane runs.
+
+        Raises:
+            OSError: this cannot be written.
+        """
+        files.write(self._wish, b"")
+
+    @property
+    def another_is_wanted(self) -> bool:
+        """Whether an operator has requested a new intermediate."""
+        return self._wish.exists()
+
+    @property
+    def _wish(self) -> Path:
+        return self.state / f"{FILE}.renew"
+
+    @property
+    def _path(self) -> Path:
+        return self.state / FILE
+
+
+class Renewal:
+    """Renews the intermediate in time. Created by the control plane's mode."""
+
+    def __init__(
+        self,
+        above: IntermediateSigner,
+        state: Path,
+        trust_domain: str,
+        wall_clock: Callable[[], float],
+        *,
+        rng: Random,
+        ttl: float,
+    ) -> None:
+        """Load the state from a state directory."""
+        self._above = above
+        self._source = UpstreamCa(state, above.kind, above.origin)
+        self._trust_domain = trust_domain
+        self._wall_clock = wall_clock
+        self._rng = rng
+        self._ttl = ttl
+        self._rotation = Rotation(retry_most=MOST_RETRY_PAUSE)
+        # All mutable state: the last error; a key that is not signed yet; and the lifetime of the intermediate that was
+        # read last.
+        self.problem = ""
+        self._made: KeyAndRequest | None = None
+        self._known: tuple[tuple[int, ...], tuple[float, float]] = (), (0.0, 0.0)
+
+    async def begin(self) -> None:
+        """Wait until there is a valid intermediate.
+
+        Raises:
+            ConfigError: the service rejects the request, and a retry would not help.
+        """
+        failures = 0
+        while True:
+            with contextlib.suppress(IdentityError):
+                if self._life()[1] > self._wall_clock():
+                    return
+            try:
+                await self._obtain()
+            except ServiceError as error:
+                if not error.passing:
+                    raise ConfigError(str(error)) from error
+                failures += 1
+                self._say(error, logging.WARNING)
+                await trio.sleep(self._rotation.retry_after(failures, 0, self._rng.random()))
+
+    async def run(self) -> None:
+        """Renew the intermediate after half of its lifetime, until cancelled.
+
+        Another control plane may have done it already.
+        """
+        failures, draw = 0, self._rng.uniform(-1, 1)
+        while True:
+            try:
+                begins, ends = self._life()
+                wait = self._rotation.sleep(self._rotation.renew_at(begins, ends, draw), self._wall_clock())
+                if wait and not self._source.another_is_wanted:
+                    self.problem = ""
+                    await trio.sleep(min(wait, LOOK))
+                    continue
+                await self._obtain()
+                failures, draw = 0, self._rng.uniform(-1, 1)
+                await trio.sleep(self._rotation.least_interval)
+            except (MeshdError, OSError) as error:
+                failures += 1
+                now = self._wall_clock()
+                late = self._rotation.freshness(begins, ends, now) in (Freshness.ALARM, Freshness.EXPIRED)
+                self._say(error, logging.ERROR if late else logging.WARNING)
+                await trio.sleep(self._rotation.retry_after(failures, ends - now, self._rng.random()))
+
+    async def retry(self) -> None:
+        """Repeat a failed renewal now, so that ``problem`` is up to date."""
+        if self.problem:
+            try:
+                await self._obtain()
+            except (MeshdError, OSError) as error:
+                self._say(error, logging.WARNING)
+
+    async def _obtain(self) -> None:
+        made = self._made = self._made or make_key_and_request()
+        certificate, chain = await self._above.sign(made.csr_pem, self._trust_domain, self._ttl)
+        self._source.keep(CaMaterial(certificate, made.key_pem, chain))
+        self._made = None
+        self.problem = ""
+        log.info("a new intermediate certificate was signed", extra={"by": self._above.origin})
+        left = self._life()[1] - self._wall_clock()
+        if left < SHORTENED * self._ttl:
+            log.warning(
+                "the intermediate certificate is valid for %.1f hours instead of %.1f: raise max_lease_ttl of the PKI engine,"
+                " or replace its issuer if that expires then",
+                left / HOURS,
+                self._ttl / HOURS,
+            )
+
+    def _life(self) -> tuple[float, float]:
+        """Return when the validity of the present intermediate begins and ends."""
+        stamp = self._source.stamp()
+        if stamp != self._known[0]:
+            facts = describe(self._source.read().certificate_pem)[0]
+            self._known = stamp, (facts.not_before, facts.not_after)
+        return self._known[1]
+
+    def _say(self, error: Exception, level: int) -> None:
+        # Log each new problem once, not each attempt.
+        if str(error) != self.problem:
+            log.log(
+                level,
+                "no new intermediate certificate was signed; the control plane retries",
+                extra={"error": str(error)},
+            )
+        self.problem = str(error)
+
+
+# Vault's PKI as the CA above the mesh's own.
+
+MINUTES = 60.0
+LEAST_PAUSE, MOST_PAUSE = 1 * MINUTES, 24 * 60 * MINUTES
+"""The time between two renewals of a token."""
+PASSING_AT_VAULT = PASSING | {412, 500}
+"""After a login, a server that does not know the new token yet responds with 412 ("Vault Eventual Consistency"). During
+a change of the active server, the others respond with 500."""
+LIMITS = Limits(tries=8, pauses=Backoff(first=0.5, most=2.0))
+"""Servers usually know a new token within a second."""
+PROBE_LIMITS = Limits(connect=3.0, answer=3.0, total=3.0, tries=1)
+"""`meshd check` waits for the result."""
+BACKDATES = (30 * MINUTES, 5 * MINUTES, 30.0, 1.0)
+"""Vault refuses a certificate that begins before its issuer. For a young issuer, these shorter times are tried. With 0,
+Vault would use its default of 30 seconds."""
+
+T = TypeVar("T")
+
+
+@attrs.frozen
+class _Signed:
+    certificate: str
+    issuing_ca: str = ""
+    ca_chain: tuple[str, ...] = ()
+
+
+@attrs.frozen
+class _Answer:
+    data: _Signed
+
+
+@attrs.frozen
+class _Auth:
+    client_token: str = attrs.field(repr=False)
+    lease_duration: int = 0
+
+
+@attrs.frozen
+class _Login:
+    auth: _Auth
+
+
+@attrs.frozen
+class _Rights:
+    capabilities: tuple[str, ...]
+
+
+class Vault:
+    """An ``IntermediateSigner``. Created by the control plane's mode."""
+
+    kind = "vault"
+
+    def __init__(self, at: VaultAt, world: ClientContext) -> None:
+        self._at = at
+        self._world = world
+
+    @property
+    def origin(self) -> str:
+        """See ``IntermediateSigner``."""
+        return self._at.origin
+
+    async def sign(self, csr_pem: str, trust_domain: str, ttl: float) -> tuple[str, str]:
+        """See ``IntermediateSigner``."""
+        wanted = {
+            "csr": csr_pem,
+            "common_name": f"meshd {trust_domain}",
+            # The common name is not a host name, and Vault would add it as one.
+            "exclude_cn_from_sans": True,
+            "uri_sans": f"spiffe://{trust_domain}",
+            "max_path_length": 0,
+            "ttl": f"{ttl:.0f}s",
+        }
+        backdates = [backdate(ttl), *(each for each in BACKDATES if each < backdate(ttl))]
+        with contextlib.closing(self._client()) as client:
+            token = await self._token(client)
+            while True:
+                wanted["not_before_duration"] = f"{backdates.pop(0):.0f}s"
+                try:
+                    signed = (await self._post(client, _Answer, self._sign_path, wanted, token)).data
+                except ServiceError as error:
+                    if not backdates or b"notBefore" not in error.body:
+                        raise
+                else:
+                    # Since Vault 1.11 the chain includes the new certificate. Without a chain, its issuer is a root.
+                    return signed.certificate, "\n".join((*signed.ca_chain, signed.issuing_ca))
+
+    async def probe(self) -> str:
+        """Return why Vault would not sign now; "" if no reason is visible.
+
+        There is no login, because each one may use up a secret ID and leaves a token in Vault.
+        """
+        mount = self._mount
+        try:
+            with contextlib.closing(self._client(PROBE_LIMITS)) as client:
+                token = await self._token(client) if self._at.login.method == "token" else ""
+                issuer = f"{mount}/json" if "/issuer/" in mount else f"{mount}/cert/ca"
+                await client.request("GET", issuer, headers=[("x-vault-token", token)] if token else [])
+                if token:
+                    asked = {"paths": [self._sign_path]}
+                    rights = await self._post(client, _Rights, "sys/capabilities-self", asked, token)
+                    if {"root", "update"}.isdisjoint(rights.capabilities):
+                        return f"the token for Vault at {self._at.url} has no permission for {self._sign_path}"
+        except ServiceError as error:
+            # A policy or a proxy may allow only the request for a signature.
+            only_probe = error.status in (403, 405) and b"invalid token" not in error.body
+            return "" if only_probe else str(error)
+        except ConfigError as error:
+            return str(error)
+        return ""
+
+    @property
+    def _mount(self) -> str:
+        return quote(self._at.mount.strip("/"))
+
+    @property
+    def _sign_path(self) -> str:
+        mount = self._mount
+        return f"{mount}/sign-intermediate" if "/issuer/" in mount else f"{mount}/root/sign-intermediate"
+
+    async def run(self) -> NoReturn:
+        """Renew a configured token. With the other methods, each login gives a new token."""
+        trouble = ""
+        while True:
+            pause = MOST_PAUSE
+            if self._at.login.method == "token":
+                client = self._client()
+                try:
+                    answer = await self._post(client, _Login, "auth/token/renew-self", {}, await self._token(client))
+                    pause, trouble = answer.auth.lease_duration / 2, ""
+                except (ServiceError, ConfigError) as error:
+                    # Vault rejects the renewal of a non-renewable token with the status 400. Such a token may be valid
+                    # forever.
+                    if str(error) != trouble and getattr(error, "status", 0) != 400:
+                        log.warning("the Vault token cannot be renewed", extra={"error": str(error)})
+                    pause, trouble = 10 * MINUTES, str(error)
+                finally:
+                    client.close()
+            await trio.sleep(min(max(pause, LEAST_PAUSE), MOST_PAUSE))
+
+    def _client(self, limits: Limits = LIMITS) -> ServiceClient:
+        at, login = self._at, self._at.login
+        credential = None
+        if login.certificate is not None and login.key is not None:
+            credential = Credential(_read(login.certificate), _read(login.key))
+        namespace = (("x-vault-namespace", at.namespace),) if at.namespace else ()
+        # Vault agents require this header as a protection against forged requests.
+        headers = (("x-vault-request", "true"), *namespace)
+        trust = Trust(at.roots, credential=credential)
+        url = f"{at.url.rstrip('/')}/v1/"
+        return ServiceClient(Service(f"Vault at {at.url}", url, headers, trust, limits, PASSING_AT_VAULT), self._world)
+
+    async def _token(self, client: ServiceClient) -> str:
+        login = self._at.login
+        secret = _read(login.secret).strip() if login.secret is not None else login.given
+        match login.method:
+            case "approle":
+                proof = {"role_id": login.role, "secret_id": secret}
+            case "kubernetes":
+                proof = {"role": login.role, "jwt": secret}
+            case "cert":
+                proof = {"name": login.role} if login.role else {}
+            case _:
+                return secret
+        path = f"auth/{quote(login.mount or login.method)}/login"
+        return (await self._post(client, _Login, path, proof)).auth.client_token
+
+    async def _post(self, client: ServiceClient, kind: type[T], path: str, body: object, token: str = "") -> T:
+        headers = [("content-type", "application/json"), *([("x-vault-token", token)] if token else [])]
+        # A repeated signature does no harm, and the response to the first request may have been lost.
+        answer = await client.request("POST", path, headers=headers, body=json.dumps(body).encode(), repeatable=True)
+        # Import it only here, because loading it takes time.
+        from meshd.net.clients.json import decode_json
+
+        try:
+            return decode_json(answer.body, kind)
+        except ConfigError as error:
+            raise ServiceError(
+                f"Vault at {self._at.url}",
+                f"sent an unexpected response: {error}",
+                mend="check that the URL is the address of a Vault server",
+                status=answer.status,
+            ) from error
+
+
+def _read(path: Path) -> str:
+    try:
+        text = read_text(path.read_bytes())
+    except (OSError, NotText) as error:
+        raise ConfigError(f"the credential file {path} for Vault cannot be read: {error}") from error
+    if not text.strip():
+        raise ConfigError(f"the credential file {path} for Vault is empty")
+    return text

@@ -1,0 +1,216 @@
+"""Join tokens, which a proxy or a node agent presents for its first certificate.
+
+A token is valid for one identity, once. The state directory contains only a hash of its secret, its expiry time and
+its identity. Using a token creates a file that only one process can create, so control planes that share the
+directory cannot both accept it. The file contains the pin of the public key in the certificate request. If the first
+response was lost, a request with the *same* key may use the token again, and no other request can.
+
+Every user with write access to the state directory can create tokens: ``meshd token create`` does not need a running
+control plane.
+"""
+
+from __future__ import annotations
+
+import hmac
+import json
+import re
+import secrets
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import attrs
+
+from meshd.certs import files
+from meshd.certs.spiffe.id import NODE_PATH
+from meshd.control.audit import NotWritten
+from meshd.control.ca.hashes import hash_of, matches_secret_hash, read_record
+from meshd.errors import ConfigError, IdentityError
+from meshd.protocol.messages.proxy import is_name
+
+SECONDS = 1.0
+MINUTES = 60 * SECONDS
+DAYS = 24 * 60 * MINUTES
+
+DEFAULT_TTL = 10 * MINUTES
+"""Source: SPIRE's join_token TTL of 600 s."""
+MAX_TTL = 30 * DAYS
+KEEP_USED = 1 * DAYS
+"""How long a used or expired token stays in the list, so that the error message can give the reason."""
+MAX_TOKEN = 256
+"""The longest accepted token, in characters."""
+
+_TOKEN = re.compile(r"meshd1\.([0-9a-f]{16})\.([A-Za-z0-9_-]{32,64})")
+_ID = re.compile(r"[0-9a-f]{16}")
+
+
+@attrs.frozen
+class Token:
+    """The stored facts about a token. Times are seconds since the epoch; ``used`` 0: not used yet."""
+
+    id: str
+    namespace: str
+    service_account: str
+    node: str
+    """The only node that may use it, "" for any node. Without a service account: the machine whose agent joins
+    with it."""
+    created: float
+    expires: float
+    hash: str = attrs.field(repr=False)
+    used: float = 0.0
+    used_by: str = attrs.field(default="", repr=False)
+    """The pin of the public key that it was used for."""
+
+    @property
+    def for_machine(self) -> bool:
+        """Whether it is for a node agent, and not for a workload."""
+        return not self.service_account
+
+    @property
+    def identity(self) -> str:
+        """The path of the SPIFFE ID: ``ns/default/sa/reviews``, or ``meshd/node/web-1``."""
+        if self.for_machine:
+            return f"{NODE_PATH}{self.node}".removeprefix("/")
+        return f"ns/{self.namespace}/sa/{self.service_account}"
+
+    def state(self, now: float) -> str:
+        """``used``, ``expired`` or ``valid``."""
+        if self.used:
+            return "used"
+        return "expired" if now >= self.expires else "valid"
+
+
+class TokenStore:
+    """The tokens of one directory. It has no state in memory; several instances may use the same directory."""
+
+    def __init__(self, directory: Path, wall_clock: Callable[[], float]) -> None:
+        """Use a directory. Create it with the mode 0700 if necessary.
+
+        Raises:
+            ConfigError: it cannot be made private.
+        """
+        self._directory = files.ensure_directory(directory)
+        self._wall_clock = wall_clock
+
+    def create(
+        self, namespace: str, service_account: str, *, ttl: float = DEFAULT_TTL, node: str = "", prune: bool = True
+    ) -> tuple[Token, str]:
+        """Create a token for a workload or a node agent.
+
+        Without a namespace and a service account, the token is for the agent of the machine ``node``. With ``prune``,
+        old tokens are removed, which reads all tokens.
+
+        Returns:
+            The stored facts, and the token's text, which is shown once and not stored.
+
+        Raises:
+            ConfigError: a name or the lifetime is not allowed, or the directory cannot be written.
+        """
+        names = (("namespace", namespace), ("service account", service_account), ("node", node or "any"))
+        for what, name in names if namespace or service_account else (("machine", node),):
+            if not is_name(name):
+                raise ConfigError(f"{name!r} is not a valid {what} name: use letters, digits, '-', '_' and '.'")
+        if not 1 <= ttl <= MAX_TTL:
+            raise ConfigError(f"the lifetime of a token must be between 1 second and {MAX_TTL / DAYS:.0f} days")
+        now = self._wall_clock()
+        identifier, secret = secrets.token_hex(8), secrets.token_urlsafe(32)
+        token = Token(identifier, namespace, service_account, node, float(now), float(now + ttl), hash_of(secret))
+        try:
+            if prune:
+                self.prune()
+            files.create(self._record(identifier), json.dumps(attrs.asdict(token)).encode())
+        except OSError as error:
+            raise ConfigError(f"the token cannot be stored: {error.strerror}", origin=str(self._directory)) from error
+        return token, f"meshd1.{identifier}.{secret}"
+
+    def list(self) -> tuple[Token, ...]:
+        """Return all tokens, the oldest first, including used and expired ones of the last day."""
+        tokens = [self._load(path.stem) for path in self._directory.glob("*.json")]
+        return tuple(sorted((token for token in tokens if token), key=lambda token: (token.created, token.id)))
+
+    def revoke(self, identifier: str) -> bool:
+        """Revoke a token. Return False if the ID does not exist. Certificates that were issued for it stay valid."""
+        if not _ID.fullmatch(identifier):
+            return False
+        found = files.remove(self._record(identifier))
+        files.remove(self._redeemed(identifier))
+        return found
+
+    def check(self, text: str, *, node: str = "") -> Token:
+        """Check a token without using it.
+
+        Raises:
+            IdentityError: it is unknown, expired, or for another node.
+        """
+        match = _TOKEN.fullmatch(text.strip()) if len(text) <= MAX_TOKEN else None
+        if match is None:
+            raise IdentityError("this is not a join token: expected the whole line that `meshd token create` printed")
+        token = self._load(match[1])
+        if token is None or not matches_secret_hash(match[2], token.hash):
+            raise IdentityError("the control plane does not know this join token: create one with `meshd token create`")
+        # An agent may not know its machine's name in the mesh yet. The token contains it.
+        if token.node and token.node != node and (node or not token.for_machine):
+            raise IdentityError(f"the join token is only for the node {token.node!r}")
+        if self._wall_clock() >= token.expires:
+            what = "been used already" if token.used else "expired"
+            raise IdentityError(f"the join token has {what}: create a new one with `meshd token create`")
+        return token
+
+    def redeem(self, text: str, pin: str, *, node: str = "") -> Token:
+        """Use a token for the public key with this pin. The same key may use it again until the token expires.
+
+        Raises:
+            IdentityError: as ``check``; or it was used for another key.
+            NotWritten: it cannot be marked as used.
+        """
+        token = self.check(text, node=node)
+        if not token.used:
+            self._mark(token.id, pin)
+            # The first process that created the file has used the token. The content of the file decides.
+            token = self._load(token.id) or token
+        if not token.used or not hmac.compare_digest(token.used_by, pin):
+            raise IdentityError("the join token has been used already: create a new one with `meshd token create`")
+        return token
+
+    def prune(self) -> None:
+        """Remove tokens that expired more than a day ago."""
+        horizon = self._wall_clock() - KEEP_USED
+        for token in self.list():
+            if token.expires < horizon:
+                self.revoke(token.id)
+
+    def _mark(self, identifier: str, pin: str) -> None:
+        mark = {"used": float(self._wall_clock()), "used_by": pin}
+        try:
+            files.create(self._redeemed(identifier), json.dumps(mark).encode())
+        except OSError as error:
+            # If the token cannot be marked as used, it must be rejected. Otherwise it could be used again.
+            raise NotWritten(f"the join token cannot be marked as used: {error.strerror}") from error
+
+    def _load(self, identifier: str) -> Token | None:
+        plain = _read(self._record(identifier))
+        if plain is None:
+            return None
+        used = _read(self._redeemed(identifier))
+        if used is None and self._redeemed(identifier).exists():
+            used = {"used": 1.0, "used_by": "unreadable"}
+        try:
+            token = Token(**{**plain, **(used or {})})
+        except TypeError:
+            return None
+        kinds = (str, str, str, str, float, float, str, float, str)
+        sound = all(type(value) is kind for kind, value in zip(kinds, attrs.astuple(token), strict=True))
+        return token if sound else None
+
+    def _record(self, identifier: str) -> Path:
+        return self._directory / f"{identifier}.json"
+
+    def _redeemed(self, identifier: str) -> Path:
+        return self._directory / f"{identifier}.used"
+
+
+def _read(path: Path) -> dict[str, Any] | None:
+    try:
+        return read_record(files.read(path))
+    except OSError:
+        return None

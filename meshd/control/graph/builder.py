@@ -1,0 +1,545 @@
+"""Adds up the calls that proxies reported within the last hour, and builds the service graph from the reports of both ends of each call. Pure.
+
+Both ends of a call report it. The reports of each end are kept separately, as an ``Account``. The graph combines the
+two accounts of a connection into one edge.
+
+Each call counts once. The server's report is preferred for calls that reached it: their duration, and whether they
+failed. The caller's report is used for calls that did not reach the server, for injected delays, and for servers
+without reports: those outside the mesh, and proxies of older releases.
+
+The reports of proxies are stored by minute for an hour, and by slots of some seconds for the last two minutes, so
+that present rates are exact. Times are seconds since the epoch. A minute or slot is identified by its number since
+then.
+
+Most calls within a minute have similar durations, so only few buckets have a value. Therefore the counters are a
+mapping from the counter's number to its value.
+"""
+
+from __future__ import annotations
+
+import math
+from array import array
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import chain
+from typing import Final
+
+import attrs
+
+from meshd.protocol.messages.graph import CLIENT, HELD, LOST, SERVER, TIMES, Seen, Signals
+from meshd.protocol.messages.operator import GraphEdge, GraphNode, Minute
+
+# The counters of calls: sums that can be added, divided over time, and stored in little memory.
+
+REQUESTS: Final = 0
+ERRORS: Final = 1
+SECURE: Final = 2
+"""Requests with mutual TLS."""
+ARRIVED: Final = 3
+"""Requests that reached the server."""
+BYTES: Final = 4
+REFUSED: Final = 5
+FASTEST: Final = 6
+"""The first bucket of durations. The others follow in the order of ``TIMES``, and one for longer durations."""
+
+Figures = dict[int, int]
+
+
+def figures_of(seen: Seen) -> Figures:
+    """Return the counters in a proxy's report."""
+    found = {
+        REQUESTS: seen.requests,
+        ERRORS: min(seen.errors, seen.requests),
+        SECURE: seen.requests if seen.secure else 0,
+        ARRIVED: 0 if seen.way == LOST else seen.requests,
+        BYTES: seen.bytes,
+        REFUSED: min(seen.refused, seen.requests),
+    }
+    for upto, count in zip(seen.times, seen.counts, strict=True):
+        bucket = FASTEST + bisect_left(TIMES, upto)
+        found[bucket] = found.get(bucket, 0) + count
+    return {what: count for what, count in found.items() if count}
+
+
+def add(to: Figures, more: Mapping[int, int]) -> None:
+    """Add counters to others."""
+    for what, count in more.items():
+        to[what] = to.get(what, 0) + count
+
+
+def between(figures: Mapping[int, int], begin: float, end: float) -> Figures:
+    """Return the part of counters between two fractions of their time.
+
+    The parts of the whole time add up to the whole.
+    """
+    if end - begin == 1:
+        return dict(figures)
+    parts = ((what, int(count * end + 0.5) - int(count * begin + 0.5)) for what, count in figures.items())
+    return {what: count for what, count in parts if count}
+
+
+def pack(figures: Mapping[int, int]) -> bytes:
+    """Return the counters as bytes, which need a tenth of the memory of a mapping."""
+    numbers = tuple(chain.from_iterable(figures.items()))
+    try:
+        return array("I", numbers).tobytes()
+    except OverflowError:
+        # Large numbers, such as gigabytes. An odd length marks this format.
+        return array("Q", numbers).tobytes() + b"\0"
+
+
+def unpack(packed: bytes) -> Figures:
+    """See ``pack``."""
+    numbers = array("Q", packed[:-1]) if len(packed) % 2 else array("I", packed)
+    return dict(zip(numbers[::2], numbers[1::2], strict=True))
+
+
+def mean(figures: Mapping[int, int]) -> float:
+    """Return the mean duration of requests in milliseconds, 0 if there was no request."""
+    counts = {what - FASTEST: count for what, count in figures.items() if what >= FASTEST}
+    bounds = (0.0, *TIMES, TIMES[-1])
+    took = sum(count * (bounds[at] + bounds[at + 1]) / 2 for at, count in counts.items())
+    return took / sum(counts.values()) if counts else 0.0
+
+
+def quantile(figures: Mapping[int, int], share: float) -> float:
+    """Return the milliseconds within which this fraction of the requests ended, 0 if there was no request."""
+    buckets = sorted(what for what in figures if what >= FASTEST)
+    wanted = share * sum(figures[bucket] for bucket in buckets)
+    for bucket in buckets:
+        count = figures[bucket]
+        if count >= wanted:
+            at = bucket - FASTEST
+            if at == len(TIMES):
+                return TIMES[-1]
+            low = TIMES[at - 1] if at else 0.0
+            # Assume an even distribution within the bucket.
+            return low + (TIMES[at] - low) * wanted / count
+        wanted -= count
+    return 0.0
+
+
+# The time intervals of the service graph.
+
+SLOT: Final = 5
+MINUTE: Final = 60
+SLOTS: Final = 28
+"""The number of stored slots: one minute, and the time of late reports."""
+MINUTES: Final = 60
+SOONEST: Final = 5.0
+LATEST: Final = 60.0
+REPORTS: Final = 100
+"""The highest number of reports a second that a control plane should receive, unless they would become too rare."""
+
+
+def interval(nodes: int) -> int:
+    """Return the seconds between two reports of a proxy, for this number of proxies."""
+    return math.ceil(min(max(nodes / REPORTS, SOONEST), LATEST))
+
+
+@attrs.frozen
+class Window:
+    """The time for which rates are shown."""
+
+    minutes: range
+    slots: range
+    """The slots after these minutes."""
+    seconds: float
+
+
+def window(now: float, seconds: float, late: float, began: float) -> Window:
+    """Return the last ``seconds`` for which all reports have arrived.
+
+    Args:
+        now: The time.
+        seconds: The requested length. If it is more than a minute, the result may differ by half a minute.
+        late: The longest delay of a report.
+        began: The start of complete reports: when the control plane started.
+    """
+    end = int((now - late) // SLOT)
+    first = math.ceil(began / SLOT)
+    if seconds <= MINUTE:
+        slots = range(max(end - math.ceil(seconds / SLOT), first), end)
+        return Window(range(0), slots, float(max(len(slots), 1) * SLOT))
+    last = end * SLOT // MINUTE
+    slots = range(max(last * MINUTE // SLOT, first), end)
+    wanted = round((seconds - len(slots) * SLOT) / MINUTE)
+    minutes = range(max(last - wanted, math.ceil(began / MINUTE)), last)
+    if not minutes:
+        return window(now, MINUTE, late, began)
+    return Window(minutes, slots, float(len(minutes) * MINUTE + len(slots) * SLOT))
+
+
+def pieces(begin: float, end: float, length: int) -> Iterator[tuple[int, float, float]]:
+    """Yield the slots or minutes within a time: the number, and the fractions at which the time begins and ends."""
+    whole = end - begin
+    if whole <= 0:
+        yield int(end // length), 0.0, 1.0
+        return
+    done = 0.0
+    for number in range(int(begin // length), math.ceil(end / length)):
+        upto = min(1.0, ((number + 1) * length - begin) / whole)
+        yield number, done, upto
+        done = upto
+
+
+# The proxies' reports about calls within the last hour.
+
+HOUR: Final = MINUTE * MINUTES
+
+
+@attrs.frozen
+class GraphLimits:
+    """Memory limits of the graph."""
+
+    accounts: int = 10_000
+    """The number of accounts. Most edges have two, so this allows about 5,000 edges. A constantly busy account needs 20
+    KB. Accounts beyond the limit are left out; the log and ``/v1/graph`` show their number."""
+    accounts_of_one: int = 2_000
+    """The number of accounts from the proxies of one workload."""
+
+
+@attrs.frozen
+class CallReportKey:
+    """The key of an account. Workloads are IDs (``GraphNode.id``), "" for an unknown one."""
+
+    way: str
+    """``SERVER`` or ``CLIENT``: which end of the calls reported them (``protocol/messages/graph.py``)."""
+    source: str
+    target: str
+    service: str
+    protocol: str
+
+    @property
+    def teller(self) -> str:
+        """The workload whose proxy reports the calls."""
+        return self.target if self.way == SERVER else self.source
+
+
+@attrs.define(eq=False)
+class Track:
+    """Counters by time interval, for the latest intervals."""
+
+    length: int
+    """The length of an interval in seconds."""
+    most: int
+    _kept: dict[int, bytes] = attrs.field(factory=dict, init=False)
+    _newest: int = attrs.field(default=-1, init=False)
+    _present: Figures = attrs.field(factory=dict, init=False)
+    """The counters of the latest interval, to which most new values are added."""
+
+    def add(self, figures: Figures, begin: float, end: float) -> None:
+        """Distribute counters over the intervals of their time."""
+        for number, done, upto in pieces(begin, end, self.length):
+            part = between(figures, done, upto)
+            if not part:
+                continue
+            if number > self._newest:
+                self._turn(number)
+            if number == self._newest:
+                add(self._present, part)
+            elif number > self._newest - self.most:
+                add(part, self.of(number))
+                self._kept[number] = pack(part)
+
+    def _turn(self, number: int) -> None:
+        """Begin a new interval."""
+        if self._present:
+            self._kept[self._newest] = pack(self._present)
+        self._newest, self._present = number, {}
+        for old in [each for each in self._kept if each <= number - self.most]:
+            del self._kept[old]
+
+    def of(self, number: int) -> Figures:
+        """Return the counters of an interval."""
+        if number == self._newest:
+            return self._present
+        return unpack(self._kept.get(number, b""))
+
+    def __iter__(self) -> Iterator[int]:
+        """Yield the intervals with traffic."""
+        yield from self._kept
+        if self._present:
+            yield self._newest
+
+
+@attrs.define(eq=False)
+class Account:
+    """The reports of one end of an edge."""
+
+    about: CallReportKey
+    secure: bool = False
+    """Whether the last reported call used mutual TLS."""
+    last: float = 0.0
+    """The time of the last report."""
+    _minutes: Track = attrs.field(factory=lambda: Track(MINUTE, MINUTES), init=False)
+    _slots: Track = attrs.field(factory=lambda: Track(SLOT, SLOTS), init=False)
+
+    def add(self, figures: Figures, begin: float, end: float) -> None:
+        """Add the traffic between two moments."""
+        self.last = end
+        self._minutes.add(figures, begin, end)
+        self._slots.add(figures, begin, end)
+
+    def within(self, window: Window) -> Figures:
+        """Return the traffic within a window."""
+        found: Figures = {}
+        for track, numbers in ((self._minutes, window.minutes), (self._slots, window.slots)):
+            for number in numbers:
+                add(found, track.of(number))
+        return found
+
+    def minutes(self) -> Iterator[tuple[int, Figures]]:
+        """Yield the traffic of each stored minute."""
+        return ((number, self._minutes.of(number)) for number in self._minutes)
+
+
+class CallReports:
+    """Created by the control plane's API."""
+
+    def __init__(self, limits: GraphLimits | None = None) -> None:
+        self._limits = limits or GraphLimits()
+        # All mutable state: the accounts, their number by workload, the known workloads, the time of each proxy's last
+        # report, the accounts that did not fit, and the time of the next cleanup.
+        self._accounts: dict[CallReportKey, Account] = {}
+        self._told: Counter[str] = Counter()
+        self._nodes: dict[str, GraphNode] = {}
+        self._heard: dict[object, float] = {}
+        self._left_out: dict[CallReportKey, float] = {}
+        self._due = 0.0
+
+    def __len__(self) -> int:
+        return len(self._accounts)
+
+    @property
+    def accounts(self) -> tuple[Account, ...]:
+        """All accounts."""
+        return tuple(self._accounts.values())
+
+    @property
+    def nodes(self) -> Mapping[str, GraphNode]:
+        """The known workloads by ID."""
+        return self._nodes
+
+    def hear(self, key: object, teller: GraphNode, told: Signals, now: float) -> None:
+        """Add a proxy's report.
+
+        Args:
+            key: The proxy.
+            teller: Its workload.
+            told: The report.
+            now: Seconds since the epoch.
+        """
+        if now >= self._due:
+            self._forget(now)
+        self._heard[key] = now
+        known = self._nodes.get(teller.id, teller).service
+        # The callers' reports contain the service by which they call it.
+        called = next((seen.service for seen in told.seen if seen.way == SERVER and seen.service), known)
+        self._nodes[teller.id] = attrs.evolve(teller, service=called or teller.service)
+        begin = now - min(told.seconds, HOUR)
+        for seen in told.seen:
+            self._take(teller.id, seen, begin, now)
+
+    def heard_since(self, keys: Iterable[object], moment: float) -> int:
+        """Return how many of these proxies have reported since then."""
+        return sum(1 for key in keys if self._heard.get(key, 0.0) >= moment)
+
+    def left_out(self, now: float) -> int:
+        """Return how many accounts did not fit within the last minute. Very large numbers are counted only in part."""
+        return sum(1 for when in self._left_out.values() if when > now - MINUTE)
+
+    def _take(self, teller: str, seen: Seen, begin: float, now: float) -> None:
+        other = f"{seen.namespace}/{seen.workload}" if seen.workload else ""
+        source, target = (other, teller) if seen.way == SERVER else (teller, other)
+        about = CallReportKey(seen.way, source, target, "" if target else seen.service, seen.protocol)
+        account = self._accounts.get(about)
+        if account is None:
+            if len(self._accounts) >= self._limits.accounts or self._told[teller] >= self._limits.accounts_of_one:
+                if len(self._left_out) < self._limits.accounts:
+                    self._left_out[about] = now
+                return
+            account = self._accounts[about] = Account(about)
+            self._told[teller] += 1
+            self._meet(other, seen)
+        figures = figures_of(seen)
+        if figures.get(REQUESTS) or not account.last:
+            account.secure = seen.secure
+        account.add(figures, begin, now)
+
+    def _meet(self, other: str, seen: Seen) -> None:
+        """Store the facts about the other end. It may have no proxy that reports them itself."""
+        if other and other not in self._nodes:
+            called = seen.way != SERVER
+            kind, service = ("outside", seen.service) if called else ("unknown", "")
+            self._nodes[other] = GraphNode(other, seen.workload, seen.namespace, kind, service, seen.version)
+
+    def _forget(self, now: float) -> None:
+        """Remove everything that is older than an hour."""
+        self._due = now + MINUTE
+        old = now - HOUR
+        for about in [about for about, account in self._accounts.items() if account.last < old]:
+            del self._accounts[about]
+            self._told[about.teller] -= 1
+        self._told = +self._told
+        self._heard = {key: when for key, when in self._heard.items() if when >= old}
+        self._left_out = {about: when for about, when in self._left_out.items() if when > now - MINUTE}
+        named = {name for about in self._accounts for name in (about.source, about.target)}
+        self._nodes = {name: node for name, node in self._nodes.items() if name in named}
+
+
+# Combines the reports of both ends of each call into the service graph for operators.
+
+CALLERS: Final = GraphNode("unknown", "unknown", "", "unknown")
+"""All callers that prove no identity."""
+NOWHERE: Final = GraphNode("nowhere", "no route", "", "outside")
+"""The target of calls that match no route."""
+UNKNOWN_HOSTS: Final = GraphNode("unknown-hosts", "unknown hosts", "", "outside")
+"""The target of calls to hosts that the mesh does not know, if the proxy does not report the hosts."""
+BLOCKED: Final = GraphNode("blocked", "blocked calls", "", "outside")
+"""The same for calls that the proxy does not forward."""
+PLAIN_NAMES: Final = {"": NOWHERE, "PassthroughCluster": UNKNOWN_HOSTS, "BlackHoleCluster": BLOCKED}
+"""Istio's cluster names for these calls, which proxies report as the service, with a node that operators understand."""
+
+Counted = Iterable[tuple[str, Figures]]
+"""The reports about an edge, each with its direction."""
+
+
+@attrs.frozen
+class ReportedGraphEdge:
+    """An edge with its accounts."""
+
+    source: GraphNode
+    target: GraphNode
+    protocol: str
+    accounts: tuple[Account, ...]
+
+
+def merge_edge_counters(told: Counted) -> Figures:
+    """Return the counters of an edge, with each call counted once."""
+    ways: dict[str, Figures] = {}
+    for way, figures in told:
+        add(ways.setdefault(way, {}), figures)
+    found, held = ways.pop(SERVER, {}), ways.get(HELD, {})
+    if found:
+        ways.pop(CLIENT, None)
+        if held:
+            # The server has counted these calls, too, but without the delay.
+            found = between(found, 0.0, 1 - min(1.0, held.get(REQUESTS, 0) / max(found.get(REQUESTS, 0), 1)))
+    for figures in ways.values():
+        add(found, figures)
+    return found
+
+
+def build_graph_edges(accounts: Iterable[Account], nodes: Mapping[str, GraphNode]) -> tuple[ReportedGraphEdge, ...]:
+    """Return the edges of a graph.
+
+    Args:
+        accounts: The reports.
+        nodes: All known workloads by ID.
+    """
+    accounts = tuple(accounts)
+    find = _finder(nodes)
+    edges: dict[tuple[GraphNode, GraphNode, str], list[Account]] = {}
+    called = {account.about.target for account in accounts if account.about.way != SERVER}
+    clients = _clients(accounts)
+    for account in accounts:
+        about = account.about
+        if about.way == SERVER and _told_better(about.source, clients.get((about.target, about.protocol), ())):
+            continue
+        source = nodes.get(about.source, CALLERS)
+        target = nodes.get(about.target) or find(about.service)
+        edges.setdefault((source, target, about.protocol), []).append(account)
+        if source.kind == "gateway" and source.id not in called:
+            # Only the gateway itself reports its callers.
+            edges.setdefault((CALLERS, source, about.protocol), []).append(account)
+    ordered = sorted(edges.items(), key=lambda each: (each[0][0].id, each[0][1].id, each[0][2]))
+    return tuple(ReportedGraphEdge(*edge, tuple(told)) for edge, told in ordered)
+
+
+def _clients(accounts: Iterable[Account]) -> Mapping[tuple[str, str], set[str]]:
+    """Return the callers that report TCP connections to each workload."""
+    found: dict[tuple[str, str], set[str]] = {}
+    for account in accounts:
+        about = account.about
+        if about.protocol == "tcp" and about.way != SERVER:
+            found.setdefault((about.target, about.protocol), set()).add(about.source)
+    return found
+
+
+def _told_better(source: str, clients: Iterable[str]) -> bool:
+    """Whether the callers themselves report these connections.
+
+    A TCP server identifies its caller by the certificate. Workloads with the same identity therefore appear under the
+    name of their service.
+    """
+    return bool(source) and source not in clients and any(each.startswith(f"{source}-") for each in clients)
+
+
+def _finder(nodes: Mapping[str, GraphNode]) -> Callable[[str], GraphNode]:
+    """Return a function that finds the called workload if only the service is known."""
+    serving: dict[str, list[GraphNode]] = {}
+    for node in nodes.values():
+        if node.service:
+            serving.setdefault(node.service, []).append(node)
+
+    def find(service: str) -> GraphNode:
+        found = serving.get(service, ())
+        if len(found) == 1:
+            return found[0]
+        if service in PLAIN_NAMES:
+            return PLAIN_NAMES[service]
+        return GraphNode(service, service, "", "service" if found else "outside", service)
+
+    return find
+
+
+def edge_of(each: ReportedGraphEdge, window: Window) -> GraphEdge:
+    """Return the traffic of an edge within a window."""
+    figures, seconds = (
+        merge_edge_counters((account.about.way, account.within(window)) for account in each.accounts),
+        window.seconds,
+    )
+    requests = figures.get(REQUESTS, 0)
+    if each.source is CALLERS:
+        # The other side of a gateway used TLS.
+        secure = 0.0
+    elif arrived := figures.get(ARRIVED, 0):
+        secure = figures.get(SECURE, 0) / arrived
+    else:
+        # A connection that has been open for a long time, or a caller that reaches no server now.
+        secure = float(any(account.secure for account in each.accounts))
+    return GraphEdge(
+        source=each.source.id,
+        target=each.target.id,
+        protocol=each.protocol,
+        rate=requests / seconds,
+        errors=min(1.0, figures.get(ERRORS, 0) / requests) if requests else 0.0,
+        p50_ms=round(quantile(figures, 0.5), 3),
+        p90_ms=round(quantile(figures, 0.9), 3),
+        p99_ms=round(quantile(figures, 0.99), 3),
+        bytes_rate=figures.get(BYTES, 0) / seconds,
+        mutual_tls=min(1.0, secure),
+        mean_ms=round(mean(figures), 3),
+        refused=min(1.0, figures.get(REFUSED, 0) / requests) if requests else 0.0,
+    )
+
+
+def minutes_of(each: ReportedGraphEdge) -> Iterator[Minute]:
+    """Yield the traffic of an edge for each minute of the last hour with traffic."""
+    told: dict[int, list[tuple[str, Figures]]] = {}
+    for account in each.accounts:
+        for number, figures in account.minutes():
+            told.setdefault(number, []).append((account.about.way, figures))
+    for number in sorted(told):
+        figures = merge_edge_counters(told[number])
+        yield Minute(
+            at=number * MINUTE,
+            requests=figures.get(REQUESTS, 0),
+            errors=figures.get(ERRORS, 0),
+            p50_ms=round(quantile(figures, 0.5), 3),
+            p99_ms=round(quantile(figures, 0.99), 3),
+            bytes=figures.get(BYTES, 0),
+            refused=figures.get(REFUSED, 0),
+        )

@@ -1,0 +1,188 @@
+"""The record of all kinds of calls: proxies report them, operators read them, and a file keeps them across restarts."""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final, TypeVar
+from urllib.parse import parse_qsl
+
+import attrs
+import trio
+
+from meshd.certs import files
+from meshd.config.model.discovery.services import Service
+from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.control.api.proxy.handlers import JSON, Answer, Handler, Polling, Request
+from meshd.control.registry.status import Node
+from meshd.errors import ConfigError
+from meshd.protocol.messages.calls import CallKind, CallReport, ComparedNames, RecordedCalls, RecordedCallsResponse
+from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
+from meshd.protocol.messages.operator import MOST_SENT
+from meshd.protocol.messages.proxy import read, write
+from meshd.telemetry.calls.history import CallRecord, SavedCalls, restore, saved
+
+log = logging.getLogger(__name__)
+
+SAVE_INTERVAL: Final = 60.0
+"""Seconds between two writes of the file. After a crash, the calls of this time are missing."""
+SAVE_PAUSE: Final = 0.02
+"""Additional seconds for each kind, so that a large record takes less than one percent of a processor."""
+MAX_FILE: Final = 64 * 1024 * 1024
+SLICE: Final = 200
+"""The number of kinds after which other tasks run."""
+
+
+T = TypeVar("T")
+Evaluate = Callable[[Sequence[RecordedCalls], TrafficRequest], Awaitable[bytes]]
+
+
+class RecordedCallsApi:
+    """Created by the control plane.
+
+    Args:
+        path: The file, in a private directory; None keeps the record only in memory.
+        wall_clock: Seconds since the epoch.
+        mesh: Returns the present mesh; None if there is none yet.
+        names: The headers and claims that its rules compare.
+    """
+
+    def __init__(
+        self,
+        path: Path | None,
+        wall_clock: Callable[[], float],
+        mesh: Callable[[], Mesh | None],
+        names: Callable[[], ComparedNames] = ComparedNames,
+    ) -> None:
+        self._path = path
+        self._wall_clock = wall_clock
+        self._mesh = mesh
+        self._names = names
+        # The other mutable state: the record, and whether it has changed since the last write.
+        self.record = CallRecord()
+        self.evaluate: Evaluate | None = None
+        """Evaluates calls for an operator. Set by the control plane."""
+        self._changed = False
+
+    def header(self) -> bytes:
+        """The value of ``CALLS_HEADER``."""
+        return write(self._names())
+
+    def routes(self, polling: Polling) -> Mapping[tuple[bytes, str], Handler]:
+        """The handler for the reports of proxies."""
+
+        async def hear(request: Request) -> Answer:
+            node, mesh = polling.node_of(request, left=True), self._mesh()
+            for calls in read(CallReport, request.body, lenient=True).calls:
+                if mesh is not None and is_credible(calls.kind, node, mesh):
+                    self.record.add(calls)
+                    self._changed = True
+            return Answer(204, headers=())
+
+        return {(b"POST", "/v1/calls"): hear}
+
+    async def show(self, query: str) -> Answer:
+        """``GET /v1/calls?seconds=3600``: the calls of this time; without it, all calls.
+
+        Raises:
+            ConfigError: the query is not valid.
+        """
+        said = dict(parse_qsl(query, keep_blank_values=True))
+        seconds = said.pop("seconds", "")
+        if said or not (seconds.isascii() and (seconds.isdigit() or not seconds)) or len(seconds) > 9:
+            raise ConfigError("expected only seconds, as in ?seconds=3600")
+        found = self.record.since(self._wall_clock() - int(seconds) if seconds else 0.0)
+        lines = await _in_slices(json.dumps(write(calls).decode()).encode() for calls in found)
+        body = write(RecordedCallsResponse(left_out=self.record.left_out))[:-1]
+        separator = b"," if len(body) > 1 else b""
+        body += separator + b'"lines":[%b]}' % b",".join(lines)
+        return Answer(200, body, (JSON, (b"cache-control", b"no-store")))
+
+    async def answer(self, body: bytes) -> Answer:
+        """``POST /v1/traffic``: the effect of new resources on the calls, or policies for them.
+
+        Raises:
+            ConfigError: the request is not valid.
+        """
+        asked = read(TrafficRequest, body, limit=MOST_SENT)
+        since = self._wall_clock() - asked.seconds if asked.seconds else 0.0
+        assert self.evaluate is not None
+        calls = await _in_slices(self.record.since(since))
+        found = await self.evaluate(tuple(calls), asked)
+        if self.record.left_out:
+            response = read(TrafficResponse, found, limit=len(found))
+            note = f"the record was full, so {self.record.left_out:,} kinds of old calls are missing"
+            found = write(attrs.evolve(response, notes=(note, *response.notes)))
+        return Answer(200, found, (JSON, (b"cache-control", b"no-store")))
+
+    def load(self) -> None:
+        """Restore the record of the previous process."""
+        if self._path is None:
+            return
+        try:
+            data = files.read(self._path, limit=MAX_FILE) or b""
+            restore(self.record, (read(SavedCalls, line, lenient=True) for line in data.splitlines()))
+        except (OSError, ValueError, ConfigError) as error:
+            log.warning(
+                "the stored record of calls cannot be used completely",
+                extra={"file": str(self._path), "error": str(error)},
+            )
+
+    async def run(self) -> None:
+        """Write the file regularly, until cancelled. The last calls are then written, too."""
+        try:
+            while True:
+                await trio.sleep(SAVE_INTERVAL + SAVE_PAUSE * len(self.record))
+                self.record.forget(self._wall_clock())
+                self._save(await _in_slices(self._lines()))
+        finally:
+            self._save(list(self._lines()))
+
+    def _lines(self) -> Iterator[bytes]:
+        return (write(each) for each in saved(self.record)) if self._changed else iter(())
+
+    def _save(self, lines: list[bytes]) -> None:
+        if self._path is None or not self._changed:
+            return
+        try:
+            files.write(self._path, b"\n".join(lines))
+            self._changed = False
+        except OSError as error:
+            log.warning(
+                "the record of calls cannot be written to disk; the control plane retries",
+                extra={"file": str(self._path), "error": error.strerror or str(error)},
+            )
+
+
+async def _in_slices(items: Iterator[T]) -> list[T]:
+    """Collect items. Other tasks run in the meantime, so that a large record does not block the event loop."""
+    found = []
+    for number, item in enumerate(items, 1):
+        found.append(item)
+        if number % SLICE == 0:
+            await trio.lowlevel.checkpoint()
+    return found
+
+
+def serves(proxy: ProxyAttributes, service: Service) -> bool:
+    """Whether a proxy is a sidecar of a service, and so reports the calls to it."""
+    own = proxy.kind == "sidecar" and proxy.namespace == service.namespace
+    return own and bool(service.selector) and selects(service.selector, dict(proxy.labels))
+
+
+def is_credible(kind: CallKind, node: Node, mesh: Mesh) -> bool:
+    """Whether a proxy can know about a call. Policies are proposed from the record, so no workload may invent calls.
+
+    The sidecar of a service reports the calls to it. The sidecar of a caller reports only calls to other hosts.
+    """
+    services = mesh.by_host.get(kind.service, ())
+    if kind.gateway:
+        return node.scope.kind == "gateway"
+    if any(serves(node.scope, service) for service in services):
+        return True
+    own = node.scope.identity.removeprefix("spiffe://")
+    return kind.caller == own and not any(service.selector for service in services)

@@ -1,0 +1,74 @@
+"""Counts the recent requests to each service from the reports of proxies, for ``meshd check``. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Iterator, Sequence
+
+from meshd.control.graph.builder import (
+    ARRIVED,
+    BLOCKED,
+    ERRORS,
+    NOWHERE,
+    REFUSED,
+    REQUESTS,
+    SLOT,
+    Figures,
+    ReportedGraphEdge,
+    Window,
+    add,
+    merge_edge_counters,
+)
+from meshd.protocol.messages.health import ENOUGH, ERROR, RECENT, RecentRequests
+
+
+def recent_requests(
+    edges: Iterable[ReportedGraphEdge], services: Container[str], now: float, interval: float
+) -> Iterator[RecentRequests]:
+    """Yield the recent requests to each service, or to its workloads if only these are broken.
+
+    Args:
+        edges: The service graph.
+        services: The hosts of the mesh's services.
+        now: Seconds since the epoch.
+        interval: The seconds between two reports of a proxy.
+    """
+    by_service: dict[str, list[ReportedGraphEdge]] = {}
+    for edge in edges:
+        # The calls to a gateway are those that it forwards. Calls without a route are no failure of a service.
+        if edge.target.kind != "gateway" and edge.target not in (NOWHERE, BLOCKED):
+            by_service.setdefault(edge.target.service or edge.target.id, []).append(edge)
+    for service, found in sorted(by_service.items()):
+        external = service not in services and all(edge.target.kind == "outside" for edge in found)
+        whole = _count(service, found, now, interval, external=external)
+        workloads: dict[str, list[ReportedGraphEdge]] = {}
+        for edge in found:
+            if edge.target.kind == "sidecar" and whole.state != ERROR and whole.failed:
+                workloads.setdefault(edge.target.id, []).append(edge)
+        # A broken canary gets too few requests to show in the numbers of its service.
+        parts = (_count(name, own, now, interval) for name, own in sorted(workloads.items()))
+        if broken := [each for each in parts if each.state == ERROR]:
+            yield from broken
+        elif whole.requests:
+            yield whole
+
+
+def _count(
+    target: str, edges: Sequence[ReportedGraphEdge], now: float, interval: float, *, external: bool = False
+) -> RecentRequests:
+    total: Figures = {}
+    refused, newest = 0, int(now // SLOT)
+    for age in range(int((RECENT + interval) // SLOT)):
+        window = Window(range(0), range(newest - age, newest - age + 1), SLOT)
+        for edge in edges:
+            figures = merge_edge_counters((each.about.way, each.within(window)) for each in edge.accounts)
+            add(total, figures)
+            # Everybody can send requests without a credential to a gateway.
+            refused += figures.get(REFUSED, 0) if edge.source.kind == "sidecar" else 0
+        # The newest slots have only the reports of some proxies.
+        if total.get(REQUESTS, 0) >= ENOUGH and age * SLOT >= 2 * interval:
+            break
+    requests = total.get(REQUESTS, 0)
+    failed = min(requests, total.get(ERRORS, 0))
+    unsent = requests - total.get(ARRIVED, 0) > failed / 2
+    cause = "they did not reach an instance" if unsent else "the response was an error, or did not arrive"
+    return RecentRequests(target, requests, failed, cause, refused, external)

@@ -1,0 +1,147 @@
+"""Keeps ``caBundle`` in the webhook configurations correct, and recreates pods that started before the injection webhook existed.
+
+Helm creates webhook configurations last, so the first pod of a gateway in a chart never passes the webhook. Without
+this module, the pod would wait forever for an image called "auto".
+"""
+
+from __future__ import annotations
+
+import base64
+import logging
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+import attrs
+import trio
+
+from meshd.control.kubernetes.injection.selection import INJECT, PROXY, STATUS, part
+from meshd.control.sources.kubernetes.client import FORBIDDEN, MISSING, ApiServer
+from meshd.net.clients import ServiceError
+
+logger = logging.getLogger(__name__)
+
+ASKING: Final = f"labelSelector={INJECT}%3Dtrue"
+
+
+def is_unfilled(pod: Mapping[str, Any], since: str) -> bool:
+    """Whether a pod needs a proxy from the webhook and is too old to have one.
+
+    ``since``: when the webhook was created. Only pods with a controller count, because the controller creates a new
+    pod.
+    """
+    metadata = part(pod, "metadata")
+    if (
+        STATUS in part(metadata, "annotations")
+        or metadata.get("deletionTimestamp")
+        or not metadata.get("ownerReferences")
+    ):
+        return False
+    # A younger pod has passed the webhook, which did not add a proxy. A new pod would not change that.
+    waits = any((each.get("name"), each.get("image")) == (PROXY, "auto") for each in part(pod, "spec", "containers"))
+    return waits and str(metadata.get("creationTimestamp", "")) <= since
+
+
+@attrs.define(eq=False)
+class UninjectedPods:
+    """The pods in the control plane's own namespace."""
+
+    server: ApiServer
+    namespace: str
+    # All mutable state: the last problem.
+    _trouble: str = attrs.field(default="", init=False)
+
+    async def remake(self, since: str) -> None:
+        """Delete these pods, so that their controller creates new ones."""
+        path = f"api/v1/namespaces/{self.namespace}/pods"
+        try:
+            for pod in (await self.server.exchange("GET", f"{path}?{ASKING}")).get("items") or ():
+                if is_unfilled(pod, since):
+                    name = pod["metadata"]["name"]
+                    await self.server.exchange("DELETE", f"{path}/{name}")
+                    logger.info("a pod without a proxy is older than the webhook and is recreated", extra={"pod": name})
+        except ServiceError as error:
+            if str(error) != self._trouble:
+                self._trouble = str(error)
+                logger.warning("pods without a proxy cannot be recreated", extra={"error": self._trouble})
+
+
+SECONDS = 1.0
+LOOK: Final = 10 * SECONDS
+"""Time between two checks. Applying the manifests again removes the bundle."""
+GROUP: Final = "apis/admissionregistration.k8s.io/v1"
+KINDS: Final = ("mutatingwebhookconfigurations", "validatingwebhookconfigurations")
+
+
+@attrs.define(eq=False)
+class WebhookCaBundleUpdater:
+    """Updates the webhook configurations with one name.
+
+    Args:
+        server: The cluster.
+        name: The name of the configurations.
+        roots: Returns the trusted roots, PEM.
+        waiting: Pods that may be older than the configurations.
+        asked_for: Whether the operator configured webhooks. Otherwise missing configurations are not reported.
+    """
+
+    server: ApiServer
+    name: str
+    roots: Callable[[], str]
+    waiting: UninjectedPods
+    asked_for: bool = True
+    # All mutable state: the last problem.
+    _trouble: str = attrs.field(default="", init=False)
+
+    def problem(self) -> str:
+        """Return why the last check has failed, "" if it has not."""
+        return self._trouble
+
+    async def run(self) -> None:
+        """Check regularly, until cancelled."""
+        while True:
+            await self.look()
+            await trio.sleep(LOOK)
+
+    async def look(self) -> None:
+        """Check once."""
+        try:
+            injection, _ = [await self._keep(f"{GROUP}/{kind}/{self.name}") for kind in KINDS]
+        except ServiceError as error:
+            if self.asked_for or error.status != FORBIDDEN:
+                self._tell(error)
+        else:
+            self._trouble = ""
+            if injection:
+                await self.waiting.remake(injection)
+
+    async def _keep(self, path: str) -> str:
+        """Write the bundle if it is missing. Return when the configuration was created, "" if it does not exist."""
+        bundle = base64.b64encode(self.roots().encode()).decode()
+        try:
+            there = await self.server.exchange("GET", path)
+        except ServiceError as error:
+            if error.status == MISSING:
+                return ""
+            raise
+        webhooks = [
+            each | {"clientConfig": (each.get("clientConfig") or {}) | {"caBundle": bundle}}
+            for each in there.get("webhooks") or ()
+        ]
+        if webhooks != (there.get("webhooks") or []):
+            await self.server.exchange("PUT", path, there | {"webhooks": webhooks})
+            logger.info(
+                "the webhook configuration now contains the control plane's root certificates",
+                extra={"configuration": path},
+            )
+        return str((there.get("metadata") or {}).get("creationTimestamp") or "")
+
+    def _tell(self, error: ServiceError) -> None:
+        trouble = str(error)
+        if error.status == FORBIDDEN:
+            trouble = (
+                f'grant "get" and "update" on {" and ".join(KINDS)} named {self.name} '
+                "to the control plane's service account"
+            )
+        if trouble != self._trouble:
+            self._trouble = trouble
+            logger.warning("caBundle of the webhook configurations cannot be updated", extra={"error": trouble})

@@ -1,0 +1,84 @@
+"""Reads AdmissionReview requests and creates their responses, also those with a sidecar. Pure.
+
+Source: ``admission.k8s.io/v1`` (``AdmissionReview``) and Kubernetes' "Dynamic Admission Control".
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Mapping
+from typing import Any, Final
+
+import attrs
+
+from meshd.control.kubernetes.injection.pod import Sidecar, inject, injection_warnings
+from meshd.control.kubernetes.injection.selection import injection_skip_reason, part
+from meshd.errors import ConfigError
+
+VERSION: Final = "admission.k8s.io/v1"
+
+
+@attrs.frozen
+class AdmissionRequest:
+    """The object that the API server wants to admit."""
+
+    uid: str
+    operation: str
+    namespace: str
+    object: Mapping[str, Any]
+    old_object: Mapping[str, Any] = attrs.field(factory=dict)
+    """The stored object, if the operation is an update."""
+
+    def answer(self, **fields: Any) -> bytes:
+        """Return a complete response. The object is allowed unless ``fields`` say otherwise."""
+        response = {"uid": self.uid, "allowed": True, **fields}
+        return json.dumps({"apiVersion": VERSION, "kind": "AdmissionReview", "response": response}).encode()
+
+    def refuse(self, message: str, warnings: list[str] | None = None) -> bytes:
+        """Reject the object. ``kubectl apply`` shows this message to its user."""
+        more = {"warnings": warnings} if warnings else {}
+        return self.answer(allowed=False, status={"code": 422, "reason": "Invalid", "message": message}, **more)
+
+
+def read(body: bytes) -> AdmissionRequest:
+    """Parse a review.
+
+    Raises:
+        ConfigError: the body is not an AdmissionReview.
+    """
+    try:
+        review = json.loads(body)
+    except (ValueError, RecursionError) as error:
+        raise ConfigError(f"the body is not JSON: {error}") from error
+    if not isinstance(review, dict) or review.get("apiVersion") != VERSION:
+        raise ConfigError(f"expected an AdmissionReview of {VERSION} (admissionReviewVersions: [v1])")
+    uid = part(review, "request", "uid")
+    if not isinstance(uid, str) or not uid:
+        raise ConfigError("the field request.uid is missing")
+    found, old = part(review, "request", "object"), part(review, "request", "oldObject")
+    return AdmissionRequest(
+        uid,
+        str(part(review, "request", "operation") or ""),
+        str(part(review, "request", "namespace") or ""),
+        found if isinstance(found, dict) else {},
+        old if isinstance(old, dict) else {},
+    )
+
+
+def give_sidecar(asked: AdmissionRequest, sidecar: Sidecar) -> bytes:
+    """Admit a pod, and add a sidecar if the pod is configured for one."""
+    try:
+        if injection_skip_reason(asked.object, asked.namespace):
+            return asked.answer()
+        made = inject(asked.object, sidecar)
+        warnings = injection_warnings(asked.object)
+    except ConfigError as error:
+        return asked.refuse(f"no sidecar can be injected: {error}")
+    patch = [
+        {"op": "add", "path": f"/{name}", "value": made[name]}
+        for name in ("metadata", "spec")
+        if made[name] != asked.object.get(name)
+    ]
+    encoded = base64.b64encode(json.dumps(patch).encode()).decode()
+    return asked.answer(patchType="JSONPatch", patch=encoded, **({"warnings": warnings} if warnings else {}))

@@ -1,0 +1,109 @@
+"""Answers the admission webhooks of a Kubernetes API server."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from types import MappingProxyType
+from typing import Final
+
+import attrs
+
+from meshd.config.model.discovery.localities import CLUSTER, NETWORK
+from meshd.control.api.context import ApiLimits
+from meshd.control.api.proxy.handlers import JSON, Answer
+from meshd.control.api.server import path_of, read_body, refused, respond
+from meshd.control.ca.issuer import Refusal
+from meshd.control.kubernetes.admission.ownership import Controllers
+from meshd.control.kubernetes.admission.reviews import AdmissionRequest, give_sidecar, read
+from meshd.control.kubernetes.admission.validation import validate
+from meshd.control.kubernetes.injection.pod import Sidecar
+from meshd.errors import ConfigError, ConnectionLost, DeadlineExceeded, ProtocolError
+from meshd.net.http.abc import ServerStream
+from meshd.protocol.messages.proxy import is_name
+
+Work = Callable[[Callable[[], bytes]], Awaitable[bytes]]
+
+PLACES: Final = {"cluster": CLUSTER, "net": NETWORK}
+"""Words in a path, and the labels that they set."""
+CAPTURE: Final = "capture"
+"""The word before ``node`` or ``init``."""
+LIMITS: Final = ApiLimits(max_body=8 * 1024 * 1024)
+"""A review contains an object twice, and etcd accepts objects of up to 1.5 MiB."""
+
+
+class Webhooks:
+    """``POST /validate`` and, if an image for sidecars is configured, ``POST /inject``.
+
+    API servers of other clusters use a path with their name: ``/inject/cluster/NAME/net/NETWORK``, as with Istio.
+    """
+
+    def __init__(
+        self, sidecar: Callable[[], Sidecar | None], work: Work, controllers: Callable[[], Controllers] = Controllers
+    ) -> None:
+        """``sidecar``: returns the sidecar for new pods; None: no image is configured.
+
+        ``work``: runs slow functions. ``controllers``: returns the present facts about other controllers.
+        """
+        self._sidecar = sidecar
+        self._work = work
+        self._controllers = controllers
+
+    async def handle(self, stream: ServerStream) -> None:
+        """Respond to one request."""
+        try:
+            await respond(stream, await self._answer(stream))
+        except Refusal as refusal:
+            await respond(stream, refused(refusal))
+        except ConfigError as error:
+            await respond(stream, refused(Refusal(400, "bad_request", str(error))))
+        except (ConnectionLost, DeadlineExceeded, ProtocolError) as error:
+            stream.abort(error)
+
+    async def _answer(self, stream: ServerStream) -> Answer:
+        path, *place = path_of(stream).split("/", 2)[1:]
+        decide = self._ways.get(f"/{path}")
+        if decide == self._inject:
+            decide = partial(self._inject, place=_place(*place))
+        elif place:
+            decide = None
+        if decide is None:
+            raise Refusal(404, "not_found", f"the only paths are {' and '.join(self._ways)}")
+        if stream.request.method != b"POST":
+            raise Refusal(405, "method_not_allowed", "only POST")
+        asked = read(await read_body(stream, LIMITS))
+        # A resource of one megabyte takes a second. Requests of proxies must not wait for that.
+        return Answer(200, await self._work(partial(decide, asked)), (JSON,))
+
+    @property
+    def _ways(self) -> Mapping[str, Callable[[AdmissionRequest], bytes]]:
+        return {"/validate": self._validate, "/inject": self._inject}
+
+    def _validate(self, asked: AdmissionRequest) -> bytes:
+        return validate(asked, self._controllers())
+
+    def _inject(self, asked: AdmissionRequest, place: Mapping[str, str] = MappingProxyType({})) -> bytes:
+        sidecar = self._sidecar()
+        if sidecar is None:
+            return asked.refuse("no sidecar can be injected: start the control plane with --proxy-image IMAGE")
+        if place:
+            labels = {PLACES[word]: value for word, value in place.items() if word in PLACES}
+            # Only the chart in that cluster knows whether its nodes can install the rules.
+            sidecar = attrs.evolve(sidecar, labels=labels, capture=place.get(CAPTURE, "init"))
+        return give_sidecar(asked, sidecar)
+
+
+def _place(said: str = "") -> Mapping[str, str]:
+    """Return the values in the rest of a path, by the words before them.
+
+    Raises:
+        Refusal: the path is invalid.
+    """
+    words = iter(said.split("/") if said else ())
+    found = {}
+    for word in words:
+        value = next(words, "")
+        if word not in {*PLACES, CAPTURE} or not is_name(value):
+            raise Refusal(404, "not_found", "expected /inject, or /inject/cluster/NAME/net/NETWORK")
+        found[word] = value
+    return found

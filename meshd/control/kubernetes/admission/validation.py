@@ -1,0 +1,107 @@
+"""The decision of the validating webhook. Pure.
+
+The API server sends all objects of some API groups, also those of other controllers. The webhook refuses only an
+object that belongs to this control plane alone. If another controller may accept it, its errors are warnings.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, get_args
+
+import attrs
+
+from meshd.config.documents.source import read_entries
+from meshd.config.kinds.conversion import UNKNOWN_FIELD
+from meshd.config.kinds.problems import Level
+from meshd.config.kinds.registry import FOREIGN_KINDS, KINDS, MESHD, Kind
+from meshd.config.model.findings import Finding
+from meshd.config.yaml.document import Key
+from meshd.config.yaml.loader import ObjectLoader
+from meshd.control.kubernetes.admission.ownership import Controllers, Owner
+from meshd.control.kubernetes.admission.reviews import AdmissionRequest
+
+MOST_WARNINGS: Final = 20
+MOST_TEXT: Final = 256
+"""The highest number of characters in a warning; Kubernetes cuts longer ones. All warnings together may have 4096."""
+UNUSABLE: Final = "meshd cannot use this resource: "
+_KINDS: Final = {(kind.group, kind.name): kind for kind in (*KINDS, *FOREIGN_KINDS)}
+
+
+def validate(asked: AdmissionRequest, controllers: Controllers = Controllers()) -> bytes:
+    """Reject a resource that the mesh cannot use, with all errors. Other findings are warnings."""
+    value = asked.object
+    metadata = _metadata(value)
+    if asked.operation == "DELETE" or not value or metadata.get("deletionTimestamp"):
+        # Always allow a deletion, also when it happens by removing the last finalizer.
+        return asked.answer()
+    group, _, version = str(value.get("apiVersion")).rpartition("/")
+    namespace = str(metadata.get("namespace") or asked.namespace)
+    key = Key(group, str(value.get("kind")), namespace, str(metadata.get("name")))
+    owner = controllers.owner(key, value)
+    if owner is Owner.OTHER:
+        return asked.answer()
+    findings = _findings(value)
+    errors = [each for each in findings if each.level is Level.ERROR]
+    warnings = [each for each in findings if each.level is Level.WARNING]
+    kind = _KINDS.get((group, key.kind))
+    is_ours = owner is Owner.MESHD and kind is not None and version in kind.versions
+    if kind and is_ours and _has_mistake(kind, errors) and not _is_unchanged(asked, errors):
+        return asked.refuse("; ".join(_texts(errors)), _shortened(_texts(warnings)))
+    told = _shortened([*(UNUSABLE + each for each in _texts(errors)), *_texts(warnings)])
+    return asked.answer(warnings=told) if told else asked.answer()
+
+
+def _metadata(value: Mapping[str, Any]) -> dict[str, Any]:
+    found = value.get("metadata")
+    return {name: each for name, each in found.items() if name != "managedFields"} if isinstance(found, dict) else {}
+
+
+def _findings(value: Mapping[str, Any]) -> list[Finding]:
+    text = json.dumps({**value, "metadata": _metadata(value)}, ensure_ascii=False)
+    return [each for entry in read_entries(ObjectLoader(), text, "") for each in entry.findings]
+
+
+def _has_mistake(kind: Kind, errors: list[Finding]) -> bool:
+    """Whether there is an error other than a field of a newer Istio or Gateway API.
+
+    A misspelt or misplaced field is a mistake. The resource definitions of the chart do not find it.
+    """
+    if kind.group == MESHD:
+        return bool(errors)
+    names = frozenset(_field_names(kind.resource)) if errors else frozenset()
+    return any(
+        not each.message.startswith(UNKNOWN_FIELD)
+        or "did you mean" in each.message
+        or each.path.rpartition(".")[2] in names
+        for each in errors
+    )
+
+
+def _field_names(cls: Any) -> Iterator[str]:
+    """The names of all fields within a type."""
+    if isinstance(cls, type) and attrs.has(cls):
+        for field in attrs.fields(attrs.resolve_types(cls)):
+            yield field.name.removesuffix("_")
+            yield from _field_names(field.type)
+    for each in get_args(cls):
+        yield from _field_names(each)
+
+
+def _is_unchanged(asked: AdmissionRequest, errors: list[Finding]) -> bool:
+    """Whether an update changes only metadata and adds no error, for example if a controller adds a finalizer."""
+    before = asked.old_object
+    if not before or before.get("spec") != asked.object.get("spec"):
+        return False
+    return set(_texts(errors)) <= set(_texts(_findings(before)))
+
+
+def _texts(findings: list[Finding]) -> list[str]:
+    return list(
+        dict.fromkeys(f"{f'{each.path}: ' if each.path else ''}{each.message} ({each.code})" for each in findings)
+    )
+
+
+def _shortened(warnings: list[str]) -> list[str]:
+    return [each[:MOST_TEXT] for each in warnings[:MOST_WARNINGS]]

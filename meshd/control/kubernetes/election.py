@@ -1,0 +1,138 @@
+"""Chooses one of several control planes as the writer: the one that holds a Lease of the Kubernetes cluster.
+
+The rules are those of Kubernetes' own programs (client-go's ``leaderelection``). The holder renews the Lease. Another
+control plane takes it after it has seen no renewal for the whole duration, measured with its own clock, so that the
+clocks need not be equal.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
+from random import Random
+from typing import Any, Final
+
+import attrs
+import trio
+
+from meshd.control.sources.kubernetes.client import CONFLICT, FORBIDDEN, MISSING, ApiServer
+from meshd.net.clients import ServiceError
+
+logger = logging.getLogger(__name__)
+
+SECONDS = 1.0
+LASTS: Final = 15
+"""Seconds without a renewal after which another control plane may take the Lease."""
+RENEWED: Final = 4 * SECONDS
+GROUP: Final = "apis/coordination.k8s.io/v1"
+
+
+@attrs.frozen
+class Held:
+    """The last known state of the Lease: its holder, the holder's renewal time, and when it was first seen here."""
+
+    holder: str
+    renewed: str
+    since: float
+
+    def seen(self, spec: Mapping[str, Any], now: float) -> Held:
+        """Return the new state of the Lease, or the same one if nothing has changed."""
+        holder, renewed = str(spec.get("holderIdentity") or ""), str(spec.get("renewTime") or "")
+        return self if (holder, renewed) == (self.holder, self.renewed) else Held(holder, renewed, now)
+
+    def may_take(self, name: str, now: float) -> bool:
+        """Whether the Lease is ours, free or expired."""
+        return self.holder in {"", name} or now - self.since > LASTS
+
+
+@attrs.define(eq=False)
+class Election:
+    """Takes part in the election while ``run`` runs.
+
+    Args:
+        server: The cluster.
+        namespace: The namespace of the Lease.
+        lease: Its name.
+        name: The unique name of this control plane.
+        wall_clock: Seconds since 1970.
+        rng: For the pauses.
+    """
+
+    server: ApiServer
+    namespace: str
+    lease: str
+    name: str
+    wall_clock: Callable[[], float]
+    rng: Random
+    # All mutable state: the last known Lease, the time of our last renewal, and the last problem.
+    _held: Held = attrs.field(default=Held("", "", 0.0), init=False)
+    _ours_since: float | None = attrs.field(default=None, init=False)
+    _trouble: str = attrs.field(default="", init=False)
+
+    @property
+    def elected(self) -> bool:
+        """Whether the Lease is certainly ours. Without a renewal, another control plane may take it after some time."""
+        return self._ours_since is not None and trio.current_time() - self._ours_since < LASTS - RENEWED
+
+    async def run(self) -> None:
+        """Take and renew the Lease, until cancelled."""
+        while True:
+            try:
+                if await self._renew():
+                    self._ours_since = trio.current_time()
+            except ServiceError as error:
+                self._tell(error)
+            else:
+                self._trouble = ""
+            await trio.sleep(RENEWED * (0.75 + 0.5 * self.rng.random()))
+
+    async def _renew(self) -> bool:
+        asked_at = trio.current_time()
+        path = f"{GROUP}/namespaces/{self.namespace}/leases"
+        try:
+            lease = await self.server.exchange("GET", f"{path}/{self.lease}")
+        except ServiceError as error:
+            if error.status != MISSING:
+                raise
+            lease = {"metadata": {"name": self.lease, "namespace": self.namespace}}
+        spec = lease.get("spec") or {}
+        self._held = self._held.seen(spec, asked_at)
+        if not self._held.may_take(self.name, asked_at):
+            return False
+        ours = self._held.holder == self.name
+        now = datetime.fromtimestamp(self.wall_clock(), UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
+        changed = {"holderIdentity": self.name, "leaseDurationSeconds": LASTS, "renewTime": now}
+        if not ours:
+            changed |= {"acquireTime": now, "leaseTransitions": int(spec.get("leaseTransitions") or 0) + 1}
+        existed = "resourceVersion" in lease["metadata"]
+        try:
+            await self.server.exchange(
+                "PUT" if existed else "POST",
+                f"{path}/{self.lease}" if existed else path,
+                lease | {"spec": spec | changed},
+            )
+        except ServiceError as error:
+            if error.status == CONFLICT:
+                # Another control plane was faster.
+                return False
+            raise
+        if not ours:
+            logger.info("this control plane now writes the status of Gateway API objects", extra={"lease": self.lease})
+        return True
+
+    def _tell(self, error: ServiceError) -> None:
+        trouble = str(error)
+        if error.status == FORBIDDEN:
+            trouble = (
+                f'grant "get", "create" and "update" on leases in the namespace {self.namespace} '
+                "to the control plane's service account"
+            )
+        elif error.status == MISSING:
+            trouble = f"the namespace {self.namespace} does not exist"
+        if trouble != self._trouble:
+            self._trouble = trouble
+            logger.warning(
+                "the status of Gateway API objects is not written, because the Lease cannot be read or written",
+                extra={"error": trouble},
+            )

@@ -1,0 +1,233 @@
+"""The objects that a Gateway needs in a Kubernetes cluster: service account, Service, Deployment, and optional ones. Pure.
+
+The author of the Gateway can change them with a ConfigMap (``parametersRef``), which contains a patch for each object.
+
+Sources: Istio's template ``kube-gateway.yaml`` and ``applyOverlay`` in ``deploymentcontroller.go``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final
+
+import attrs
+import yaml
+
+from meshd.config.kinds.gateway_api.gateway import Listener
+from meshd.config.kinds.registry import GATEWAY_API
+from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
+from meshd.config.model.gateway_api.infrastructure import (
+    CLASS_NAME,
+    MANAGED,
+    MANAGED_BY,
+    STATUS_PORT,
+    STATUS_PORT_NAME,
+    account,
+    infrastructure_name,
+    object_annotations,
+    object_labels,
+    proxy_annotations,
+    proxy_labels,
+    service_ports,
+)
+from meshd.config.yaml.document import Document
+from meshd.control.kubernetes.injection.annotations import TEMPLATES
+from meshd.control.kubernetes.injection.patch import apply_strategic_patch
+from meshd.control.kubernetes.injection.pod import Sidecar, inject
+from meshd.control.kubernetes.injection.resources import overridden
+from meshd.control.kubernetes.injection.selection import INJECT, PROXY, part
+from meshd.errors import ConfigError
+
+SERVICE_TYPE: Final = "networking.istio.io/service-type"
+"""Annotation of a Gateway: the type of its Service."""
+ADDRESS_FIELDS: Final = {"LoadBalancer": "loadBalancerIP", "ClusterIP": "clusterIP"}
+"""The field for a certain IP address, by the type of the Service. Source: GEP-1762."""
+
+
+@attrs.frozen
+class ObjectKind:
+    """A kind of object that a Gateway can have."""
+
+    parameter: str
+    """The key of its patch in the ConfigMap."""
+    api_version: str
+    kind: str
+    plural: str
+    is_optional: bool = False
+    """Whether the object exists only if there is a patch for it."""
+
+    def collection(self, namespace: str = "") -> str:
+        """The path of the objects of a namespace, or of all."""
+        group = f"apis/{self.api_version}" if "/" in self.api_version else f"api/{self.api_version}"
+        return f"{group}/{f'namespaces/{namespace}/' if namespace else ''}{self.plural}"
+
+
+SERVICE_ACCOUNT: Final = ObjectKind("serviceAccount", "v1", "ServiceAccount", "serviceaccounts")
+SERVICE: Final = ObjectKind("service", "v1", "Service", "services")
+DEPLOYMENT: Final = ObjectKind("deployment", "apps/v1", "Deployment", "deployments")
+AUTOSCALER: Final = ObjectKind(
+    "horizontalPodAutoscaler", "autoscaling/v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers", is_optional=True
+)
+DISRUPTION_BUDGET: Final = ObjectKind(
+    "podDisruptionBudget", "policy/v1", "PodDisruptionBudget", "poddisruptionbudgets", is_optional=True
+)
+OBJECT_KINDS: Final = (SERVICE_ACCOUNT, SERVICE, DEPLOYMENT, AUTOSCALER, DISRUPTION_BUDGET)
+"""In the order of their creation."""
+
+
+ObjectKey = tuple[str, str, str]
+"""Kind, namespace and name of an object."""
+
+
+@attrs.frozen
+class GatewayObject:
+    """An object that a Gateway needs, as JSON, without the reference to its owner."""
+
+    kind: ObjectKind
+    namespace: str
+    name: str
+    value: Mapping[str, Any]
+
+    @property
+    def key(self) -> ObjectKey:
+        """The identity of the object."""
+        return self.kind.kind, self.namespace, self.name
+
+    @property
+    def gateway(self) -> tuple[str, str]:
+        """Namespace and name of the Gateway."""
+        return self.namespace, self.value["metadata"]["labels"][GATEWAY_NAME]
+
+    def __str__(self) -> str:
+        return f"{self.kind.kind} {self.namespace}/{self.name}"
+
+    def owned_by(self, uid: str) -> dict[str, Any]:
+        """The object with a reference to the Gateway, with which Kubernetes deletes it."""
+        owner = {
+            "apiVersion": f"{GATEWAY_API}/v1",
+            "kind": "Gateway",
+            "name": self.gateway[1],
+            "uid": uid,
+        }
+        return {**self.value, "metadata": {**self.value["metadata"], "ownerReferences": [owner]}}
+
+
+def gateway_objects(
+    gateway: Document, listeners: Iterable[Listener], parameters: Sequence[Mapping[str, str]], sidecar: Sidecar
+) -> tuple[GatewayObject, ...]:
+    """Return the objects of a Gateway.
+
+    Args:
+        gateway: The Gateway.
+        listeners: Its listeners, and those of its ListenerSets.
+        parameters: The data of the ConfigMaps with patches: first that of the class, then that of the Gateway.
+        sidecar: The settings of all proxies of the mesh.
+
+    Raises:
+        ConfigError: a patch is invalid.
+    """
+    patches = [dict(_patches(each)) for each in parameters]
+    made = {
+        SERVICE_ACCOUNT: {},
+        SERVICE: {"spec": _service(gateway, listeners)},
+        DEPLOYMENT: {"spec": _deployment(gateway, sidecar)},
+        AUTOSCALER: {"spec": _autoscaler(gateway)},
+        DISRUPTION_BUDGET: {"spec": {"selector": {"matchLabels": _selector(gateway)}}},
+    }
+    return tuple(
+        _patched(gateway, kind, made[kind], [each[kind] for each in patches if kind in each])
+        for kind in OBJECT_KINDS
+        if not kind.is_optional or any(kind in each for each in patches)
+    )
+
+
+def _patches(data: Mapping[str, str]) -> Iterator[tuple[ObjectKind, Mapping[str, Any]]]:
+    known = {each.parameter: each for each in OBJECT_KINDS}
+    for name, text in data.items():
+        if name not in known:
+            raise ConfigError(f"the ConfigMap has the unknown key {name}: use {', '.join(known)}", path=name)
+        try:
+            patch = yaml.safe_load(text)
+        except yaml.YAMLError as error:
+            raise ConfigError(f"the value of {name} is not YAML: {' '.join(str(error).split())}", path=name) from error
+        if patch is not None and not isinstance(patch, dict):
+            raise ConfigError(f"the value of {name} is not a YAML object", path=name)
+        yield known[name], patch or {}
+
+
+def _patched(
+    gateway: Document, kind: ObjectKind, content: Mapping[str, Any], patches: Iterable[Mapping[str, Any]]
+) -> GatewayObject:
+    name = account(gateway) if kind is SERVICE_ACCOUNT else infrastructure_name(gateway)
+    own = _selector(gateway) | {CLASS_NAME: gateway.resource.gatewayClassName, MANAGED: MANAGED_BY}
+    metadata = {"name": name, "namespace": gateway.namespace, "labels": {**object_labels(gateway), **own}}
+    if said := object_annotations(gateway):
+        metadata["annotations"] = dict(said)
+    value: dict[str, Any] = {"apiVersion": kind.api_version, "kind": kind.kind, "metadata": metadata, **content}
+    before = _identity(value)
+    for patch in patches:
+        try:
+            value = apply_strategic_patch(value, patch)
+        except ConfigError as error:
+            raise ConfigError(f"the patch {kind.parameter} is invalid: {error.message}", path=error.path) from error
+        if _identity(value) != before or not own.items() <= value["metadata"].get("labels", {}).items():
+            raise ConfigError(
+                f"the patch {kind.parameter} changes the kind, the name, the owner or a label by which the control plane "
+                "finds the object",
+                path=kind.parameter,
+            )
+    for container in part(value, "spec", "template", "spec", "containers"):
+        if container.get("name") == PROXY and part(container, "resources", "requests"):
+            # A patch that raises a request also raises the default limit.
+            resources = container["resources"]
+            container["resources"] = overridden(resources, {"requests": resources["requests"]})
+    return GatewayObject(kind, gateway.namespace, name, value)
+
+
+def _identity(value: Mapping[str, Any]) -> tuple[Any, ...]:
+    """All that a patch must not change."""
+    metadata = value.get("metadata") or {}
+    free = {"labels", "annotations"}
+    return value.get("apiVersion"), value.get("kind"), {name: metadata[name] for name in metadata if name not in free}
+
+
+def _selector(gateway: Document) -> dict[str, str]:
+    return {GATEWAY_NAME: gateway.name}
+
+
+def _service(gateway: Document, listeners: Iterable[Listener]) -> dict[str, Any]:
+    ports = [{"name": STATUS_PORT_NAME, "port": STATUS_PORT, "protocol": "TCP", "appProtocol": "tcp"}]
+    ports += [
+        {"name": each.name, "port": each.port, "protocol": "TCP", "appProtocol": each.appProtocol}
+        for each in service_ports(listeners)
+    ]
+    kind = gateway.annotations.get(SERVICE_TYPE, "LoadBalancer")
+    spec: dict[str, Any] = {"type": kind, "selector": _selector(gateway), "ports": ports}
+    wanted = [each.value for each in gateway.resource.addresses if each.value]
+    if wanted and kind in ADDRESS_FIELDS:
+        spec[ADDRESS_FIELDS[kind]] = wanted[0]
+    return spec
+
+
+def _deployment(gateway: Document, sidecar: Sidecar) -> dict[str, Any]:
+    """The Deployment, whose pods contain what the injection webhook would add. So they also start without the webhook."""
+    template = {
+        "metadata": {
+            "generateName": f"{infrastructure_name(gateway)}-",
+            "labels": {**proxy_labels(gateway), MANAGED: MANAGED_BY, INJECT: "false"},
+            "annotations": {**proxy_annotations(gateway), TEMPLATES: "gateway"},
+        },
+        "spec": {
+            "serviceAccountName": account(gateway),
+            "securityContext": {"seccompProfile": {"type": "RuntimeDefault"}},
+            "containers": [{"name": PROXY, "image": "auto"}],
+        },
+    }
+    pod = inject(template, sidecar)
+    del pod["metadata"]["generateName"]
+    return {"selector": {"matchLabels": _selector(gateway)}, "template": pod}
+
+
+def _autoscaler(gateway: Document) -> dict[str, Any]:
+    target = {"apiVersion": DEPLOYMENT.api_version, "kind": DEPLOYMENT.kind, "name": infrastructure_name(gateway)}
+    return {"scaleTargetRef": target, "maxReplicas": 1}

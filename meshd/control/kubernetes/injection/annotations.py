@@ -1,0 +1,278 @@
+"""Reads the annotations of a pod that configure its proxy, and names those that have no effect. Pure.
+
+Source: Istio's ``injection-template.yaml`` for the meaning, and ``pkg/kube/inject/validate.go`` for the valid values.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import json
+import re
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final
+
+import attrs
+import yaml
+
+from meshd.control.kubernetes.injection.selection import AGENT_PORT, HEALTH_PORT, STATS_PORT
+from meshd.durations import parse_duration
+from meshd.errors import ConfigError
+
+Annotations = Mapping[str, str]
+
+CONFIG: Final = "proxy.istio.io/config"
+"""A ProxyConfig in YAML, which overrides that of the mesh."""
+TEMPLATES: Final = "inject.istio.io/templates"
+INTERCEPTION: Final = "sidecar.istio.io/interceptionMode"
+LOG_LEVEL: Final = "sidecar.istio.io/logLevel"
+IMAGE: Final = "sidecar.istio.io/proxyImage"
+DNS_CAPTURE: Final = "ISTIO_META_DNS_CAPTURE"
+LOG_LEVELS: Final = {
+    **dict.fromkeys(("trace", "debug"), "debug"),
+    "info": "info",
+    **dict.fromkeys(("warn", "warning"), "warning"),
+    **dict.fromkeys(("error", "critical", "off"), "error"),
+}
+"""Envoy's log levels, and the nearest ones of meshd."""
+MOST_WORKERS: Final = 256
+"""The highest value of ``--workers``."""
+USED_FIELDS: Final = frozenset(
+    {"concurrency", "holdApplicationUntilProxyStarts", "interceptionMode", "proxyMetadata", "terminationDrainDuration"}
+)
+"""The fields of ``CONFIG`` that have an effect."""
+WITHOUT_EFFECT: Final = frozenset(
+    {
+        "readiness.status.sidecar.istio.io/applicationPorts",
+        "prometheus.istio.io/scrape-targets",
+        "sidecar.istio.io/agentLogLevel",
+        "sidecar.istio.io/bootstrapOverride",
+        "sidecar.istio.io/componentLogLevel",
+        "sidecar.istio.io/discoveryAddress",
+        "sidecar.istio.io/extraStatTags",
+        "sidecar.istio.io/proxyImageType",
+        "status.sidecar.istio.io/port",
+    }
+)
+_STATISTICS: Final = "sidecar.istio.io/stats"
+"""The prefix of the annotations for Envoy's own statistics."""
+_INTERFACE: Final = re.compile(r"[a-zA-Z][a-zA-Z0-9_.\-]{0,14}")
+_ISTIO_IMAGE: Final = re.compile(r"(^|/)proxyv2([:@]|$)")
+
+
+def invalid(name: str, problem: str) -> ConfigError:
+    """Return the error for an annotation."""
+    return ConfigError(problem, path=f"metadata.annotations[{name}]")
+
+
+def parse_bool(value: object, *, default: bool) -> bool:
+    """Read a boolean in any of Go's spellings."""
+    text = str(value).lower()
+    return text in {"1", "t", "true"} or (default and text not in {"0", "f", "false"})
+
+
+def is_gateway(annotations: Annotations) -> bool:
+    """Whether the pod asks for a gateway, and not for a sidecar."""
+    return "gateway" in _templates(annotations)
+
+
+def _templates(annotations: Annotations) -> list[str]:
+    return _items(annotations.get(TEMPLATES, ""))
+
+
+def is_istio_image(image: str) -> bool:
+    """Whether an image is Istio's proxy, which cannot run meshd."""
+    return _ISTIO_IMAGE.search(image) is not None
+
+
+def proxy_image(annotations: Annotations, default: str) -> str:
+    """Return the image of the proxy."""
+    image = annotations.get(IMAGE, "").strip()
+    # Istio uses the annotation only if it names a registry or a repository.
+    return image if ("/" in image or ":" in image) and not is_istio_image(image) else default
+
+
+def log_level(annotations: Annotations) -> str:
+    """Return the value of ``--log-level``. Levels for Envoy's components can follow the first level."""
+    return LOG_LEVELS.get(annotations.get(LOG_LEVEL, "").partition(",")[0].strip().lower(), "info")
+
+
+@attrs.frozen
+class ProxySettings:
+    """The settings of ``CONFIG`` that have an effect."""
+
+    metadata: Mapping[str, str]
+    """``proxyMetadata`` of the mesh and of the pod."""
+    mode: str
+    """The interception mode."""
+    drain_duration: float | None
+    workers: str
+    """The value of ``--workers``; "" for the default."""
+    holds_application: bool
+
+    @property
+    def captures_dns(self) -> bool:
+        """Whether the sidecar answers the DNS queries of the pod."""
+        return parse_bool(self.metadata.get(DNS_CAPTURE), default=False)
+
+
+def proxy_settings(annotations: Annotations, mesh_metadata: Mapping[str, str]) -> ProxySettings:
+    """Read the settings of a pod's proxy.
+
+    Raises:
+        ConfigError: a value is invalid.
+    """
+    config = _proxy_config(annotations)
+    mode = annotations.get(INTERCEPTION) or config.get("interceptionMode") or "REDIRECT"
+    if mode not in ("REDIRECT", "TPROXY", "NONE"):
+        raise invalid(INTERCEPTION, f"{mode!r} is not an interception mode: use REDIRECT or NONE")
+    try:
+        duration = config.get("terminationDrainDuration")
+        drain_duration = None if duration is None else max(0.0, parse_duration(str(duration)))
+        concurrency = config.get("concurrency")
+        workers = "" if concurrency is None else str(min(max(0, int(concurrency)), MOST_WORKERS) or "auto")
+    except (TypeError, ValueError) as error:
+        raise invalid(CONFIG, f"terminationDrainDuration or concurrency is invalid: {error}") from error
+    holds_application = parse_bool(config.get("holdApplicationUntilProxyStarts"), default=False)
+    return ProxySettings({**mesh_metadata, **_metadata(config)}, mode, drain_duration, workers, holds_application)
+
+
+def _proxy_config(annotations: Annotations) -> dict[str, Any]:
+    try:
+        config = yaml.safe_load(annotations.get(CONFIG, "")) or {}
+    except (yaml.YAMLError, RecursionError, ValueError) as error:
+        raise invalid(CONFIG, f"the value is not YAML: {' '.join(str(error).split())}") from error
+    if not isinstance(config, dict):
+        raise invalid(CONFIG, "expected the fields of a ProxyConfig, as in `terminationDrainDuration: 30s`")
+    # Protocol buffers also accept field names with underscores.
+    return {re.sub(r"_(.)", lambda found: found[1].upper(), str(name)): value for name, value in config.items()}
+
+
+def _metadata(config: Mapping[str, Any]) -> dict[str, str]:
+    metadata = config.get("proxyMetadata") or {}
+    if not isinstance(metadata, dict) or any(isinstance(value, dict | list) for value in metadata.values()):
+        raise invalid(CONFIG, "proxyMetadata needs names with values, as in `NAME: value`")
+    return {str(name): str(value) for name, value in metadata.items()}
+
+
+def _items(text: str) -> list[str]:
+    return [item for each in text.split(",") if (item := each.strip())]
+
+
+def _ports(text: str) -> list[str]:
+    for port in _items(text):
+        if not (port.isascii() and port.isdigit() and len(port) < 10 and int(port) < 65536):
+            raise ValueError(f"{port!r} is not a port: expected numbers separated by commas, as in 80,443")
+    # Istio accepts the port 0, which matches no connection.
+    return [str(int(port)) for port in _items(text) if int(port)]
+
+
+def _ranges(text: str) -> list[str]:
+    for each in _items(text):
+        if "/" not in each:
+            raise ValueError(f"{each!r} is not an address range: expected a CIDR, such as 10.0.0.0/8 or 10.1.2.3/32")
+        ipaddress.ip_interface(each)
+    return _items(text)
+
+
+def _interfaces(text: str) -> list[str]:
+    for name in _items(text):
+        if not _INTERFACE.fullmatch(name):
+            raise ValueError(f"{name!r} is not the name of a network interface")
+    return _items(text)
+
+
+_TRAFFIC: Final = "traffic.sidecar.istio.io/"
+_CAPTURE: Final[Mapping[str, tuple[tuple[str, ...], Callable[[str], list[str]], str]]] = {
+    "-i": ((f"{_TRAFFIC}includeOutboundIPRanges",), _ranges, "*"),
+    "-x": ((f"{_TRAFFIC}excludeOutboundIPRanges",), _ranges, ""),
+    "-b": ((f"{_TRAFFIC}includeInboundPorts",), _ports, "*"),
+    "-d": ((f"{_TRAFFIC}excludeInboundPorts",), _ports, ""),
+    "-q": ((f"{_TRAFFIC}includeOutboundPorts",), _ports, ""),
+    "-o": ((f"{_TRAFFIC}excludeOutboundPorts",), _ports, ""),
+    "-c": ((f"{_TRAFFIC}excludeInterfaces",), _interfaces, ""),
+    "-k": (("istio.io/reroute-virtual-interfaces", f"{_TRAFFIC}kubevirtInterfaces"), _interfaces, ""),
+}
+"""Flags of ``meshd capture install``, each with its annotations, its parser and its default."""
+
+
+def capture_flags(annotations: Annotations) -> list[str]:
+    """Return the flags of ``meshd capture install`` that select the connections.
+
+    Raises:
+        ConfigError: a value is invalid.
+    """
+    values = {}
+    for flag, (names, parse, default) in _CAPTURE.items():
+        name = next((each for each in names if each in annotations), names[0])
+        text = annotations.get(name, default).strip()
+        try:
+            values[flag] = [text] if text == default == "*" else parse(text)
+        except ValueError as error:
+            raise invalid(name, str(error)) from error
+    own_ports = [str(port) for port in (AGENT_PORT, HEALTH_PORT, STATS_PORT)]
+    # If ports are listed, only these are captured.
+    values["-d"] = [*own_ports, *values["-d"]] if values["-b"] == ["*"] else []
+    always = {"-i", "-b", "-d"}
+    return [word for flag, value in values.items() if value or flag in always for word in (flag, ",".join(value))]
+
+
+def readiness_timing(annotations: Annotations) -> dict[str, int]:
+    """Return the fields of the proxy's readiness probe that the pod sets.
+
+    Raises:
+        ConfigError: a value is invalid.
+    """
+    timing = {}
+    for field in ("initialDelaySeconds", "periodSeconds", "failureThreshold"):
+        name = f"readiness.status.sidecar.istio.io/{field}"
+        if (text := annotations.get(name)) is not None:
+            if not re.fullmatch(r"[0-9]{1,9}", text):
+                raise invalid(name, f"{text!r} is not a whole number")
+            timing[field] = int(text)
+    return timing
+
+
+def named_objects(annotations: Annotations, name: str) -> list[dict[str, Any]]:
+    """Read volumes or mounts from a JSON list, or from a JSON object whose keys are their names.
+
+    Raises:
+        ConfigError: the value has another form.
+    """
+    try:
+        value = json.loads(annotations.get(name) or "{}")
+    except (ValueError, RecursionError) as error:
+        raise invalid(name, f"the value is not JSON: {error}") from error
+    entries = value.items() if isinstance(value, dict) else enumerate(value if isinstance(value, list) else [value])
+    objects = []
+    for key, each in entries:
+        if not isinstance(each, dict):
+            raise invalid(name, 'expected a JSON object, as in {"NAME": {...}}')
+        # Istio's own documentation has this spelling, which Go accepts.
+        objects.append({"name": str(key)} | {"readOnly" if k == "readonly" else k: v for k, v in each.items()})
+    return objects
+
+
+def unused_settings(annotations: Annotations) -> Iterator[tuple[str, str]]:
+    """Yield each annotation that does not have its effect of Istio, and a sentence about it.
+
+    Raises:
+        ConfigError: a value is invalid.
+    """
+    for name in annotations:
+        if name in WITHOUT_EFFECT or name.startswith(_STATISTICS):
+            yield name, "it has no effect in meshd"
+    for template in _templates(annotations):
+        if template not in {"sidecar", "gateway"}:
+            yield TEMPLATES, f"meshd has no template {template}, so the pod gets the usual proxy"
+    if IMAGE in annotations and not proxy_image(annotations, ""):
+        yield IMAGE, "it is not an image of meshd, so the proxy has the image of the mesh"
+    if proxy_settings(annotations, {}).mode == "TPROXY":
+        name = INTERCEPTION if INTERCEPTION in annotations else CONFIG
+        yield name, "meshd uses REDIRECT instead of TPROXY, so the application sees all callers as 127.0.0.6"
+    config = _proxy_config(annotations)
+    for field in config:
+        if field not in USED_FIELDS:
+            yield CONFIG, f"{field} has no effect for one pod; meshd reads it only from defaultConfig of MeshConfig"
+    for variable in _metadata(config):
+        if variable != DNS_CAPTURE and variable.startswith(("ISTIO_", "OUTPUT_CERTS", "EXIT_ON_", "MINIMUM_DRAIN_")):
+            yield CONFIG, f"{variable} in proxyMetadata has no effect for one pod"

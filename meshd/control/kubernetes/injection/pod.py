@@ -1,0 +1,390 @@
+"""Adds the containers, volumes, labels and annotations of a proxy to a pod. Pure.
+
+The kernel must redirect the pod's connections before the application starts. There are two ways:
+
+- The init container ``istio-init`` installs the rules. It needs the capability ``NET_ADMIN``.
+- The node installs them (``meshd capture node``). A container asks for them with ``--node-capture``, and waits. This is
+  the sidecar itself if it is a native one, because the application starts only after its startup probe has succeeded.
+  Otherwise it is the init container ``istio-validation``.
+"""
+
+from __future__ import annotations
+
+import copy
+import json
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+import attrs
+
+from meshd.control.kubernetes.injection import probes
+from meshd.control.kubernetes.injection.annotations import (
+    Annotations,
+    ProxySettings,
+    capture_flags,
+    invalid,
+    is_gateway,
+    log_level,
+    named_objects,
+    parse_bool,
+    proxy_image,
+    proxy_settings,
+    readiness_timing,
+    unused_settings,
+)
+from meshd.control.kubernetes.injection.labels import WORKLOAD_NAME, canonical_labels, label_value, workload_name
+from meshd.control.kubernetes.injection.metrics import metrics_settings
+from meshd.control.kubernetes.injection.overrides import (
+    AUTO,
+    ISTIO_VOLUMES,
+    WAIT_READY,
+    merge_container,
+    without_auto_image,
+    without_istio,
+)
+from meshd.control.kubernetes.injection.resources import DEFAULT, Resources, annotated_resources, overridden
+from meshd.control.kubernetes.injection.selection import (
+    AGENT_PORT,
+    HEALTH_PORT,
+    INIT,
+    PROXY,
+    STATS_PORT,
+    STATUS,
+    TOKEN,
+    VALIDATION,
+    all_containers,
+    find_container,
+    part,
+)
+from meshd.durations import format_duration
+from meshd.errors import ConfigError
+
+USER: Final = 1337
+INBOUND_PORT, OUTBOUND_PORT, DNS_PORT = 15006, 15001, 15053
+DRAIN_GRACE: Final = 5.0
+"""How long a proxy accepts requests after the signal to stop. Source: Istio's ``terminationDrainDuration``."""
+MOST_LABELS: Final = 64
+"""The most labels that a proxy can register. The control plane reads all labels of a pod from the API server."""
+NODE: Final = "kubernetes.io/hostname"
+TLS_MODE: Final = "security.istio.io/tlsMode"
+PROXY_KIND: Final = "meshd.dev/proxy"
+"""The label of pods with a gateway of meshd, by which every control plane recognizes them."""
+CAPTURE: Final = "meshd.dev/capture"
+"""Annotation: ``node`` or ``init``, for a pod that needs another way than the mesh has."""
+STATE: Final = "meshd-state"
+STATE_PATH: Final = "/var/lib/meshd"
+DISPOSABLE: Final = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
+"""Annotation: the volumes whose data may be lost when the cluster autoscaler removes the node of a pod. The autoscaler
+keeps a node if a pod has another ``emptyDir`` volume."""
+TOKEN_LIFE: Final = 12 * 3600
+"""Seconds; the kubelet renews it. Source: Istio's template."""
+LOW_PORTS: Final = {"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}
+"""Lets a proxy that is not root listen at ports below 1024. Pod Security allows it at every level."""
+
+
+@attrs.frozen
+class Sidecar:
+    """The common settings of all sidecars in a mesh."""
+
+    image: str
+    control: str
+    """``https://HOST:PORT`` of the control plane, as seen from pods."""
+    ca_hash: str
+    """The pin with which the sidecars authenticate it."""
+    native: bool = True
+    """Whether to use a native sidecar (Kubernetes 1.29 and later). It starts before the application and stops
+    after it."""
+    revision: str = "default"
+    labels: Mapping[str, str] = attrs.field(factory=dict)
+    """Additional labels with the location of the sidecars."""
+    metadata: Mapping[str, str] = attrs.field(factory=dict)
+    """The mesh's ``proxyMetadata``."""
+    merges_metrics: bool = True
+    """The mesh's ``enablePrometheusMerge``."""
+    capture: str = "init"
+    """Who installs the rules of the capture: ``init`` or ``node``."""
+    resources: Resources = DEFAULT
+    pull_secrets: tuple[str, ...] = ()
+    """The names of the Secrets for the registry of ``image``."""
+
+
+def inject(pod: Mapping[str, Any], sidecar: Sidecar, workload: str = "") -> dict[str, Any]:
+    """Return the pod (or pod template) with its proxy.
+
+    ``workload``: the name of the object that contains a pod template.
+
+    Raises:
+        ConfigError: an annotation, or the pod's own container for the proxy, is invalid.
+    """
+    pod = without_istio(pod)
+    metadata, spec = part(pod, "metadata"), part(pod, "spec")
+    annotations = part(metadata, "annotations")
+    workload = workload or workload_name(metadata)
+    proxy = _proxy(pod, sidecar, workload)
+    if is_gateway(annotations):
+        containers = _gateway_containers(spec, proxy)
+    else:
+        containers = _sidecar_containers(pod, proxy, sidecar)
+    spec = {name: value for name, value in (spec | containers).items() if value != []}
+    spec["volumes"] = _volumes(spec, annotations)
+    if sidecar.pull_secrets:
+        secrets = spec.get("imagePullSecrets") or []
+        spec["imagePullSecrets"] = _by_name(*({"name": name} for name in sidecar.pull_secrets), *secrets)
+    if is_gateway(annotations) or annotations.get("sidecar.istio.io/capNetBindService") == "true":
+        context = part(spec, "securityContext")
+        spec["securityContext"] = context | {"sysctls": _by_name(LOW_PORTS, *(context.get("sysctls") or ()))}
+    return {**pod, "metadata": _metadata(metadata, spec, sidecar, workload), "spec": spec}
+
+
+def injection_warnings(pod: Mapping[str, Any]) -> list[str]:
+    """Return the settings of a pod that do not have the effect that its author expects.
+
+    Raises:
+        ConfigError: an annotation is invalid.
+    """
+    annotations, spec = part(pod, "metadata", "annotations"), part(pod, "spec")
+    warnings = [f"the annotation {name}: {problem}" for name, problem in unused_settings(annotations)]
+    if is_gateway(annotations):
+        return warnings
+    own = part(find_container(spec, PROXY), "securityContext")
+    user = own.get("runAsUser") or USER
+    for container in all_containers(spec):
+        context = part(spec, "securityContext") | part(container, "securityContext")
+        if container.get("name") not in {PROXY, INIT, VALIDATION} and user in (
+            context.get("runAsUser"),
+            context.get("runAsGroup"),
+        ):
+            warnings.append(
+                f"the container {container.get('name')} has the user or group {user} of the sidecar, so its outgoing "
+                "connections bypass the mesh: change runAsUser and runAsGroup"
+            )
+    return warnings
+
+
+def _by_name(*objects: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+    """Keep the last object of each name."""
+    return list({each.get("name"): each for each in objects}.values())
+
+
+def _is_native(annotations: Annotations, sidecar: Sidecar) -> bool:
+    text = annotations.get("sidecar.istio.io/nativeSidecar")
+    return not is_gateway(annotations) and (text != "false" if text else sidecar.native)
+
+
+def _gateway_containers(spec: Mapping[str, Any], proxy: Mapping[str, Any]) -> dict[str, list[Any]]:
+    if not any(each.get("name") == PROXY for each in spec["containers"]):
+        raise ConfigError(
+            f"the pod of a gateway needs a container with the name {PROXY} and `image: auto`", path="spec.containers"
+        )
+    gateway = merge_container(proxy, find_container(spec, PROXY))
+    return {"containers": [gateway if each.get("name") == PROXY else each for each in spec["containers"]]}
+
+
+def _sidecar_containers(pod: Mapping[str, Any], proxy: dict[str, Any], sidecar: Sidecar) -> dict[str, list[Any]]:
+    spec, annotations = part(pod, "spec"), part(pod, "metadata", "annotations")
+    settings = proxy_settings(annotations, sidecar.metadata)
+    rewrites = parse_bool(annotations.get("sidecar.istio.io/rewriteAppHTTPProbers"), default=True)
+    original_probes: dict[str, Any] = {}
+    lists: dict[str, list[Any]] = {"initContainers": [], "containers": []}
+    for name, containers in lists.items():
+        for container in spec.get(name) or ():
+            if container.get("name") not in {PROXY, INIT, VALIDATION}:
+                changed, originals = probes.rewrite(container) if rewrites else (container, {})
+                is_auto = container.get("image") == AUTO
+                containers.append(without_auto_image(changed) | {"image": sidecar.image} if is_auto else changed)
+                original_probes |= originals
+    if original_probes:
+        text = json.dumps(original_probes, separators=(",", ":"))
+        proxy = proxy | {"env": [*proxy["env"], _variable("MESHD_SIDECAR_APP_PROBES", text)]}
+    native = _is_native(annotations, sidecar)
+    if settings.holds_application and not native:
+        proxy = proxy | {"lifecycle": {"postStart": WAIT_READY}}
+    proxy = merge_container(proxy, find_container(spec, PROXY))
+    capture = []
+    if settings.mode != "NONE":
+        flags = [*_exempt_owner(proxy), *capture_flags(annotations), *(["--dns"] if settings.captures_dns else [])]
+        if _capture_way(annotations, sidecar) == "init":
+            capture = [merge_container(_init(proxy, flags), find_container(spec, INIT))]
+        elif native:
+            proxy["args"] = [*proxy["args"], _node_capture(flags)]
+        else:
+            capture = [_validation(proxy, flags)]
+    inits, applications = lists["initContainers"], lists["containers"]
+    if native:
+        return {"initContainers": [*capture, proxy | {"restartPolicy": "Always"}, *inits], "containers": applications}
+    # No proxy runs beside the init containers, so they have a network only before the capture.
+    proxy.pop("restartPolicy", None)
+    containers = [proxy, *applications] if settings.holds_application else [*applications, proxy]
+    return {"initContainers": [*inits, *capture], "containers": containers}
+
+
+def _capture_way(annotations: Annotations, sidecar: Sidecar) -> str:
+    way = annotations.get(CAPTURE, sidecar.capture)
+    if way not in {"init", "node"}:
+        raise invalid(CAPTURE, f"{way!r} is not valid: use node or init")
+    return way
+
+
+def _exempt_owner(proxy: Mapping[str, Any]) -> list[str]:
+    """Return the flags for the user and group whose connections are not captured. Root is never one of them."""
+    user, group = (proxy["securityContext"].get(name) for name in ("runAsUser", "runAsGroup"))
+    if not user and not group:
+        raise ConfigError(
+            "the sidecar cannot run with user 0 and group 0, because the connections of all containers that run as root "
+            "would bypass the mesh: remove runAsUser or runAsGroup",
+            path=f"spec.containers[{PROXY}].securityContext",
+        )
+    return ["-u", str(user)] if user else ["-u", str(USER), "-g", str(group)]
+
+
+def _node_capture(flags: list[str]) -> str:
+    return f"--node-capture={json.dumps(flags, separators=(',', ':'))}"
+
+
+def _variable(name: str, value: str) -> dict[str, Any]:
+    # Kubernetes would replace $(NAME) in the text.
+    return {"name": name, "value": value.replace("$", "$$")}
+
+
+def _proxy(pod: Mapping[str, Any], sidecar: Sidecar, workload: str) -> dict[str, Any]:
+    """Return the container of a sidecar or gateway, without the settings of the pod's own container."""
+    annotations = part(pod, "metadata", "annotations")
+    settings = proxy_settings(annotations, sidecar.metadata)
+    fields = {
+        "POD_NAMESPACE": "metadata.namespace",
+        "SERVICE_ACCOUNT": "spec.serviceAccountName",
+        "POD_IP": "status.podIP",
+        "NODE_NAME": "spec.nodeName",
+    }
+    variables = {**settings.metadata, "HOME": STATE_PATH, "MESHD_RUNTIME_DIR": f"{STATE_PATH}/run"}
+    application = metrics_settings(annotations, merge=sidecar.merges_metrics).application
+    if not is_gateway(annotations):
+        # An older image would refuse a flag that it does not know.
+        variables["MESHD_SIDECAR_ISTIO_AGENT"] = f"127.0.0.1:{AGENT_PORT}"
+        variables |= {"MESHD_SIDECAR_APP_METRICS": application} if application else {}
+    context = {"runAsUser": USER, "runAsGroup": USER, "runAsNonRoot": True, "capabilities": {"drop": ["ALL"]}}
+    context |= {"allowPrivilegeEscalation": False, "readOnlyRootFilesystem": True}
+    if not part(pod, "spec", "securityContext", "seccompProfile"):
+        context["seccompProfile"] = {"type": "RuntimeDefault"}
+    return {
+        "name": PROXY,
+        "image": proxy_image(annotations, sidecar.image),
+        "args": [*_arguments(annotations, settings, sidecar), *_label_arguments(pod, sidecar, workload)],
+        "env": _by_name(
+            *(_variable(name, value) for name, value in variables.items()),
+            *({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}} for name, path in fields.items()),
+        ),
+        "ports": [{"name": "http-envoy-prom", "containerPort": STATS_PORT, "protocol": "TCP"}],
+        # Probe every second, because a native sidecar delays the application, and a gateway its callers, until it is
+        # ready.
+        "startupProbe": _ready_probe(1, 600, "?wait=true"),
+        "readinessProbe": _ready_probe(15, 4) | readiness_timing(annotations),
+        "resources": overridden(sidecar.resources, annotated_resources(annotations)),
+        "securityContext": context,
+        "volumeMounts": [
+            {"name": STATE, "mountPath": STATE_PATH},
+            {"name": TOKEN, "mountPath": f"/var/run/secrets/{TOKEN}", "readOnly": True},
+            *named_objects(annotations, "sidecar.istio.io/userVolumeMount"),
+        ],
+    }
+
+
+def _arguments(annotations: Annotations, settings: ProxySettings, sidecar: Sidecar) -> Iterator[str]:
+    if is_gateway(annotations):
+        yield "gateway"
+    else:
+        yield from (
+            "sidecar",
+            "--captured",
+            "--inbound",
+            f":{INBOUND_PORT}",
+            "--outbound",
+            f"127.0.0.1:{OUTBOUND_PORT}",
+        )
+        # Otherwise the sidecar would find its address with the control plane's name, which a starting cluster cannot
+        # resolve yet.
+        yield from ("--advertise", "$(POD_IP)")
+        if settings.captures_dns:
+            yield from ("--dns", f"127.0.0.1:{DNS_PORT}")
+    yield from ("--control", sidecar.control, "--ca-hash", sidecar.ca_hash)
+    yield from ("--token-file", f"/var/run/secrets/{TOKEN}/token", "--state", f"{STATE_PATH}/proxy")
+    yield from ("--namespace", "$(POD_NAMESPACE)", "--service-account", "$(SERVICE_ACCOUNT)")
+    yield from ("--log-level", log_level(annotations))
+    if settings.workers:
+        yield from ("--workers", settings.workers)
+    duration = settings.drain_duration
+    if not _is_native(annotations, sidecar):
+        # The proxy gets the signal to stop before all nodes know about it. Until then it still receives requests.
+        yield from ("--limit", f"drain-grace={format_duration(DRAIN_GRACE if duration is None else duration)}")
+    elif duration is not None:
+        yield from ("--drain-timeout", format_duration(duration))
+
+
+def _label_arguments(pod: Mapping[str, Any], sidecar: Sidecar, workload: str) -> Iterator[str]:
+    # Services can prefer endpoints on the caller's node. Telemetry uses the names of workloads, at both ends of a call.
+    labels = {NODE: "$(NODE_NAME)"} | ({WORKLOAD_NAME: label_value(workload)} if workload else {})
+    labels |= {**sidecar.labels, **part(pod, "metadata", "labels")}
+    for name, value in sorted(list(labels.items())[:MOST_LABELS]):
+        yield from ("--label", f"{name}={value}")
+
+
+def _ready_probe(period: int, failures: int, query: str = "") -> dict[str, Any]:
+    handler = {"path": f"/healthz/ready{query}", "port": HEALTH_PORT}
+    return {"httpGet": handler, "timeoutSeconds": 3, "periodSeconds": period, "failureThreshold": failures}
+
+
+def _init(proxy: Mapping[str, Any], flags: list[str]) -> dict[str, Any]:
+    context = {"runAsUser": 0, "runAsGroup": 0, "runAsNonRoot": False, "allowPrivilegeEscalation": False}
+    context |= {"readOnlyRootFilesystem": True}
+    return {
+        "name": INIT,
+        "image": proxy["image"],
+        "args": ["capture", "install", *flags],
+        "resources": copy.deepcopy(proxy["resources"]),
+        "securityContext": {**context, "capabilities": {"add": ["NET_ADMIN", "NET_RAW"], "drop": ["ALL"]}},
+        # For the notes about the rules. Without capabilities, root cannot write to this directory of the image.
+        "volumeMounts": [{"name": STATE, "mountPath": "/run/meshd"}],
+    }
+
+
+def _validation(proxy: Mapping[str, Any], flags: list[str]) -> dict[str, Any]:
+    same = {name: copy.deepcopy(proxy[name]) for name in ("image", "resources", "securityContext")}
+    return {"name": VALIDATION, "args": ["capture", "wait", _node_capture(flags)], **same}
+
+
+def _volumes(spec: Mapping[str, Any], annotations: Annotations) -> list[Mapping[str, Any]]:
+    token = {"path": "token", "audience": "meshd", "expirationSeconds": TOKEN_LIFE}
+    volumes = _by_name(
+        *(spec.get("volumes") or ()),
+        {"name": STATE, "emptyDir": {}},
+        {"name": TOKEN, "projected": {"sources": [{"serviceAccountToken": token}]}},
+        *named_objects(annotations, "sidecar.istio.io/userVolume"),
+    )
+    # A pod may mount a volume that only Istio's injection defines.
+    mounted = {mount.get("name") for each in all_containers(spec) for mount in each.get("volumeMounts") or ()}
+    missing = (mounted & ISTIO_VOLUMES) - {each.get("name") for each in volumes}
+    return [*volumes, *({"name": name, "emptyDir": {}} for name in sorted(missing))]
+
+
+def _metadata(metadata: Mapping[str, Any], spec: Mapping[str, Any], sidecar: Sidecar, workload: str) -> dict[str, Any]:
+    labels, annotations = part(metadata, "labels"), part(metadata, "annotations")
+    names = {kind: [each["name"] for each in spec.get(kind) or ()] for kind in ("initContainers", "containers")}
+    applications = [name for name in names["containers"] if name != PROXY]
+    status = {kind: [name for name in each if name in {INIT, VALIDATION, PROXY}] for kind, each in names.items()}
+    defaults = {"istio.io/rev": sidecar.revision}
+    if applications:
+        defaults |= {
+            f"kubectl.kubernetes.io/default-{each}": applications[0] for each in ("container", "logs-container")
+        }
+    fixed = {STATUS: json.dumps({**status, "volumes": [STATE, TOKEN], "revision": sidecar.revision})}
+    labels = canonical_labels(labels, workload) | labels
+    if is_gateway(annotations):
+        # Callers use mutual TLS to a gateway only if its listener is configured for it.
+        labels = {name: value for name, value in labels.items() if name != TLS_MODE} | {PROXY_KIND: "gateway"}
+    else:
+        labels = {TLS_MODE: "istio"} | labels
+        # Without the sidecar, the cluster autoscaler could move this pod. The sidecar must not change this.
+        disposable = filter(None, (name.strip() for name in annotations.get(DISPOSABLE, "").split(",")))
+        fixed[DISPOSABLE] = ",".join(dict.fromkeys([*disposable, STATE]))
+    fixed |= metrics_settings(annotations, merge=sidecar.merges_metrics and not is_gateway(annotations)).annotations
+    return {**metadata, "labels": labels, "annotations": defaults | annotations | fixed}

@@ -1,0 +1,133 @@
+"""Writes the status of Gateway API objects and Ingresses into a Kubernetes cluster, if it has changed.
+
+Only one control plane writes: see ``election.py``.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Iterable
+from datetime import UTC, datetime
+from typing import Any, Final
+from urllib.parse import quote
+
+import attrs
+import trio
+
+from meshd.config.kinds.aliases import plural
+from meshd.config.model.gateway_api.status.conditions import ResourceStatus
+from meshd.config.model.routing.ingress import CLASS
+from meshd.config.model.routing.ingress_status import IngressStatus
+from meshd.config.yaml.document import Document
+from meshd.control.kubernetes.election import Election
+from meshd.control.sources.kubernetes.client import CONFLICT, FORBIDDEN, MISSING, ApiServer
+from meshd.net.clients import ServiceError
+
+logger = logging.getLogger(__name__)
+
+SECONDS = 1.0
+QUIET: Final = 0.3 * SECONDS
+"""Time between two checks. Each write causes a change event."""
+AGAIN: Final = 10 * SECONDS
+"""Time after which to check without a change: another control plane may have stopped, or a right may have been
+granted."""
+
+Status = ResourceStatus | IngressStatus
+
+
+def path_of(document: Document) -> str:
+    """Return the path of an object."""
+    within = f"namespaces/{quote(document.namespace, safe='')}/" if document.namespace else ""
+    return f"apis/{document.api_version}/{within}{plural(document.kind)}/{quote(document.name, safe='')}"
+
+
+@attrs.define(eq=False)
+class StatusWriter:
+    """Updates the status of objects.
+
+    Args:
+        server: The cluster.
+        election: Decides which control plane writes.
+        judge: Returns the present status of the objects; () if none belong to the mesh.
+        changed: Waits until the status may have changed.
+        wall_clock: Seconds since 1970.
+    """
+
+    server: ApiServer
+    election: Election
+    judge: Callable[[], Awaitable[tuple[Status, ...]]]
+    changed: Callable[[], Awaitable[None]]
+    wall_clock: Callable[[], float]
+    # All mutable state: the kinds whose status we have no right to write; and the version and the status of each object
+    # whose resource definition does not have all fields of the status.
+    _refused: frozenset[str] = attrs.field(default=frozenset(), init=False)
+    _shortened: dict[str, tuple[str, dict[str, Any]]] = attrs.field(factory=dict, init=False)
+
+    async def run(self) -> None:
+        """Write until cancelled. The Lease is only used if there are objects of the mesh."""
+        while not await self.judge():
+            await self._wait()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.election.run)
+            while True:
+                if self.election.elected:
+                    await self._write(each for each in await self.judge() if not each.told)
+                    await self._wait()
+                else:
+                    await trio.sleep(SECONDS)
+
+    async def _wait(self) -> None:
+        with trio.move_on_after(AGAIN):
+            await self.changed()
+        await trio.sleep(QUIET)
+
+    async def _write(self, standings: Iterable[Status]) -> None:
+        refused: set[str] = set()
+        for standing in standings:
+            kind = standing.document.kind
+            if kind in refused or not self.election.elected:
+                continue
+            try:
+                await self._write_one(standing)
+            except ServiceError as error:
+                if error.status == FORBIDDEN:
+                    refused.add(kind)
+                    self._tell_right(standing.document)
+                elif error.status not in {CONFLICT, MISSING}:
+                    logger.warning(
+                        "the status of an object cannot be written",
+                        extra={"object": str(standing.document), "error": str(error)},
+                    )
+                    return
+        self._refused = frozenset(refused)
+
+    async def _write_one(self, standing: Status) -> None:
+        """Write one status. Read the object first, because others may have written to it."""
+        path = path_of(standing.document)
+        there = await self.server.exchange("GET", path)
+        metadata, known = there["metadata"], standing.document
+        # An annotation can set the class of an Ingress, and does not change the generation.
+        has_same_class = (metadata.get("annotations") or {}).get(CLASS) == known.annotations.get(CLASS)
+        if metadata.get("generation", 0) != known.generation or not has_same_class:
+            # The object has changed in the meantime. Its new version is handled later.
+            return
+        now = datetime.fromtimestamp(self.wall_clock(), UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
+        before = there.get("status") or {}
+        status = standing.written(before, now)
+        if status == before or self._shortened.get(path) == (metadata.get("resourceVersion"), status):
+            return
+        written = await self.server.exchange("PUT", f"{path}/status", there | {"status": status})
+        if written.get("status") != status:
+            # An older resource definition. Without this note, each check would write again.
+            self._shortened[path] = (written["metadata"].get("resourceVersion"), status)
+
+    def _tell_right(self, document: Document) -> None:
+        if document.kind not in self._refused:
+            name = plural(document.kind)
+            logger.warning(
+                'the control plane has no right to write the status of %s: grant "get" on %s '
+                'and "update" on %s/status to its service account',
+                name,
+                name,
+                name,
+            )

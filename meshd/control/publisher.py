@@ -1,0 +1,268 @@
+"""Compiles a snapshot when a proxy requests it, caches it, and wakes waiting polls when the proxy's configuration changes.
+
+A new mesh is published with one assignment. All waiting polls then compare the new version for their own scope, and
+continue to wait if it is equal. Equal configurations have equal versions, even if other resources have changed. Each
+scope is compiled at most once for each mesh, at the first request.
+
+If a mesh cannot be compiled for a scope, or the proxy's release could not run it safely, the scope keeps its previous
+configuration. Its ``ResourceStatus`` contains the reason.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
+from typing import Final, Generic, TypeVar
+
+import attrs
+import trio
+
+from meshd.control.api.served_certs import ServerCertificates, server_certificates
+from meshd.control.registry.status import AS_MEANT, Standing
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.encoder import Half, Joined
+from meshd.protocol.snapshot.limits import Allowance
+
+MAX_SCOPES = 20_000
+"""The number of scopes in memory. Beyond the limit, the least recently used scope is removed and compiled again when
+necessary."""
+KEPT_VERSIONS = 3
+"""Versions of a scope whose parts can still be fetched. A proxy may still fetch parts while the next version is
+published."""
+
+_NOTHING: Final[Mapping[str, bytes]] = {}
+
+M = TypeVar("M")
+S = TypeVar("S", bound=Hashable)
+T = TypeVar("T")
+
+Halves = tuple[Half, Half | None]
+"""A configuration in two halves: the proxy's own part, and the part that it shares with others."""
+
+
+@attrs.frozen
+class Published:
+    """The configuration of one scope, ready to send."""
+
+    made: Joined
+    secrets: Mapping[str, str]
+    """The names of the secrets that this configuration may use, with their versions."""
+    allowances: Mapping[str, Allowance]
+    """The shared limits that its proxy applies, by name."""
+    servers: tuple[ServerCertificates, ...] = ()
+    """The certificates that its proxy serves to clients outside the mesh."""
+
+    @property
+    def version(self) -> str:
+        """The version. Equal configurations have equal versions."""
+        return self.made.version
+
+    @property
+    def manifest(self) -> bytes:
+        """The list of all parts."""
+        return self.made.manifest
+
+    @property
+    def parts(self) -> Mapping[str, bytes]:
+        """The parts by their digests."""
+        return self.made.parts
+
+    @classmethod
+    def of(cls, own: Half, shared: Half | None, made: Joined) -> Published:
+        """Create a configuration from two joined halves."""
+        halves = (own.snapshot,) if shared is None else (own.snapshot, shared.snapshot)
+        # Most sidecars use no secrets, and may have thousands of listeners.
+        servers = (
+            server_certificates(*halves) if any(half.secrets for half in (own, shared) if half is not None) else ()
+        )
+        if shared is None:
+            return cls(made, own.secrets, own.allowances, servers)
+        return cls(made, _both(own.secrets, shared.secrets), _both(own.allowances, shared.allowances), servers)
+
+
+def _both(own: Mapping[str, T], shared: Mapping[str, T]) -> Mapping[str, T]:
+    """Merge two mappings. Usually one of them is empty and no copy is necessary."""
+    return {**own, **shared} if own and shared else own or shared
+
+
+@attrs.define
+class _Entry:
+    # All mutable state of a scope: the generation it was last compiled for, its last versions (newest last), and their
+    # differences from the published mesh.
+    generation: int = 0
+    standing: Standing = AS_MEANT
+    versions: list[Published] = attrs.field(factory=list)
+
+
+class Publisher(Generic[M, S]):
+    """Created by the control plane's mode and used by the API server."""
+
+    def __init__(
+        self, compile_halves: Callable[[M, S], Halves], write: Callable[[Half, Half | None, S], Joined]
+    ) -> None:
+        self._compile = compile_halves
+        self._write = write
+        # All mutable state: the mesh, its generation, the event for the next one, and the compiled scopes.
+        self._mesh: M | None = None
+        self._generation = 0
+        self._changed = trio.Event()
+        self._stand_anew = trio.Event()
+        self._entries: OrderedDict[S, _Entry] = OrderedDict()
+        self._compiled = 0
+        self._failed = 0
+
+    @property
+    def generation(self) -> int:
+        """The number of published meshes; 0: none yet."""
+        return self._generation
+
+    @property
+    def mesh(self) -> M | None:
+        """The published mesh."""
+        return self._mesh
+
+    @property
+    def changed(self) -> trio.Event:
+        """Set when all waiting polls must check their version again. To wait again, read this property again."""
+        return self._changed
+
+    def publish(self, mesh: M) -> None:
+        """Publish a mesh for all proxies, and wake the waiting polls.
+
+        The caller knows whether anything has changed (``config/documents/version.py``): every call creates a new generation.
+        """
+        self._mesh = mesh
+        self._generation += 1
+        self.wake()
+
+    def wake(self) -> None:
+        """Let all waiting polls check their version again."""
+        self._changed.set()
+        self._changed = trio.Event()
+
+    def current(self, scope: S) -> Published | None:
+        """Return the configuration that a scope should run now; None before the first mesh.
+
+        Raises:
+            ConfigError: this mesh cannot be compiled for the scope, and there is no older version.
+        """
+        if self._mesh is None:
+            return None
+        entry = self._entries.get(scope)
+        if entry is None:
+            entry = self._entries[scope] = _Entry()
+            if len(self._entries) > MAX_SCOPES:
+                self._entries.popitem(last=False)
+        else:
+            self._entries.move_to_end(scope)
+        if entry.generation != self._generation:
+            self._refresh(scope, entry, self._mesh)
+        return entry.versions[-1]
+
+    def standing(self, scope: S) -> Standing:
+        """Return how the last configuration of a scope differs from the published mesh."""
+        entry = self._entries.get(scope)
+        return AS_MEANT if entry is None else entry.standing
+
+    async def wait_standing(self) -> None:
+        """Wait until the ``ResourceStatus`` of any scope changes."""
+        await self._stand_anew.wait()
+
+    def held(self, scope: S, digest: str) -> bytes | None:
+        """Return a part of one of the last versions of a scope. Parts of other scopes cannot be read."""
+        return next(self.held_of(scope, (digest,)))
+
+    def held_of(self, scope: S, digests: Iterable[str]) -> Iterator[bytes | None]:
+        """Return several parts. A starting proxy requests thousands."""
+        entry = self._entries.get(scope)
+        versions = entry.versions if entry is not None else []
+        latest, *earlier = [each.made.parts for each in reversed(versions)] or [_NOTHING]
+        for digest in digests:
+            part = latest.get(digest)
+            for parts in earlier if part is None else ():
+                part = part or parts.get(digest)
+            yield part
+
+    def news(self, scope: S, published: Published, known: Collection[str], most: int) -> tuple[bytes, ...]:
+        """Return the parts that are new compared with one of the ``known`` versions.
+
+        The result is () if they have more bytes than ``most``.
+        """
+        entry = self._entries.get(scope)
+        before = next((each for each in reversed(entry.versions if entry else ()) if each.version in known), None)
+        found = () if before is None else published.made.since(before.made)
+        return found if sum(map(len, found)) <= most else ()
+
+    def allowance(self, scope: S, name: str) -> Allowance | None:
+        """Return a shared limit of a scope from its last versions, in its latest definition."""
+        entry = self._entries.get(scope)
+        for version in reversed(entry.versions if entry else ()):
+            if name in version.allowances:
+                return version.allowances[name]
+        return None
+
+    async def wait(self, scope_of: Callable[[], S | None], known: Collection[str], seconds: float) -> Published | None:
+        """Wait until a scope should run a version that is not one of the known versions.
+
+        Args:
+            scope_of: Returns the present scope, because a proxy may register again while it waits. None ends the
+                wait.
+            known: The versions that the caller has.
+            seconds: The longest wait.
+
+        Returns:
+            The new version, or None if the time is over or the scope was removed.
+
+        Raises:
+            ConfigError: as ``current``.
+        """
+        with trio.move_on_after(seconds):
+            while True:
+                changed = self._changed
+                scope = scope_of()
+                published = None if scope is None else self.current(scope)
+                if published is not None and published.version not in known:
+                    return published
+                if scope is None:
+                    return None
+                await changed.wait()
+        return None
+
+    def forget(self, scope: S) -> None:
+        """Remove a scope and its compiled configuration."""
+        entry = self._entries.pop(scope, None)
+        if entry is not None:
+            self._stand(entry, AS_MEANT)
+
+    def statistics(self) -> dict[str, int]:
+        """Return the numbers of published meshes, scopes in memory, and successful and failed compilations."""
+        return {
+            "generation": self._generation,
+            "scopes": len(self._entries),
+            "compiled": self._compiled,
+            "failed": self._failed,
+        }
+
+    def _stand(self, entry: _Entry, standing: Standing) -> None:
+        if entry.standing != standing:
+            entry.standing = standing
+            self._stand_anew.set()
+            self._stand_anew = trio.Event()
+
+    def _refresh(self, scope: S, entry: _Entry, mesh: M) -> None:
+        self._compiled += 1
+        try:
+            own, shared = self._compile(mesh, scope)
+            made = self._write(own, shared, scope)
+        except ConfigError as error:
+            self._failed += 1
+            self._stand(entry, Standing(held_back=str(error)))
+            if not entry.versions:
+                raise
+            entry.generation = self._generation
+            return
+        self._stand(entry, Standing(made.left_out) if made.left_out else AS_MEANT)
+        entry.generation = self._generation
+        if not entry.versions or entry.versions[-1].version != made.version:
+            entry.versions.append(Published.of(own, shared, made))
+            del entry.versions[:-KEPT_VERSIONS]

@@ -1,0 +1,186 @@
+"""The API for quotas: proxies request leases, and operators read or reset the used amounts.
+
+A proxy can only use the limits in its own configuration, and its reports count only for itself. Its certificate
+contains its identity.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from hashlib import blake2b
+from heapq import nlargest
+from typing import Final
+
+import attrs
+
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.control.api.operator.roles import Operator, Role
+from meshd.control.api.proxy.handlers import JSON, Answer, Handler, Polling, Request
+from meshd.control.ca.issuer import Refusal
+from meshd.control.publisher import Publisher
+from meshd.control.quotas.counters import SharedQuotas
+from meshd.control.registry.status import Node
+from meshd.errors import ConfigError
+from meshd.protocol.messages.proxy import read, write
+from meshd.protocol.messages.quota import (
+    SEPARATOR,
+    Consumption,
+    LeaseRequest,
+    LeaseResponse,
+    Question,
+    QuotaRequest,
+    QuotaRow,
+    QuotasResponse,
+    Reply,
+    consumer_name,
+)
+from meshd.protocol.snapshot.filters import Quota
+
+# The part of the control plane's API with which operators see and reset the use of quotas.
+
+MOST_SHOWN: Final = 100
+
+Answering = Callable[[Request, Operator], Awaitable[Answer]]
+Allow = Callable[[Role, str, Answering], Handler]
+
+
+@attrs.frozen
+class QuotaQuestions:
+    """Created by the API."""
+
+    bank: SharedQuotas
+    record: Callable[..., None]
+    """Writes a line of the audit log."""
+
+    def handlers(self, allow: Allow) -> Mapping[tuple[bytes, str], Handler]:
+        """The handlers by method and path."""
+        shown = "see the use of quotas"
+        return {
+            (b"GET", "/v1/quotas"): allow(Role.VIEWER, shown, self._all),
+            (b"POST", "/v1/quotas"): allow(Role.VIEWER, shown, self._some),
+            (b"POST", "/v1/quotas/reset"): allow(Role.EDITOR, "reset quotas", self._reset),
+        }
+
+    async def _all(self, _: Request, __: Operator) -> Answer:
+        return self.answer(QuotaRequest())
+
+    async def _some(self, request: Request, _: Operator) -> Answer:
+        return self.answer(read(QuotaRequest, request.body))
+
+    async def _reset(self, request: Request, operator: Operator) -> Answer:
+        asked = read(QuotaRequest, request.body)
+        if not asked.name or not asked.consumer:
+            raise Refusal(
+                400, "bad_request", "the request must have the name of the quota and the consumer: name and consumer"
+            )
+        for quota in self._find(asked.name):
+            if quota.redis:
+                raise Refusal(
+                    400, "elsewhere", f"Redis counts {quota.allowance.name}, at {quota.redis}: reset it there"
+                )
+            consumer = self._consumer(quota, asked.consumer)
+            self.record("quota_reset", by=operator.name, quota=asked.name, consumer=consumer)
+            if not self.bank.reset(quota.allowance, consumer):
+                raise Refusal(400, "no_consumer", f"{_shown(consumer)!r} has not used {asked.name} in this period")
+        return self.answer(asked)
+
+    def answer(self, asked: QuotaRequest) -> Answer:
+        """Return the use of quotas.
+
+        Raises:
+            Refusal: there is no quota with this name, or the request needs a name.
+        """
+        if asked.all and not asked.name:
+            # One quota can have 100,000 consumers, and the control plane does nothing else while it writes them.
+            raise Refusal(400, "bad_request", "all consumers are listed only for one quota: add its name")
+        rows = tuple(self._row(quota, asked) for quota in self._find(asked.name))
+        return Answer(200, write(QuotasResponse(rows)), (JSON, (b"cache-control", b"no-store")))
+
+    def _find(self, name: str) -> list[Quota]:
+        every = sorted(self.bank.quotas(), key=lambda quota: quota.allowance.name)
+        found = [quota for quota in every if name in ("", _name(quota))]
+        if name and not found:
+            known = ", ".join(_name(quota) for quota in every[:20]) or "none"
+            raise Refusal(400, "no_quota", f"there is no Quota {name[:80]!r}; the existing ones are: {known}")
+        return found
+
+    def _row(self, quota: Quota, asked: QuotaRequest) -> QuotaRow:
+        allowance = quota.allowance
+        used = self.bank.used(allowance)
+        begun, ends = self.bank.period(allowance)
+        if asked.consumer:
+            key = self._consumer(quota, asked.consumer)
+            shown = [(key, used.get(key, 0))]
+        else:
+            shown = nlargest(len(used) if asked.all else MOST_SHOWN, used.items(), key=lambda each: each[1])
+        rows = tuple(Consumption(_shown(key), number) for key, number in shown)
+        return QuotaRow(_name(quota), allowance.amount, allowance.period, begun, ends, len(used), rows, quota.redis)
+
+    def _consumer(self, quota: Quota, values: tuple[str, ...]) -> str:
+        """Return the key of a consumer, from the complete values or from the values as they are shown."""
+        if len(values) != len(quota.by):
+            raise Refusal(
+                400,
+                "bad_request",
+                f"{quota.allowance.name} identifies consumers by {len(quota.by)} values, not {len(values)}: "
+                f"{', '.join(quota.by) or 'it counts all requests together'}",
+            )
+        as_shown = SEPARATOR.join(values)
+        if as_shown in self.bank.used(quota.allowance):
+            return as_shown
+        return consumer_name(quota.by, [value.encode("utf-8", "surrogateescape") for value in values])
+
+
+def _name(quota: Quota) -> str:
+    return quota.allowance.name.partition(" ")[2]
+
+
+def _shown(key: str) -> str:
+    return key.replace(SEPARATOR, ", ")
+
+
+# The part of the control plane's API with which proxies get their leases of shared limits.
+
+MOST_HOLDERS_NAME: Final = 32
+
+
+@attrs.frozen
+class QuotaLeaseApi:
+    """Created by the API."""
+
+    bank: SharedQuotas
+    polling: Polling
+    publisher: Publisher[object, ProxyAttributes]
+
+    @property
+    def routes(self) -> Mapping[tuple[bytes, str], Handler]:
+        """The handlers by method and path."""
+        return {(b"POST", "/v1/leases"): self.lease}
+
+    async def lease(self, request: Request) -> Answer:
+        """``POST /v1/leases``."""
+        node = self.polling.node_of(request)
+        asked = read(LeaseRequest, request.body)
+        replies = tuple(self._reply(node, question) for question in asked.questions)
+        return Answer(200, write(LeaseResponse(replies)), (JSON, (b"cache-control", b"no-store")))
+
+    def _reply(self, node: Node, question: Question) -> Reply:
+        with suppress(ConfigError):
+            # After a start, the snapshot of this proxy may not have been compiled yet.
+            self.publisher.current(node.scope)
+        allowance = self.publisher.allowance(node.scope, question.allowance)
+        if allowance is None:
+            return Reply(
+                refused=f"the configuration of {node.key.name} has no shared limit {question.allowance[:80]!r}"
+            )
+        # The proxy's identity is part of the holder's name, so that no proxy can report for another one.
+        whose = blake2b(f"{node.key.spiffe_id} {node.key.name}".encode(), digest_size=8).hexdigest()
+        asks = []
+        for ask in question.asks:
+            if len(ask.holder) > MOST_HOLDERS_NAME:
+                raise ConfigError(
+                    f"the name has more than {MOST_HOLDERS_NAME} characters, which is the limit", path="holder"
+                )
+            asks.append(attrs.evolve(ask, holder=f"{whose} {ask.holder}"))
+        return Reply(self.bank.lend(allowance, asks))

@@ -1,0 +1,247 @@
+"""Counts quotas and shared rate limits for the whole mesh, and saves used quotas to disk.
+
+Each line of the file contains the latest value of one key: ``["Quota default/plans", "alice", 1795392000, 117]``.
+Invalid lines, for example after a crash, are skipped.
+
+``SharedQuotas`` is also a ``Pool`` for proxies in the same process.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+import logging
+import os
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from json.encoder import encode_basestring_ascii as quoted
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from meshd.certs import files
+from meshd.control.autosave import keep_saved
+from meshd.control.quotas.leases import Accounts, Row
+from meshd.errors import ConfigError
+from meshd.protocol.messages.quota import period_at
+from meshd.protocol.snapshot.filters import Quota
+from meshd.protocol.snapshot.limits import Allowance, Ask, Lease
+
+# The use of budgets on disk. Changes are appended, and the file is rewritten when most of its lines are outdated.
+
+log = logging.getLogger(__name__)
+
+MIB: Final = 1024 * 1024
+LEAST: Final = 1 * MIB
+"""Bytes. A smaller file is not rewritten."""
+LARGEST: Final = 1024 * MIB
+"""The largest file that is read, in bytes: ten million lines."""
+
+
+class QuotaUsageFile:
+    """The file. Created by the bank."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        # All mutable state: the size of the file in bytes, and the size at which it is rewritten.
+        self._size = 0
+        self._most = LEAST
+
+    @property
+    def is_long(self) -> bool:
+        """Whether most of the lines are outdated."""
+        return self._size > self._most
+
+    def read(self) -> Iterator[Row]:
+        """Yield the rows of earlier processes. Later rows replace earlier ones. An unreadable file is ignored."""
+        try:
+            data = files.read(self._path, limit=LARGEST) or b""
+        except OSError as error:
+            log.warning(
+                "the stored use of quotas cannot be read and is ignored",
+                extra={"file": str(self._path), "error": str(error)},
+            )
+            return
+        self._size = len(data)
+        unread = 0
+        for plain in _parse([line for line in data.split(b"\n") if line]):
+            row = _row(plain)
+            if row is None:
+                unread += 1
+            else:
+                yield row
+        if unread:
+            log.warning(
+                "invalid lines in the stored use of quotas are ignored",
+                extra={"file": str(self._path), "lines": unread},
+            )
+
+    def add(self, rows: Iterable[Row]) -> None:
+        """Append changes.
+
+        Raises:
+            OSError: the disk rejected the write.
+        """
+        if not self._size:
+            self._make_directory()
+        # After a full disk or a crash the last line may be incomplete. The next row must begin on a line of its own.
+        data = b"\n" + lines(rows)
+        descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
+        try:
+            written = os.write(descriptor, data)
+            self._size += written
+            if written != len(data):
+                raise OSError(errno.ENOSPC, "No space left on device", str(self._path))
+            os.fdatasync(descriptor)
+        finally:
+            os.close(descriptor)
+
+    def replace(self, data: bytes) -> None:
+        """Replace the file by these lines.
+
+        Raises:
+            OSError: the disk rejected the write. The old file stays.
+        """
+        files.write(self._path, data)
+        self._size, self._most = len(data), max(LEAST, 3 * len(data))
+
+    def _make_directory(self) -> None:
+        try:
+            files.ensure_directory(self._path.parent)
+        except ConfigError as error:
+            raise OSError(errno.EACCES, error.message, str(self._path.parent)) from error
+
+
+def lines(rows: Iterable[Row]) -> bytes:
+    """Return rows in the format of the file."""
+    text = [f"[{quoted(each.name)}, {quoted(each.key)}, {each.begun}, {each.used}]\n" for each in rows]
+    return "".join(text).encode("ascii")
+
+
+def read_rows(data: bytes) -> Iterator[Row]:
+    """Parse the lines of the file. Invalid lines are skipped."""
+    return filter(None, map(_row, _parse([line for line in data.split(b"\n") if line])))
+
+
+def _parse(found: list[bytes]) -> Iterable[Any]:
+    """Return the value of each line, None for an invalid one."""
+    try:
+        # Parsing all lines together is ten times faster, and nearly always works.
+        every = json.loads(b"[" + b",".join(found) + b"]")
+    except (ValueError, RecursionError):
+        return map(_parse_one, found)
+    return every if len(every) == len(found) else map(_parse_one, found)
+
+
+def _parse_one(line: bytes) -> Any:
+    try:
+        return json.loads(line)
+    except (ValueError, RecursionError):
+        return None
+
+
+def _row(plain: Any) -> Row | None:
+    match plain:
+        case [str(name), str(key), int(begun), int(used)]:
+            return Row(name, key, begun, used)
+    return None
+
+
+# Counts shared limits for all proxies, and stores the use of budgets on disk.
+
+QUOTAS = "quotas.jsonl"
+"""The file in the state directory."""
+MINUTE = 60.0
+"""Seconds between two removals of expired counters."""
+LOOK = 1.0
+"""Seconds between two checks of the file's size."""
+
+
+class SharedQuotas:
+    """Created by the mode of a control plane, or of a proxy without one, which runs ``run`` in its nursery."""
+
+    def __init__(
+        self, path: Path | None, wall_clock: Callable[[], float], quotas: Callable[[], tuple[Quota, ...]] = tuple
+    ) -> None:
+        """Restore the counters of an earlier process.
+
+        Args:
+            path: The file for the use of quotas; None: only in memory.
+            wall_clock: Seconds since the epoch.
+            quotas: Returns all quotas in force.
+        """
+        self.quotas = quotas
+        self._wall_clock = wall_clock
+        self._book = QuotaUsageFile(path) if path is not None else None
+        self.accounts = Accounts()
+        if self._book is not None:
+            self.accounts.restore(self._book.read())
+        # The other mutable state: an event for unsaved changes, and the rows that the disk rejected.
+        self._changed = trio.Event()
+        self._unsaved: dict[tuple[str, str], Row] = {}
+        self._meanwhile: dict[tuple[str, str], Row] | None = None
+        """The changes since the control plane began to rewrite the file."""
+
+    async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:
+        """See ``Pool``."""
+        await trio.lowlevel.checkpoint()
+        return self.lend(allowance, asks)
+
+    def lend(self, allowance: Allowance, asks: Sequence[Ask]) -> tuple[Lease, ...]:
+        """The same without a checkpoint."""
+        leases = self.accounts.ask(allowance, asks, trio.current_time(), self._wall_clock())
+        if allowance.period:
+            self._changed.set()
+        return leases
+
+    def reset(self, allowance: Allowance, key: str) -> bool:
+        """Reset a budget's key. Return False if it has no use."""
+        self._changed.set()
+        return self.accounts.reset(allowance.name, key)
+
+    def period(self, allowance: Allowance) -> tuple[int, int]:
+        """Return when the present period of a budget began, and when it ends."""
+        return period_at(allowance.period, allowance.time_zone, self._wall_clock())
+
+    def used(self, allowance: Allowance) -> dict[str, int]:
+        """Return the present use of each key of a budget."""
+        return self.accounts.used(allowance, self._wall_clock())
+
+    async def run(self) -> None:
+        """Write changes shortly after they happen, and remove expired counters, until cancelled."""
+        # Both tasks handle the expected error: the disk rejects writes.
+        async with trio.open_nursery() as bank_nursery:
+            bank_nursery.start_soon(keep_saved, lambda: self._changed, self._save, "quotas")
+            next_tidying = trio.current_time() + MINUTE
+            while True:
+                await trio.sleep(LOOK)
+                if trio.current_time() >= next_tidying:
+                    next_tidying += MINUTE
+                    for _ in self.accounts.tidy(trio.current_time(), self._wall_clock()):
+                        await trio.lowlevel.checkpoint()
+                if self._book is not None and self._book.is_long:
+                    await self._write_anew(self._book)
+
+    def _save(self) -> None:
+        self._changed = trio.Event()
+        changes = {(row.name, row.key): row for row in self.accounts.take_changes()}
+        self._unsaved |= changes
+        if self._meanwhile is not None:
+            self._meanwhile |= changes
+        if self._unsaved and self._book is not None:
+            self._book.add(self._unsaved.values())
+            self._unsaved = {}
+
+    async def _write_anew(self, book: QuotaUsageFile) -> None:
+        """Rewrite the file in slices, so that proxies do not wait for a hundred thousand lines."""
+        self._meanwhile = {}
+        try:
+            pieces = []
+            for rows in self.accounts.slices():
+                pieces.append(lines(rows))
+                await trio.lowlevel.checkpoint()
+            book.replace(b"".join((*pieces, lines(self._meanwhile.values()))))
+        except OSError as error:
+            log.warning("the file with the use of quotas cannot be rewritten", extra={"error": error.strerror})
+        finally:
+            self._meanwhile = None

@@ -1,0 +1,366 @@
+"""The used amount of each shared limit, by key, and the leases of the proxies that use it. Pure.
+
+Theory of operation. ``spent + lent`` is never more than the amount, except for requests that were allowed on credit.
+In each request, a holder reports its total use and its remaining stock. So nothing is counted twice, and amounts in
+lost messages are recovered.
+
+The ``spent`` of a bucket decreases at the rate of the limit. The lent amount does not, because it may be used at any
+time. So a limit of N per second with a burst of B allows N * t + B requests in t seconds, for any number of proxies.
+If a holder sends nothing for a long time, its lease ends; the holder knows this, too (``Lease.lasts``).
+
+The ``spent`` of a budget increases until its period ends. The lease of a holder that never returns counts as used
+until then, so a crashed proxy cannot increase the total.
+
+The number of keys is limited, because clients may choose them. Beyond the limit, the least used keys of a shared
+limit are removed first: a client that uses a new name each time has used very little under each.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+import attrs
+
+from meshd.protocol.messages.quota import period_at
+from meshd.protocol.snapshot.limits import Allowance, Ask, Lease
+
+# One key of a shared limit: the used amount, and the leases of the proxies.
+
+SECONDS: Final = 1.0
+PACE: Final = 0.1 * SECONDS
+"""A bucket's holder gets the amount for this time, and sends requests at this interval."""
+BUDGET_PACE: Final = 1 * SECONDS
+"""The same for budgets."""
+ASKS_PER_SECOND: Final = 200
+"""Requests for one key from all holders. With many holders, each sends fewer requests and gets a larger stock."""
+SILENT: Final = 3 * SECONDS
+"""The lease of a bucket's holder ends after this time without a request, or after thirty intervals."""
+LATELY: Final = 10 * SECONDS
+"""The use by each holder is averaged over about this time."""
+ANEW: Final = 60 * SECONDS
+"""A holder requests a used-up budget again after this time, because an operator may have reset it."""
+GONE: Final = 3600 * SECONDS
+"""A budget's holder is removed after this time without a request. Its stock counts as used."""
+
+
+@attrs.define
+class Holder:
+    """A process that counts requests."""
+
+    used: int = 0
+    """Its total use, from its last report."""
+    holds: int = 0
+    lately: float = 0.0
+    """Its recent use. Older use counts less."""
+    heard: float = 0.0
+
+
+@attrs.define
+class Account:
+    """Created at the first request for its key."""
+
+    spent: float = 0.0
+    begun: int = 0
+    """When the present period of a budget began; a bucket has no period."""
+    lent: int = 0
+    """The total stock of all holders."""
+    spare: float = 0.0
+    """The amount that a bucket would have recovered if its holders had reported their use earlier."""
+    lately: float = 0.0
+    """The total recent use of all holders."""
+    seen: float = 0.0
+    """The time of the last update."""
+    holders: dict[str, Holder] = attrs.field(factory=dict)
+    """The holders, the longest silent first."""
+
+    def turn(self, allowance: Allowance, now: float, wall: float) -> int:
+        """Advance to the present time. Return when the period ends (seconds since the epoch), 0 for a bucket."""
+        passed = max(0.0, now - self.seen)
+        self.seen = now
+        if not allowance.period:
+            level = self.spent - allowance.per_second * passed
+            self.spent = max(0.0, level)
+            self.spare = min(float(self.lent), self.spare - min(0.0, level))
+            self._forget(now - max(SILENT, 30 * self._pace(PACE)), used=False)
+            return 0
+        begun, end = period_at(allowance.period, allowance.time_zone, wall)
+        if not begun <= self.begun <= end:
+            # If the clock is set back a little, this must not give all consumers a new budget.
+            self.begun, self.spent, self.lent = begun, 0.0, 0
+            for holder in self.holders.values():
+                holder.holds = 0
+        self._forget(now - GONE, used=True)
+        return end
+
+    def _forget(self, before: float, *, used: bool) -> None:
+        while self.holders:
+            name, holder = next(iter(self.holders.items()))
+            if holder.heard > before:
+                return
+            del self.holders[name]
+            self.lent -= holder.holds
+            self.lately -= holder.lately
+            self.spent += holder.holds if used else 0
+
+    def _pace(self, least: float) -> float:
+        return max(least, len(self.holders) / ASKS_PER_SECOND)
+
+    def answer(self, allowance: Allowance, ask: Ask, now: float, wall: float) -> Lease:
+        """Record a holder's report, and lend it the available amount."""
+        end = self.turn(allowance, now, wall)
+        holder = self.holders.pop(ask.holder, None)
+        if holder is None:
+            holder = Holder(used=ask.told, heard=now)
+        self.holders[ask.holder] = holder
+        fresh = max(0, ask.used - holder.used)
+        self._note(holder, fresh, now)
+        if end:
+            # The use just before the start of the period is reported after it.
+            self.spent += fresh if wall - ask.ago >= self.begun else 0
+        else:
+            flowed = min(self.spare, fresh, allowance.per_second * ask.ago)
+            self.spare -= flowed
+            # Requests that were allowed without a shared counter must not block all callers for a long time.
+            self.spent = min(self.spent + fresh - flowed, float(allowance.amount))
+        holder.used = max(holder.used, ask.used)
+        self._hold(holder, min(ask.holds, allowance.amount))
+        pace = self._pace(BUDGET_PACE if end else PACE)
+        free = max(0, math.floor(allowance.amount - self.spent - self.lent + 1e-6))
+        part = holder.lately / self.lately if holder.lately > 0 else 1 / len(self.holders)
+        granted = min(free, max(ask.needed, min(ask.wanted, self._stock(allowance, free, part, pace))))
+        self._hold(holder, holder.holds + granted)
+        free -= granted
+        return Lease(
+            granted,
+            left=free,
+            lasts=end - wall if end else max(SILENT, 30 * pace) * 0.8,
+            wait=0.0 if free else self._wait(allowance, pace, end - wall),
+            part=part,
+            holders=len(self.holders),
+            pace=pace,
+        )
+
+    def _hold(self, holder: Holder, holds: int) -> None:
+        self.lent += holds - holder.holds
+        holder.holds = holds
+
+    def _note(self, holder: Holder, fresh: int, now: float) -> None:
+        """Record how much each holder uses."""
+        before = holder.lately
+        holder.lately = before * math.exp((holder.heard - now) / LATELY) + fresh
+        self.lately = max(holder.lately, self.lately + holder.lately - before)
+        holder.heard = now
+
+    def _stock(self, allowance: Allowance, free: int, part: float, pace: float) -> int:
+        """Return the stock of one holder.
+
+        If little is left, stock that a holder does not need would be missing elsewhere.
+
+        For a bucket, it is at least the holder's share of the amount that is recovered until its next request.
+        """
+        return max(free // (10 * len(self.holders)), math.floor(2 * pace * allowance.per_second * part))
+
+    def _wait(self, allowance: Allowance, pace: float, until_end: float) -> float:
+        """Return the seconds until a new request may succeed, when nothing is left."""
+        if allowance.period:
+            # Other holders may return their stock.
+            return min(until_end, 5 * pace if self.lent else ANEW)
+        rate = allowance.per_second
+        missing = 1 + self.spent + self.lent - allowance.amount
+        return max(missing / rate, min(pace, allowance.amount / rate / 4))
+
+
+# All counters of shared limits, by limit and key.
+
+MOST_KEYS: Final = 100_000
+"""Keys of one shared limit: 64 MB if one proxy uses each key, 115 MB if four do."""
+FORGOTTEN: Final = 0.1
+"""The fraction of the keys that is removed when there are too many, because sorting takes time."""
+SLICE: Final = 1000
+"""The number of keys that are handled without a pause: some milliseconds."""
+PART: Final = 20
+"""Other control planes receive the use of a budget in steps of a twentieth. More frequent messages would cause much
+traffic and little benefit."""
+LONGEST: Final = 32 * 86400.0
+"""The longest period in seconds."""
+
+
+@attrs.frozen
+class Row:
+    """The stored use of a budget's key."""
+
+    name: str
+    key: str
+    begun: int
+    used: int
+
+
+@attrs.define
+class SharedLimitAccounts:
+    """The accounts of one shared limit."""
+
+    allowance: Allowance | None = None
+    """None: the accounts were restored, and no proxy has requested the limit yet."""
+    accounts: dict[str, Account] = attrs.field(factory=dict)
+
+
+@attrs.define
+class News:
+    """The use that was counted here, for other control planes."""
+
+    # All mutable state: the period and the use by name and key, and the keys whose use is large enough to report.
+    _more: dict[tuple[str, str], tuple[int, float]] = attrs.field(factory=dict)
+    _due: dict[tuple[str, str], None] = attrs.field(factory=dict)
+
+    def note(self, which: tuple[str, str], begun: int, more: float, enough: float) -> None:
+        """Add some use. It is reported when the total reaches ``enough``."""
+        since, before = self._more.get(which, (begun, 0.0))
+        more += before if since == begun else 0.0
+        self._more[which] = begun, more
+        if abs(more) >= enough:
+            self._due[which] = None
+
+    def take(self, *, every: bool = False) -> tuple[Row, ...]:
+        """Return the use that is large enough to report, or all use."""
+        due, self._due = self._more if every else self._due, {}
+        found = [(which, self._more.pop(which)) for which in tuple(due)]
+        return tuple(Row(*which, begun, round(more)) for which, (begun, more) in found if round(more))
+
+
+class Accounts:
+    """Created by the process that counts: the control plane, or a proxy without one."""
+
+    def __init__(self, *, most: int = MOST_KEYS) -> None:
+        self._most = most
+        # All mutable state: the accounts, and the keys of budgets that were used since ``take_changes``.
+        self._pots: dict[str, SharedLimitAccounts] = {}
+        self._changed: dict[tuple[str, str], None] = {}
+        self.news: News | None = None
+        """The use that other control planes have not received yet; None if there are no others."""
+
+    def restore(self, rows: Iterable[Row]) -> None:
+        """Restore the counters of an earlier process."""
+        for row in rows:
+            pot = self._pots.setdefault(row.name, SharedLimitAccounts())
+            pot.accounts[row.key] = Account(spent=float(row.used), begun=row.begun)
+
+    def ask(self, allowance: Allowance, asks: Sequence[Ask], now: float, wall: float) -> tuple[Lease, ...]:
+        """Respond to holders.
+
+        Args:
+            allowance: The present definition of the limit.
+            asks: The holders' reports and requests.
+            now: Seconds of a monotonic clock.
+            wall: Seconds since the epoch.
+        """
+        pot = self._pots.setdefault(allowance.name, SharedLimitAccounts())
+        pot.allowance = allowance
+        return tuple(self._answer(pot, allowance, ask, now, wall) for ask in asks)
+
+    def _answer(self, pot: SharedLimitAccounts, allowance: Allowance, ask: Ask, now: float, wall: float) -> Lease:
+        account = pot.accounts.get(ask.key)
+        if account is None:
+            if len(pot.accounts) >= self._most:
+                self._make_room(pot.accounts, allowance.name)
+            account = pot.accounts[ask.key] = Account(seen=now)
+        before, begun = account.spent, account.begun
+        lease = account.answer(allowance, ask, now, wall)
+        if allowance.period and account.spent != before:
+            self._changed[allowance.name, ask.key] = None
+            if self.news is not None:
+                more = account.spent - (before if account.begun == begun else 0.0)
+                self.news.note((allowance.name, ask.key), account.begun, more, allowance.amount / PART)
+        return lease
+
+    def _make_room(self, accounts: dict[str, Account], name: str) -> None:
+        least = sorted(accounts, key=lambda key: (accounts[key].spent + accounts[key].lent, accounts[key].seen))
+        for key in least[: max(1, int(self._most * FORGOTTEN))]:
+            del accounts[key]
+            self._changed.pop((name, key), None)
+
+    def tidy(self, now: float, wall: float) -> Iterator[None]:
+        """Remove budgets of earlier periods and empty buckets. Other tasks may run between two steps."""
+        for name, pot in list(self._pots.items()):
+            for number, key in enumerate(list(pot.accounts)):
+                account = pot.accounts.get(key)
+                if account is not None and self._is_over(pot.allowance, account, now, wall):
+                    del pot.accounts[key]
+                if number % SLICE == SLICE - 1:
+                    yield
+            if not pot.accounts:
+                self._pots.pop(name, None)
+
+    def _is_over(self, allowance: Allowance | None, account: Account, now: float, wall: float) -> bool:
+        if allowance is None:
+            return account.begun < wall - LONGEST
+        account.turn(allowance, now, wall)
+        return not account.spent and not account.holders
+
+    def reset(self, name: str, key: str) -> bool:
+        """Reset a budget's key. Return False if it has no use."""
+        pot = self._pots.get(name)
+        account = pot.accounts.get(key) if pot is not None else None
+        if account is None or not account.spent:
+            return False
+        if self.news is not None:
+            self.news.note((name, key), account.begun, -account.spent, 0.0)
+        account.spent = 0.0
+        self._changed[name, key] = None
+        return True
+
+    def hear(self, row: Row, *, whole: bool = False) -> None:
+        """Add the use that another control plane has counted.
+
+        ``whole``: the row is the total, including the use counted here.
+        """
+        accounts = self._pots.setdefault(row.name, SharedLimitAccounts()).accounts
+        account = accounts.get(row.key)
+        if account is None or account.begun < row.begun:
+            if account is None and len(accounts) >= self._most:
+                self._make_room(accounts, row.name)
+            account = accounts[row.key] = Account(begun=row.begun)
+        if account.begun == row.begun:
+            account.spent = max(account.spent, row.used) if whole else max(0.0, account.spent + row.used)
+            self._changed[row.name, row.key] = None
+
+    def end_of(self, row: Row) -> int:
+        """Return when the period of a row ends."""
+        pot = self._pots.get(row.name)
+        allowance = pot.allowance if pot is not None else None
+        return (
+            period_at(allowance.period, allowance.time_zone, row.begun)[1] if allowance else row.begun + round(LONGEST)
+        )
+
+    # Functions for storing and showing.
+
+    def take_changes(self) -> tuple[Row, ...]:
+        """Return the budgets that were used since the last call."""
+        changed, self._changed = self._changed, {}
+        return tuple(row for name, key in changed if (row := self._row(name, key)) is not None)
+
+    def _row(self, name: str, key: str) -> Row | None:
+        account = self._pots[name].accounts.get(key) if name in self._pots else None
+        return None if account is None else Row(name, key, account.begun, round(account.spent))
+
+    def slices(self) -> Iterator[tuple[Row, ...]]:
+        """Yield all used keys of budgets. Other tasks may run between two slices."""
+        for name, pot in list(self._pots.items()):
+            if pot.allowance is None or pot.allowance.period:
+                keys = list(pot.accounts)
+                for at in range(0, len(keys), SLICE):
+                    rows = (self._row(name, key) for key in keys[at : at + SLICE])
+                    yield tuple(row for row in rows if row is not None and row.used)
+
+    def used(self, allowance: Allowance, wall: float) -> dict[str, int]:
+        """Return the use of each key of a budget in the present period."""
+        pot = self._pots.get(allowance.name)
+        if pot is None:
+            return {}
+        begun, end = period_at(allowance.period, allowance.time_zone, wall)
+        return {key: round(each.spent) for key, each in pot.accounts.items() if begun <= each.begun <= end}
+
+    def statistics(self) -> dict[str, int]:
+        """Return the number of shared limits and keys."""
+        return {"allowances": len(self._pots), "keys": sum(len(pot.accounts) for pot in self._pots.values())}

@@ -1,0 +1,159 @@
+"""Finds the pod of a registered proxy, and decides which labels the proxy has. Pure.
+
+The arguments of a container never change, but the labels of its pod do. So the pod decides, and the registered labels
+count only until the pod is known. Source: Istio's ``SetWorkloadLabels``.
+
+A proxy can only be in a pod of its own namespace and service account, which come from its certificate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import accumulate
+from typing import Final
+
+import attrs
+
+from meshd.config.documents.source import ListedClusters
+from meshd.config.kinds.fields import Labels
+from meshd.config.model.discovery.kubernetes import WORKLOAD_NAME, service_account_of
+from meshd.config.model.discovery.localities import CLUSTER, NETWORK, NODE
+from meshd.config.yaml.document import Document
+from meshd.control.kubernetes.injection.selection import STATUS
+from meshd.control.sources.sidecars.workloads import Workload
+
+ADDED: Final = frozenset({NODE, WORKLOAD_NAME, CLUSTER, NETWORK})
+"""The labels that the injection gives to a proxy, but not to its pod."""
+ENDED: Final = frozenset({"Succeeded", "Failed"})
+LONGEST_HOSTNAME: Final = 63
+"""The kubelet cuts longer names of pods."""
+
+Key = tuple[str, str, str]
+"""A namespace, a service account, and an address or a hostname."""
+
+
+@attrs.frozen
+class PodLabels:
+    """The labels of a proxy's pod."""
+
+    labels: Labels
+    lost: frozenset[str]
+    """The names of registered labels that the pod no longer has."""
+    address: str
+    """The proxy's address. With another address, the proxy runs in another pod."""
+
+    def without_lost(self, workload: Workload) -> Workload:
+        """The workload without the labels that its pod has lost."""
+        if not self.lost:
+            return workload
+        kept = tuple(each for each in workload.registration.labels if each[0] not in self.lost)
+        return attrs.evolve(workload, registration=attrs.evolve(workload.registration, labels=kept))
+
+    def of_proxy(self, workload: Workload) -> tuple[tuple[str, str], ...]:
+        """The labels by which policies select the proxy."""
+        return tuple({**dict(self.without_lost(workload).labels), **self.labels}.items())
+
+
+@attrs.frozen(eq=False)
+class PodIndex:
+    """The running pods by address and by hostname."""
+
+    pods: tuple[Document, ...]
+    home: str
+    """The name of the control plane's cluster."""
+    by_address: Mapping[Key, Sequence[Document]]
+    by_hostname: Mapping[Key, Sequence[Document]]
+
+    @classmethod
+    def of(cls, pods: tuple[Document, ...], home: str = "") -> PodIndex:
+        """Index the pods."""
+        by_address: dict[Key, list[Document]] = {}
+        by_hostname: dict[Key, list[Document]] = {}
+        for pod in pods:
+            if pod.status.get("phase") in ENDED:
+                continue
+            identity = (pod.namespace, service_account_of(pod.resource.get("spec")))
+            if address := pod.status.get("podIP"):
+                by_address.setdefault((*identity, str(address)), []).append(pod)
+            for hostname in _hostnames(pod):
+                by_hostname.setdefault((*identity, hostname), []).append(pod)
+        return cls(pods, home, by_address, by_hostname)
+
+    def labels_of(self, workload: Workload, before: PodLabels | None) -> PodLabels | None:
+        """The labels of a proxy's pod; None if it has none. ``before``: the previous result for this proxy."""
+        said = workload.registration
+        if before is not None and before.address != said.address:
+            before = None
+        pod = self._find(workload)
+        if pod is None:
+            # A proxy may still serve after its pod was deleted, and must keep its policies.
+            return before
+        registered = {name for name, _ in said.labels} - ADDED
+        if STATUS not in pod.annotations:
+            # The user has started this proxy, perhaps with labels that the pod never had.
+            registered &= set() if before is None else {*before.labels, *before.lost}
+        return PodLabels(pod.labels, frozenset(registered - pod.labels.keys()), said.address)
+
+    def has(self, workload: Workload) -> bool:
+        """Whether a proxy's pod is running. The address is no proof, because another pod may have got it."""
+        at_address = self._at(workload, self.by_address, workload.registration.address)
+        # The hostname of a node may differ from its name.
+        return bool(self._named(workload)) or any(pod.resource.get("spec", "hostNetwork") for pod in at_address)
+
+    def lacks(self, workload: Workload, listed: ListedClusters) -> bool:
+        """Whether the proxy was injected, and the listed pods of its cluster do not include its pod."""
+        if not listed.names or not is_injected(workload):
+            return False
+        cluster = dict(workload.registration.labels).get(CLUSTER, "")
+        # A proxy that names no cluster may be in any of them.
+        known = cluster in {name or self.home for name in listed.names} if cluster else listed.complete
+        return known and not self.has(workload)
+
+    def _at(self, workload: Workload, index: Mapping[Key, Sequence[Document]], place: str) -> list[Document]:
+        cluster = dict(workload.registration.labels).get(CLUSTER, "")
+        found = index.get((workload.namespace, workload.service_account, place), ())
+        own = [pod for pod in found if (pod.cluster or self.home) == (cluster or self.home)]
+        # A proxy need not name its cluster, nor the control plane its own.
+        return own or [pod for pod in found if not cluster or not (pod.cluster or self.home)]
+
+    def _named(self, workload: Workload) -> list[Document]:
+        hostname, index = _hostname(workload), self.by_hostname
+        # With ``setHostnameAsFQDN``, the hostname also has a domain.
+        return self._at(workload, index, hostname) or self._at(workload, index, hostname.partition(".")[0])
+
+    def _find(self, workload: Workload) -> Document | None:
+        said = workload.registration
+        named = self._named(workload)
+        found = self._at(workload, self.by_address, said.address)
+        if len(found) > 1:
+            found = [pod for pod in found if pod in named]
+        elif not found:
+            # Gateways register no address, and a sidecar may register before the kubelet has reported the address.
+            found = [pod for pod in named if not (said.address and pod.status.get("podIP"))]
+        # Pods with the same hostname are replicas. The newest one replaces the others.
+        return max(found, key=lambda pod: pod.seniority, default=None)
+
+
+def is_injected(workload: Workload) -> bool:
+    """Whether the injection has started the proxy. It sets these labels, and names no application."""
+    said = workload.registration
+    return not said.app_port and not said.group and {NODE, WORKLOAD_NAME} <= dict(said.labels).keys()
+
+
+def _hostnames(pod: Document) -> Iterator[str]:
+    """The names that a pod's machine may have."""
+    if pod.resource.get("spec", "hostNetwork"):
+        name = pod.resource.get("spec", "nodeName")
+    else:
+        name = pod.resource.get("spec", "hostname") or pod.name
+    # The name of a node may have a domain, and names of other clusters end with the cluster's mark.
+    prefixes = accumulate(str(name or "").split("."), lambda first, second: f"{first}.{second}")
+    yield from {each[:LONGEST_HOSTNAME].rstrip("-.") for each in prefixes if each}
+
+
+def _hostname(workload: Workload) -> str:
+    """The hostname in the name of a proxy: ``SERVICE-VERSION.HOSTNAME.PORT``."""
+    said = workload.registration
+    version = dict(said.labels).get("version", "") if said.kind == "sidecar" else ""
+    prefix = "-".join(filter(None, (said.service, version))) or "sidecar"
+    return workload.node.removeprefix(f"{prefix}.").rpartition(".")[0]

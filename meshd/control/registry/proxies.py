@@ -1,0 +1,499 @@
+"""The registry of proxies: registration, renewal and expiry, the file that keeps registrations over a restart, and the registry as a configuration source.
+
+A node is a proxy. Its key is the identity from its certificate and a name, because several proxies may share an
+identity. A proxy registers, renews its registration while it runs, and is removed when it unregisters or stops
+renewing, or when the pod into which it was injected is gone.
+
+``NodeFile`` stores the registrations, because a restarted control plane must not publish an empty mesh while its
+proxies reconnect. ``ProxySource`` publishes the resources that ``control/sources/sidecars/workloads.py`` makes from
+the registrations.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import math
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+
+import attrs
+import trio
+
+from meshd.certs import files as certs_files
+from meshd.config.documents.source import ListedClusters, SourceSet
+from meshd.config.model.cache import IncrementalCache
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.yaml.document import Document
+from meshd.control.autosave import keep_saved
+from meshd.control.registry.pods import PodIndex
+from meshd.control.registry.silent import SilentNodes
+from meshd.control.registry.status import Node, NodeKey, absence, has_failed, row, scope_of
+from meshd.control.sources.sidecars.workloads import Workload, documents
+from meshd.errors import ConfigError, MeshdError
+from meshd.protocol.messages.certs import FileCertificates
+from meshd.protocol.messages.proxy import START_PERIOD, Absent, NodeStatus, PollStatus, Registration
+from meshd.protocol.messages.reports import Ejections, Troubles
+from meshd.protocol.snapshot.codec import Codecs
+from meshd.protocol.snapshot.formats import FORMAT
+
+log = logging.getLogger(__name__)
+
+MIB = 1024 * 1024
+
+# The registered proxies: their identities, their configuration versions, and the times of their last requests.
+
+SECONDS = 1.0
+MOST_LEFT = 1000
+"""The number of unregistered proxies that are remembered."""
+QUIET = 0.02 * SECONDS
+"""Interrupted polls within this time are handled together. When a network fails, there may be a thousand."""
+
+
+@attrs.frozen
+class NodeLimits:
+    """The allowed time between two renewals, and the allowed number of proxies."""
+
+    ttl: float = 30 * SECONDS
+    """A registration expires when it was not renewed for this time. Agents renew it after a third of the time."""
+    grace: float = 10 * SECONDS
+    """The same time after a waiting poll was interrupted. Source: Istio's PILOT_WORKLOAD_ENTRY_GRACE_PERIOD."""
+    most: int = 50_000
+    most_per_identity: int = 5_000
+
+
+class TooManyNodes(MeshdError):
+    """The number of proxies has reached a limit."""
+
+
+class Nodes:
+    """The registry of all proxies. Created by the control plane's mode; the API server reports requests to it."""
+
+    def __init__(
+        self,
+        wall_clock: Callable[[], float],
+        *,
+        limits: NodeLimits | None = None,
+        on_scope_gone: Callable[[ProxyAttributes], None] | None = None,
+        silent: SilentNodes | None = None,
+    ) -> None:
+        """Create an empty registry.
+
+        Args:
+            wall_clock: Seconds since the epoch.
+            limits: The allowed times and numbers.
+            on_scope_gone: Called when the last proxy of a scope was removed.
+            silent: Remembers the proxies that stopped renewing.
+        """
+        self._wall_clock = wall_clock
+        self._on_scope_gone = on_scope_gone
+        self.limits = limits or NodeLimits()
+        self.silent = silent or SilentNodes(None, wall_clock)
+        self.silent.on_change = self._tell
+        # All mutable state: the registered proxies, and those that have unregistered; their number by identity and by
+        # scope; an event for changes of the registrations, and an event for a deadline that has become earlier; the pods.
+        self._nodes: dict[NodeKey, Node] = {}
+        self._left: dict[NodeKey, Node] = {}
+        self._of_identity: Counter[str] = Counter()
+        self._of_scope: Counter[ProxyAttributes] = Counter()
+        self._changed = trio.Event()
+        self._sooner = trio.Event()
+        self._expired = 0
+        self._home = ""
+        self._pods = PodIndex.of(())
+        self._listed: Callable[[], ListedClusters] = ListedClusters
+
+    @property
+    def changed(self) -> trio.Event:
+        """Set at the next change of the registrations. To wait again, read this property again."""
+        return self._changed
+
+    @property
+    def home(self) -> str:
+        """This machine's address as seen by other machines; "" before a proxy of another machine has registered."""
+        return self._home
+
+    @property
+    def twins(self) -> tuple[Node, ...]:
+        """Proxies whose name another proxy on a second machine also uses."""
+        since = trio.current_time() - self.limits.ttl
+        return tuple(node for node in self._nodes.values() if node.back_at > since)
+
+    @property
+    def workloads(self) -> tuple[Workload, ...]:
+        """The registered workloads, without the labels that their pods have lost."""
+        return tuple(
+            node.workload if node.pod is None else node.pod.without_lost(node.workload) for node in self._nodes.values()
+        )
+
+    @property
+    def endpoints(self) -> tuple[Workload, ...]:
+        """The workloads for callers: the registered ones and the silent ones."""
+        return (*self.workloads, *map(self._placed, self.silent.endpoints.values()))
+
+    def follow_pods(
+        self, resources: Iterable[Document], cluster: str = "", listed: Callable[[], ListedClusters] = ListedClusters
+    ) -> None:
+        """Give each proxy the present labels of its pod, and remove the injected proxies whose pods are gone.
+
+        Args:
+            resources: All resources.
+            cluster: The name of the control plane's cluster.
+            listed: Returns the clusters whose present pods are among the resources.
+        """
+        pods = tuple(each for each in resources if each.kind == "Pod")
+        before, self._listed = self._pods, listed
+        if (pods, cluster) != (before.pods, before.home):
+            self._pods = PodIndex.of(pods, cluster)
+            self._follow_labels()
+        self._remove_without_pods(before)
+
+    def _remove_without_pods(self, before: PodIndex) -> None:
+        listed, pods = self._listed(), self._pods
+        if not listed.names:
+            return
+        # A proxy that sends requests may be newer than the list of pods, so its pod must have been in the list before.
+        gone = [
+            node.key
+            for node in self._nodes.values()
+            if (not node.last_seen or (before is not pods and before.has(node.workload)))
+            and pods.lacks(node.workload, listed)
+        ]
+        gone += [key for key, workload in self.silent.injected.items() if pods.lacks(workload, listed)]
+        for key in gone:
+            log.info("the pod of a proxy is gone", extra={"node": key.name, "identity": key.spiffe_id})
+            self.remove(key)
+
+    def _follow_labels(self) -> None:
+        changed = [node for node in self if self._pods.labels_of(node.workload, node.pod) != node.pod]
+        for node in changed:
+            self._describe(node, node.workload, node.scope.trust_domain)
+        if changed:
+            self._tell()
+
+    def restore(self, key: NodeKey, workload: Workload, trust_domain: str) -> None:
+        """Restore the registration of a proxy from a previous process.
+
+        The proxy must renew it within the usual time.
+        """
+        deadline = trio.current_time() + self.limits.ttl
+        self._home = workload.home or self._home
+        pod = self._pods.labels_of(workload, None)
+        self._enter(Node(key, workload, scope_of(workload, trust_domain, pod), deadline, pod=pod))
+
+    def get(self, key: NodeKey) -> Node | None:
+        """Return a registered proxy."""
+        return self._nodes.get(key)
+
+    def lately(self, key: NodeKey) -> Node | None:
+        """Return a proxy that is registered or unregistered recently. It may still send its last requests."""
+        return self._nodes.get(key) or self._left.get(key)
+
+    def __iter__(self) -> Iterator[Node]:
+        return iter(tuple(self._nodes.values()))
+
+    def __len__(self) -> int:
+        return len(self._nodes)
+
+    def register(
+        self, key: NodeKey, workload: Workload, trust_domain: str, certificate_expiry: float, *, via: str = ""
+    ) -> Node:
+        """Register a proxy, or renew its registration. ``via``: see ``Node``.
+
+        Raises:
+            TooManyNodes: a limit is reached.
+        """
+        now = trio.current_time()
+        workload = self._placed(workload)
+        node = self._nodes.get(key)
+        changed = node is None or node.workload != workload
+        if node is None:
+            self._check_room(key)
+            # Without the previous reason, a rejection of this new proxy is logged as a change.
+            node = Node(key, attrs.evolve(workload, refused=""), scope_of(workload, trust_domain), now)
+            node.start_deadline = now + START_PERIOD
+            if (left := self._left.get(key)) is not None and left.workload == workload:
+                # A proxy that runs longer than its pod keeps the pod's last labels, and so its policies.
+                node.pod = left.pod
+            self.silent.drop(key)
+            log.info("node registered", extra={"node": key.name, "identity": key.spiffe_id})
+        node.deadline = now + self.limits.ttl
+        node.last_seen, node.lost_at = self._wall_clock(), 0.0
+        if node.status is None or node.next_poll_due < math.inf:
+            self.expect_poll(node)
+        node.certificate_expiry = certificate_expiry
+        node.via = via
+        if changed:
+            if node.move(workload.address, now, self.limits.ttl):
+                log.warning("two machines have the same hostname", extra={"node": key.name, "at": workload.address})
+            _tell_trouble(key, node.workload, workload)
+            if has_failed(node, workload):
+                node.start_deadline = -math.inf
+            self._describe(node, workload, trust_domain)
+            self._tell()
+        if via not in ("", self._home):
+            self._move_home(via)
+        return node
+
+    def _placed(self, workload: Workload) -> Workload:
+        return attrs.evolve(workload, home=self._home) if workload.at_home else workload
+
+    def _move_home(self, address: str) -> None:
+        """Record the address by which another machine reaches this one. A known address stays while a proxy uses it."""
+        if self._home and any(node.via == self._home for node in self._nodes.values()):
+            return
+        self._home = address
+        beside = [node for node in self if node.workload.at_home]
+        for node in beside:
+            self._describe(node, self._placed(node.workload), node.scope.trust_domain)
+        if beside:
+            log.info(
+                "proxies of other machines reach the services of this machine at this address",
+                extra={"address": address, "nodes": len(beside)},
+            )
+            self._tell()
+
+    def report(self, node: Node, status: PollStatus, reads: int = FORMAT) -> None:
+        """Record a poll: the proxy is running, and reports its version and the snapshot format that it reads."""
+        if node.scope.reads != reads:
+            self._replace(node, node.workload, attrs.evolve(node.scope, reads=reads))
+        if status.refused and (node.status is None or node.status.refused != status.refused):
+            log.warning(
+                "a proxy rejected its configuration",
+                extra={"node": node.key.name, "version": status.refused[:12], "reason": status.reason},
+            )
+        if node.status is not None and node.status.applied and not status.applied:
+            # A new process has the name of the previous one.
+            node.start_deadline = trio.current_time() + START_PERIOD
+        node.status = status
+        node.last_seen, node.lost_at, node.next_poll_due = self._wall_clock(), 0.0, math.inf
+        node.deadline = max(node.deadline, trio.current_time() + self.limits.ttl)
+
+    def hear(
+        self, node: Node, ejections: Ejections, troubles: Troubles, files: FileCertificates = FileCertificates()
+    ) -> None:
+        """Replace the ejected endpoints, the problems and the certificates that a proxy reported."""
+        node.troubles, node.files = troubles, files
+        node.ejections, node.heard_at = ejections, trio.current_time()
+
+    def expect_poll(self, node: Node) -> None:
+        """A poll was answered, or the proxy has registered: a running proxy soon sends the next poll."""
+        node.next_poll_due = trio.current_time() + self.limits.grace
+
+    def broke_off(self, node: Node) -> None:
+        """A waiting poll was interrupted by the client. The proxy must return soon, or it is removed."""
+        node.lost_at = self._wall_clock()
+        deadline = trio.current_time() + self.limits.grace
+        if deadline < node.deadline:
+            node.deadline = deadline
+            self._sooner.set()
+
+    def remove(self, key: NodeKey) -> bool:
+        """Unregister a proxy."""
+        self.silent.drop(key)
+        node = self._nodes.get(key)
+        if node is None:
+            return False
+        self._drop(key)
+        self._left[key] = node
+        if len(self._left) > MOST_LEFT:
+            del self._left[next(iter(self._left))]
+        log.info("node left", extra={"node": key.name, "identity": key.spiffe_id})
+        self._tell()
+        return True
+
+    async def run(self) -> None:
+        """Remove proxies that stopped renewing, until cancelled."""
+        while True:
+            self._sooner = trio.Event()
+            self._expire(trio.current_time())
+            # A new or renewed registration lasts for the full time, so it cannot expire before the next check.
+            due = min((node.deadline for node in self._nodes.values()), default=math.inf)
+            with trio.CancelScope(deadline=min(due, trio.current_time() + self.limits.ttl)):
+                await self._sooner.wait()
+                await trio.sleep(QUIET)
+
+    def rows(self, version_of: Callable[[Node], str]) -> tuple[NodeStatus, ...]:
+        """Return the rows of ``proxy-status``, ordered by namespace and name."""
+        rows = [row(node, version_of(node)) for node in self._nodes.values()]
+        return tuple(sorted(rows, key=lambda row: (row.namespace, row.name, row.service_account)))
+
+    def absent(self) -> tuple[Absent, ...]:
+        """Return the registered proxies that are not connected now."""
+        now, ttl = trio.current_time(), self.limits.ttl
+        reasons = ((node, absence(node, now, ttl)) for node in self._nodes.values())
+        return tuple(
+            Absent(node.key.name, node.workload.namespace, node.workload.service_account, reason)
+            for node, reason in reasons
+            if reason
+        )
+
+    def may_return(self, name: str) -> bool:
+        """Whether a proxy with this name is not connected, but has not been silent for long enough to be removed."""
+        now, ttl = trio.current_time(), self.limits.ttl
+        return any(node.is_named(name) and absence(node, now, ttl) for node in self._nodes.values())
+
+    def statistics(self) -> dict[str, int]:
+        """Return the number of registered proxies, and of those that were removed because they stopped renewing."""
+        return {"registered": len(self._nodes), "expired": self._expired}
+
+    def _check_room(self, key: NodeKey) -> None:
+        if len(self._nodes) >= self.limits.most:
+            raise TooManyNodes(f"the limit of {self.limits.most} registered proxies is reached")
+        if self._of_identity[key.spiffe_id] >= self.limits.most_per_identity:
+            raise TooManyNodes(
+                f"the limit of {self.limits.most_per_identity} registered proxies for one identity is reached: "
+                f"{key.spiffe_id}"
+            )
+
+    def _describe(self, node: Node, workload: Workload, trust_domain: str) -> None:
+        """Compute the scope of a proxy from its registration and its pod."""
+        node.pod = self._pods.labels_of(workload, node.pod)
+        self._replace(node, workload, attrs.evolve(scope_of(workload, trust_domain, node.pod), reads=node.scope.reads))
+
+    def _replace(self, node: Node, workload: Workload, scope: ProxyAttributes) -> None:
+        # Count the new scope before removing the old one, because both may be the same.
+        self._of_scope[scope] += 1
+        self._drop(node.key)
+        node.workload, node.scope = workload, scope
+        self._enter(node)
+        self._of_scope[scope] -= 1
+
+    def _enter(self, node: Node) -> None:
+        self._nodes[node.key] = node
+        self._of_scope[node.scope] += 1
+        self._of_identity[node.key.spiffe_id] += 1
+
+    def _drop(self, key: NodeKey) -> bool:
+        node = self._nodes.pop(key, None)
+        if node is None:
+            return False
+        self._of_identity[key.spiffe_id] -= 1
+        if not self._of_identity[key.spiffe_id]:
+            del self._of_identity[key.spiffe_id]
+        self._of_scope[node.scope] -= 1
+        if not self._of_scope[node.scope]:
+            del self._of_scope[node.scope]
+            if self._on_scope_gone is not None:
+                self._on_scope_gone(node.scope)
+        return True
+
+    def _expire(self, now: float) -> None:
+        self.silent.expire()
+        silent = [node for node in self._nodes.values() if node.deadline <= now]
+        for node in silent:
+            self._drop(node.key)
+            self._expired += 1
+            # Nothing is known about a proxy that was restored from a file, except that it sent no request since then.
+            self.silent.note(node, node.last_seen or self._wall_clock() - self.limits.ttl)
+            log.warning("node fell silent", extra={"node": node.key.name, "identity": node.key.spiffe_id})
+        self._remove_without_pods(self._pods)
+
+    def _tell(self) -> None:
+        self._changed.set()
+        self._changed = trio.Event()
+
+
+def _tell_trouble(key: NodeKey, before: Workload, now: Workload) -> None:
+    """Log when the application of a proxy becomes unhealthy or healthy, or when its registration is rejected."""
+    was, trouble = before.registration.trouble, now.registration.trouble
+    if trouble and trouble != was:
+        log.warning("the application of a proxy is unhealthy", extra={"node": key.name, "why": trouble})
+    elif was and not trouble:
+        log.info("the application of a proxy is healthy again", extra={"node": key.name})
+    if now.refused and now.refused != before.refused:
+        log.warning("a proxy is not allowed to provide its service", extra={"node": key.name, "why": now.refused})
+
+
+# Stores the registrations of proxies in a file, so that they are available after a restart.
+
+MAX_FILE = 256 * MIB
+
+
+@attrs.frozen
+class _Saved:
+    spiffe_id: str
+    name: str
+    namespace: str
+    service_account: str
+    trust_domain: str
+    registration: Registration
+    home: str = ""
+
+
+class NodeFile:
+    """Stores the registrations.
+
+    Args:
+        path: The file. Its directory exists and is private.
+        nodes: The registry whose content is stored.
+    """
+
+    def __init__(self, path: Path, nodes: Nodes) -> None:
+        self._path = path
+        self._nodes = nodes
+
+    def load(self) -> int:
+        """Restore the registrations of the previous process, and return their number.
+
+        Call this inside trio, before ``run``.
+        """
+        try:
+            data = certs_files.read(self._path, limit=MAX_FILE)
+            saved = () if data is None else Codecs().of(tuple[_Saved, ...]).read(json.loads(data), "")
+        except (OSError, ValueError, RecursionError, ConfigError) as error:
+            log.warning(
+                "the stored registrations cannot be used and are ignored",
+                extra={"file": str(self._path), "error": str(error)},
+            )
+            return 0
+        for each in saved:
+            workload = Workload(each.namespace, each.service_account, each.name, each.registration, each.home)
+            self._nodes.restore(NodeKey(each.spiffe_id, each.name), workload, each.trust_domain)
+        return len(saved)
+
+    async def run(self) -> None:
+        """Write the file shortly after every change, until cancelled.
+
+        After a crash, proxies with unsaved registrations register again.
+        """
+        await keep_saved(lambda: self._nodes.changed, self._save, "registrations")
+
+    def _save(self) -> None:
+        saved = tuple(_saved(node) for node in self._nodes)
+        certs_files.write(self._path, json.dumps(Codecs().of(tuple[_Saved, ...]).write(saved)).encode())
+
+
+def _saved(node: Node) -> _Saved:
+    workload = node.workload
+    return _Saved(
+        node.key.spiffe_id,
+        node.key.name,
+        workload.namespace,
+        workload.service_account,
+        node.scope.trust_domain,
+        workload.registration,
+        workload.home,
+    )
+
+
+# The registered proxies as a source of resources.
+
+
+class ProxySource:
+    """Publishes the resources for the registrations."""
+
+    name = "registrations"
+
+    def __init__(self, nodes: Nodes) -> None:
+        self._nodes = nodes
+
+    async def run(self, publish: Callable[[SourceSet], None]) -> None:
+        """Publish the complete set now and after every change, until cancelled."""
+        kept = IncrementalCache()
+        while True:
+            changed = self._nodes.changed
+            publish(SourceSet.of(self.name, documents(self._nodes.endpoints, kept)))
+            await changed.wait()
+            await trio.sleep(QUIET)

@@ -1,0 +1,207 @@
+"""The proxies that stopped renewing without unregistering: after a crash, a network failure or a power failure.
+
+They stay in the list for operators, and stay the last choice of callers, until they return, are removed, or a day has
+passed, also after a restart of the control plane. An injected proxy stays only as long as its pod.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Callable
+from pathlib import Path
+
+import attrs
+import trio
+
+from meshd.certs import files
+from meshd.config.model.hosts import service_aliases, service_host
+from meshd.control.autosave import keep_saved
+from meshd.control.registry.pods import is_injected
+from meshd.control.registry.status import Node, NodeKey, row, workload_of
+from meshd.control.sources.sidecars.workloads import Workload
+from meshd.errors import ConfigError
+from meshd.protocol.messages.operator import GraphNode
+from meshd.protocol.messages.proxy import NodeStatus, Silent
+from meshd.protocol.snapshot.codec import Codecs
+
+log = logging.getLogger(__name__)
+
+MIB = 1024 * 1024
+HOURS = 3600.0
+KEPT = 24 * HOURS
+MOST = 1000
+"""Beyond this number the proxy that has been silent for the longest time is removed."""
+MAX_SILENT_FILE = 64 * MIB
+NO_WORKLOAD = GraphNode("", "", "", "")
+"""For silent proxies in the file of an older release."""
+
+
+@attrs.frozen
+class _SavedSilentNode:
+    spiffe_id: str
+    since: float
+    node: NodeStatus
+    workload: GraphNode = NO_WORKLOAD
+    endpoint: tuple[Workload, ...] = ()
+    """Its last registration, if callers could reach it."""
+    injected: tuple[Workload, ...] = ()
+    """Its last registration, if it was injected into a pod."""
+
+
+class SilentNodes:
+    """Remembers silent proxies.
+
+    Args:
+        path: The file for the list, in a private directory; None keeps the list only in memory.
+        wall_clock: Seconds since the epoch.
+    """
+
+    def __init__(self, path: Path | None, wall_clock: Callable[[], float]) -> None:
+        self._path = path
+        self._wall_clock = wall_clock
+        # All mutable state: the silent proxies, the longest silent first, their workloads for the graph, for
+        # callers and for finding their pods, and an event for the next change.
+        self._silent: dict[NodeKey, Silent] = {}
+        self._workloads: dict[NodeKey, GraphNode] = {}
+        self._endpoints: dict[NodeKey, Workload] = {}
+        self._injected: dict[NodeKey, Workload] = {}
+        self._changed = trio.Event()
+        self.on_change: Callable[[], None] = lambda: None
+
+    @property
+    def endpoints(self) -> dict[NodeKey, Workload]:
+        """The last registrations of the silent sidecars that callers could reach, the longest silent first."""
+        return {key: self._endpoints[key] for key in self._silent if key in self._endpoints}
+
+    @property
+    def injected(self) -> dict[NodeKey, Workload]:
+        """The last registrations of the silent proxies that were injected into pods."""
+        return {key: each for key, each in self._injected.items() if key in self._silent}
+
+    @property
+    def rows(self) -> tuple[Silent, ...]:
+        """The silent proxies of the last day, for ``proxy-status``."""
+        oldest = self._wall_clock() - KEPT
+        return tuple(each for each in self._silent.values() if each.since > oldest)
+
+    @property
+    def workloads(self) -> tuple[GraphNode, ...]:
+        """The workloads of the silent proxies, for the service graph."""
+        oldest = self._wall_clock() - KEPT
+        found = (self._workloads.get(key) for key, each in self._silent.items() if each.since > oldest)
+        return tuple(each for each in found if each is not None)
+
+    def load(self) -> None:
+        """Restore the list of the previous process."""
+        if self._path is None:
+            return
+        try:
+            data = files.read(self._path, limit=MAX_SILENT_FILE)
+            codec = Codecs(lenient=True).of(tuple[_SavedSilentNode, ...])
+            saved = () if data is None else codec.read(json.loads(data), "")
+        except (OSError, ValueError, RecursionError, ConfigError) as error:
+            log.warning(
+                "the stored list of silent proxies cannot be used and is ignored",
+                extra={"file": str(self._path), "error": str(error)},
+            )
+            return
+        self._silent = {NodeKey(each.spiffe_id, each.node.name): Silent(each.node, each.since) for each in saved}
+        known = (each for each in saved if each.workload != NO_WORKLOAD)
+        self._workloads = {NodeKey(each.spiffe_id, each.node.name): each.workload for each in known}
+        self._endpoints = {NodeKey(each.spiffe_id, each.node.name): last for each in saved for last in each.endpoint}
+        self._injected = {NodeKey(each.spiffe_id, each.node.name): last for each in saved for last in each.injected}
+        self._prune()
+
+    def note(self, node: Node, since: float) -> None:
+        """Add a proxy that has not sent a request since this time (seconds since the epoch)."""
+        # Use the version that it ran last. No configuration is compiled for it any more.
+        last = row(node, node.status.applied if node.status is not None else "")
+        self._silent.pop(node.key, None)
+        self._silent[node.key] = Silent(attrs.evolve(last, published="", healthy=False), since)
+        self._workloads[node.key] = workload_of(node)
+        if is_injected(node.workload):
+            self._injected[node.key] = node.workload
+        if node.workload.serves:
+            self._endpoints[node.key] = attrs.evolve(node.workload, silent=True)
+        self._prune()
+        self._tell()
+
+    def expire(self) -> None:
+        """Remove the proxies that have been silent for a day."""
+        if self._prune():
+            self._tell()
+
+    def _prune(self) -> bool:
+        before = len(self._silent)
+        oldest = self._wall_clock() - KEPT
+        for key, each in tuple(self._silent.items()):
+            if each.since <= oldest or len(self._silent) > MOST:
+                del self._silent[key]
+        self._workloads = {key: each for key, each in self._workloads.items() if key in self._silent}
+        self._endpoints, self._injected = self.endpoints, self.injected
+        return len(self._silent) != before
+
+    def drop(self, key: NodeKey) -> None:
+        """Remove a proxy that has returned or unregistered, or whose pod is gone."""
+        self._injected.pop(key, None)
+        self._endpoints.pop(key, None)
+        if self._silent.pop(key, None) is not None:
+            self._tell()
+
+    def forget(self, name: str, namespace: str) -> tuple[str, ...]:
+        """Remove the proxies that match a name.
+
+        Args:
+            name: The name of a proxy, as ``proxy-status`` shows it, or of its workload or service.
+            namespace: The namespace for a name without one.
+
+        Returns:
+            Their names with their namespaces.
+        """
+        meant = {key: _full_name(each) for key, each in self._silent.items() if _is_called(each.node, name, namespace)}
+        for key in meant:
+            del self._silent[key]
+        if meant:
+            self._tell()
+        return tuple(meant.values())
+
+    async def run(self) -> None:
+        """Write the file shortly after every change, until cancelled."""
+        await keep_saved(lambda: self._changed, self._save, "silent nodes")
+
+    def _tell(self) -> None:
+        self._changed.set()
+        self._changed = trio.Event()
+        self.on_change()
+
+    def _save(self) -> None:
+        if self._path is not None:
+            saved = tuple(
+                _SavedSilentNode(
+                    key.spiffe_id,
+                    each.since,
+                    each.node,
+                    self._workloads.get(key, NO_WORKLOAD),
+                    (self._endpoints[key],) if key in self._endpoints else (),
+                    (self._injected[key],) if key in self._injected else (),
+                )
+                for key, each in self._silent.items()
+            )
+            files.write(self._path, json.dumps(Codecs().of(tuple[_SavedSilentNode, ...]).write(saved)).encode())
+
+
+def _full_name(silent: Silent) -> str:
+    return f"{silent.node.name}.{silent.node.namespace}"
+
+
+def _is_called(node: NodeStatus, name: str, namespace: str) -> bool:
+    if bool(node.service) and name.lower() in service_aliases(service_host(node.service, node.namespace), namespace):
+        return True
+    space, slash, bare = name.rpartition("/")
+    if not slash:
+        bare = name.removesuffix(f".{node.namespace}")
+        space = namespace if bare == name else node.namespace
+    # The name of a proxy begins with the name of its workload, followed by the machine's name. `meshd describe` prints
+    # its service account at the end.
+    return bool(bare) and space == node.namespace and f"{node.name}.{node.service_account}.".startswith(f"{bare}.")

@@ -1,0 +1,303 @@
+"""One registered proxy: its registration, its row in ``meshd proxy-status``, and the reasons why its configuration is incomplete or held back."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator
+
+import attrs
+
+from meshd.certs.spiffe.svid import utc_text
+from meshd.config.kinds.problems import Level
+from meshd.config.model.findings import Finding
+from meshd.config.model.hosts import matches_workload_name, service_host
+from meshd.config.model.proxy import ProxyAttributes, peer_of
+from meshd.control.registry.pods import PodLabels
+from meshd.control.sources.sidecars.workloads import Workload
+from meshd.protocol.messages.certs import FileCertificates
+from meshd.protocol.messages.operator import GraphNode
+from meshd.protocol.messages.proxy import Absent, Ejecting, NodeStatus, PollStatus, Starting
+from meshd.protocol.messages.reports import NONE, Ejections, Trouble, Troubles
+
+# The state of one proxy in the control plane.
+
+
+@attrs.frozen
+class NodeKey:
+    """The unique key of a proxy. ``spiffe_id`` is from the certificate."""
+
+    spiffe_id: str
+    name: str
+
+
+@attrs.define
+class Node:
+    """One proxy. Only ``RunningProxies`` changes it."""
+
+    key: NodeKey
+    workload: Workload
+    scope: ProxyAttributes
+    """The scope for which its configuration is compiled. It always belongs to ``workload``."""
+    deadline: float
+    """trio's clock: when the registration expires."""
+    pod: PodLabels | None = attrs.field(default=None, kw_only=True)
+    """The labels of its pod; None if it runs in no known pod."""
+    certificate_expiry: float = 0.0
+    last_seen: float = 0.0
+    """Wall clock. 0: no request since the control plane started."""
+    lost_at: float = 0.0
+    """Wall clock: when the connection of its poll was interrupted. 0: it has sent a request since then."""
+    next_poll_due: float = math.inf
+    """trio's clock: when its next poll must have arrived. Infinite while a poll waits here or at another control plane."""
+    start_deadline: float = -math.inf
+    """trio's clock: the end of its start period. The period ends earlier if a healthy application gets a problem."""
+    status: PollStatus | None = None
+    told: str = ""
+    """The version of the trust bundle in the response to its last poll."""
+    trusts: str = ""
+    """The version of the trust bundle that it uses, "" if unknown."""
+    tells: bool = False
+    """Whether its release supports questions about its last requests (``protocol/messages/recorder.py``)."""
+    via: str = ""
+    """The control plane's address as seen by another machine; "" for a proxy on this machine."""
+    ejections: Ejections = NONE
+    """The ejected endpoints in its last report."""
+    troubles: Troubles = Troubles()
+    """The resources that it cannot apply completely, from its last report."""
+    files: FileCertificates = FileCertificates()
+    """The certificates that it serves from files of its machine, from its last report."""
+    counts_calls: bool = False
+    """Whether it reports the kinds of its calls (``protocol/messages/calls.py``)."""
+    heard_at: float = 0.0
+    """trio's clock: the time of that report."""
+    moved_from: str = ""
+    """Its previous address."""
+    moved_at: float = -math.inf
+    """trio's clock: when its address changed."""
+    back_at: float = -math.inf
+    """trio's clock: when it returned to the address before the last one. A single proxy does not do this, but two
+    proxies with the same name do."""
+
+    def is_named(self, name: str) -> bool:
+        """Whether an operator means this proxy, see ``matches_workload_name``."""
+        workload = self.workload
+        names = (workload.name, workload.namespace, self.key.name, workload.registration.service)
+        return matches_workload_name(name, *names, service_account=workload.service_account)
+
+    def ejected(self, now: float) -> Ejections:
+        """Return the endpoints that it ejects now (trio's clock)."""
+        return self.ejections.after(now - self.heard_at) if self.ejections else NONE
+
+    def move(self, address: str, now: float, ttl: float) -> bool:
+        """Record its address. Return whether this reveals a second proxy with the same name.
+
+        ``ttl``: the lifetime of a registration.
+        """
+        before, back_at = self.workload.address, self.back_at
+        if not (before and address) or address == before:
+            return False
+        if address == self.moved_from and now - self.moved_at < ttl:
+            self.back_at = now
+        self.moved_from, self.moved_at = before, now
+        return self.back_at == now and now - back_at >= ttl
+
+
+def scope_of(workload: Workload, trust_domain: str, pod: PodLabels | None = None) -> ProxyAttributes:
+    """Return the scope for which the configuration of a workload is compiled."""
+    said = workload.registration
+    return ProxyAttributes(
+        kind="gateway" if said.kind == "gateway" else "sidecar",
+        namespace=workload.namespace,
+        service_account=workload.service_account,
+        name=workload.name,
+        labels=workload.labels if pod is None else pod.of_proxy(workload),
+        address=workload.address,
+        app_ports=(said.app_port,) if said.app_port else (),
+        app_host=said.app_host,
+        trust_domain=trust_domain,
+        group=said.group,
+    )
+
+
+# The rows of ``proxy-status``, one for each proxy.
+
+
+def row(node: Node, version: str) -> NodeStatus:
+    """Return the row of a proxy. ``version`` is the configuration that it should run now."""
+    said = node.workload.registration
+    status, address = node.status or PollStatus(), node.workload.address
+    return NodeStatus(
+        name=node.key.name,
+        namespace=node.workload.namespace,
+        service_account=node.workload.service_account,
+        kind=said.kind,
+        service=said.service,
+        address=f"{address}:{said.inbound_port}" if address and said.inbound_port else address,
+        status=judge(status, version),
+        applied=status.applied,
+        published=version,
+        reason=status.reason,
+        last_seen=node.last_seen,
+        certificate_expiry=node.certificate_expiry,
+        healthy=said.healthy and not said.trouble and node.last_seen > 0 and not node.lost_at,
+        release=said.release,
+    )
+
+
+RENEWALS = 3
+"""Agents renew their registration this many times before it would expire."""
+
+
+def absence(node: Node, now: float, ttl: float) -> str:
+    """Return why the control plane assumes that a registered proxy is not running now; "" if it is connected.
+
+    Args:
+        node: The proxy.
+        now: trio's clock.
+        ttl: The lifetime of a registration.
+    """
+    if not node.last_seen:
+        return "it has not connected since the control plane started"
+    if node.lost_at:
+        return f"its connection to the control plane ended at {utc_text(node.lost_at)}"
+    # A single late renewal is normal on a busy machine.
+    if now > node.next_poll_due or node.deadline - now < ttl / RENEWALS:
+        return f"it has not sent a request since {utc_text(node.last_seen)}"
+    return ""
+
+
+def ejecting(nodes: Iterable[Node], now: float) -> tuple[Ejecting, ...]:
+    """Return the number of endpoints that each proxy ejects now (trio's clock)."""
+    counted = ((node, len(node.ejected(now))) for node in nodes)
+    return tuple(
+        Ejecting(node.key.name, node.workload.namespace, node.workload.service_account, hosts)
+        for node, hosts in counted
+        if hosts
+    )
+
+
+def has_failed(node: Node, workload: Workload) -> bool:
+    """Whether a new registration reports a problem of an application that has already served."""
+    served = node.status is not None and node.status.applied and not node.workload.registration.trouble
+    return bool(served and workload.registration.trouble)
+
+
+def starting(nodes: Iterable[Node], now: float) -> tuple[Starting, ...]:
+    """Return the proxies that are in their start period now (trio's clock)."""
+    return tuple(
+        Starting(node.key.name, node.workload.namespace, node.workload.service_account)
+        for node in nodes
+        if now < node.start_deadline
+    )
+
+
+def judge(status: PollStatus, version: str) -> str:
+    """Compare the last report of a proxy with the version that it should run, and return one word."""
+    if status.refused and status.refused == version:
+        return "REFUSED"
+    if not status.applied:
+        return "NEVER"
+    return "SYNCED" if status.applied == version else "STALE"
+
+
+AGENT_PAUSE = 30.0
+"""Node agents always have a waiting request. After this many seconds without one, an agent is not connected."""
+
+
+def absent_agents(rows: Iterable[NodeStatus], now: float) -> Iterator[Absent]:
+    """Yield the node agents that are not connected. ``now``: seconds since the epoch."""
+    for each in rows:
+        if now - each.last_seen > AGENT_PAUSE:
+            reason = f"it has not sent a request since {utc_text(each.last_seen)}"
+            yield Absent(each.name, each.namespace, each.service_account, reason)
+
+
+def workload_of(node: Node) -> GraphNode:
+    """Return the workload of a registered proxy for the service graph, with the name that telemetry uses."""
+    scope, said = node.scope, node.workload.registration
+    peer = peer_of(dict(scope.labels), workload=scope.name, namespace=scope.namespace, principal="")
+    # Callers reach a gateway by its address, not by a service.
+    service = service_host(said.service, scope.namespace) if said.service and said.kind == "sidecar" else ""
+    return GraphNode(
+        f"{peer.namespace}/{peer.workload}", peer.workload, peer.namespace, said.kind, service, peer.version
+    )
+
+
+# The differences between the configuration of a proxy and the published one.
+
+LEFT_OUT = "MD0090"
+HELD_BACK = "MD0091"
+REVOCATION = "revocation lists of the mesh's CA"
+BANNED = "bans (`meshd cert banned`)"
+OTHER_DOMAINS = "other trust domains"
+"""Proxies that read only the first format do not support them. They are not part of a configuration, so no
+configuration is incomplete."""
+UNFULFILLED = "MD0105"
+TWINS = "MD0100"
+WHICH = "`meshd proxy-status` shows which ones"
+
+
+@attrs.frozen
+class Standing:
+    """How the configuration of one proxy differs from the published one."""
+
+    left_out: tuple[str, ...] = ()
+    """Optional features that its release does not support."""
+    held_back: str = ""
+    """Why it keeps an older configuration, or has none."""
+
+
+AS_MEANT = Standing()
+
+
+def findings_of(standings: Iterable[Standing]) -> tuple[Finding, ...]:
+    """Return one finding for each difference, for all affected proxies together."""
+    different = set(standings) - {AS_MEANT}
+    features = sorted({feature for standing in different for feature in standing.left_out})
+    reasons = sorted({standing.held_back for standing in different if standing.held_back})
+    return (
+        *(
+            Finding(HELD_BACK, Level.ERROR, f"some proxies keep their previous configuration: {why} ({WHICH})")
+            for why in reasons
+        ),
+        *(
+            Finding(
+                LEFT_OUT,
+                Level.WARNING,
+                f"some proxies have an older release that does not support {feature}. They run without it until "
+                f"you upgrade them ({WHICH})",
+            )
+            for feature in features
+        ),
+    )
+
+
+def troubles_of(proxies: Iterable[tuple[str, Troubles]]) -> tuple[Finding, ...]:
+    """Return one finding for each problem, with the name of one affected proxy."""
+    named: dict[Trouble, list[str]] = {}
+    for name, troubles in proxies:
+        for each in troubles.rows:
+            named.setdefault(each, []).append(name)
+    return tuple(
+        Finding(UNFULFILLED, Level.ERROR, f"{each.problem} (at {_some(names)})", each.resource)
+        for each, names in named.items()
+    )
+
+
+def duplicate_name_findings(nodes: Iterable[Node]) -> tuple[Finding, ...]:
+    """Return one finding for each name that two proxies share."""
+    return tuple(
+        Finding(
+            TWINS,
+            Level.WARNING,
+            f"two proxies have the name {node.key.name}, at "
+            f"{' and '.join(sorted((node.workload.address, node.moved_from)))}."
+            " Callers reach only one of them at a time. Give their machines different hostnames",
+        )
+        for node in nodes
+    )
+
+
+def _some(names: list[str]) -> str:
+    first = min(names)
+    return first if len(names) == 1 else f"{first} and {len(names) - 1} more"

@@ -1,0 +1,60 @@
+"""The interface for changes to the state that all control planes of a mesh share.
+
+A change takes effect only when all control planes agree on it. ``transactions.py`` implements this for several
+control planes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol, TypeVar
+
+from meshd.control.audit import NotWritten
+
+T = TypeVar("T")
+
+
+class SharedStateUnavailable(NotWritten):
+    """The state that all control planes share cannot be read now, so this control plane cannot decide.
+
+    A retry may succeed.
+    """
+
+
+class Agreement(Protocol):
+    """Changes a state directory as if the mesh had only one control plane."""
+
+    async def settle(self, act: Callable[[], T]) -> T:
+        """Run a function, and return when its result is valid for all control planes.
+
+        Errors of ``act`` are raised unchanged.
+
+        Args:
+            act: Reads and writes the state directory. It is called again when another control plane was faster.
+
+        Raises:
+            SharedStateUnavailable: the result is unknown. Either nothing has changed, or a retry repeats the action safely.
+        """
+        ...
+
+    async def hear(self) -> None:
+        """Wait until the audit log has all earlier records of the other control planes.
+
+        Raises:
+            SharedStateUnavailable: this cannot be found out now.
+        """
+        ...
+
+
+class SingleControlPlane:
+    """The ``Agreement`` of a control plane that has a state directory for itself, or shares it through a disk.
+
+    Every write takes effect immediately.
+    """
+
+    async def settle(self, act: Callable[[], T]) -> T:
+        """See ``Agreement``."""
+        return act()
+
+    async def hear(self) -> None:
+        """See ``Agreement``."""

@@ -1,0 +1,529 @@
+"""The shared state of the control planes in etcd: encrypted files of the state directory, their history, and lines for every audit log.
+
+Each control plane, and each command on its machine, uses its own directory, as if there were no others. Local changes
+are written to etcd, and the changes of others are written to the directory.
+
+Every control plane has the same key file: one key a line, 32 bytes in base64. The first key encrypts, and all keys
+decrypt. To replace a key, add the new one above it. The encryption also covers the name of each entry, so that
+entries cannot be exchanged.
+
+=======================  ====================================================================================
+``state/now``            the ID of the last change. Every write succeeds only if this key has not changed in the
+                         meantime. Changes that other control planes must know first have a new ID.
+``state/past``           the files that these changes affected (``changes.py``).
+``state/files/F/NAME``   the files of a state directory. Each complete state has its own F.
+``state/log/END-ID``     lines of the audit log, until END (seconds since the epoch).
+``state/used/...``       the use of quotas (``quotas.py``).
+=======================  ====================================================================================
+"""
+
+from __future__ import annotations
+
+import binascii
+import contextlib
+import hashlib
+import logging
+import os
+import secrets
+from base64 import b64decode
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import Final
+
+import attrs
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from meshd.certs import files as certs_files
+from meshd.control.replicas.changes import Past, Step, read_past
+from meshd.errors import ConfigError
+from meshd.net.clients.etcd import Compare, EtcdClient, Event
+
+# The files of a state directory that all control planes of a mesh share, and their state in etcd.
+
+log = logging.getLogger(__name__)
+
+KIB: Final = 1024
+MOST: Final = 512 * KIB
+"""The largest file in bytes; etcd accepts requests of 1.5 MiB."""
+
+REPORTS: Final = "control-planes/"
+"""Each file in this directory belongs to one control plane and is removed after its end."""
+SHARED: Final = ("ca", "next-ca", "roots", "in-use", "jwt", "bans", "operators", "tokens", "control-planes", "acme")
+"""The shared directories within the state directory. All other files belong to one control plane."""
+COMING_AND_GOING: Final = frozenset({"ca", "next-ca"})
+"""Directories whose existence has a meaning."""
+Stamp = tuple[int, int, int]
+ONCE: Final[Stamp] = (0, 0, 0)
+Keep = Callable[[str, bytes | None], bool]
+
+
+def needs_no_agreement(name: str) -> bool:
+    """Whether a change of this file needs no agreement with other control planes.
+
+    The use of a token matters only to requests with the same token.
+    """
+    return name.startswith(("in-use/", REPORTS)) or name.endswith(".used")
+
+
+def protects(name: str) -> bool:
+    """Whether a loss of this file would allow banned identities, or reject valid ones."""
+    return name.startswith(("ca/", "roots/", "in-use/", "jwt/", "bans/")) or name.endswith(".used")
+
+
+def is_used(name: str, files: Container[str]) -> bool:
+    """Whether a file marks an existing token as used. This must never be undone."""
+    return name.endswith(".used") and f"{name.removesuffix('.used')}.json" in files
+
+
+def is_name(name: str) -> bool:
+    """Whether a name from etcd is valid for a shared file."""
+    directory, _, file = name.partition("/")
+    return directory in SHARED and bool(file) and not file.startswith(".") and "/" not in file and "\0" not in file
+
+
+@attrs.define(eq=False)
+class Folder:
+    """The files of one state directory. Created by the replica."""
+
+    state: Path
+    # All mutable state: the files in etcd, the timestamps of the local files that are equal to them, and the files that
+    # were read last.
+    known: dict[str, bytes] = attrs.field(factory=dict, init=False, repr=False)
+    _equal: dict[str, Stamp] = attrs.field(factory=dict, init=False)
+    _read: dict[str, Stamp] = attrs.field(factory=dict, init=False)
+    _unread: set[str] = attrs.field(factory=set, init=False)
+    _times: tuple[int, ...] = attrs.field(default=(), init=False)
+
+    def stirred(self) -> bool:
+        """Whether a file was created, removed or replaced since ``differences``.
+
+        This check is fast, but may miss a change of the last moment.
+        """
+        return self._times_now() != self._times
+
+    def differences(self) -> dict[str, bytes | None]:
+        """Return the local files that differ from etcd; None for missing files."""
+        found: dict[str, bytes | None] = {}
+        self._times = self._times_now()
+        there = dict(self._scan())
+        self._read = {}
+        for name, stamp in there.items():
+            if self._equal.get(name) == stamp:
+                continue
+            try:
+                data = certs_files.read(self.state / name, limit=MOST)
+            except OSError as error:
+                if name not in self._unread:
+                    log.warning(
+                        "a file of the state directory cannot be shared with the other control planes",
+                        extra={"file": str(self.state / name), "error": str(error)},
+                    )
+                self._unread.add(name)
+                continue
+            if data is None:
+                continue
+            if data == self.known.get(name):
+                self._equal[name] = stamp
+            else:
+                found[name], self._read[name] = data, stamp
+        # The reports of other control planes are removed with their leases.
+        found |= {name: None for name in self.known.keys() - there.keys() if not name.startswith(REPORTS)}
+        return found
+
+    def assume_empty(self) -> None:
+        """Assume that etcd contains no files, so that ``differences`` returns all local files."""
+        self.known, self._equal = {}, {}
+
+    def believe(self) -> None:
+        """Assume that etcd contains the local files, as it did at the last contact."""
+        self.told(self.differences())
+
+    def told(self, changes: Mapping[str, bytes | None]) -> None:
+        """Record that etcd now contains these files, as they were found."""
+        for name, data in changes.items():
+            self._note(name, data)
+            if data is not None and name in self._read:
+                self._equal[name] = self._read[name]
+
+    def take(self, changes: Mapping[str, bytes | None]) -> None:
+        """Write these files from etcd to the directory.
+
+        Raises:
+            OSError: they cannot be written.
+        """
+        for name, data in changes.items():
+            self._note(name, data)
+        self._write(changes)
+
+    def take_all(self, files: Mapping[str, bytes], keep: Keep) -> tuple[str, ...]:
+        """Make the directory equal to these files from etcd.
+
+        Args:
+            files: All files in etcd.
+            keep: Decides about each local difference: True keeps the local version.
+
+        Returns:
+            The files whose local version was kept.
+
+        Raises:
+            OSError: they cannot be written.
+        """
+        self.known, self._equal = dict(files), {}
+        others = self.differences()
+        others |= {name: None for name in files if name.startswith(REPORTS) and not (self.state / name).exists()}
+        kept = tuple(name for name, data in others.items() if not name.startswith(REPORTS) and keep(name, data))
+        self._write({name: files.get(name) for name in others if name not in kept})
+        return kept
+
+    def restore(self, names: Iterable[str]) -> None:
+        """Restore these files from etcd.
+
+        Raises:
+            OSError: they cannot be written.
+        """
+        self._write({name: self.known.get(name) for name in names})
+
+    def touch(self, now: float) -> None:
+        """Renew the timestamps of the reports. It shows that their control planes are running."""
+        for name in self.known:
+            if name.startswith(REPORTS):
+                with contextlib.suppress(OSError):
+                    os.utime(self.state / name, (now, now))
+
+    def _note(self, name: str, data: bytes | None) -> None:
+        self._equal.pop(name, None)
+        if data is None:
+            self.known.pop(name, None)
+        else:
+            self.known[name] = data
+
+    def _times_now(self) -> tuple[int, ...]:
+        return tuple(_time_of(self.state / directory) for directory in SHARED)
+
+    def _scan(self) -> Iterator[tuple[str, Stamp]]:
+        for directory in SHARED:
+            with contextlib.suppress(FileNotFoundError):
+                names = [name for name in os.listdir(self.state / directory) if name[0] != "."]  # noqa: PTH208 - many
+                if directory == "tokens":
+                    # There may be thousands of them, and their content never changes.
+                    yield from ((f"tokens/{name}", ONCE) for name in names)
+                    continue
+                for name in names:
+                    with contextlib.suppress(FileNotFoundError):  # The file was removed in the meantime.
+                        found = (self.state / directory / name).stat()
+                        yield f"{directory}/{name}", (found.st_mtime_ns, found.st_ino, found.st_size)
+
+    def _write(self, changes: Mapping[str, bytes | None]) -> None:
+        before = {
+            directory: _time_of(self.state / directory) for directory in {name.partition("/")[0] for name in changes}
+        }
+        certificate, key = changes.get("ca/root.pem"), changes.get("ca/key.pem")
+        if certificate and key:
+            # A reader at this moment must find a key with its certificate; see ``OwnCa.activate``.
+            old = certs_files.read(self.state / "ca/root.pem") or b""
+            self._replace("ca/root.pem", certificate + old)
+        for name, data in sorted(changes.items()):
+            if data is None:
+                certs_files.remove(self.state / name)
+            elif certs_files.read(self.state / name) != data:
+                self._replace(name, data)
+        for directory, time in before.items():
+            path = self.state / directory
+            if directory in COMING_AND_GOING:
+                with contextlib.suppress(OSError):
+                    path.rmdir()
+            # Two changes within one clock tick leave the directory's time unchanged, and a reader would miss the second
+            # one.
+            if time and _time_of(path) == time:
+                os.utime(path, ns=(time, time + 1))
+
+    def _replace(self, name: str, data: bytes) -> None:
+        path = self.state / name
+        if not path.parent.exists():
+            certs_files.ensure_directory(path.parent)
+        # It is not necessary to wait for the disk, because etcd has the data.
+        certs_files.write_beside(path, data, flush=False).replace(path)
+
+
+def _time_of(path: Path) -> int:
+    try:
+        return path.stat().st_mtime_ns
+    except OSError:
+        return 0
+
+
+# Encrypts the data of control planes in etcd, so that readers of etcd or its backups cannot use it.
+
+KEY: Final = 32
+"""Bytes: AES-256."""
+NONCE: Final = 12
+"""Bytes. With random nonces, a key may encrypt 2**32 times (NIST SP 800-38D, section 8.3)."""
+FORMAT: Final = b"\x01"
+MAKE: Final = "create a key with: head -c 32 /dev/urandom | base64"
+
+
+def _named(key: bytes) -> bytes:
+    """Return the ID of a key, which is stored with the encrypted data."""
+    return hashlib.sha256(b"meshd state key\0" + key).digest()[:8]
+
+
+@attrs.frozen
+class Encryption:
+    """The keys. The first one encrypts."""
+
+    keys: tuple[bytes, ...] = attrs.field(repr=False)
+    chance: Callable[[int], bytes] = os.urandom
+
+    @classmethod
+    def of(cls, text: str) -> Encryption:
+        """Parse a key file.
+
+        Raises:
+            ConfigError: it contains no key, or something else.
+        """
+        keys = []
+        for number, line in enumerate(text.split("\n"), 1):
+            if plain := line.strip():
+                try:
+                    key = b64decode(plain, validate=True)
+                except (binascii.Error, ValueError):
+                    key = b""
+                if len(key) != KEY:
+                    raise ConfigError(f"line {number} is not a key: expected {KEY} bytes in base64; {MAKE}")
+                keys.append(key)
+        if not keys:
+            raise ConfigError(f"the file contains no key; {MAKE}")
+        return cls(tuple(keys))
+
+    def close(self, name: str, text: bytes) -> bytes:
+        """Encrypt the data for a name."""
+        key, nonce = self.keys[0], self.chance(NONCE)
+        return FORMAT + _named(key) + nonce + AESGCM(key).encrypt(nonce, text, name.encode())
+
+    def is_old(self, sealed: bytes) -> bool:
+        """Whether the data must be encrypted again, because the first key has changed."""
+        return not sealed.startswith(FORMAT + _named(self.keys[0]))
+
+    def open(self, name: str, sealed: bytes) -> bytes:
+        """Decrypt the data for a name.
+
+        Raises:
+            ConfigError: the key is unknown, or the data was changed or belongs to another name.
+        """
+        begun, rest = sealed[:9], sealed[9:]
+        key = next((each for each in self.keys if FORMAT + _named(each) == begun), None)
+        if key is None:
+            raise ConfigError(
+                f"{name} in etcd is encrypted with an unknown key: give every control plane the same --state-key file"
+            )
+        try:
+            return AESGCM(key).decrypt(rest[:NONCE], rest[NONCE:], name.encode())
+        except (InvalidTag, ValueError) as error:
+            raise ConfigError(
+                f"{name} in etcd was not written by a control plane, or was changed: restore it from a backup"
+            ) from error
+
+
+# The shared state of a mesh in etcd: encrypted files, their history, and lines for all audit logs.
+
+AT_ONCE: Final = 100
+"""Files in one request. etcd accepts 128 operations (``--max-txn-ops``)."""
+MOST_BYTES: Final = 1000 * 1024
+"""Bytes in one request. etcd accepts 1.5 MiB (``--max-request-bytes``), not counting base64."""
+Files = Mapping[str, bytes | None]
+
+
+@attrs.define(eq=False)
+class EtcdState:
+    """Created by the replica.
+
+    Asynchronous methods raise ``ServiceError`` if etcd does not respond, and ``ConfigError`` for invalid data.
+    """
+
+    client: EtcdClient
+    prefix: str
+    seal: Encryption
+    lease: str = ""
+    """The lease with which the reports of this control plane expire."""
+    # All mutable state: the known history, and the revisions at which files were changed or removed.
+    past: Past | None = attrs.field(default=None, init=False)
+    _revisions: dict[str, int] = attrs.field(factory=dict, init=False)
+    _gone: dict[str, int] = attrs.field(factory=dict, init=False)
+    """Removed files, until the watch has reported their removal."""
+    old: frozenset[str] = attrs.field(default=frozenset(), init=False)
+    """Files that are encrypted with an old key."""
+    written: int = attrs.field(default=0, init=False)
+    """The revision of the last write from here."""
+
+    @property
+    def _keys(self) -> tuple[str, str]:
+        return f"{self.prefix}now", f"{self.prefix}past"
+
+    def _folder(self, past: Past | None = None) -> str:
+        found = past or self.past
+        assert found is not None
+        return f"{self.prefix}files/{found.folder}/"
+
+    async def read_past(self) -> tuple[Past | None, int]:
+        """Return the present history, None if there is none, and the revision of etcd."""
+        item, revision = await self.client.get(self._keys[0])
+        if item is not None and self.past is not None and item.value == self.past.newest.id.encode():
+            return self.past, revision
+        found, revision = await self.client.get_some(self._keys)
+        if len(found) < len(self._keys):
+            return None, revision
+        return read_past(self.seal.open("past", found[self._keys[1]].value)), revision
+
+    async def read(self, names: Iterable[str], past: Past) -> dict[str, bytes | None]:
+        """Return the present content of some files; None for missing files."""
+        wanted, folder = sorted(names), self._folder(past)
+        files: dict[str, bytes | None] = {}
+        for at in range(0, len(wanted), AT_ONCE):
+            part = wanted[at : at + AT_ONCE]
+            found, revision = await self.client.get_some([folder + name for name in part])
+            for name in part:
+                item = found.get(folder + name)
+                self._note(name, item.revision if item else revision, gone=item is None)
+                files[name] = self.seal.open(name, item.value) if item else None
+        return files
+
+    def _note(self, name: str, revision: int, *, gone: bool) -> None:
+        here, there = (self._gone, self._revisions) if gone else (self._revisions, self._gone)
+        here[name] = revision
+        there.pop(name, None)
+
+    async def read_all(self, past: Past) -> dict[str, bytes]:
+        """Return all files."""
+        found = await self.client.get_all(self._folder(past))
+        files = {name: item for name, item in found.items() if is_name(name)}
+        self.old = frozenset(name for name, item in files.items() if self.seal.is_old(item.value))
+        self._revisions, self._gone = {name: item.revision for name, item in files.items()}, {}
+        return {name: self.seal.open(name, item.value) for name, item in files.items()}
+
+    async def write(self, changes: Files, lines: bytes, end: float) -> bool:
+        """Write files, and log lines that are kept until ``end``.
+
+        Return False if another control plane was faster.
+
+        In that case some of the files may already be written.
+        """
+        parts = list(_parts(changes)) or [{}]
+        for number, part in enumerate(parts, 1):
+            if not await self._write(part, lines if number == len(parts) else b"", end):
+                return False
+        return True
+
+    async def _write(self, part: Files, lines: bytes, end: float) -> bool:
+        assert self.past is not None
+        past, folder, identifier = self.past, self._folder(), secrets.token_hex(8)
+        now, steps = self._keys
+        compares = [Compare(now, value=past.newest.id.encode())]
+        compares += [Compare(folder + name, self._revisions.get(name, 0)) for name in part]
+        puts = {folder + name: self.seal.close(name, data) for name, data in part.items() if data is not None}
+        leases = {key: self.lease for key in puts if self.lease and key.startswith(folder + REPORTS)}
+        if any(not needs_no_agreement(name) for name in part):
+            past = past.with_step(Step.after(past.newest, identifier, part))
+            puts |= {now: identifier.encode(), steps: self.seal.close("past", past.to_bytes())}
+        if lines:
+            name = f"log/{round(end):011d}-{identifier}"
+            puts[self.prefix + name] = self.seal.close(name, lines)
+        gone = [folder + name for name, data in part.items() if data is None]
+        revision = await self.client.change(compares, puts, gone, leases)
+        if revision is None:
+            # The response to the first attempt may have been lost. If so, the last change is ours.
+            item, _ = await self.client.get(now)
+            if item is None or item.value != identifier.encode():
+                return False
+            revision = item.revision
+        self.past, self.written = past, revision
+        self.old -= part.keys()
+        for name, data in part.items():
+            self._note(name, revision, gone=data is None)
+        return True
+
+    async def bring(self, files: Mapping[str, bytes], mesh: str, number: int) -> bool:
+        """Write a complete state. Return False if there already is one."""
+        past = Past(mesh, secrets.token_hex(4), (Step(number, secrets.token_hex(8)),))
+        folder, files_of_all = self._folder(past), f"{self.prefix}files/"
+        for part in _parts(files):
+            sealed = {folder + name: self.seal.close(name, data) for name, data in part.items() if data is not None}
+            await self.client.change((), sealed)
+        now, steps = self._keys
+        written = {now: past.newest.id.encode(), steps: self.seal.close("past", past.to_bytes())}
+        if await self.client.change([Compare(now)], written) is None:
+            item, _ = await self.client.get(now)
+            if item is None or item.value != written[now]:
+                await self.client.remove(folder, folder[:-1] + "0")
+                return False
+        # Remove the files of an older state, and those of unfinished writes by others.
+        await self.client.remove(files_of_all, folder)
+        await self.client.remove(folder[:-1] + "0", files_of_all[:-1] + "0")
+        return True
+
+    def take(self, event: Event) -> tuple[str, bytes | None] | None:
+        """Return the quiet file in an event of a watch, unless it is already known.
+
+        All other changes and removals come from the history, which can only be written with the key.
+        """
+        name = event.key.removeprefix(self._folder())
+        if name == event.key or not is_name(name) or not needs_no_agreement(name):
+            return None
+        if event.value is None and not name.startswith(REPORTS):
+            return None
+        gone = self._gone.get(name, 0)
+        if event.revision >= gone:
+            self._gone.pop(name, None)
+        if event.revision <= max(gone, self._revisions.get(name, 0)):
+            return None
+        self._note(name, event.revision, gone=event.value is None)
+        return name, None if event.value is None else self.seal.open(name, event.value)
+
+    def is_step(self, event: Event) -> bool:
+        """Whether another control plane has made a change that is not known here."""
+        assert self.past is not None
+        return event.key == self._keys[0] and event.value != self.past.newest.id.encode()
+
+    def lines(self, event: Event) -> bytes:
+        """Return the audit log lines in an event of a watch."""
+        name = event.key.removeprefix(self.prefix)
+        return self._lines(name, event.value) if event.value and name.startswith("log/") else b""
+
+    def _lines(self, name: str, value: bytes) -> bytes:
+        try:
+            return self.seal.open(name, value)
+        except ConfigError as error:
+            # The other events must be handled nevertheless.
+            log.warning("lines for the audit log cannot be read and are ignored", extra={"error": str(error)})
+            return b""
+
+    async def read_log(self, after: int) -> list[tuple[int, bytes]]:
+        """Return the log lines since a revision of etcd in their order, each with its revision."""
+        found = await self.client.get_all(f"{self.prefix}log/", after)
+        fresh = sorted((item.revision, name, item.value) for name, item in found.items())
+        return [(revision, self._lines(f"log/{name}", value)) for revision, name, value in fresh]
+
+    async def put_once(self, name: str, text: bytes) -> None:
+        """Write a key that is never written again."""
+        key = self.prefix + name
+        await self.client.change([Compare(key)], {key: self.seal.close(name, text)})
+
+    async def sweep(self, now: float) -> None:
+        """Delete expired keys."""
+        for kind in ("log/", "used/"):
+            await self.client.remove(f"{self.prefix}{kind}0", f"{self.prefix}{kind}{round(now):011d}")
+
+
+def _parts(files: Files) -> Iterator[dict[str, bytes | None]]:
+    """Divide files into requests of the allowed size. The files of the signing CA come first, and together."""
+    part: dict[str, bytes | None] = {}
+    size = 0
+    for name, data in sorted(files.items(), key=lambda each: (each[0].startswith(("tokens/", "bans/")), each[0])):
+        length = len(data or b"")
+        if part and (len(part) == AT_ONCE or size + length > MOST_BYTES):
+            yield part
+            part, size = {}, 0
+        part[name] = data
+        size += length
+    if part:
+        yield part

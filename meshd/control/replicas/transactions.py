@@ -1,0 +1,377 @@
+"""One of several control planes that share their state through etcd.
+
+``settle`` runs each function on the present state from etcd, and its result is valid only after etcd has accepted the
+changes. If another control plane was faster, the function runs again on the new state. Code that only reads and
+writes files therefore decides as if there were only one control plane. Functions that are waiting at the same time
+are handled together.
+
+Other changes of the directory, mainly by commands on this machine, are written to etcd a moment later.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Final, TypeVar
+
+import attrs
+import outcome
+import trio
+
+from meshd.certs import files
+from meshd.control.audit import AuditLog, end_of
+from meshd.control.replicas.agreement import SharedStateUnavailable
+from meshd.control.replicas.quotas import QuotaUsageSync
+from meshd.control.replicas.receipts import acknowledge_replication, asking
+from meshd.control.replicas.state import REPORTS
+from meshd.control.replicas.sync import FILE, Copy
+from meshd.errors import MeshdError
+from meshd.net.clients.etcd import WatchBatch
+
+log = logging.getLogger(__name__)
+T = TypeVar("T")
+
+SECONDS: Final = 1.0
+LOOK: Final = 0.25 * SECONDS
+"""Time between two checks for changes by commands."""
+LOOK_AT_ALL: Final = 5 * SECONDS
+TRIES: Final = 20
+"""Attempts to write before another control plane does."""
+DECIDE: Final = 10 * SECONDS
+"""The time for a decision. A proxy waits 15 seconds for its certificate, and then tries another control plane."""
+AGAIN: Final = 4 * SECONDS
+"""The same time after a failed decision: enough for one server of etcd."""
+TOGETHER: Final = 32
+"""The number of functions that are handled together. etcd accepts 100 files, and signing 32 certificates takes about 30
+ms."""
+PAUSE: Final = 1 * SECONDS
+"""Time between two attempts to read the changes of others."""
+LEASE: Final = 60 * SECONDS
+"""After this time without a sign of life, a control plane is no longer waited for (``control/ca/signing/rotation.py``)."""
+SWEEP: Final = 600 * SECONDS
+KEEP: Final = 7 * 86400 * SECONDS
+"""How long lines of the audit log stay in etcd for control planes that are not running. Lines with certificates stay
+until these expire."""
+PATIENCE: Final = 10 * SECONDS
+TAIL: Final = 1024 * 1024
+"""The part of the audit log in bytes that is searched for repeated lines."""
+
+
+@attrs.define(eq=False)
+class _Asked:
+    act: Callable[[], object]
+    lines: list[bytes] = attrs.field(factory=list)
+    found: outcome.Value[object] | outcome.Error | None = None
+    done: trio.Event = attrs.field(factory=trio.Event)
+
+
+@attrs.define(eq=False)
+class Replica:
+    """An ``Agreement``.
+
+    Created by the control plane's mode, which runs ``run`` in its nursery when ``audit`` is open.
+    """
+
+    copy: Copy
+    audit: AuditLog | None = None
+    counting: QuotaUsageSync | None = None
+    """Receives the quota counters of other control planes, if this one counts."""
+    problem: str = attrs.field(default="", init=False)
+    """Why no decision is possible now, "" if it is."""
+    # The other mutable state: the waiting functions and the event for them; the lock of the directory; the missing
+    # files and since when they are missing; the changes that were read from others.
+    _asked: list[_Asked] = attrs.field(factory=list, init=False)
+    _wake: trio.Event = attrs.field(factory=trio.Event, init=False)
+    _alone: trio.Lock = attrs.field(factory=trio.Lock, init=False)
+    _missing: dict[str, float] = attrs.field(factory=dict, init=False)
+    _heard: int = attrs.field(default=0, init=False)
+    _noted: float = attrs.field(default=-LOOK_AT_ALL, init=False)
+    _news: trio.Event = attrs.field(factory=trio.Event, init=False)
+
+    async def settle(self, act: Callable[[], T]) -> T:
+        """See ``Agreement``."""
+        found: list[T] = []
+
+        def keep() -> None:
+            found[:] = [act()]
+
+        asked = _Asked(keep)
+        self._asked.append(asked)
+        self._wake.set()
+        try:
+            await asked.done.wait()
+        finally:
+            with contextlib.suppress(ValueError):
+                self._asked.remove(asked)
+        assert asked.found is not None
+        asked.found.unwrap()
+        return found[0]
+
+    async def hear(self) -> None:
+        """See ``Agreement``."""
+        with trio.move_on_after(PATIENCE):
+            while self._heard < self.copy.ledger.written:
+                await self._news.wait()
+            return
+        raise SharedStateUnavailable(
+            "etcd does not respond, so the latest audit log lines of the other control planes are missing"
+        )
+
+    async def run(self) -> None:
+        """Keep the directory and etcd equal, until cancelled."""
+        try:
+            # Each task handles the expected error: etcd does not respond.
+            await self._run()
+        finally:
+            with contextlib.suppress(OSError):
+                self.copy.remember(self._heard)
+
+    async def _run(self) -> None:
+        async with trio.open_nursery() as replica_nursery:
+            replica_nursery.start_soon(self._decide)
+            replica_nursery.start_soon(self._serve_commands)
+            replica_nursery.start_soon(self._follow)
+            replica_nursery.start_soon(self._live)
+
+    # Decisions of this control plane.
+
+    async def _decide(self) -> None:
+        looked = trio.current_time()
+        while True:
+            with trio.move_on_after(LOOK):
+                await self._wake.wait()
+            batch, self._asked = self._asked[:TOGETHER], self._asked[TOGETHER:]
+            if not self._asked:
+                self._wake = trio.Event()
+            now = trio.current_time()
+            if batch or self._missing or now - looked >= LOOK_AT_ALL or self.copy.folder.stirred():
+                looked = now
+                await self._serve(batch)
+
+    async def _serve_commands(self) -> None:
+        """Write the log lines of waiting commands, and confirm their changes when all control planes have them."""
+        written: set[Path] = set()
+        while True:
+            await trio.sleep(LOOK)
+            waiting = asking(self.copy.folder.state)
+            written &= set(waiting)
+            if waiting:
+                with contextlib.suppress(SharedStateUnavailable, OSError):
+                    lines = b"".join(files.read(path) or b"" for path in waiting if path not in written)
+                    await self.settle(partial(self._append, [lines]))
+                    written.update(waiting)
+                    if not self._missing:
+                        await self.hear()
+                        acknowledge_replication(waiting)
+
+    async def _serve(self, batch: list[_Asked]) -> None:
+        try:
+            async with self._alone:
+                with trio.fail_after(AGAIN if self.problem else DECIDE):
+                    await self._agree(batch)
+        except (MeshdError, OSError, trio.TooSlowError) as error:
+            why = "etcd did not respond in time" if isinstance(error, trio.TooSlowError) else error
+            problem = f"the shared state of the control planes cannot be read or written: {why}"
+            self._tell(problem)
+            for asked in batch:
+                asked.lines = []
+                asked.found = outcome.Error(SharedStateUnavailable(problem))
+        else:
+            self._tell("")
+        for asked in batch:
+            if isinstance(asked.found, outcome.Error) and self.audit is not None and asked.lines:
+                # Other control planes do not need the records of rejected requests, and unknown clients could cause
+                # many of them.
+                with contextlib.suppress(MeshdError):
+                    self.audit.append(b"".join(asked.lines))
+            asked.done.set()
+
+    async def _agree(self, batch: list[_Asked]) -> None:
+        """Run the waiting functions. Raise an error if it is unknown whether the results are valid."""
+        copy = self.copy
+        for _ in range(TRIES):
+            if await copy.catch_up() < self._heard:
+                # etcd was restored, and the history may not contain all lost changes.
+                await self._read_all()
+            if not await self._tell_others():
+                continue
+            if not batch:
+                return
+            before = copy.folder.differences()
+            lines = self._act(batch)
+            changes = {
+                name: data
+                for name, data in copy.folder.differences().items()
+                if self._is_told(name) and not (name in before and before[name] == data)
+            }
+            if not changes and not lines:
+                return
+            try:
+                done = await copy.ledger.write(changes, b"".join(lines), self._end_of(lines))
+            except BaseException:
+                self._undo(changes)
+                raise
+            if done:
+                copy.folder.told(changes)
+                copy.remember()
+                return
+            self._undo(changes)
+            await self._look_again(changes)
+        raise SharedStateUnavailable("other control planes change the shared state continuously")
+
+    def _act(self, batch: Iterable[_Asked]) -> list[bytes]:
+        """Run the functions. Return the lines for the audit logs of all control planes."""
+        lines: list[bytes] = []
+        for asked in batch:
+            with self._holding() as asked.lines:
+                asked.found = outcome.capture(asked.act)
+            if isinstance(asked.found, outcome.Value):
+                lines += asked.lines
+        return lines
+
+    def _holding(self) -> contextlib.AbstractContextManager[list[bytes]]:
+        return self.audit.holding() if self.audit is not None else contextlib.nullcontext([])
+
+    def _end_of(self, lines: Iterable[bytes]) -> float:
+        """Return until when the lines are needed."""
+        later = self.copy.wall_clock() + KEEP
+        return max((end_of(line) or later for line in b"".join(lines).splitlines()), default=0.0)
+
+    def _undo(self, changes: Mapping[str, bytes | None]) -> None:
+        # Bans stay in force, and are written to etcd as soon as possible.
+        self.copy.folder.restore(name for name, data in changes.items() if data is None or not name.startswith("bans/"))
+
+    async def _look_again(self, names: Iterable[str]) -> None:
+        """Read some files again that others may have changed, because the history does not contain every change."""
+        past = self.copy.ledger.past
+        assert past is not None
+        self.copy.folder.take(await self.copy.ledger.read(names, past))
+
+    async def _tell_others(self) -> bool:
+        """Write the changes that were made outside ``settle``.
+
+        Return False if another control plane has just changed the same files.
+        """
+        folder, now = self.copy.folder, trio.current_time()
+        found: dict[str, bytes | None] = {
+            name: folder.known[name] for name in self.copy.ledger.old & folder.known.keys()
+        }
+        found |= {name: data for name, data in folder.differences().items() if self._is_told(name)}
+        gone = [name for name, data in found.items() if data is None]
+        if gone and not (folder.state / FILE).exists():
+            # If the whole directory is removed, this does not mean that the bans are lifted.
+            log.error(
+                "the state directory was emptied; the control plane restores the shared files",
+                extra={"directory": str(folder.state)},
+            )
+            folder.restore(gone)
+            if self.copy.mark is not None:
+                self.copy.mark.write(folder.state)
+            return True
+        self._missing = {name: self._missing.get(name, now) for name in gone}
+        # When a directory is being removed, its files may disappear before its mark.
+        sure = {name: data for name, data in found.items() if data is not None or now - self._missing[name] >= LOOK}
+        if not sure:
+            return True
+        if await self.copy.ledger.write(sure, b"", 0.0):
+            folder.told(sure)
+            self._missing = {name: since for name, since in self._missing.items() if name not in sure}
+            self.copy.remember()
+            return True
+        await self._look_again(name for name in sure if not name.startswith("bans/"))
+        return False
+
+    def _is_told(self, name: str) -> bool:
+        """Whether to write a file to etcd. A report needs a lease, with which it expires."""
+        return bool(self.copy.ledger.lease) or not name.startswith(REPORTS)
+
+    def _tell(self, problem: str) -> None:
+        if problem and not self.problem:
+            log.error(
+                "the control plane cannot issue certificates or tokens at the moment; everything else works",
+                extra={"error": problem},
+            )
+        elif self.problem and not problem:
+            log.info("the shared state can be read and written again")
+        self.problem = problem
+
+    # The changes of other control planes.
+
+    async def _follow(self) -> None:
+        client, prefix = self.copy.ledger.client, self.copy.ledger.prefix
+        behind = True
+        while True:
+            try:
+                if behind:
+                    async with self._alone:
+                        await self._read_all()
+                    behind = False
+                news = await client.wait_news(prefix, self._heard)
+                async with self._alone:
+                    behind = not await self._take(news)
+            except (MeshdError, OSError) as error:
+                log.debug("the changes of other control planes cannot be read", extra={"error": str(error)})
+                behind = True
+                await trio.sleep(PAUSE)
+
+    async def _read_all(self) -> None:
+        """Read all missed changes. The watch then begins at this revision."""
+        copy = self.copy
+        now = await copy.catch_up()
+        before = copy.mark.heard if copy.mark is not None else 0
+        # A restored etcd has no lines that this control plane does not know.
+        fresh = await copy.ledger.read_log(before) if before <= now else []
+        if fresh and self.audit is not None:
+            known = self.audit.tail(TAIL)
+            self._append(line for _, text in fresh for line in text.splitlines(keepends=True) if line not in known)
+        await copy.refresh()
+        # Write back the missing files immediately.
+        await self._tell_others()
+        if self.counting is not None:
+            await self.counting.catch_up()
+        self._note(max([now, *(revision for revision, _ in fresh)]))
+
+    async def _take(self, news: WatchBatch) -> bool:
+        """Handle the events of a watch. Return False if events were missed."""
+        if news.events is None:
+            return False
+        copy = self.copy
+        if any(map(copy.ledger.is_step, news.events)):
+            await copy.catch_up()
+        copy.folder.take(dict(filter(None, map(copy.ledger.take, news.events))))
+        self._append(map(copy.ledger.lines, news.events))
+        if self.counting is not None:
+            self.counting.hear(news.events)
+        self._note(news.revision)
+        return True
+
+    def _append(self, lines: Iterable[bytes]) -> None:
+        if self.audit is not None and (text := b"".join(lines)):
+            self.audit.append(text)
+
+    def _note(self, revision: int) -> None:
+        self._heard = revision
+        if trio.current_time() - self._noted >= LOOK_AT_ALL:
+            self._noted = trio.current_time()
+            self.copy.remember(revision)
+        self._news.set()
+        self._news = trio.Event()
+
+    # The lease that shows that this control plane is running.
+
+    async def _live(self) -> None:
+        ledger, swept = self.copy.ledger, -SWEEP
+        while True:
+            with contextlib.suppress(MeshdError, OSError):
+                if not ledger.lease or not await ledger.client.keep_alive(ledger.lease):
+                    ledger.lease = await ledger.client.grant(LEASE)
+                self.copy.folder.touch(self.copy.wall_clock())
+                if trio.current_time() - swept >= SWEEP:
+                    await ledger.sweep(self.copy.wall_clock())
+                    async with self._alone:
+                        await self.copy.refresh()
+                    swept = trio.current_time()
+            await trio.sleep(LEASE / 4)

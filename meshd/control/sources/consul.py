@@ -1,0 +1,403 @@
+"""A source that reads the services of a Consul datacenter, and publishes them after every change.
+
+Source: Consul's HTTP API documentation (catalog, health, blocking queries), and how Istio 1.4 read a catalog
+(``pilot/pkg/serviceregistry/consul``).
+
+Two blocking queries wait for changes. One returns when an instance is added, removed or changed, the other when a
+check becomes critical. Then everything is read. So a catalog of any size needs only two waiting connections. With one
+connection for each service, a large catalog would exceed the agent's limit (``http_max_conns_per_client``).
+
+Consul leaves out what the token has no right to read, and responds with the status 200. Such an incomplete response
+removes no service and no instance. Responses to requests without a token do not even mark this. But every datacenter
+has the service ``consul``, so responses are incomplete if it was visible before and is not visible any more.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from functools import partial
+from typing import Final, TypeVar
+from urllib.parse import quote, urlencode
+
+import attrs
+import trio
+
+from meshd.config.documents.source import SourceSet
+from meshd.config.kinds.problems import Level
+from meshd.config.model.cache import IncrementalCache
+from meshd.config.model.findings import CANNOT_BE_READ, Finding
+from meshd.config.yaml.document import Document, Origin
+from meshd.control.sources.consul_catalog import (
+    CONSISTENT,
+    LONGEST,
+    OWN,
+    Index,
+    add_hidden,
+    documents_of,
+    read_instances,
+    read_names,
+)
+from meshd.control.sources.instances import Instance
+from meshd.errors import ConfigError
+from meshd.net.backoff import Backoff, Buckets, Rate
+from meshd.net.clients import ClientContext, Service, ServiceClient, ServiceError
+from meshd.net.http.client import ClientResponse
+
+# Requests to a Consul agent, with the present credential. Errors during a leader election are retried.
+
+T = TypeVar("T")
+SECONDS: Final = 1.0
+PATIENCE: Final = 10 * SECONDS
+"""How long an agent that has responded before may fail. It may be restarting, or its servers may be electing a
+leader."""
+PAUSES: Final = Backoff(first=0.2 * SECONDS, most=2 * SECONDS)
+SERVICES: Final = "catalog/services"
+INDEX, LEADER, FILTERED = b"x-consul-index", b"x-consul-knownleader", b"x-consul-results-filtered-by-acls"
+
+
+@attrs.frozen
+class Catalog:
+    """The names of all services. ``filtered``: some are missing, because the token has no right to read them."""
+
+    names: tuple[str, ...]
+    index: Index
+    filtered: bool = False
+
+
+@attrs.frozen
+class Found:
+    """The instances of a service. ``filtered``: as for ``Catalog``."""
+
+    instances: tuple[Instance, ...]
+    filtered: bool = False
+
+
+class Agent:
+    """A Consul agent, and one datacenter that it gives access to. The creator must close it.
+
+    Args:
+        service: Returns the address and the present credential.
+        world: What a client needs.
+        datacenter: "" for the agent's own.
+    """
+
+    def __init__(self, service: Callable[[], Service], world: ClientContext, datacenter: str = "") -> None:
+        self._service = service
+        self._world = world
+        self._about: Mapping[str, str] = {"dc": datacenter} if datacenter else {}
+        # All mutable state: the clients with the last credential, one of them for blocking queries, and whether any
+        # request has succeeded.
+        self._current = service()
+        self._clients = self._make(self._current)
+        self._known = False
+
+    def close(self) -> None:
+        """Close idle connections."""
+        for client in self._clients:
+            client.close()
+
+    async def wait(self, path: str, index: Index) -> Index:
+        """Wait until the content of this path may have changed since ``index``.
+
+        Raises:
+            ServiceError: the agent fails for longer than usual, or rejects the request.
+        """
+        asked = index
+
+        async def ask(_: str) -> Index:
+            nonlocal asked
+            try:
+                answer = await self._ask(path, asked.query, waiting=True)
+            except ServiceError:
+                asked = asked.anew()
+                raise
+            return asked.after(_text(answer, INDEX))
+
+        return await self._persist(ask)
+
+    def renewed(self) -> bool:
+        """Whether there is another credential since the last request, or none that can be read."""
+        try:
+            return self._service() != self._current
+        except ConfigError:
+            return True
+
+    async def catalog(self) -> Catalog:
+        """Return the names of all services. Raises as ``wait``, and if the token has no right to read any service."""
+
+        async def ask(_: str) -> Catalog:
+            answer = await self._ask(SERVICES, CONSISTENT)
+            names = self._read(read_names, answer)
+            if not names:
+                raise ServiceError(
+                    self._current.name,
+                    "shows no service, not even its own",
+                    mend="give the token the rights service:read and node:read",
+                    passing=True,
+                )
+            return Catalog(names, Index().after(_text(answer, INDEX)), _is_filtered(answer))
+
+        return await self._persist(ask)
+
+    async def instances(self, service: str) -> Found:
+        """Return all instances of a service with their health. Raises as ``wait``."""
+        answer = await self._persist(lambda query: self._ask(f"health/service/{quote(service, safe='')}", query))
+        return Found(self._read(read_instances, answer), _is_filtered(answer))
+
+    async def _ask(self, path: str, query: str = "", *, waiting: bool = False) -> ClientResponse:
+        whole = "&".join(filter(None, (urlencode(self._about), query)))
+        client = self._fresh()[waiting]
+        if waiting:
+            # If a kept connection is closed, the client would repeat the request with the same index. Restarted servers
+            # may have lower indexes, and would then not respond until the longest wait is over.
+            client.close()
+        answer = await client.request("GET", f"v1/{path}{'?' if whole else ''}{whole}")
+        if _text(answer, LEADER) == "false":
+            # Agents can be configured to accept old responses (discovery_max_stale). The mesh then keeps its last data
+            # instead.
+            raise ServiceError(
+                self._current.name, "has servers without a leader, so its responses may be outdated", passing=True
+            )
+        self._known = True
+        return answer
+
+    async def _persist(self, ask: Callable[[str], Awaitable[T]]) -> T:
+        """Repeat a request until it succeeds. After a failure, the query excludes outdated responses."""
+        failures, since = 0, trio.current_time()
+        while True:
+            try:
+                return await ask(CONSISTENT if failures else "")
+            except ServiceError as error:
+                now = trio.current_time()
+                # A blocking query may have waited for a long time before it failed.
+                since = since if failures else now
+                passing = error.passing or error.status >= 500
+                if not passing or not self._known or now - since >= PATIENCE:
+                    raise
+            failures += 1
+            await trio.sleep(PAUSES.after(failures, self._world.rng.random()))
+
+    def _read(self, read: Callable[[bytes], T], answer: ClientResponse) -> T:
+        try:
+            return read(answer.body)
+        except ConfigError as error:
+            raise ServiceError(
+                self._current.name,
+                f"sent an unexpected response: {error}",
+                mend="check that the URL is the address of a Consul agent",
+            ) from error
+
+    def _fresh(self) -> tuple[ServiceClient, ServiceClient]:
+        try:
+            service = self._service()
+        except ConfigError as error:
+            # Another program may be writing the file at this moment.
+            raise ServiceError(self._current.name, f"gets no request: {error}", passing=True) from error
+        if service != self._current:
+            # Running requests continue: the agent checked their credential when they began.
+            self.close()
+            self._current, self._clients = service, self._make(service)
+        return self._clients
+
+    def _make(self, service: Service) -> tuple[ServiceClient, ServiceClient]:
+        # Retries happen in this class, and never with an index that may come from other servers.
+        once = attrs.evolve(service.limits, tries=1)
+        patient = attrs.evolve(once, answer=LONGEST, total=LONGEST)
+        quick, waiting = (ServiceClient(attrs.evolve(service, limits=each), self._world) for each in (once, patient))
+        return quick, waiting
+
+
+def _text(answer: ClientResponse, name: bytes) -> str:
+    return (answer.headers.get(name) or b"").decode("latin-1").lower()
+
+
+def _is_filtered(answer: ClientResponse) -> bool:
+    return _text(answer, FILTERED) == "true"
+
+
+# The services of a Consul datacenter, published completely after every change.
+
+CHANGES: Final = (SERVICES, "health/state/critical")
+QUIET: Final = 0.05 * SECONDS
+"""Changes within this time are read together, because a deployment changes many instances at once."""
+SERVICES_PER_SECOND: Final = 200
+"""The average reading rate during continuous changes. It needs about a tenth of a processor on both sides."""
+ANYWAY: Final = 60 * SECONDS
+"""Everything is read after this time even without a reported change, because Consul does not guarantee a report of
+every change."""
+HIDDEN_AGAIN: Final = 10 * SECONDS
+"""The time between two readings while the token cannot read known services. Consul does not report changed rights."""
+CREDENTIAL: Final = 2 * SECONDS
+"""The time between two checks for a new credential."""
+ABSENT: Final = 120 * SECONDS
+"""A service that an incomplete catalog leaves out is removed if its own complete responses are empty for this time.
+Servers before Consul 1.11 do not mark incomplete responses, and a datacenter may have servers of several releases."""
+MOST_NAMED: Final = 5
+"""The maximum number of services in a message."""
+AGENTS_RETURN: Final = 120 * SECONDS
+"""Within a minute, agents report their local services to the servers again (Consul's anti-entropy; larger clusters take
+longer)."""
+OFTEN: Final = Rate(1 / 2, 4)
+"""How often a query is repeated, as Consul's documentation recommends: quickly at first, then more slowly."""
+
+
+class ConsulSource:
+    """A ``Source``. If the agent does not respond, the source fails, and its last set stays in force.
+
+    Args:
+        name: The registry's URL.
+        service: Returns the agent with its present credential.
+        world: What a client needs.
+        datacenter: "" for the agent's own.
+    """
+
+    def __init__(self, name: str, service: Callable[[], Service], world: ClientContext, datacenter: str = "") -> None:
+        self.name = name
+        self._service = service
+        self._world = world
+        self._datacenter = datacenter
+        # All mutable state: the index of each query, until when the servers may have incomplete data, the content of
+        # each service, and the resulting resources; whether the service ``consul`` was ever visible; the services with
+        # hidden instances; and since when others are absent. It is kept between runs, so that a restart of Consul is
+        # noticed.
+        self._indexes = dict.fromkeys(CHANGES, Index())
+        self._unsure_until = -math.inf
+        self._read: dict[str, tuple[Instance, ...]] = {}
+        self._kept = IncrementalCache()
+        self._own_seen = False
+        self._hidden: set[str] = set()
+        self._absent: dict[str, float] = {}
+
+    async def run(self, publish: Callable[[SourceSet], None]) -> None:
+        """See ``Source``."""
+        agent = Agent(self._service, self._world, self._datacenter)
+        changes = _Changes()
+        self._indexes = {path: index.anew() for path, index in self._indexes.items()}
+        try:
+            async with trio.open_nursery() as questions_nursery:
+                for path in CHANGES:
+                    questions_nursery.start_soon(self._wait, agent, path, changes)
+                questions_nursery.start_soon(_wait_credential, agent, changes)
+                await self._keep_reading(agent, changes, publish)
+        finally:
+            agent.close()
+
+    async def _wait(self, agent: Agent, path: str, changes: _Changes) -> None:
+        pace = Buckets(OFTEN)
+        while True:
+            before = self._indexes[path]
+            now = await agent.wait(path, before)
+            self._compare(before, now)
+            self._indexes[path] = now
+            if now != before:
+                changes.tell()
+            await trio.sleep(pace.wait_for(path, trio.current_time()))
+            # A little longer, so that a rounding error does not cause an unnecessary request.
+            pace.take(path, trio.current_time() + QUIET)
+
+    async def _keep_reading(self, agent: Agent, changes: _Changes, publish: Callable[[SourceSet], None]) -> None:
+        while True:
+            await changes.wait(min(HIDDEN_AGAIN if self._hidden else ANYWAY, self._unsure_for()))
+            before = self._indexes[SERVICES]
+            catalog = await agent.catalog()
+            self._compare(before, catalog.index)
+            own = await agent.instances(OWN) if OWN in catalog.names else Found(())
+            self._own_seen = self._own_seen or bool(own.instances)
+            unmarked = self._own_seen and not (own.instances or own.filtered or catalog.filtered)
+            # An incomplete catalog does not show whether a known service still exists. Its own response does.
+            names = {*catalog.names, *(self._read if catalog.filtered or unmarked else ())} - {OWN}
+            read: dict[str, tuple[Instance, ...]] = {}
+            self._hidden = set()
+            async with trio.open_nursery() as services_nursery:
+                for name in names:
+                    missing = name not in catalog.names
+                    services_nursery.start_soon(
+                        partial(self._read_service, agent, name, read, missing=missing, unmarked=unmarked)
+                    )
+            self._read = read
+            self._absent = {name: since for name, since in self._absent.items() if name in read}
+            publish(self._set())
+            await trio.sleep(len(names) / SERVICES_PER_SECOND)
+
+    async def _read_service(
+        self, agent: Agent, name: str, read: dict[str, tuple[Instance, ...]], *, missing: bool, unmarked: bool
+    ) -> None:
+        answer, known = await agent.instances(name), self._read.get(name, ())
+        found = answer.instances
+        if answer.filtered or unmarked or (missing and not found and self._may_exist(name)):
+            found = add_hidden(found, known)
+            if len(found) > len(answer.instances):
+                self._hidden.add(name)
+        else:
+            self._absent.pop(name, None)
+        if found:
+            # Keep the same object for unchanged services, so that their resources are not created again.
+            read[name] = known if known == found else found
+
+    def _may_exist(self, name: str) -> bool:
+        """Whether a service without instances may exist, although an incomplete catalog leaves it out."""
+        now = trio.current_time()
+        return now - self._absent.setdefault(name, now) < ABSENT
+
+    def _compare(self, before: Index, now: Index) -> None:
+        """Detect servers that have lost data."""
+        if before.older(now):
+            self._unsure_until = trio.current_time() + AGENTS_RETURN
+
+    def _unsure_for(self) -> float:
+        left = self._unsure_until - trio.current_time()
+        return left if left > 0 else math.inf
+
+    def _set(self) -> SourceSet:
+        self._kept.turn()
+        made: list[Document] = []
+        for _, instances in sorted(self._read.items()):
+            made += self._kept.call(documents_of, self.name, instances)
+        whole = SourceSet.of(self.name, made)
+        findings = tuple(
+            Finding(CANNOT_BE_READ, Level.WARNING, trouble, origin=Origin(self.name)) for trouble in self._troubles()
+        )
+        unsure = (f"{self.name}/",) if self._unsure_for() < math.inf else ()
+        return attrs.evolve(whole, findings=findings, unsure=unsure) if findings else whole
+
+    def _troubles(self) -> Iterator[str]:
+        """Return the reasons why missing services may still exist."""
+        if self._hidden:
+            names = ", ".join(sorted(self._hidden)[:MOST_NAMED])
+            yield (
+                f"the token has no right to read all instances of {names}"
+                f"{' and others' if len(self._hidden) > MOST_NAMED else ''}: give it service:read and node:read. The "
+                "last instances stay in force"
+            )
+        if self._unsure_for() < math.inf:
+            yield (
+                "Consul's servers have lost data, for example after a restart. The missing services stay in force for "
+                f"{AGENTS_RETURN:.0f} s, until the agents have registered them again"
+            )
+
+
+async def _wait_credential(agent: Agent, changes: _Changes) -> None:
+    """Read everything again with a new credential, because it may have other rights."""
+    while True:
+        await trio.sleep(CREDENTIAL)
+        if agent.renewed():
+            changes.tell()
+
+
+class _Changes:
+    """An event for changes, set by several tasks and awaited by one."""
+
+    def __init__(self) -> None:
+        self._event = trio.Event()
+
+    def tell(self) -> None:
+        """Set the event."""
+        self._event.set()
+
+    async def wait(self, most: float) -> None:
+        """Wait for a change, and a moment longer for related changes, but at most ``most`` seconds."""
+        with trio.move_on_after(most):
+            await self._event.wait()
+            await trio.sleep(QUIET)
+        self._event = trio.Event()

@@ -1,0 +1,153 @@
+"""Reads the responses of Consul's catalog API, and converts services and instances to ServiceEntry and WorkloadEntry resources. Pure.
+
+Depending on the release, fields without a value are null, empty or missing. Numbers and texts have the same type in
+all releases.
+
+Source: "Blocking Queries" of Consul's HTTP API documentation. A response contains the index of its state; a request
+with this index waits for the next state. The index may decrease when servers return with older data. It may also be
+0, and a request with 0 would not wait.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.yaml.document import Document
+from meshd.control.sources.instances import (
+    CONSUL,
+    MOST_INSTANCES,
+    MOST_SERVICES,
+    Instance,
+    expect,
+    member,
+    parse_json,
+    service_documents,
+)
+from meshd.errors import ConfigError
+
+# Parses Consul's responses.
+
+
+def read_names(body: bytes) -> tuple[str, ...]:
+    """Return the sorted names of the services in a catalog.
+
+    Raises:
+        ConfigError: the response is not a catalog, or too large.
+    """
+    names = expect(dict, parse_json(body), "a map of services")
+    if len(names) > MOST_SERVICES:
+        raise ConfigError(f"the catalog has {len(names)} services; the limit is {MOST_SERVICES}")
+    return tuple(sorted(names))
+
+
+def read_instances(body: bytes) -> tuple[Instance, ...]:
+    """Return all instances of a service, including unhealthy ones.
+
+    Raises:
+        ConfigError: the response is not a list of instances, or too long.
+    """
+    found = expect(list, parse_json(body), "a list of instances")
+    if len(found) > MOST_INSTANCES:
+        raise ConfigError(f"a service has {len(found)} instances; the limit is {MOST_INSTANCES}")
+    made = (_instance(expect(dict, each, "an instance")) for each in found)
+    return tuple(sorted(made, key=lambda each: (each.node, each.id)))
+
+
+def add_hidden(found: tuple[Instance, ...], known: tuple[Instance, ...]) -> tuple[Instance, ...]:
+    """Return the instances of an incomplete response, and the known ones that it leaves out."""
+    shown = {(each.node, each.id) for each in found}
+    hidden = (each for each in known if (each.node, each.id) not in shown)
+    return tuple(sorted((*found, *hidden), key=lambda each: (each.node, each.id)))
+
+
+def _instance(entry: Mapping[str, Any]) -> Instance:
+    node, service = member(entry, "Node", dict), member(entry, "Service", dict)
+    checks = [expect(dict, each, "a check") for each in member(entry, "Checks", list)]
+    states = {member(each, "Status", str) for each in checks}
+    critical = [each for each in checks if member(each, "Status", str) == "critical"]
+    weights = member(service, "Weights", dict)
+    return Instance(
+        service=member(service, "Service", str),
+        id=member(service, "ID", str),
+        node=member(node, "Node", str),
+        address=member(service, "Address", str) or member(node, "Address", str),
+        port=member(service, "Port", int),
+        datacenter=member(node, "Datacenter", str),
+        tags=tuple(expect(str, each, "a tag") for each in member(service, "Tags", list)),
+        meta=tuple(sorted((key, expect(str, each, "text")) for key, each in member(service, "Meta", dict).items())),
+        weight=max(1, member(weights, "Warning" if "warning" in states else "Passing", int)),
+        kind=member(service, "Kind", str),
+        trouble=_trouble(critical[0]) if critical else "",
+    )
+
+
+def _trouble(check: Mapping[str, Any]) -> str:
+    name = member(check, "Name", str) or member(check, "CheckID", str)
+    return f"Consul's check {name!r:.200} is critical"
+
+
+# Converts Consul's instances to resources.
+
+OWN: Final = "consul"
+"""The Consul servers themselves. Their port is not for other clients."""
+
+
+def documents_of(place: str, instances: tuple[Instance, ...]) -> tuple[Document, ...]:
+    """Return the resources of one service.
+
+    Args:
+        place: The catalog's location for messages: the beginning of every resource's origin.
+        instances: All instances of the service. Without instances nothing is known about the service, so there are no
+            resources.
+    """
+    return service_documents(CONSUL, place, [each for each in instances if not each.kind and each.service != OWN])
+
+
+# The index of Consul's blocking queries.
+
+SECONDS: Final = 1.0
+WAIT: Final = 50 * SECONDS
+"""How long a query may wait. Consul adds up to a sixteenth, and intermediate proxies often close connections after a
+minute."""
+CONSISTENT: Final = "consistent"
+"""A server that was just started, or has become the leader, responds to such a query only when its data is complete.
+Other servers respond immediately ("Consistency Modes")."""
+LONGEST: Final = WAIT * 17 / 16 + 10 * SECONDS
+"""After this time no response will arrive."""
+
+
+@attrs.frozen
+class Index:
+    """The index state of one query.
+
+    ``ask`` is the index for the next request: 0 does not wait. ``seen`` is the highest index so far: a response with
+    a lower index contains an older state.
+    """
+
+    ask: int = 0
+    seen: int = 0
+
+    @property
+    def query(self) -> str:
+        """The parameters for the URL."""
+        return f"index={self.ask}&wait={WAIT:.0f}s" if self.ask else CONSISTENT
+
+    def after(self, said: str) -> Index:
+        """Return the state after a response with this value of ``X-Consul-Index``."""
+        number = int(said) if said.isascii() and said.isdigit() and len(said) <= 20 else 0
+        # A query with the index 1 always waits, even if the content does not exist yet.
+        return Index(max(1, number), max(1, number))
+
+    def anew(self) -> Index:
+        """Return the state after a failure.
+
+        The next server may have older data, and would otherwise wait until it has reached the index.
+        """
+        return Index(0, self.seen)
+
+    def older(self, following: Index) -> bool:
+        """Whether the next response contains an older state."""
+        return following.seen < self.seen

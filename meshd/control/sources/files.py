@@ -1,0 +1,323 @@
+"""A source that reads files and directories, and reads them again when they change."""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
+from typing import Any, Protocol, TypeVar
+
+import attrs
+import trio
+
+from meshd.config.documents.source import SourceSet
+
+# Detects changes of files: with the notifications of the operating system if possible, otherwise by polling.
+
+LOG = logging.getLogger(__name__)
+
+POLL = 0.5
+"""Seconds between two checks without notifications."""
+
+RESCAN = 2.0
+"""Seconds between full checks, in case a notification is missing (network file systems, a directory that was created
+again)."""
+
+_STEP_MS = 10
+_DEBOUNCE_MS = 60
+"""The step for collecting related changes. They are reported after a step without a change, so files that are saved
+together are one change."""
+_TIMEOUT_MS = 1000
+"""The longest time that the watching thread stays in one call."""
+
+
+class Watcher(Protocol):
+    """Reports that files may have changed."""
+
+    gathers: bool
+    """Whether it reports a change only after all related writes have ended."""
+
+    async def wait_change(self) -> None:
+        """Return after the next change, or immediately if there was one since the last call.
+
+        Cancellation: no change is lost.
+        """
+
+    def close(self) -> None:
+        """Release its resources. Idempotent."""
+
+
+class PollingWatcher:
+    """Reports a possible change at a regular interval."""
+
+    gathers = False
+
+    def __init__(self, interval: float = POLL) -> None:
+        self._interval = interval
+
+    async def wait_change(self) -> None:
+        """Wait for the interval."""
+        await trio.sleep(self._interval)
+
+    def close(self) -> None:
+        """Do nothing."""
+
+
+class NativeWatcher:
+    """Uses inotify or a similar interface through watchfiles, in its own thread.
+
+    Args:
+        directories: The directories to watch with their content.
+
+    Raises:
+        OSError: the system cannot watch them.
+        ImportError: watchfiles is not installed.
+    """
+
+    gathers = True
+
+    def __init__(self, directories: Sequence[str]) -> None:
+        from watchfiles._rust_notify import RustNotify  # only the control plane needs it, and only with a directory
+
+        self._notify: Any = RustNotify(
+            list(directories),
+            debug=False,
+            force_polling=False,
+            poll_delay_ms=0,
+            recursive=True,
+            ignore_permission_denied=True,
+        )
+        self._stop = threading.Event()
+        # All mutable state: the thread, and whether there is an unreported change.
+        self._thread: threading.Thread | None = None
+        self._event = trio.Event()
+
+    async def wait_change(self) -> None:
+        """Wait until the thread has detected a change."""
+        if self._thread is None:
+            token = trio.lowlevel.current_trio_token()
+            self._thread = threading.Thread(target=self._watch, args=(token,), name="watch files", daemon=True)
+            self._thread.start()
+        await self._event.wait()
+        self._event = trio.Event()
+
+    def close(self) -> None:
+        """Stop the thread, which checks for this every ``_STEP_MS``. Idempotent."""
+        self._stop.set()
+        if self._thread is not None:
+            self._thread.join(timeout=_TIMEOUT_MS / 1000)
+
+    def _watch(self, token: trio.lowlevel.TrioToken) -> None:
+        """The thread: report every change to the event loop."""
+        while not self._stop.is_set():
+            try:
+                seen = self._notify.watch(_DEBOUNCE_MS, _STEP_MS, _TIMEOUT_MS, self._stop)
+                if not isinstance(seen, str):  # "timeout", "stop" or "signal": nothing changed
+                    token.run_sync_soon(self._tell)
+            except trio.RunFinishedError:
+                break
+            except (OSError, RuntimeError) as error:
+                LOG.warning(
+                    "the notifications about file changes have stopped; the files are polled instead",
+                    extra={"reason": str(error)},
+                )
+                break
+        self._notify.close()
+
+    def _tell(self) -> None:
+        self._event.set()
+
+
+def make_watcher(paths: Sequence[str]) -> Watcher:
+    """Return the best watcher for these paths.
+
+    A single file is polled: the system watches the old file, not the new one that an editor renames to the same name.
+    """
+    try:
+        if not all(Path(path).is_dir() for path in paths):
+            return PollingWatcher()
+        return NativeWatcher(paths)
+    except (ImportError, OSError, RuntimeError) as error:
+        LOG.warning(
+            "the system cannot watch the files for changes; they are polled instead", extra={"reason": str(error)}
+        )
+        return PollingWatcher()
+
+
+class ManualWatcher:
+    """A watcher for tests, virtual time and SIGHUP, with reports by a method call."""
+
+    gathers = True
+
+    def __init__(self) -> None:
+        self._event = trio.Event()
+
+    def changed(self) -> None:
+        """Report a change."""
+        self._event.set()
+
+    async def wait_change(self) -> None:
+        """Wait for ``changed``."""
+        await self._event.wait()
+        self._event = trio.Event()
+
+    def close(self) -> None:
+        """Do nothing."""
+
+
+# Files and directories as a source. They are read at the start and after every change.
+
+T = TypeVar("T")
+
+
+class Store(Protocol):
+    """A store that can be read completely."""
+
+    @property
+    def name(self) -> str:
+        """Its name as a source."""
+        ...
+
+    def read(self) -> SourceSet:
+        """Read the complete content. Unchanged files return the same entries."""
+        ...
+
+
+PAUSE = 0.05
+"""Seconds between two reads of files that another process may be writing."""
+PEACE = 0.5
+"""Seconds without a change before the follow-up work starts, because it would delay the updates of proxies."""
+LONGEST = 5.0
+"""Seconds after which the follow-up work starts despite further changes. It is also its time limit when the process
+ends."""
+MOST_LOOKS = 20
+"""After this number of reads the present content is used, even if the files still change."""
+
+
+class RunSync(Protocol):
+    """Runs functions that may be slow."""
+
+    def __call__(self, function: Callable[[], T], /) -> Awaitable[T]: ...
+
+
+async def in_thread(function: Callable[[], T], /) -> T:
+    """Run the function in a thread, so that it does not block the event loop."""
+    return await trio.to_thread.run_sync(function)
+
+
+async def inline(function: Callable[[], T], /) -> T:
+    """Run the function directly: for virtual time, where there are no threads."""
+    await trio.lowlevel.checkpoint()
+    return function()
+
+
+class FileSource:
+    """Publishes the content of a store.
+
+    Args:
+        store: The store to read.
+        watch: Creates the watcher for changes, for every ``run``.
+        run_sync: Runs a read: ``in_thread`` or ``inline``.
+        rescan: Seconds after which to read without a reported change.
+        after: The follow-up work some time after a set was published.
+            It returns whether it succeeded, otherwise it is repeated.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        watch: Callable[[], Watcher],
+        *,
+        run_sync: RunSync = in_thread,
+        rescan: float = RESCAN,
+        after: Callable[[], bool] | None = None,
+    ) -> None:
+        self.name = store.name
+        self._store = store
+        self._watch = watch
+        self._run_sync = run_sync
+        self._rescan = rescan
+        self._after = after
+        # All mutable state: whether a new read was requested, the wait that this request ends, whether everything is
+        # published, and when the follow-up work is due (infinite: there is none).
+        self._asked = False
+        self._waiting: trio.CancelScope | None = None
+        self._idle = False
+        self._due = math.inf
+
+    @property
+    def looking(self) -> bool:
+        """Whether a change may not be read or published yet. After ``look``, this is reliable."""
+        return self._asked or not self._idle
+
+    def look(self) -> None:
+        """Read again now, without a reported change (SIGHUP)."""
+        self._asked = True
+        if self._waiting is not None:
+            self._waiting.cancel()
+
+    async def run(self, publish: Callable[[SourceSet], None]) -> None:
+        """Publish the complete set now and after every change, until cancelled."""
+        last: SourceSet | None = None
+        told = False
+        watcher = self._watch()
+        try:
+            while True:
+                asked, self._asked, self._idle = self._asked, False, False
+                now = await self._run_sync(self._store.read)
+                if not (asked or told or last is None):
+                    now = await self._written(last, now)
+                # A requested read also retries resources that could not be used before.
+                news = asked or last is None or _is_news(last, now)
+                if news:
+                    publish(attrs.evolve(now, gathered=told))
+                    last = now
+                    if self._after is not None:
+                        self._due = min(self._due, trio.current_time() + LONGEST)
+                self._idle = True
+                if self._due < math.inf and (not news or trio.current_time() >= self._due):
+                    await self._finish()
+                told = self._due < math.inf and await self._hears(watcher, PEACE)
+                if not told:
+                    await self._finish()
+                    told = await self._hears(watcher, self._rescan)
+                told = told and watcher.gathers
+        finally:
+            watcher.close()
+            with trio.move_on_after(LONGEST, shield=True):
+                await self._finish()
+
+    async def _hears(self, watcher: Watcher, seconds: float) -> bool:
+        """Return whether there is a change within this number of seconds. A requested read ends the wait."""
+        with trio.move_on_after(seconds) as self._waiting:
+            if not self._asked:
+                await watcher.wait_change()
+                return True
+        return False
+
+    async def _finish(self) -> None:
+        """Do the follow-up work, if there is any. This also happens when the process stops."""
+        if self._after is not None and self._due < math.inf:
+            done = await self._run_sync(self._after)
+            self._due = math.inf if done else trio.current_time() + LONGEST
+
+    async def _written(self, last: SourceSet, now: SourceSet) -> SourceSet:
+        """Read until the files no longer change. A half-written file would remove the routes in its other half."""
+        before = last
+        for _ in range(MOST_LOOKS):
+            if not _is_news(before, now):
+                break
+            await trio.sleep(PAUSE)
+            before, now = now, await self._run_sync(self._store.read)
+        return now
+
+
+def _is_news(last: SourceSet, now: SourceSet) -> bool:
+    """Whether a set differs from the previous one.
+
+    The store returns the same entries for an unchanged file. After a change, equal entries may have other line
+    numbers.
+    """
+    return now != last or any(one is not other for one, other in zip(last.entries, now.entries, strict=True))

@@ -1,0 +1,187 @@
+"""Converts the instances of a service registry (Consul, Nomad) to ServiceEntry and WorkloadEntry resources. Pure.
+
+A service becomes a ``ServiceEntry``, and an instance becomes a ``WorkloadEntry`` that the service selects. Manually
+written selectors can therefore select instances, too. The conventions are those of Istio 1.4's Consul registry: tags
+of the form ``KEY|VALUE`` are labels, the metadata ``protocol`` is the protocol of a port, and ``external`` marks a
+service outside the mesh.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from typing import Any, Final, TypeVar
+
+import attrs
+
+from meshd.config.kinds.fields import LabelsSelector, Map
+from meshd.config.kinds.networking.entries import Location, Resolution, ServiceEntry, ServicePort, WorkloadEntry
+from meshd.config.model.discovery.workloads import APP_PORT, HEALTH_CHECKED
+from meshd.config.model.hosts import is_ip
+from meshd.config.yaml.document import Document, Origin
+from meshd.control.sources.sidecars.workloads import HTTP_PORT, WORKLOAD_LABEL, unhealthy_status
+from meshd.errors import ConfigError
+
+MOST_SERVICES: Final = 10_000
+"""The highest number of names in a catalog."""
+MOST_INSTANCES: Final = 20_000
+"""The highest number of instances of one service. Consul's own largest test has 172,000 instances in total."""
+
+T = TypeVar("T")
+
+
+@attrs.frozen
+class Registry:
+    """A kind of registry. ``label``: every instance has this label, with the name of its service."""
+
+    name: str
+    label: str
+
+    def host_of(self, service: str) -> str:
+        """Return the host name of a service in the mesh."""
+        return f"{service.lower()}.service.{self.name}"
+
+
+CONSUL: Final = Registry("consul", "meshd.dev/consul-service")
+NOMAD: Final = Registry("nomad", "meshd.dev/nomad-service")
+_REGISTRIES: Final = {f"{each.name}://": each for each in (CONSUL, NOMAD)}
+_SCHEMES: Final = tuple(_REGISTRIES)
+
+
+@attrs.frozen
+class Instance:
+    """One instance of a service, from the catalog and its health checks."""
+
+    service: str
+    id: str
+    node: str
+    address: str
+    port: int
+    datacenter: str = ""
+    tags: tuple[str, ...] = ()
+    meta: tuple[tuple[str, str], ...] = ()
+    weight: int = 1
+    """Its weight among the instances of its service, in its present state."""
+    kind: str = ""
+    """The type of a special instance, such as Consul's own proxies; "" for an application."""
+    trouble: str = ""
+    """The critical check; "" if the instance may receive requests."""
+
+
+# Parses the responses of registries.
+
+
+def parse_json(body: bytes) -> Any:
+    """Return the value of a response, or raise ``ConfigError``."""
+    try:
+        return json.loads(body)
+    except (ValueError, RecursionError) as error:
+        raise ConfigError("expected JSON") from error
+
+
+def expect(kind: type[T], value: Any, expected: str) -> T:
+    """Return the value if it has this type, or raise ``ConfigError``."""
+    if type(value) is not kind:
+        raise ConfigError(f"expected {expected}, found {type(value).__name__}")
+    return value
+
+
+def member(value: Mapping[str, Any], name: str, kind: type[T]) -> T:
+    """Return a member of an object, as ``expect`` does. A missing one has the empty value of its type."""
+    found = value.get(name)
+    return kind() if found is None else expect(kind, found, f"{name} to be {kind.__name__}")
+
+
+# Converts instances to resources.
+
+PROTOCOL, EXTERNAL = "protocol", "external"
+UNHEARD: Final = Map({"galley.istio.io/analyze-suppress": "IST0134"})
+"""The annotation of every service. It disables a finding about missing addresses, which a registry cannot store."""
+_HTTP: Final = frozenset({"", "http", "http2", "grpc", "grpc-web"})
+
+
+def service_documents(registry: Registry, place: str, instances: Iterable[Instance]) -> tuple[Document, ...]:
+    """Return the resources of one service; none without an instance that has an address and a port.
+
+    ``place`` is the registry's URL, with which the origin of every resource begins.
+    """
+    called = [each for each in instances if each.port and each.address]
+    return (_service(registry, place, called), *(_entry(registry, place, each) for each in called)) if called else ()
+
+
+def is_instance(document: Document) -> bool:
+    """Whether the resource is an instance from a registry."""
+    return document.kind == "WorkloadEntry" and document.origin.file.startswith(_SCHEMES)
+
+
+def host_of(instance: Document) -> str:
+    """Return the host name of an instance's service."""
+    registry = next(each for scheme, each in _REGISTRIES.items() if instance.origin.file.startswith(scheme))
+    return registry.host_of(instance.resource.labels[registry.label])
+
+
+def protocol_of(instance: Instance) -> str:
+    """Return the protocol of an instance's port; "" if it is unknown."""
+    return dict(instance.meta).get(PROTOCOL, "").lower()
+
+
+def labels_of(registry: Registry, instance: Instance) -> Map[str, str]:
+    """Return the labels: the tags with a key, and the metadata without another meaning."""
+    tagged = dict(tag.split("|")[:2] for tag in instance.tags if "|" in tag)
+    said = {key: value for key, value in instance.meta if key not in (PROTOCOL, EXTERNAL)}
+    labels = {"app": instance.service, **said, **tagged, registry.label: instance.service}
+    version = labels.get("version", "")
+    return Map({WORKLOAD_LABEL: f"{instance.service}-{version}" if version else instance.service} | labels)
+
+
+def _service(registry: Registry, place: str, instances: list[Instance]) -> Document:
+    first = instances[0]
+    external = any(dict(each.meta).get(EXTERNAL) for each in instances)
+    named = any(not is_ip(each.address) for each in instances)
+    entry = ServiceEntry(
+        hosts=(registry.host_of(first.service),),
+        ports=_ports(instances),
+        location=Location.MESH_EXTERNAL if external else Location.MESH_INTERNAL,
+        resolution=Resolution.DNS if named else Resolution.STATIC,
+        workloadSelector=LabelsSelector(Map({registry.label: first.service})),
+    )
+    # Consul's names have no suffix, because annotations and scripts of users may contain them.
+    name = f"{first.service}.{first.datacenter if registry is CONSUL else registry.name}"
+    return Document.of(entry, name, origin=Origin(f"{place}/{first.service}"), annotations=UNHEARD)
+
+
+def _ports(instances: Iterable[Instance]) -> tuple[ServicePort, ...]:
+    """Return the instances' ports, and port 80 for HTTP, because schedulers give each instance a different port."""
+    ports = {each.port: ServicePort(each.port, _name(each), protocol_of(each)) for each in instances}
+    spoken = {port.protocol for port in ports.values()}
+    if spoken <= _HTTP:
+        ports.pop(HTTP_PORT, None)
+        said = spoken - {""}
+        ports[HTTP_PORT] = ServicePort(HTTP_PORT, "http", said.pop() if len(said) == 1 else "http")
+    return tuple(port for _, port in sorted(ports.items()))
+
+
+def _name(instance: Instance) -> str:
+    return f"{protocol_of(instance) or 'app'}-{instance.port}"
+
+
+def _entry(registry: Registry, place: str, instance: Instance) -> Document:
+    annotations = {APP_PORT: str(instance.port)}
+    status: Map[str, Any] = Map()
+    if instance.trouble:
+        annotations[HEALTH_CHECKED] = "true"
+        status = unhealthy_status(instance.trouble)
+    entry = WorkloadEntry(
+        address=instance.address,
+        ports=Map({_name(instance): instance.port, "http": instance.port}),
+        labels=labels_of(registry, instance),
+        locality=instance.datacenter,
+        weight=instance.weight,
+    )
+    return Document.of(
+        entry,
+        f"{instance.id}.{instance.node}.{instance.datacenter}",
+        annotations=Map(annotations),
+        status=status,
+        origin=Origin(f"{place}/{instance.service}/{instance.node}/{instance.id}"),
+    )

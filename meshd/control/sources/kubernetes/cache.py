@@ -1,0 +1,284 @@
+"""The known objects of a Kubernetes API server, as a set of resources for the control plane."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.documents.directory import Memory
+from meshd.config.documents.source import WRITTEN, Entry, SourceSet, read_entries
+from meshd.config.documents.text import LAST_APPLIED
+from meshd.config.kinds.kubernetes import EndpointSlice
+from meshd.config.kinds.mesh.reader import holds_settings
+from meshd.config.kinds.problems import FIELD_WITHOUT_EFFECT, Level
+from meshd.config.kinds.registry import CORE, DISCOVERY, INGRESS
+from meshd.config.model.discovery.networks import is_remote_cluster_secret
+from meshd.config.model.findings import CANNOT_BE_READ, Finding
+from meshd.config.model.gateway_api.own_proxies import PARAMETERS
+from meshd.config.yaml.document import Key, Origin
+from meshd.config.yaml.loader import ObjectLoader
+from meshd.control.sources.kubernetes.conversion import (
+    TRIMMED,
+    add_cluster_suffix,
+    address_of,
+    author_of,
+    is_of_mesh,
+    key_at,
+    text_of,
+    trimmed,
+)
+from meshd.control.sources.kubernetes.kinds import Family, Resource
+from meshd.control.store.plan import digest_of
+
+NAME: Final = "kubernetes"
+MOST: Final = 100_000
+"""The highest number of objects of one type. Kubernetes is tested with 10,000 Services and 150,000 pods, a hundred in
+each EndpointSlice."""
+CERTIFICATES: Final = frozenset({"tls.crt", "cert", "ca.crt", "cacert", "ca.crl", "crl"})
+AUTHORITIES: Final = frozenset({"ca.crt", "cacert"})
+USED: Final = AUTHORITIES.union(PARAMETERS)
+"""Keys of ConfigMaps that a mesh uses: certificates, and parameters of Gateways."""
+
+FILLED_IN: Final = frozenset({CORE, DISCOVERY, INGRESS})
+"""Groups whose objects get additional fields from the server."""
+LISTED: Final = ((CORE, "Pod"), (CORE, "Service"))
+"""See ``SourceSet.listed``."""
+
+
+@attrs.frozen
+class ObjectVersion:
+    """The content of an object in one version."""
+
+    version: str
+    entries: tuple[Entry, ...] = ()
+    text: str = attrs.field(default="", repr=False)
+    """The stored part of an object that is only partly used. Most of its versions differ only in other fields."""
+    digest: str = ""
+    """The digest of the user-written content, if its history is stored."""
+    author: str = ""
+    """The program that last changed it."""
+
+
+def address(resource: Resource, metadata: Mapping[str, Any]) -> str:
+    """Return the address of an object for messages: ``kubernetes://default/VirtualService/reviews``."""
+    return address_of(
+        Key(resource.group, resource.kind, str(metadata.get("namespace") or ""), str(metadata.get("name")))
+    )
+
+
+def is_relevant_object(kind: str, value: Mapping[str, Any]) -> bool:
+    """Whether a mesh may use the object. Other Secrets and ConfigMaps are not stored at all."""
+    if kind not in {"Secret", "ConfigMap"}:
+        return True
+    data = value.get("data") or {}
+    metadata = value["metadata"]
+    if is_remote_cluster_secret(kind, str(metadata.get("namespace")), metadata.get("labels")):
+        return True
+    if kind == "Secret":
+        return not CERTIFICATES.isdisjoint(data)
+    return holds_settings(str(metadata.get("name"))) or not USED.isdisjoint(data)
+
+
+def _unasked(entry: Entry) -> Entry:
+    """Remove hints about fields without an effect. They are only useful for authors of mesh resources."""
+    said = tuple(each for each in entry.findings if each.code != FIELD_WITHOUT_EFFECT or each.level is not Level.INFO)
+    return entry if len(said) == len(entry.findings) else attrs.evolve(entry, findings=said)
+
+
+def _of_cluster(entry: Entry, cluster: str) -> Entry:
+    document = entry.document
+    if document is None:
+        return entry
+    resource = document.resource
+    if isinstance(resource, EndpointSlice):
+        resource = attrs.evolve(resource, cluster=cluster)
+    return attrs.evolve(entry, document=attrs.evolve(document, resource=resource, cluster=cluster))
+
+
+class Objects:
+    """All known objects of an API server; a ``Store``."""
+
+    def __init__(
+        self,
+        name: str = NAME,
+        *,
+        rank: float = WRITTEN,
+        mark: str = "",
+        cluster: str = "",
+        last_good: Memory | None = None,
+    ) -> None:
+        """Create an empty set.
+
+        Args:
+            name: The name as a source.
+            rank: See ``Entry``.
+            mark: Distinguishes this cluster's pods from those of others (``add_cluster_suffix``).
+            cluster: The cluster's name, if it is not the control plane's own.
+            last_good: Stores the last valid version of mesh resources; None: they are not stored.
+        """
+        self.name = name
+        self._rank = rank
+        self._mark = mark
+        self._cluster = cluster
+        self._last_good = last_good
+        self._loader = ObjectLoader()
+        # All mutable state: the objects by type and address, and the types that cannot be read; the requests for each
+        # type; the frozen configuration during a change; the digests of the stored texts (None: none yet), and the
+        # texts that are not stored yet.
+        self._seen: dict[Family, dict[str, ObjectVersion]] = {}
+        self._frozen: dict[Family, dict[str, ObjectVersion]] = {}
+        self.resources: dict[Family, Resource] = {}
+        self._digests: dict[str, str] | None = None
+        self._fresh: dict[str, bytes] = {}
+        self._troubles: dict[Family, Finding] = {}
+
+    def read(self) -> SourceSet:
+        """See ``Store``."""
+        found = self._seen | self._frozen
+        entries = tuple(entry for seen in found.values() for each in seen.values() for entry in each.entries)
+        listed = all(each in self.resources and each not in self._troubles for each in LISTED)
+        said = SourceSet(self.name, entries, tuple(self._troubles.values()), cluster=self._cluster, listed=listed)
+        return said if self._last_good is None else self._keep(self._last_good, said, found)
+
+    def _keep(
+        self, last_good: Memory, said: SourceSet, found: Mapping[Family, Mapping[str, ObjectVersion]]
+    ) -> SourceSet:
+        """Store the user-written content if it has changed. Most changes affect only endpoints."""
+        ours = {where: each for seen in found.values() for where, each in seen.items() if each.digest}
+        digests = {where: each.digest for where, each in ours.items()}
+        if digests == self._digests:
+            return said
+        texts = {where: (digest, self._fresh.get(digest)) for where, digest in digests.items()}
+        entries = tuple(entry for each in ours.values() for entry in each.entries)
+        kept = last_good.keep(SourceSet(self.name, entries), texts, self._loader)
+        self._digests, self._fresh = digests, {}
+        return attrs.evolve(said, remembered=kept.remembered)
+
+    def make(self, resource: Resource, value: dict[str, Any]) -> tuple[str, ObjectVersion]:
+        """Return an object's address and content. If its version is already known, it is not parsed again."""
+        metadata = value["metadata"]
+        where = self._address(resource, metadata)
+        version = f"{metadata.get('uid')} {metadata.get('resourceVersion')}"
+        known = self._seen.get(resource.family, {}).get(where)
+        if known is not None and known.version == version:
+            return where, known
+        if not is_relevant_object(resource.kind, value):
+            return where, ObjectVersion(version)
+        author = author_of(metadata) if self._last_good is not None else ""
+        # Both repeat the object's content, including the content of a Secret.
+        metadata.pop("managedFields", None)
+        (metadata.get("annotations") or {}).pop(LAST_APPLIED, None)
+        read = trimmed(resource.kind, value)
+        if self._mark:
+            read = add_cluster_suffix(resource.kind, read, self._mark)
+        # The server leaves these fields out in lists.
+        whole = read | {"apiVersion": resource.api_version, "kind": resource.kind}
+        text = json.dumps(whole, ensure_ascii=False)
+        if known is not None and known.text == text:
+            return where, attrs.evolve(known, version=version)
+        entries = self._read_entries(resource.group, text, where)
+        kept = text if self._cluster or resource.kind in TRIMMED else ""
+        return where, ObjectVersion(version, entries, kept, self._remember(resource, whole), author)
+
+    def _remember(self, resource: Resource, value: Mapping[str, Any]) -> str:
+        """Return the digest of the user-written content."""
+        if self._last_good is None or not is_of_mesh(resource.group):
+            return ""
+        text = text_of(value)
+        digest = digest_of(text)
+        self._fresh[digest] = text
+        return digest
+
+    def freeze(self) -> None:
+        """Keep the present version of mesh resources for readers, despite further changes."""
+        self._frozen = {family: dict(seen) for family, seen in self._seen.items() if is_of_mesh(family[0])}
+
+    def thaw(self) -> None:
+        """End ``freeze``."""
+        self._frozen = {}
+
+    def authors(self, addresses: Iterable[str]) -> str:
+        """Return the programs that last changed these objects."""
+        found = {each.author for address in addresses if (each := self._at(address)) is not None}
+        return ", ".join(sorted(found - {""}))
+
+    def count(self, family: Family) -> int:
+        """Return the number of objects of a kind."""
+        return len(self._seen.get(family, ()))
+
+    def says(self, digests: Mapping[str, str]) -> bool:
+        """Whether the objects at these addresses have arrived with these digests; "": deleted."""
+        return all((each.digest if (each := self._at(where)) else "") == digest for where, digest in digests.items())
+
+    def _at(self, where: str) -> ObjectVersion | None:
+        key = key_at(where)
+        return self._seen.get((key.group, key.kind), {}).get(where)
+
+    def _read_entries(self, group: str, text: str, where: str) -> tuple[Entry, ...]:
+        entries = read_entries(self._loader, text, where, self._rank)
+        if group in FILLED_IN:
+            entries = tuple(map(_unasked, entries))
+        if self._cluster:
+            entries = tuple(_of_cluster(entry, self._cluster) for entry in entries)
+        return entries
+
+    def texts(self) -> list[tuple[str, str, str]]:
+        """Return the group, kind and text of each object for storage. This works only for other clusters."""
+        return [(*family, each.text) for family, seen in self._seen.items() for each in seen.values() if each.text]
+
+    def recall(self, texts: Iterable[tuple[str, str, str]]) -> None:
+        """Restore stored objects of types that have not been read yet."""
+        unseen: dict[Family, dict[str, ObjectVersion]] = {}
+        for group, kind, text in texts:
+            if (group, kind) not in self._seen:
+                where = f"{group} {kind} {len(unseen.get((group, kind), ()))}"
+                made = ObjectVersion(
+                    "", self._read_entries(group, text, f"kubernetes://{kind} of {self._cluster}"), text
+                )
+                unseen.setdefault((group, kind), {})[where] = made
+        self._seen |= unseen
+
+    def _address(self, resource: Resource, metadata: Mapping[str, Any]) -> str:
+        return f"{address(resource, metadata)}{f' of {self._cluster}' if self._cluster else ''}"
+
+    def replace(self, resource: Resource, seen: dict[str, ObjectVersion]) -> None:
+        """Replace all objects of a type after a list."""
+        self.resources[resource.family] = resource
+        self._seen[resource.family] = seen
+
+    def put(self, resource: Resource, value: dict[str, Any]) -> bool:
+        """Add or update an object. Return False if there are too many."""
+        where, made = self.make(resource, value)
+        seen = self._seen.setdefault(resource.family, {})
+        seen[where] = made
+        return len(seen) <= MOST
+
+    def remove(self, resource: Resource, value: Mapping[str, Any]) -> None:
+        """Remove an object."""
+        self._seen.get(resource.family, {}).pop(self._address(resource, value["metadata"]), None)
+
+    @property
+    def families(self) -> frozenset[Family]:
+        """The types that were read or cannot be read."""
+        return frozenset((*self._seen, *self._troubles))
+
+    def forget(self, family: Family) -> None:
+        """Remove a type that the server no longer has in any version."""
+        for known in (self._seen, self._troubles, self.resources):
+            known.pop(family, None)
+
+    def tell(self, resource: Resource, trouble: str) -> bool:
+        """Set why a type cannot be read; "" if it can. Its known objects stay.
+
+        Returns:
+            Whether this has changed.
+        """
+        before = self._troubles.pop(resource.family, None)
+        if not trouble:
+            return before is not None
+        origin = Origin(f"kubernetes://{resource}{f' of {self._cluster}' if self._cluster else ''}")
+        now = self._troubles[resource.family] = Finding(CANNOT_BE_READ, Level.ERROR, trouble, origin=origin)
+        return now != before

@@ -1,0 +1,449 @@
+"""A client of a Kubernetes API server: requests with a renewed token, and list and watch of one kind of object.
+
+A token in a pod is valid for an hour, and Kubernetes renews its file.
+
+The rules for lists and watches come from Kubernetes ("API Concepts"). A list contains its version, and a watch begins
+at this version. Every event and bookmark contains the next version. The status 410 means that a version, or the rest
+of a list, is not stored any more; the client then lists the kind again. Only the server can interpret a version. The
+status 429 means that the server is busy: the client keeps its version, and waits as long as the server demands
+(``Retry-After``), as the official client does.
+
+One kind may be unreadable while the server works, for example Secrets that it cannot decrypt, or a kind whose
+conversion webhook fails. Then the known objects of this kind stay, and the other kinds are not affected.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from collections.abc import Callable
+from random import Random
+from typing import Any, TypeGuard, TypeVar
+
+import attrs
+import trio
+
+from meshd.control.sources.kubernetes.cache import MOST, Objects, ObjectVersion
+from meshd.control.sources.kubernetes.kinds import PAGE, Resource
+from meshd.errors import ConfigError
+from meshd.net.backoff import Backoff
+from meshd.net.clients import ClientContext, Service, ServiceError
+from meshd.net.clients.http import StreamingServiceClient
+from meshd.net.clients.service import ResponseTooLargeError
+
+# Requests to a Kubernetes API server with the present credential.
+
+T = TypeVar("T")
+SECONDS = 1.0
+SLACK = 10 * SECONDS
+"""The allowed delay after the requested end of a watch."""
+REFUSED, FORBIDDEN, MISSING, CONFLICT, GONE, BUSY = 401, 403, 404, 409, 410, 429
+READY = "readyz"
+STORAGE_CHECKS = frozenset(("informer-sync", "poststarthook/storage-readiness"))
+"""Checks of a server that fail during its start, and as long as it cannot decrypt some objects."""
+STARTING = 10 * SECONDS
+"""How long these checks may fail while a server starts."""
+_FAILED_CHECK = re.compile(rb"^\[-\](\S+)", re.MULTILINE)
+JSON = "application/json"
+_WARNING = re.compile(r'\d{3} \S+ "((?:[^"\\]|\\.)*)"')
+"""RFC 7234, section 5.5, as Kubernetes writes it."""
+
+
+class ApiServer:
+    """An API server. The creator must close it.
+
+    Args:
+        service: Returns the address and the present credential.
+        world: What a client needs.
+    """
+
+    def __init__(self, service: Callable[[], Service], world: ClientContext) -> None:
+        self._service = service
+        self._world = world
+        # All mutable state: the client with the last credential; None before the first request. Furthermore the number of
+        # running watches, the time of the last object from the server, and whether its start has taken long enough.
+        self._current: Service | None = None
+        self._client: StreamingServiceClient | None = None
+        self._watches = 0
+        self._served_at = -math.inf
+        self._has_started = False
+
+    def close(self) -> None:
+        """Close idle connections."""
+        if self._client is not None:
+            self._client.close()
+
+    @property
+    def name(self) -> str:
+        """The server's name in messages."""
+        return "the API server" if self._current is None else self._current.name
+
+    async def ask(self, kind: type[T], path: str) -> T:
+        """See ``ServiceClient.ask``."""
+        return await self._fresh().ask(kind, path)
+
+    async def exchange(
+        self, method: str, path: str, value: object = None, kind: str = JSON, warn: Callable[[str], None] | None = None
+    ) -> dict[str, Any]:
+        """Read or write an object. Return the resulting object.
+
+        Args:
+            method: The HTTP method.
+            path: The path after the server's URL.
+            value: The request's content.
+            kind: Its media type.
+            warn: Called with each warning of the server.
+
+        Raises:
+            ServiceError: the server does not respond or rejects the request, or our credential cannot be read now.
+        """
+        headers, body = [("accept", "application/json")], b""
+        if value is not None:
+            headers.append(("content-type", kind))
+            body = json.dumps(value).encode()
+        response = await self._fresh().request(method, path, headers=headers, body=body)
+        if warn is not None:
+            for each in response.headers.get_all(b"warning"):
+                if found := _WARNING.match(each.decode("utf-8", "replace")):
+                    warn(re.sub(r"\\(.)", r"\1", found[1]))
+        return self._read(response.body)
+
+    async def wait_ready(self) -> None:
+        """Check that the server has loaded all of its resources. A server that has just started leaves some out.
+
+        A server that cannot decrypt its Secrets never becomes ready, but sends all other objects.
+
+        Raises:
+            ServiceError: it is not ready yet.
+        """
+        began = trio.current_time()
+        while True:
+            try:
+                await self._fresh().request("GET", READY)
+            except ServiceError as error:
+                # Older servers do not have this check, and some allow it only for certain users.
+                if error.status in {FORBIDDEN, MISSING}:
+                    return
+                failed = {each.decode("latin-1") for each in _FAILED_CHECK.findall(error.body)}
+                if not failed or not failed <= STORAGE_CHECKS:
+                    raise
+            else:
+                self._has_started = True
+                return
+            if self._has_started or trio.current_time() - began >= STARTING:
+                self._has_started = True
+                return
+            await trio.sleep(SECONDS)
+
+    @property
+    def serves(self) -> bool:
+        """Whether the server sends the objects of any type."""
+        return self._watches > 0 or trio.current_time() - self._served_at < PATIENCE
+
+    async def page(self, resource: Resource, after: str, most: int = PAGE) -> tuple[list[dict[str, Any]], str, str]:
+        """Return a page of objects, the version of the list, and the token for the next page ("": no more pages).
+
+        ``most``: the number of objects.
+
+        Raises:
+            ServiceError: the request failed.
+        """
+        path = resource.list_path(after, most)
+        answer = await self._fresh().request("GET", path, headers=[("accept", "application/json")])
+        page = self._read(answer.body)
+        metadata = page.get("metadata")
+        # An empty list may be null, but it is never left out.
+        items = page.get("items", ...) or []
+        if not isinstance(metadata, dict) or not isinstance(items, list) or not all(map(_is_object, items)):
+            raise self.nonsense("a list without metadata or items")
+        if not metadata.get("resourceVersion"):
+            raise self.nonsense("a list without a version")
+        self._served_at = trio.current_time()
+        return items, str(metadata["resourceVersion"]), str(metadata.get("continue") or "")
+
+    async def watch(
+        self,
+        resource: Resource,
+        version: str,
+        take: Callable[[str, dict[str, Any]], None],
+        *,
+        seconds: int,
+        answered: Callable[[], None],
+    ) -> None:
+        """Pass on every event since a version, for this number of seconds.
+
+        ``answered``: called when the server accepts the request.
+
+        Raises:
+            ServiceError: the response is incomplete, or an event is an error. Its status is that of the error.
+        """
+
+        def read(line: bytes) -> None:
+            event = self._read(line)
+            kind, value = event.get("type"), event.get("object")
+            if kind == "ERROR" and isinstance(value, dict):
+                raise self._watch_error(value)
+            if not isinstance(kind, str) or not _is_object(value):
+                raise self.nonsense("an event without an object")
+            take(kind, value)
+
+        accepted = False
+
+        def accept() -> None:
+            nonlocal accepted
+            accepted = True
+            self._watches += 1
+            answered()
+
+        try:
+            await self._fresh().follow(
+                resource.watch_path(version, seconds), read, lasts=seconds + SLACK, answered=accept
+            )
+        finally:
+            self._watches -= accepted
+
+    def _watch_error(self, status: dict[str, Any]) -> ServiceError:
+        """Return the error for a ``Status`` object in a watch."""
+        code, details = status.get("code"), status.get("details")
+        after = details.get("retryAfterSeconds") if isinstance(details, dict) else None
+        return ServiceError(
+            self.name,
+            f"ends a watch: {status.get('message')}"[:300],
+            status=code if isinstance(code, int) else 0,
+            passing=True,
+            retry_after=float(after) if isinstance(after, int) else 0.0,
+        )
+
+    def nonsense(self, what: str) -> ServiceError:
+        """Return the error for a response that does not come from an API server."""
+        return ServiceError(
+            self.name, f"sends {what}", mend="check that the URL is the address of a Kubernetes API server"
+        )
+
+    def _read(self, text: bytes) -> dict[str, Any]:
+        try:
+            value = json.loads(text)
+        except (ValueError, RecursionError) as error:
+            raise self.nonsense("something that is not JSON") from error
+        if not isinstance(value, dict):
+            raise self.nonsense("JSON that is not an object")
+        return value
+
+    def _fresh(self) -> StreamingServiceClient:
+        try:
+            service = self._service()
+        except (ConfigError, OSError) as error:
+            # Another program may be writing the file with the credential at this moment.
+            raise ServiceError(self.name, f"cannot be reached: {error}", passing=True) from error
+        if self._client is None or service != self._current:
+            # Running requests continue: the server checked their credential when they began.
+            self.close()
+            self._current, self._client = service, StreamingServiceClient(service, self._world)
+        return self._client
+
+
+def _is_object(value: Any) -> TypeGuard[dict[str, Any]]:
+    return isinstance(value, dict) and isinstance(value.get("metadata"), dict)
+
+
+# Lists and watches one resource type of a Kubernetes API server.
+
+SHORTEST, LONGEST = 120, 240
+"""The duration of a watch in seconds, random between these values, so that not all are renewed together. A stream
+without data is closed after 300 s."""
+PATIENCE = 10 * SECONDS
+"""How long a server that has responded before may be silent. It may be restarting, or being replaced."""
+PAUSES = Backoff(first=0.2 * SECONDS, most=2 * SECONDS)
+"""While the server does not respond."""
+BUSY_PAUSES = Backoff(first=0.8 * SECONDS, most=30 * SECONDS)
+"""While it responds with errors (the values of the official client)."""
+AT_START = 5 * SECONDS
+"""How long the start waits for a type that the server cannot send."""
+MOST_BUSY = 60 * SECONDS
+"""The same while the server is busy, because it can send the type later."""
+AGAIN = 30 * SECONDS
+"""Time between two attempts after a missing right, because the right may be granted at any time."""
+
+
+class TooManyObjectsError(ServiceError):
+    """There are more objects than a mesh can have."""
+
+
+@attrs.define(eq=False)
+class ResourceWatcher:
+    """Keeps ``objects`` equal to the server's objects. ``changed`` is called after every change."""
+
+    resource: Resource
+    server: ApiServer
+    objects: Objects
+    changed: Callable[[], None]
+    rng: Random
+    # All mutable state: the server's last version; since when it does not respond or rejects the requests; and the number
+    # of objects in a response.
+    _version: str = attrs.field(default="", init=False)
+    _verb: str = attrs.field(default="list", init=False)
+    _silent_since: float | None = attrs.field(default=None, init=False)
+    _refused_since: float | None = attrs.field(default=None, init=False)
+    _failures: int = attrs.field(default=0, init=False)
+    _page: int = attrs.field(default=PAGE, init=False)
+    known: trio.Event = attrs.field(factory=trio.Event, init=False)
+    """Set when the objects were listed, or cannot be."""
+
+    async def run(self) -> None:
+        """Follow the resource type until cancelled, or until the server does not have it any more.
+
+        Raises:
+            ServiceError: the server does not respond.
+            ConfigError: a required resource type cannot be read.
+        """
+        while True:
+            began = trio.current_time()
+            try:
+                if not self._version:
+                    await self._list()
+                await self._watch()
+            except ServiceError as error:
+                if error.status == MISSING:
+                    # Its definition, or this version of it, was deleted. The discovery handles this.
+                    self.known.set()
+                    return
+                await self._failed(error)
+            else:
+                self._failures = 0
+                # Pause before the next request to a server that ends every watch immediately.
+                if trio.current_time() - began < SECONDS:
+                    await trio.sleep(PAUSES.after(1, self.rng.random()))
+
+    async def _list(self) -> None:
+        self._verb = "list"
+        while True:
+            try:
+                version, seen = await self._pages()
+                break
+            except ResponseTooLargeError:
+                if self._page == 1:
+                    raise
+                # Objects may have 1.5 MB each. A server accepts a ``continue`` token only with the same parameters, so
+                # the list begins again.
+                self._page = max(1, self._page // 10)
+        self._version = version
+        self.objects.replace(self.resource, seen)
+        self.known.set()
+        self.changed()
+
+    async def _pages(self) -> tuple[str, dict[str, ObjectVersion]]:
+        """Return the version of a complete list, and its objects."""
+        seen: dict[str, ObjectVersion] = {}
+        after = ""
+        while True:
+            items, version, after = await self.server.page(self.resource, after, self._page)
+            for item in items:
+                where, made = self.objects.make(self.resource, item)
+                seen[where] = made
+                # Handling a page takes a tenth of a second. Requests of proxies must not wait for all pages.
+                await trio.lowlevel.checkpoint()
+            if len(seen) > MOST:
+                raise self._too_many()
+            if not after:
+                return version, seen
+
+    async def _watch(self) -> None:
+        self._verb = "watch"
+        await self.server.watch(
+            self.resource,
+            self._version,
+            self._take,
+            seconds=self.rng.randint(SHORTEST, LONGEST),
+            answered=self._well,
+        )
+
+    def _take(self, event: str, value: dict[str, Any]) -> None:
+        if event == "DELETED":
+            self.objects.remove(self.resource, value)
+        elif event in {"ADDED", "MODIFIED"} and not self.objects.put(self.resource, value):
+            raise self._too_many()
+        self._version = str(value["metadata"].get("resourceVersion", ""))
+        self._failures = 0
+        if event != "BOOKMARK":
+            self.changed()
+
+    def _well(self) -> None:
+        self._silent_since = self._refused_since = None
+        if self.objects.tell(self.resource, ""):
+            self.changed()
+
+    async def _failed(self, error: ServiceError) -> None:
+        if isinstance(error, TooManyObjectsError) or (error.status == FORBIDDEN and not self._may_be_new()):
+            await self._refused(error)
+            return
+        if error.status == REFUSED and not self.known.is_set():
+            raise error
+        if error.status in {GONE, FORBIDDEN}:
+            self._version = ""
+        else:
+            await self._unreadable(error)
+        self._failures += 1
+        pauses = BUSY_PAUSES if error.status == BUSY or error.status >= 500 else PAUSES
+        await trio.sleep(pauses.after(self._failures, self.rng.random(), at_least=error.retry_after))
+
+    def _may_be_new(self) -> bool:
+        """Whether the server may have just started.
+
+        For some seconds such a server does not know the rights of any user.
+        """
+        if self._refused_since is None:
+            self._refused_since = trio.current_time()
+        return self.known.is_set() and trio.current_time() - self._refused_since < PATIENCE
+
+    async def _unreadable(self, error: ServiceError) -> None:
+        """Detect whether the server has failed, or cannot send only this type.
+
+        Raises:
+            ServiceError: the server has failed, or the mesh cannot start without this type.
+        """
+        now = trio.current_time()
+        since = self._silent_since = now if self._silent_since is None else self._silent_since
+        if now > since and error.status != BUSY:
+            # A server that was restored to an older state does not know our version, and does not report this with a
+            # 410.
+            self._version = ""
+        if self.known.is_set() and now - since < PATIENCE:
+            return
+        await self.server.wait_ready()
+        if now - since < (MOST_BUSY if error.status == BUSY else AT_START):
+            return
+        if not self.server.serves or (self._never_listed and self.resource.is_needed):
+            raise error
+        if self.objects.tell(self.resource, f"{error}. The last known {self.resource} stay in force"):
+            self.changed()
+        self.known.set()
+
+    @property
+    def _never_listed(self) -> bool:
+        return self.resource.family not in self.objects.resources
+
+    async def _refused(self, error: ServiceError) -> None:
+        """Keep the known objects of this type. The other types are not affected."""
+        trouble = str(error)
+        if error.status == FORBIDDEN:
+            group = self.resource.group or "the core group"
+            trouble = (
+                f'meshd has no right to {self._verb} {self.resource.name} of {group}: grant "list" and "watch" on them '
+                "to its service account (with a ClusterRole)"
+            )
+        if self.resource.keeps_out and self._never_listed:
+            raise ConfigError(
+                f"{trouble}. They contain access policies, and without them the mesh would allow callers that they deny"
+            )
+        if self.objects.tell(self.resource, trouble):
+            self.changed()
+        self.known.set()
+        self._version = ""
+        await trio.sleep(AGAIN)
+
+    def _too_many(self) -> TooManyObjectsError:
+        return TooManyObjectsError(
+            str(self.resource),
+            f"has more than {MOST} objects, which is the limit; the last known objects stay in force",
+        )

@@ -1,0 +1,181 @@
+"""The kinds of Kubernetes objects that the mesh reads, and their API paths and versions. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import Final
+from urllib.parse import quote, urlencode
+
+import attrs
+
+from meshd.config.kinds.fields import UntypedResource
+from meshd.config.kinds.registry import (
+    CORE,
+    DISCOVERY,
+    FOREIGN_KINDS,
+    GATEWAY_API,
+    KINDS,
+    MESHD,
+    MIXER,
+    NETWORKING,
+    SECURITY,
+    Kind,
+)
+
+PAGE: Final = 100
+"""Objects in one response. If they are too large, ``client.py`` requests fewer."""
+SELECTORS: Final[Mapping[str, str]] = {
+    "Secret": "type!=kubernetes.io/service-account-token,type!=helm.sh/release.v1,type!=kubernetes.io/dockerconfigjson",
+    "Pod": "status.phase!=Succeeded,status.phase!=Failed",
+}
+"""Filters on the server. They exclude most Secrets of a cluster, including the largest, and completed pods."""
+POLICIES: Final = frozenset({SECURITY, MESHD, MIXER})
+"""Groups with kinds that deny callers."""
+DECLARE_SERVICES: Final = frozenset({"Service", "EndpointSlice", "ServiceEntry", "WorkloadEntry"})
+"""Kinds that declare services and their endpoints."""
+Family = tuple[str, str]
+"""A group and a kind."""
+_NEEDED: Final = frozenset({"list", "watch"})
+
+
+def _is_watched(kind: Kind) -> bool:
+    if kind.resource is not UntypedResource:
+        # Kubernetes writes the same endpoints as EndpointSlices.
+        return (kind.group, kind.name) != (CORE, "Endpoints")
+    # Resources without an effect are also read, so that their authors get a finding.
+    return bool(kind.noted) or kind.group.endswith("istio.io") or kind.group == GATEWAY_API
+
+
+WATCHED: Final = tuple(kind for kind in (*KINDS, *FOREIGN_KINDS) if _is_watched(kind))
+"""The kinds for a cluster that configures the mesh."""
+OF_SERVICES: Final = frozenset(
+    {(DISCOVERY, "EndpointSlice"), *((CORE, name) for name in ("Service", "Namespace", "Pod", "Node"))}
+)
+SERVICES: Final = tuple(kind for kind in WATCHED if (kind.group, kind.name) in OF_SERVICES)
+"""The kinds for a cluster that only provides services."""
+JOINED: Final = (*SERVICES, *(kind for kind in WATCHED if (kind.group, kind.name) == (NETWORKING, "WorkloadEntry")))
+"""The kinds for a cluster that has joined. Its Services may include virtual machines (Istio's
+PILOT_ENABLE_CROSS_CLUSTER_WORKLOAD_ENTRY)."""
+
+
+@attrs.frozen
+class ApiResource:
+    """A resource type in a discovery response."""
+
+    name: str
+    kind: str
+    verbs: tuple[str, ...] = ()
+
+
+@attrs.frozen
+class ApiResourceList:
+    """``/apis/GROUP/VERSION``."""
+
+    resources: tuple[ApiResource, ...] = ()
+
+
+@attrs.frozen
+class GroupVersion:
+    """One version of a group."""
+
+    version: str
+
+
+@attrs.frozen
+class Group:
+    """One group of ``/apis``."""
+
+    name: str
+    versions: tuple[GroupVersion, ...] = ()
+
+
+@attrs.frozen
+class GroupList:
+    """``/apis``."""
+
+    groups: tuple[Group, ...] = ()
+
+
+@attrs.frozen
+class Resource:
+    """A resource type that can be listed and watched."""
+
+    group: str
+    version: str
+    name: str
+    kind: str
+
+    @property
+    def family(self) -> Family:
+        """The group and kind, which all versions share."""
+        return self.group, self.kind
+
+    @property
+    def api_version(self) -> str:
+        """The API version in the notation of objects."""
+        return f"{self.group}/{self.version}" if self.group else self.version
+
+    @property
+    def keeps_out(self) -> bool:
+        """Whether a mesh without these resources would allow callers that they deny."""
+        return self.group in POLICIES
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether a mesh without these resources would lose services, or allow callers that they deny."""
+        return self.keeps_out or self.kind in DECLARE_SERVICES
+
+    def list_path(self, after: str = "", most: int = PAGE) -> str:
+        """The path of a page with ``most`` objects: the first one, or the one after a ``continue`` token."""
+        return self._path({"limit": str(most)} | ({"continue": after} if after else {}))
+
+    def watch_path(self, version: str, seconds: int) -> str:
+        """The path of a watch since a version, for this number of seconds."""
+        return self._path(
+            {
+                "watch": "1",
+                "allowWatchBookmarks": "true",
+                "resourceVersion": version,
+                "timeoutSeconds": str(seconds),
+            }
+        )
+
+    def _path(self, query: dict[str, str]) -> str:
+        if self.kind in SELECTORS:
+            query["fieldSelector"] = SELECTORS[self.kind]
+        return f"{base(self.group, self.version)}/{quote(self.name, safe='')}?{urlencode(query)}"
+
+    def __str__(self) -> str:
+        return f"{self.name}.{self.group}" if self.group else self.name
+
+
+def base(group: str, version: str) -> str:
+    """The path of a version of a group."""
+    parts = ("apis", group, version) if group else ("api", version)
+    return "/".join(quote(part, safe="") for part in parts)
+
+
+def versions_to_ask(groups: GroupList, watched: Collection[Kind] = WATCHED) -> tuple[tuple[str, str], ...]:
+    """Return the groups and versions that may contain relevant types, the best version first."""
+    served = {group.name: {each.version for each in group.versions} for group in groups.groups} | {CORE: {"v1"}}
+    wanted = dict.fromkeys((kind.group, version) for kind in watched for version in kind.versions)
+    return tuple((group, version) for group, version in wanted if version in served.get(group, ()))
+
+
+def select_watchable_resources(
+    found: Iterable[tuple[str, str, ApiResourceList]], watched: Collection[Kind] = WATCHED
+) -> tuple[Resource, ...]:
+    """Return each kind once, in the best version that can be listed and watched."""
+    served = {
+        (group, version, each.kind): each.name
+        for group, version, listed in found
+        for each in listed.resources
+        # A subresource has the same kind as its resource.
+        if "/" not in each.name and set(each.verbs) >= _NEEDED
+    }
+    chosen = []
+    for kind in watched:
+        version = next((each for each in kind.versions if (kind.group, each, kind.name) in served), "")
+        if version:
+            chosen.append(Resource(kind.group, version, served[kind.group, version, kind.name], kind.name))
+    return tuple(chosen)

@@ -1,0 +1,322 @@
+"""A source that reads all mesh resources of a Kubernetes cluster, and saves a copy of them on disk.
+
+The saved copy is used if the API server has not responded for some seconds at the start, until it responds. Without
+the copy, all proxies would lose the cluster's endpoints, although these work.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Any, Final, TypeVar
+
+import attrs
+import trio
+
+from meshd.certs import files
+from meshd.config.documents.directory import Memory
+from meshd.config.documents.source import WRITTEN, SourceSet
+from meshd.config.kinds.problems import Level
+from meshd.config.kinds.registry import Kind
+from meshd.config.model.findings import CANNOT_BE_READ, Finding
+from meshd.config.yaml.document import Origin
+from meshd.control.sources.files import FileSource, ManualWatcher, RunSync, Store, inline
+from meshd.control.sources.kubernetes.cache import NAME, Objects
+from meshd.control.sources.kubernetes.client import ApiServer, ResourceWatcher
+from meshd.control.sources.kubernetes.kinds import (
+    WATCHED,
+    ApiResourceList,
+    Family,
+    GroupList,
+    Resource,
+    base,
+    select_watchable_resources,
+    versions_to_ask,
+)
+from meshd.errors import ConfigError
+from meshd.net.clients import ClientContext, Service, ServiceError
+
+# Stores the objects of a cluster, for a control plane that starts while the API server does not respond.
+
+logger = logging.getLogger(__name__)
+
+SECONDS = 1.0
+RECALL: Final = 15 * SECONDS
+"""Time after the start. ``control/sources/merger.py`` waits twice as long for a source."""
+SAVE: Final = 5 * SECONDS
+"""Time between a change and the write of the file."""
+OLDEST: Final = 24 * 3600.0
+"""Seconds. Older data is not used, because pods have moved since then."""
+MOST: Final = 256 * 1024 * 1024
+
+
+@attrs.define(eq=False)
+class ClusterObjectCache:
+    """The stored objects of one cluster.
+
+    Args:
+        file: The file.
+        wall_clock: Seconds since the epoch.
+        work: Runs blocking functions in a thread.
+    """
+
+    file: Path
+    wall_clock: Callable[[], float]
+    work: Callable[[Callable[[], Any]], Awaitable[Any]]
+    # All mutable state: since when the cluster is awaited, whether objects were published, and whether there are
+    # changes.
+    _since: float | None = attrs.field(default=None, init=False)
+    _heard: bool = attrs.field(default=False, init=False)
+    _news: trio.Event = attrs.field(factory=trio.Event, init=False)
+
+    def heard(self) -> None:
+        """Record that the cluster has responded."""
+        self._heard = True
+        self._news.set()
+
+    async def keep(self, objects: Objects) -> None:
+        """Write the objects after every change, until cancelled."""
+        while True:
+            await self._news.wait()
+            await trio.sleep(SAVE)
+            self._news = trio.Event()
+            said = {"at": self.wall_clock(), "objects": objects.texts()}
+            try:
+                await self.work(partial(self._write, said))
+            except (OSError, ConfigError) as error:
+                logger.warning(
+                    "the objects of a cluster cannot be stored for a restart",
+                    extra={"file": str(self.file), "error": str(error)},
+                )
+
+    async def recall(self, objects: Objects, publish: Callable[[SourceSet], None]) -> None:
+        """Publish the stored objects if the cluster does not respond in time."""
+        now = trio.current_time()
+        self._since = now if self._since is None else self._since
+        await trio.sleep(max(0.0, self._since + RECALL - now))
+        said = None if self._heard else await self.work(self._read)
+        if said is None or self._heard or not 0 <= self.wall_clock() - said["at"] < OLDEST:
+            return
+        # This happens only once, because published objects stay in force.
+        self._heard = True
+        objects.recall(said["objects"])
+        found = objects.read()
+        then = datetime.fromtimestamp(said["at"], UTC).strftime("%Y-%m-%d %H:%M:%SZ")
+        message = f"the API server has not responded since the control plane started: its objects from {then} are used"
+        finding = Finding(CANNOT_BE_READ, Level.WARNING, message, origin=Origin(found.name))
+        publish(attrs.evolve(found, findings=(finding, *found.findings)))
+
+    def _write(self, said: dict[str, Any]) -> None:
+        files.ensure_directory(self.file.parent)
+        files.write(self.file, json.dumps(said).encode())
+
+    def _read(self) -> dict[str, Any] | None:
+        try:
+            data = files.read(self.file, limit=MOST)
+            said = None if data is None else json.loads(data)
+            if said is None or (isinstance(said["at"], float) and isinstance(said["objects"], list)):
+                return said
+        except (OSError, ValueError, KeyError, TypeError, RecursionError) as error:
+            logger.warning(
+                "the stored objects of a cluster cannot be read", extra={"file": str(self.file), "error": str(error)}
+            )
+        return None
+
+
+# All objects of an API server that a mesh uses, published completely after every change.
+
+DISCOVERY = 10 * SECONDS
+"""Time between two checks for new kinds. Definitions are rarely added, and several at once."""
+GONE_AFTER = 30 * SECONDS
+"""A kind is removed when the server has not had it for this time. A shorter absence may be a change of its version."""
+QUIET = 0.05 * SECONDS
+"""Changes within this time are published together, because a deployment changes a hundred endpoints at once."""
+MOST_HELD = 60 * SECONDS
+"""How long an operator's change may delay other changes. Endpoints change continuously."""
+
+T = TypeVar("T")
+
+
+class _Changes(ManualWatcher):
+    async def wait_change(self) -> None:
+        """See ``Watcher``."""
+        await super().wait_change()
+        await trio.sleep(QUIET)
+
+
+class KubernetesSource:
+    """A ``Source``. If the server does not respond, the source fails, and its last set stays in force.
+
+    Args:
+        service: Returns the API server with its present credential.
+        world: What a client needs.
+        settled: Adds resources from outside the store, such as a MeshConfig in a file.
+        name: The name as a source.
+        watched: The kinds to read.
+        rank, mark, cluster: See ``Objects``.
+        memory: Stores the cluster's objects; None: they are not stored.
+        last_good: See ``Objects``. The source tells it when to save.
+        work: Saves in a thread.
+    """
+
+    def __init__(
+        self,
+        service: Callable[[], Service],
+        world: ClientContext,
+        settled: Callable[[Store], Store] = lambda store: store,
+        *,
+        name: str = NAME,
+        watched: tuple[Kind, ...] = WATCHED,
+        rank: float = WRITTEN,
+        mark: str = "",
+        cluster: str = "",
+        memory: ClusterObjectCache | None = None,
+        last_good: Memory | None = None,
+        work: RunSync = inline,
+    ) -> None:
+        self._service = service
+        self._world = world
+        self._watched = watched
+        self._memory = memory
+        # All mutable state: the known objects, which are kept between runs, so that unchanged ones are not parsed
+        # again; the task that publishes them, and how long to wait for a change that must be published as a whole.
+        self.objects = Objects(name, rank=rank, mark=mark, cluster=cluster, last_good=last_good)
+        self._changes = _Changes()
+        self._save = None if last_good is None else last_good.save
+        self._work = work
+        self._files = FileSource(settled(self.objects), lambda: self._changes, run_sync=self._do, after=self._save)
+        self._patience = 0.0
+        self.name = self.objects.name
+
+    async def run(self, publish: Callable[[SourceSet], None]) -> None:
+        """See ``Source``. Nothing is published before every resource type was listed."""
+        memory = self._memory
+        if memory is None:
+            await self._follow(publish)
+            return
+
+        def take(found: SourceSet) -> None:
+            memory.heard()
+            publish(found)
+
+        # An error of the server ends all tasks, and the next run starts them again.
+        async with trio.open_nursery() as memory_nursery:
+            memory_nursery.start_soon(memory.keep, self.objects)
+            memory_nursery.start_soon(memory.recall, self.objects, publish)
+            await self._follow(take)
+
+    @property
+    def looking(self) -> bool:
+        """See ``FileSource``."""
+        return self._files.looking
+
+    def look(self) -> None:
+        """See ``FileSource``."""
+        self._files.look()
+
+    @contextmanager
+    def gathering(self) -> Iterator[None]:
+        """Publish all configuration changes within this block together, unless it takes too long."""
+        self._patience = trio.current_time() + MOST_HELD
+        self.objects.freeze()
+        try:
+            yield
+        finally:
+            self.objects.thaw()
+            self._changes.changed()
+
+    async def _do(self, function: Callable[[], T], /) -> T:
+        """Read the objects directly, because other tasks change them. Only saving uses a thread."""
+        if function is self._save:
+            return await self._work(function)
+        if trio.current_time() >= self._patience:
+            self.objects.thaw()
+        return await inline(function)
+
+    async def _follow(self, publish: Callable[[SourceSet], None]) -> None:
+        server = ApiServer(self._service, self._world)
+        try:
+            await server.wait_ready()
+            async with trio.open_nursery() as resources_nursery:
+                crew = _Crew(
+                    server, self._watched, self.objects, self._changes.changed, self._world.rng, resources_nursery
+                )
+                await crew.look()
+                await crew.wait_known()
+                resources_nursery.start_soon(crew.keep_looking)
+                await self._files.run(publish)
+        finally:
+            server.close()
+
+
+@attrs.define(eq=False)
+class _Crew:
+    """The tasks that follow the resource types."""
+
+    server: ApiServer
+    watched: tuple[Kind, ...]
+    objects: Objects
+    changed: Callable[[], None]
+    rng: Random
+    nursery: trio.Nursery
+    # All mutable state: the running tasks, and since when a type is missing on the server.
+    _followed: dict[Family, ResourceWatcher] = attrs.field(factory=dict, init=False)
+    _missing: dict[Family, float] = attrs.field(factory=dict, init=False)
+
+    async def look(self) -> None:
+        """Follow new types, and remove deleted ones."""
+        served = {resource.family: resource for resource in await _discover(self.server, self.watched)}
+        for family, resource in served.items():
+            if family not in self._followed:
+                one = self._followed[family] = ResourceWatcher(
+                    resource, self.server, self.objects, self.changed, self.rng
+                )
+                self.nursery.start_soon(self._follow, one)
+        now = trio.current_time()
+        self._missing = {
+            family: self._missing.get(family, now) for family in self.objects.families if family not in served
+        }
+        gone = [family for family, since in self._missing.items() if now - since >= GONE_AFTER]
+        if gone:
+            # A server without all of its definitions does not know all types.
+            await self.server.wait_ready()
+        for family in gone:
+            self.objects.forget(family)
+            self.changed()
+
+    async def keep_looking(self) -> None:
+        """Check regularly."""
+        while True:
+            await trio.sleep(DISCOVERY)
+            # If the server does not respond, the tasks that follow the types report this after some time.
+            with suppress(ServiceError):
+                await self.look()
+
+    async def wait_known(self) -> None:
+        """Wait until all readable types have been listed."""
+        for each in tuple(self._followed.values()):
+            await each.known.wait()
+
+    async def _follow(self, one: ResourceWatcher) -> None:
+        await one.run()
+        del self._followed[one.resource.family]
+
+
+async def _discover(server: ApiServer, watched: tuple[Kind, ...]) -> tuple[Resource, ...]:
+    groups = await server.ask(GroupList, "apis")
+    if not groups.groups:
+        # Every server has groups of its own.
+        raise server.nonsense("no groups of types")
+    return select_watchable_resources(
+        [
+            (group, version, await server.ask(ApiResourceList, base(group, version)))
+            for group, version in versions_to_ask(groups, watched)
+        ],
+        watched,
+    )

@@ -1,0 +1,196 @@
+"""Keeps the last valid form of every resource on disk, so that it stays in force over a restart while its present form is invalid.
+
+The files of a store may be edited while the control plane is stopped. If the present version of a resource is
+invalid, its last valid version stays in force. Without this module, a restart would remove the resource. If it is an
+authorization policy, the callers that it denies would then be allowed.
+
+A private directory contains a copy of every file with a resource in force, named by its SHA-256, and ``index.json``,
+which maps resources to files. If the directory cannot be written or read, this is logged, and only the stored
+versions are affected. The functions do not use trio.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Mapping
+from pathlib import Path
+
+import attrs
+
+from meshd.certs import files
+from meshd.config.documents.source import Entry, SourceSet, read_entries
+from meshd.config.yaml.document import Key
+from meshd.config.yaml.loader import Loader
+from meshd.errors import ConfigError
+
+logger = logging.getLogger(__name__)
+
+INDEX = "index.json"
+MAX_INDEX = 64 * 1024 * 1024
+"""Bytes. A resource needs about 200, and a store has at most 20,000 files."""
+
+Place = tuple[Key, str]
+"""A resource, and the file that contains it."""
+
+
+@attrs.frozen
+class Copy:
+    """The place of a resource's last valid version: the digest of a file's text."""
+
+    digest: str
+
+
+class LastValidResourceStore:
+    """The stored versions of one store.
+
+    Args:
+        directory: A private directory. It is created if it does not exist.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        # All mutable state: the last set that has not been processed yet, the valid versions (None: not read yet),
+        # those that are written, whether writing works, and the texts that are not written yet.
+        self._heard: tuple[SourceSet, Mapping[str, tuple[str, bytes | None]]] | None = None
+        self._index: dict[Place, Copy] | None = None
+        self._written: dict[Place, Copy] | None = None
+        self._works = True
+        self._unwritten: dict[str, bytes] = {}
+
+    def keep(self, found: SourceSet, texts: Mapping[str, tuple[str, bytes | None]], loader: Loader) -> SourceSet:
+        """Record the valid versions.
+
+        At the first call, add earlier valid versions of resources that are invalid now.
+
+        Args:
+            found: The content of the store.
+            texts: For every file its digest, and its text if it is new.
+            loader: Parses texts.
+        """
+        # Versions that were valid in between also count, even if they were not written.
+        self._take_in()
+        self._heard = (found, texts)
+        if self._index is not None:
+            return found
+        self._index = self._read()
+        now = self._take_in()
+        good = {(entry.key, entry.file) for entry in found.entries if entry.document is not None}
+        remembered = self._recall({place: copy for place, copy in now.items() if place not in good}, loader)
+        return attrs.evolve(found, remembered=remembered) if remembered else found
+
+    def save(self) -> bool:
+        """Write the valid versions. Return False if this fails and must be repeated."""
+        now = self._take_in()
+        if now != self._written or not self._works:
+            self._write(now)
+            self._written = now
+        if self._works:
+            self._unwritten = {}
+        return self._works
+
+    def _take_in(self) -> dict[Place, Copy]:
+        """Return the valid versions after the last set."""
+        before = self._index or {}
+        if self._heard is None or self._index is None:
+            return before
+        (found, texts), self._heard = self._heard, None
+        self._index = _in_force(before, found, texts)
+        self._unwritten |= {digest: text for digest, text in texts.values() if text is not None}
+        return self._index
+
+    def _recall(self, lost: Mapping[Place, Copy], loader: Loader) -> tuple[Entry, ...]:
+        found: list[Entry] = []
+        for digest, file in sorted({(copy.digest, place[1]) for place, copy in lost.items()}):
+            try:
+                text = files.read(self._directory / digest, limit=loader.limits.max_bytes)
+            except OSError as error:
+                text = None
+                logger.warning(
+                    "a stored copy of the configuration cannot be read", extra={"file": file, "error": str(error)}
+                )
+            if text is None:
+                continue
+            wanted = {key for (key, place), copy in lost.items() if place == file and copy.digest == digest}
+            entries = map(_as_it_was, read_entries(loader, text, file))
+            found += [entry for entry in entries if entry.key in wanted and entry.document is not None]
+        return tuple(found)
+
+    def _read(self) -> dict[Place, Copy]:
+        try:
+            data = files.read(self._directory / INDEX, limit=MAX_INDEX)
+            rows = [] if data is None else json.loads(data)
+            return {(Key(*map(str, key)), str(file)): Copy(_name(digest)) for key, file, digest, _ in rows}
+        except (OSError, ValueError, TypeError, RecursionError) as error:
+            logger.warning(
+                "the configuration that was in force before the restart cannot be read",
+                extra={"file": str(self._directory / INDEX), "error": str(error)},
+            )
+            return {}
+
+    def _write(self, index: Mapping[Place, Copy]) -> None:
+        """Write the copies first, then the index, and then delete unused copies."""
+        wanted = {copy.digest for copy in index.values()}
+        texts = self._unwritten = {digest: text for digest, text in self._unwritten.items() if digest in wanted}
+        # Earlier releases expect a time in the fourth position.
+        rows = [[attrs.astuple(key), file, copy.digest, 0] for (key, file), copy in index.items()]
+        try:
+            files.ensure_directory(self._directory)
+            there = {path.name for path in self._directory.iterdir()}
+            fresh = {digest: texts[digest] for digest in sorted(wanted - there) if digest in texts}
+            files.write_all(self._directory, fresh)
+            files.write(self._directory / INDEX, json.dumps(rows).encode())
+            for name in there - wanted - {INDEX}:
+                files.remove(self._directory / name)
+        except (OSError, ConfigError) as error:
+            if self._works:
+                logger.warning(
+                    "the present configuration cannot be stored for a restart",
+                    extra={"directory": str(self._directory), "error": str(error)},
+                )
+            self._works = False
+        else:
+            self._works = True
+
+
+def _in_force(
+    before: Mapping[Place, Copy], found: SourceSet, texts: Mapping[str, tuple[str, bytes | None]]
+) -> dict[Place, Copy]:
+    """Return the valid versions: the present ones, or the previous ones of invalid or unreadable resources.
+
+    ``source_merge.settle`` follows the same rule.
+    """
+    now: dict[Place, Copy] = {}
+    broken: set[Place] = set()
+    for entry in found.entries:
+        if entry.key is None:
+            continue
+        place = (entry.key, entry.file)
+        if entry.document is None:
+            broken.add(place)
+        elif entry.file in texts:
+            now[place] = Copy(texts[entry.file][0])
+    for place, copy in before.items():
+        if place not in now and (place in broken or found.is_unsure_of(place[1])):
+            now[place] = copy
+    return now
+
+
+def _as_it_was(entry: Entry) -> Entry:
+    """Return an entry of a copy. It was valid before, so rules that a newer release has added do not remove it."""
+    refused = entry.refused
+    if entry.document is None and refused is not None and refused.resource is not None:
+        return attrs.evolve(entry, document=refused)
+    return entry
+
+
+def _name(digest: object) -> str:
+    """Check that a text is a digest. It is used as a file name, so other texts could name any file.
+
+    Raises:
+        ValueError: it is not a digest.
+    """
+    text = str(digest)
+    if len(text) != 64 or not set(text) <= set("0123456789abcdef"):
+        raise ValueError(f"{text[:80]!r} is not a digest")
+    return text

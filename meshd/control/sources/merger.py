@@ -1,0 +1,178 @@
+"""Merges the resources of all sources into one set, after a short time without changes.
+
+``SourceMerger`` keeps the valid resources of every source, waits until nothing has changed for a moment, and passes
+on the merged set together with the number of changes. Events without a change are dropped.
+
+At the start, nothing is passed on before the sources have responded, so that a restart does not look like removed
+resources. The wait for *required* sources has no limit: they contain the policies that deny callers, and a mesh
+without them would allow everyone. The wait for other sources ends after ``PATIENCE`` seconds. The mesh then starts
+without them, and their resources are added later.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Collection, Mapping
+from types import MappingProxyType
+
+import trio
+
+from meshd.config.documents.merge import EffectiveSourceSet, IncrementalMerge, Merged
+from meshd.config.documents.source import SourceSet
+from meshd.config.documents.version import Change, compare
+from meshd.config.yaml.document import Document
+
+logger = logging.getLogger(__name__)
+
+QUIET = 0.1
+"""Seconds without a change before a change takes effect (Istio's PILOT_DEBOUNCE_AFTER)."""
+
+SOON = 0.02
+"""The same for the first change after a quiet period. Resources that are applied together arrive within a shorter time.
+Changes that a source has already collected (``SourceSet.gathered``) take effect immediately."""
+
+LONGEST = 1.0
+"""Seconds after which a change takes effect even if more changes arrive."""
+
+PATIENCE = 30.0
+"""Seconds that a start waits for sources that are not required (Istio's PILOT_REMOTE_CLUSTER_TIMEOUT)."""
+
+OnMerged = Callable[[Merged, Change], None]
+
+
+class SourceMerger:
+    """Merges the resources that the sources publish.
+
+    Args:
+        on_merged: Called with all resources in force, all findings, and the difference from the previous resources.
+            It must be synchronous and quick. It is not called when resources and findings are unchanged.
+        required: Names of the sources without which nothing is passed on.
+        expected: Names of the other sources that a start waits for.
+        known: The configuration that the process already uses. None: no configuration, so that even an empty set is a
+            change.
+        settled: The origin of ``known``, by source name. An invalid first version from a source does not replace it.
+        quiet: See ``QUIET``.
+        soon: See ``SOON``.
+        longest: See ``LONGEST``.
+        patience: See ``PATIENCE``.
+    """
+
+    def __init__(
+        self,
+        on_merged: OnMerged,
+        *,
+        required: Collection[str] = (),
+        expected: Collection[str] = (),
+        known: Merged | None = None,
+        settled: Mapping[str, EffectiveSourceSet] = MappingProxyType({}),
+        quiet: float = QUIET,
+        soon: float = SOON,
+        longest: float = LONGEST,
+        patience: float = PATIENCE,
+    ) -> None:
+        self._on_merged = on_merged
+        self._quiet = quiet
+        self._soon = min(soon, quiet)
+        self._longest = longest
+        self._patience = patience
+        # All mutable state: the sources that have not responded yet, the valid resources of each source, the set that
+        # was passed on last, whether there are newer changes and whether their sources have collected all of them, and
+        # the time of the last update.
+        self._required = set(required)
+        self._expected = set(expected)
+        self._settled = dict(settled)
+        self._merging = IncrementalMerge()
+        self._handed = known
+        self._looked = -math.inf
+        self._changed = trio.Event()
+        self._held = False
+        self._gathered = False
+
+    @property
+    def pending(self) -> bool:
+        """Whether a change has not been passed on yet. True until the sources have responded."""
+        return self._held or bool(self._required or self._expected)
+
+    def accept(self, incoming: SourceSet) -> None:
+        """Accept a new set of a source. Pass this function to ``Source.run`` as ``publish``."""
+        self._settled[incoming.name] = self._merging.settle(self._settled.get(incoming.name), incoming)
+        self._required.discard(incoming.name)
+        self._expected.discard(incoming.name)
+        self._gathered = incoming.gathered and (self._gathered or not self._held)
+        self._held = True
+        self._changed.set()
+
+    def in_force(self, name: str) -> tuple[Document, ...]:
+        """The valid resources of a source."""
+        settled = self._settled.get(name, EffectiveSourceSet())
+        return tuple([entry.document for entry in settled.good.values() if entry.document is not None])
+
+    def expect(self, name: str) -> None:
+        """Add a source that a start also waits for."""
+        if self._handed is None and name not in self._settled:
+            self._expected.add(name)
+
+    def leave(self, name: str) -> None:
+        """Remove a source and its resources."""
+        self._expected.discard(name)
+        self._settled.pop(name, None)
+        self._merging.leave(name)
+        self._gathered = False
+        self._held = True
+        self._changed.set()
+
+    def forget(self) -> None:
+        """The last set could not be used. Pass on the next set even if it is equal."""
+        self._handed = None
+
+    async def run(self) -> None:
+        """Pass on changes after a quiet time, until cancelled."""
+        give_up = trio.current_time() + self._patience
+        while True:
+            # The time limit does not apply to required sources.
+            impatient = bool(self._expected) and not self._required
+            with trio.CancelScope(deadline=give_up if impatient else math.inf):
+                await self._changed.wait()
+                await self._wait_quiet()
+            if self._expected and not self._required and trio.current_time() >= give_up:
+                self._go_on_without()
+            self.flush()
+            self._looked = trio.current_time()
+
+    def flush(self) -> None:
+        """Pass on changes now, if the sources have responded."""
+        self._changed = trio.Event()
+        if self._required or self._expected:
+            return
+        self._held = False
+        # Merge in the order of the names. The choice between two equally new objects must not depend on the order of
+        # arrival.
+        merged = self._merging.combine(self._settled[name] for name in sorted(self._settled))
+        handed = self._handed
+        change = Change.CONTENT
+        if handed is not None:
+            documents, change = compare(handed.documents, merged.documents)
+            merged = Merged(documents, merged.findings)
+            if change is Change.NOTHING and merged.findings == handed.findings:
+                return
+        self._handed = merged
+        self._on_merged(merged, change)
+
+    def _go_on_without(self) -> None:
+        logger.warning(
+            "some sources have not responded yet; the mesh starts without them and adds their resources later",
+            extra={"sources": ", ".join(sorted(self._expected))},
+        )
+        self._expected.clear()
+
+    async def _wait_quiet(self) -> None:
+        # During a series of changes, each wait combines several of them.
+        busy = trio.current_time() - self._looked < self._longest
+        if self._gathered and not busy:
+            return
+        with trio.move_on_after(self._longest):
+            while self._changed.is_set():
+                self._changed = trio.Event()
+                with trio.move_on_after(self._quiet if busy else self._soon):
+                    await self._changed.wait()

@@ -1,0 +1,233 @@
+"""A source that reads the services of Nomad's own registry, and publishes them after every change.
+
+One blocking query waits for changes of all registrations. Then all services are read. Nomad cannot report changes of
+checks, so the source asks for the checks of each allocation at intervals.
+
+The list of services leaves out what the token has no right to read, with the status 200. So a known service is removed
+only after its own response was empty.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from functools import partial
+from http import HTTPStatus
+from typing import Final, TypeVar
+from urllib.parse import quote, urlencode
+
+import attrs
+import trio
+
+from meshd.config.documents.source import SourceSet
+from meshd.config.kinds.problems import Level
+from meshd.config.model.cache import IncrementalCache
+from meshd.config.model.findings import CANNOT_BE_READ, Finding
+from meshd.config.yaml.document import Document, Origin
+from meshd.control.sources.instances import Instance
+from meshd.control.sources.nomad_services import (
+    DEFAULT_NAMESPACE,
+    Allocation,
+    Checks,
+    ServiceName,
+    ServiceRegistration,
+    documents_of,
+    read_checks,
+    read_names,
+    read_registrations,
+    with_health,
+)
+from meshd.errors import ConfigError
+from meshd.net.clients import ClientContext, Service, ServiceClient, ServiceError
+
+T = TypeVar("T")
+
+SECONDS: Final = 1.0
+WAIT: Final = 30 * SECONDS
+"""How long a query may wait. Everything is read after it, because Nomad does not report changed rights."""
+LONGEST: Final = WAIT * 17 / 16 + 10 * SECONDS
+"""After this time no response will arrive. Nomad adds up to a sixteenth to the waiting time."""
+QUIET: Final = 0.2 * SECONDS
+"""The shortest time between two readings, because a deployment changes many instances at once."""
+REQUESTS_PER_SECOND: Final = 100
+"""The average rate of requests for services, and of those for checks."""
+CHECKS: Final = 2 * SECONDS
+"""The shortest time between two readings of the checks. Jobs usually run a check every 5 or 10 seconds."""
+CHECK_TIMEOUT: Final = 3 * SECONDS
+"""The server forwards the request to the allocation's client, which may be unreachable."""
+CHECKS_AT_ONCE: Final = 4
+"""Half of a client's connections, so that unreachable clients do not delay the services."""
+MOST_NAMED: Final = 5
+RIGHTS: Final = "give the token the capability read-job, with NOMAD_TOKEN or token-file"
+
+
+class NomadApi:
+    """The API of a Nomad agent. The creator must close it.
+
+    Args:
+        service: Returns the address and the present credential.
+        world: What a client needs.
+        region: "" for the agent's own.
+    """
+
+    def __init__(self, service: Callable[[], Service], world: ClientContext, region: str) -> None:
+        self._service = service
+        self._world = world
+        self._region = {"region": region} if region else {}
+        # All mutable state: the last credential, and its client.
+        self._current: Service | None = None
+        self._client: ServiceClient | None = None
+
+    def close(self) -> None:
+        """Close idle connections."""
+        if self._client is not None:
+            self._client.close()
+
+    def renew(self) -> None:
+        """Use the present content of the credential's files, or raise ``ConfigError``."""
+        service = self._service()
+        if service != self._current:
+            self.close()
+            # A retry could reach a server with lower indexes, and would then wait although the content differs.
+            limits = attrs.evolve(service.limits, answer=LONGEST, total=LONGEST, tries=1)
+            self._current, self._client = service, ServiceClient(attrs.evolve(service, limits=limits), self._world)
+
+    async def get(self, path: str, read: Callable[[bytes], T], **query: str) -> tuple[T, int]:
+        """Return the content of a response, and its index.
+
+        Raises:
+            ServiceError: the agent fails, or rejects the request.
+        """
+        assert self._client is not None
+        name = self._client.name
+        try:
+            response = await self._client.request("GET", f"v1/{path}?{urlencode(query | self._region)}")
+        except ServiceError as error:
+            if error.status == HTTPStatus.FORBIDDEN:
+                raise ServiceError(name, "denies the request", mend=RIGHTS, status=error.status) from error
+            raise
+        index = response.headers.get(b"x-nomad-index") or b""
+        try:
+            return read(response.body), int(index) if index.isdigit() and len(index) <= 20 else 0
+        except ConfigError as error:
+            mend = "check that the URL is the address of a Nomad agent"
+            raise ServiceError(name, f"sent an unexpected response: {error}", mend=mend) from error
+
+
+class NomadSource:
+    """A ``Source``. If the agent does not respond, the source fails, and its last set stays in force.
+
+    Args:
+        name: The registry's URL.
+        service: Returns the agent with its present credential.
+        world: What a client needs.
+        namespace: "" for all that the token may read.
+        region: "" for the agent's own.
+    """
+
+    def __init__(
+        self, name: str, service: Callable[[], Service], world: ClientContext, namespace: str = "", region: str = ""
+    ) -> None:
+        self.name = name
+        self._make_api = partial(NomadApi, service, world, region)
+        self._namespace = namespace or "*"
+        # All mutable state, which is kept between runs: the instances of each service, the last results of the checks,
+        # the services that the token may not read any more, and the resources.
+        self._services: Mapping[ServiceName, tuple[ServiceRegistration, ...]] = {}
+        self._checks: dict[Allocation, Checks] = {}
+        self._hidden: frozenset[ServiceName] = frozenset()
+        self._instances: dict[ServiceName, tuple[Instance, ...]] = {}
+        self._kept = IncrementalCache()
+
+    async def run(self, publish: Callable[[SourceSet], None]) -> None:
+        """See ``Source``."""
+        api = self._make_api()
+        try:
+            index = await self._read_services(api, 0)
+            # The first set must be complete. Otherwise each start would remove all instances for a moment.
+            await self._read_checks(api)
+            publish(self._set())
+            # If one loop fails, the source fails.
+            async with trio.open_nursery() as source_nursery:
+                source_nursery.start_soon(self._follow_checks, api, publish)
+                while True:
+                    await trio.sleep(max(QUIET, len(self._services) / REQUESTS_PER_SECOND))
+                    index = await self._read_services(api, index)
+                    publish(self._set())
+        finally:
+            api.close()
+
+    async def _read_services(self, api: NomadApi, index: int) -> int:
+        """Wait for a change after an index (0: do not wait), read all services, and return the next index."""
+        api.renew()
+        wait = {"index": str(index), "wait": f"{WAIT:.0f}s"} if index else {}
+        names, index = await api.get("services", read_names, namespace=self._namespace, **wait)
+        if not names and not index:
+            # This is the response without any rights. A request for one namespace fails with the reason.
+            await api.get("services", read_names, namespace=DEFAULT_NAMESPACE)
+        services: dict[ServiceName, tuple[ServiceRegistration, ...]] = {}
+        hidden: set[ServiceName] = set()
+
+        async def read(service: ServiceName) -> None:
+            path = f"service/{quote(service.name, safe='')}"
+            try:
+                found, _ = await api.get(path, partial(read_registrations, service), namespace=service.namespace)
+            except ServiceError as error:
+                if error.status != HTTPStatus.FORBIDDEN:
+                    raise
+                found = self._services.get(service, ())
+                hidden.add(service)
+            if found:
+                services[service] = found
+
+        async with trio.open_nursery() as services_nursery:
+            for service in names.union(self._services):
+                services_nursery.start_soon(read, service)
+        self._services, self._hidden = services, frozenset(hidden)
+        # A query with the index 1 always waits.
+        return max(1, index)
+
+    async def _follow_checks(self, api: NomadApi, publish: Callable[[SourceSet], None]) -> None:
+        while True:
+            await trio.sleep(max(CHECKS, len(self._checks) / REQUESTS_PER_SECOND))
+            before = dict(self._checks)
+            await self._read_checks(api)
+            if self._checks != before:
+                publish(self._set())
+
+    async def _read_checks(self, api: NomadApi) -> None:
+        allocations = {each.allocation for found in self._services.values() for each in found}
+        self._checks = {each: checks for each, checks in self._checks.items() if each in allocations}
+        # New allocations come first, because they get no requests until their checks are known.
+        waiting = iter(sorted(allocations, key=lambda each: (each in self._checks, each)))
+
+        async def work() -> None:
+            for allocation in waiting:
+                # Without a response, the last results stay. Releases before 1.4 have no checks, and respond with 404.
+                checks = self._checks.get(allocation, {})
+                path = f"client/allocation/{quote(allocation.id, safe='')}/checks"
+                with trio.move_on_after(CHECK_TIMEOUT), suppress(ServiceError):
+                    checks, _ = await api.get(path, read_checks, namespace=allocation.namespace)
+                self._checks[allocation] = checks
+
+        async with trio.open_nursery() as checks_nursery:
+            for _ in range(CHECKS_AT_ONCE):
+                checks_nursery.start_soon(work)
+
+    def _set(self) -> SourceSet:
+        self._kept.turn()
+        before, self._instances = self._instances, {}
+        documents: list[Document] = []
+        for service, registrations in sorted(self._services.items()):
+            instances = tuple(with_health(each, self._checks.get(each.allocation)) for each in registrations)
+            # Keep the same object for unchanged services, so that their resources are not created again.
+            self._instances[service] = before[service] if before.get(service) == instances else instances
+            documents += self._kept.call(documents_of, self.name, self._instances[service])
+        return attrs.evolve(SourceSet.of(self.name, documents), findings=tuple(self._findings()))
+
+    def _findings(self) -> Iterator[Finding]:
+        if self._hidden:
+            names = ", ".join(map(str, sorted(self._hidden)[:MOST_NAMED]))
+            more = " and others" if len(self._hidden) > MOST_NAMED else ""
+            message = f"the token has no right to read {names}{more}: {RIGHTS}. The last instances stay in force"
+            yield Finding(CANNOT_BE_READ, Level.WARNING, message, origin=Origin(self.name))

@@ -1,0 +1,1 @@
+"""Registered sidecars as a source of workloads and services."""

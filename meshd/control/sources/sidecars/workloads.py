@@ -1,0 +1,337 @@
+"""Converts registered sidecars to WorkloadEntry and Service resources. Pure.
+
+A sidecar with a service becomes a ``WorkloadEntry``, and its service becomes a ``Service`` that selects these
+entries. If another resource declares the same host, that resource replaces the generated Service. A sidecar that
+names a ``WorkloadGroup`` gets the group's settings. So there is only one kind of service discovery, and manually
+written Services, ServiceEntries and selectors can use registered sidecars like any other workload.
+
+The condition ``Healthy`` of an entry shows whether it may receive requests, as in Istio. A sidecar with a failing
+probe may not. A sidecar whose application does not accept connections is used only if there is no other one. In that
+case callers lose nothing, and reach the application as soon as it accepts connections.
+
+A silent sidecar is the last choice. It may have crashed, but it may also have lost only the control plane.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+import attrs
+
+from meshd.config.kinds.fields import Map
+from meshd.config.kinds.kubernetes import Service, ServicePort
+from meshd.config.kinds.networking.entries import WorkloadEntry
+from meshd.config.kinds.problems import Level
+from meshd.config.model.cache import IncrementalCache
+from meshd.config.model.discovery.services import ANY_HTTP
+from meshd.config.model.discovery.workloads import (
+    APP_PORT,
+    HEALTH_CHECKED,
+    HEALTHY,
+    HOSTNAME,
+    INBOUND_PORT,
+    LAST_CHOICE,
+    TLS_MODE,
+)
+from meshd.config.model.findings import Finding
+from meshd.config.model.hosts import service_host
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import GROUP, SERVICE_LABEL, entry_in_group, labels_in
+from meshd.config.yaml.document import Document, Origin
+from meshd.net.address import is_loopback
+from meshd.protocol.messages.proxy import Registration
+
+ORIGIN = Origin("registration")
+WORKLOAD_LABEL = "service.istio.io/workload-name"
+"""The name of a workload in telemetry. Both ends of a call must use the same name."""
+HTTP_PORT = 80
+
+
+@attrs.frozen
+class Workload:
+    """A registration with the identity of its proxy."""
+
+    namespace: str
+    service_account: str
+    node: str
+    registration: Registration
+    home: str = ""
+    """The control plane's address as seen by other machines, if this workload runs on the same machine."""
+    refused: str = ""
+    """Why it cannot be an endpoint of the services that select it (``config/model/discovery/accounts.py``), "" if it can."""
+    silent: bool = False
+    """Whether its proxy has stopped renewing the registration, without unregistering."""
+
+    @property
+    def address(self) -> str:
+        """Its address for callers. Other machines cannot use a loopback address."""
+        said = self.registration
+        return self.home if self.home and self.at_home else said.address
+
+    @property
+    def at_home(self) -> bool:
+        """Whether it runs on the control plane's machine and can be reached at all of that machine's addresses."""
+        return self.registration.anywhere and is_loopback(self.registration.address)
+
+    @property
+    def labels(self) -> tuple[tuple[str, str], ...]:
+        """Its labels: the configured ones, ``app`` if there is none, and those that identify it."""
+        said = self.registration
+        # Its group may set another value.
+        labels = {"app": said.service} if said.service and not said.group else {}
+        labels |= dict(said.labels)
+        if said.kind == "sidecar":
+            labels[TLS_MODE] = "istio"
+            if said.service:
+                labels[SERVICE_LABEL] = said.service
+        return tuple(sorted(labels.items()))
+
+    @property
+    def name(self) -> str:
+        """Its name in telemetry, like a Deployment's in Istio: ``reviews-v1``; without a service, the node's name."""
+        version = dict(self.registration.labels).get("version", "")
+        service = self.registration.service or self.registration.group
+        return f"{service}-{version}" if service and version else service or self.node
+
+    @property
+    def hostname(self) -> str:
+        """Its machine's hostname, from the node's name: ``reviews-v1.HOST.9080``."""
+        return self.node.removeprefix(f"{self.name}.").rpartition(".")[0]
+
+    @property
+    def serves(self) -> bool:
+        """Whether callers can reach it."""
+        said = self.registration
+        called = said.service or said.group
+        return said.kind == "sidecar" and bool(called and said.address and said.inbound_port and said.app_port)
+
+
+def documents(workloads: Iterable[Workload], kept: IncrementalCache | None = None) -> tuple[Document, ...]:
+    """Return the resources of these workloads, ordered by name.
+
+    Args:
+        workloads: All registered and silent proxies, the longest silent first.
+        kept: The cache of earlier results. Pass the same one every time.
+    """
+    kept = kept or IncrementalCache()
+    kept.turn()
+    services: dict[tuple[str, str, str], list[Workload]] = {}
+    for workload in sorted(_reachable(workloads), key=lambda each: (each.namespace, each.node, each.service_account)):
+        if workload.serves:
+            # A workload with only a group belongs to the services that select the group.
+            said = workload.registration
+            services.setdefault((workload.namespace, said.service, "" if said.service else said.group), []).append(
+                workload
+            )
+    return tuple(made for _, members in sorted(services.items()) for made in kept.call(_of_service, *members))
+
+
+def _reachable(workloads: Iterable[Workload]) -> Iterator[Workload]:
+    """Leave out the silent workloads whose address and port another sidecar has got since then."""
+    silent: dict[tuple[str, int], Workload] = {}
+    taken: set[tuple[str, int]] = set()
+    for workload in workloads:
+        place = (workload.address, workload.registration.inbound_port)
+        if workload.silent:
+            silent[place] = workload
+        else:
+            taken.add(place)
+            yield workload
+    yield from (workload for place, workload in silent.items() if place not in taken)
+
+
+def _of_service(*members: Workload) -> tuple[Document, ...]:
+    service = members[0].registration.service
+    # Rejected workloads must not affect the service's ports or the choice of the others.
+    serving = [member for member in members if not member.refused] or members
+    connected = [member for member in serving if not member.silent]
+    silent = [member for member in serving if member.silent]
+    # The protocol of a silent workload may be outdated, and must not remove port 80 from the others.
+    protocols = {member.registration.protocol for member in connected or silent}
+    described = (*connected, *(member for member in silent if member.registration.protocol in {"", *protocols}))
+    ports = _ports(described) if service else ()
+    called = (*_called(connected), *_called(silent), *(member for member in members if member.refused))
+
+    def entry(member: Workload) -> Document:
+        # A sidecar without a listening application must not keep the requests from a silent one.
+        last_choice = member.silent or bool(silent and member.registration.trouble)
+        return _entry(member, ports, called=member in called, last_choice=last_choice)
+
+    entries = tuple(map(entry, members))
+    return (*entries, _service(members[0].namespace, service, ports, silent=not connected)) if service else entries
+
+
+def _called(members: Sequence[Workload]) -> Sequence[Workload]:
+    healthy = [member for member in members if member.registration.healthy]
+    return [member for member in healthy if not member.registration.trouble] or healthy
+
+
+def is_silent_service(document: Document) -> bool:
+    """Whether this is a generated Service whose sidecars are all silent."""
+    return document.kind == "Service" and LAST_CHOICE in document.annotations and document.origin == ORIGIN
+
+
+def refusal_of(mesh: Mesh, workload: Workload) -> str:
+    """Return the value for ``Workload.refused`` under the present resources."""
+    if not workload.serves:
+        return ""
+    group = mesh.workload_groups.get((workload.namespace, workload.registration.group))
+    labels = dict(workload.labels)
+    if group is not None:
+        labels = labels_in(group, labels)
+    return mesh.guards.refusal(workload.namespace, workload.service_account, labels)
+
+
+def is_user_actionable(finding: Finding) -> bool:
+    """Whether a hint is about a resource that a user wrote. Users cannot change the generated ones."""
+    return finding.level is not Level.INFO or finding.origin != ORIGIN
+
+
+def drop_redeclared_services(merged: tuple[Document, ...]) -> tuple[Document, ...]:
+    """Remove the generated Services whose host another resource declares.
+
+    This is decided on the merged set, so that the order of the sources does not matter.
+    """
+    declared = _declared_hosts(merged)
+
+    def needless(document: Document) -> bool:
+        return (
+            document.origin == ORIGIN
+            and document.kind == "Service"
+            and service_host(document.name, document.namespace) in declared
+        )
+
+    return tuple(document for document in merged if not needless(document))
+
+
+def restore_generated_services(merged: tuple[Document, ...], registered: Iterable[Document]) -> tuple[Document, ...]:
+    """Add the generated Services that no resource replaces any more.
+
+    Args:
+        merged: All resources after a change.
+        registered: The generated resources of all registered workloads.
+    """
+    present = {document.key for document in merged}
+    missing = (each for each in registered if each.kind == "Service" and each.key not in present)
+    return drop_redeclared_services((*merged, *missing))
+
+
+def join_groups(merged: tuple[Document, ...], kept: IncrementalCache | None = None) -> tuple[Document, ...]:
+    """Return the resources, with the settings of their WorkloadGroups in the registered workloads.
+
+    Args:
+        merged: All resources.
+        kept: The cache of earlier results. Pass the same one every time.
+    """
+    groups = {(each.namespace, each.name): each for each in merged if each.kind == "WorkloadGroup"}
+    if not groups:
+        return merged
+    kept = kept or IncrementalCache()
+    kept.turn()
+
+    def joined(document: Document) -> Document:
+        if document.origin != ORIGIN or document.kind != "WorkloadEntry":
+            return document
+        group = groups.get((document.namespace, document.annotations.get(GROUP, "")))
+        return document if group is None else kept.call(entry_in_group, document, group.resource)
+
+    return tuple(joined(document) for document in merged)
+
+
+def _declared_hosts(merged: Iterable[Document]) -> frozenset[str]:
+    """Return the hosts that resources of other sources declare."""
+    hosts: set[str] = set()
+    for document in merged:
+        if document.origin == ORIGIN:
+            continue
+        if document.kind == "Service":
+            hosts.add(service_host(document.name, document.namespace))
+        elif document.kind == "ServiceEntry":
+            hosts.update(document.resource.hosts)
+    return frozenset(hosts)
+
+
+@attrs.frozen
+class _Port:
+    number: int
+    name: str
+    target: int
+    app_protocol: str = ""
+
+
+def _ports(members: Sequence[Workload]) -> tuple[_Port, ...]:
+    """Return the ports of a generated service: those of its members, and 80 for HTTP.
+
+    ``http://reviews/`` then reaches every version, although on one machine each version needs its own port. Port 80
+    comes last, because the first port with the same target determines the protocol.
+    """
+    ports: dict[int, _Port] = {}
+    for member in members:
+        number = _number(member)
+        protocol = member.registration.protocol or "app"
+        ports.setdefault(number, _Port(number, f"{protocol}-{number}", member.registration.app_port))
+    protocols = {member.registration.protocol for member in members}
+    if protocols <= {"", "http"}:
+        ports.pop(HTTP_PORT, None)
+    ordered = tuple(port for _, port in sorted(ports.items()))
+    if not protocols <= {"", "http"}:
+        return ordered
+    said = "" if "http" in protocols else ANY_HTTP
+    return (*ordered, _Port(HTTP_PORT, "http", members[0].registration.app_port, said))
+
+
+def _number(member: Workload) -> int:
+    return member.registration.service_port or member.registration.app_port
+
+
+def unhealthy_status(reason: str) -> Map[str, Any]:
+    """Return the status of a WorkloadEntry that gets no requests. The entry also needs ``HEALTH_CHECKED``."""
+    return Map({"conditions": (Map({"type": HEALTHY, "status": "False", "message": reason}),)})
+
+
+def _entry(workload: Workload, ports: tuple[_Port, ...], *, called: bool, last_choice: bool) -> Document:
+    said = workload.registration
+    labels = Map({WORKLOAD_LABEL: workload.name} | dict(workload.labels))
+    own = [port for port in ports if port.number in (HTTP_PORT, _number(workload))]
+    annotations = {INBOUND_PORT: str(said.inbound_port), APP_PORT: str(said.app_port)}
+    if last_choice:
+        annotations[LAST_CHOICE] = "true"
+    if workload.hostname:
+        annotations[HOSTNAME] = workload.hostname
+    if said.group:
+        annotations[GROUP] = said.group
+    status: Map[str, Any] = Map()
+    if not called:
+        annotations[HEALTH_CHECKED] = "true"
+        status = unhealthy_status(said.trouble)
+    return Document.of(
+        WorkloadEntry(
+            address=workload.address,
+            ports=Map({port.name: said.app_port for port in own}),
+            labels=labels,
+            serviceAccount=workload.service_account,
+        ),
+        f"{workload.node}.{workload.service_account}",
+        namespace=workload.namespace,
+        labels=labels,
+        annotations=Map(annotations),
+        status=status,
+        origin=ORIGIN,
+    )
+
+
+def _service(namespace: str, name: str, ports: tuple[_Port, ...], *, silent: bool) -> Document:
+    return Document.of(
+        Service(
+            ports=tuple(
+                ServicePort(port.number, port.name, appProtocol=port.app_protocol, targetPort=port.target)
+                for port in ports
+            ),
+            selector=Map({SERVICE_LABEL: name}),
+        ),
+        name,
+        namespace=namespace,
+        annotations=Map({LAST_CHOICE: "true"} if silent else {}),
+        origin=ORIGIN,
+    )

@@ -1,0 +1,237 @@
+"""Runs every source independently of the others, and restarts those that fail.
+
+If a source fails, its last set stays in force. It is restarted after increasing pauses. This also applies to bugs in
+a source: the other sources and the rest of the control plane continue, the log contains the traceback, and the
+source's status shows the failure.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from enum import StrEnum
+from functools import partial
+from random import Random
+
+import attrs
+import trio
+
+from meshd.config.documents.source import Source, SourceSet
+from meshd.config.kinds.problems import Level
+from meshd.config.model.findings import CANNOT_BE_READ, Finding
+from meshd.config.yaml.document import Origin
+from meshd.errors import MeshdError
+
+# Merges the resources of all sources into one set, after a short time without changes.
+
+logger = logging.getLogger(__name__)
+
+# Runs every source independently of the others.
+
+SECONDS = 1.0
+BUG = "a bug in meshd; see the log for details"
+
+
+class State(StrEnum):
+    """The state of a source."""
+
+    WAITING = "waiting"
+    """It has never responded."""
+    WORKING = "working"
+    FAILING = "failing"
+    """It is being retried. Its last set stays in force."""
+
+
+@attrs.frozen
+class SourceStatus:
+    """The status of one source, for ``/debug/sources``."""
+
+    name: str
+    state: State
+    since: float
+    """Wall clock: when this state began."""
+    objects: int = 0
+    """The number of valid resources in its last set."""
+    problem: str = ""
+    """The present problem. A working source may also have one, if it could not read everything."""
+    failures: int = 0
+    """The number of failures since the control plane started."""
+
+    @property
+    def stays(self) -> str:
+        """The effect of a failure, for messages."""
+        return (
+            f"its last {self.objects} resources stay in force" if self.objects else "it has not published anything yet"
+        )
+
+
+@attrs.frozen
+class RetryBackoff:
+    """The pauses between a failure and the next attempt.
+
+    They double from ``first`` to ``most``, and are random within the upper half.
+    """
+
+    first: float = 1 * SECONDS
+    most: float = 5 * SECONDS
+
+    def after(self, failures: int, draw: float) -> float:
+        """Return the seconds to wait after this number of consecutive failures (1 or more).
+
+        ``draw`` is random in [0, 1].
+        """
+        return min(self.most, self.first * 2.0 ** min(failures - 1, 30)) * (0.5 + 0.5 * draw)
+
+
+class Supervisor:
+    """Runs sources.
+
+    Args:
+        sources: All sources. Their names must be different.
+        publish: Called with every set.
+        wall_clock: Seconds since the epoch.
+        rng: For the pauses, so that several control planes do not reconnect to a registry at the same time.
+        pauses: See ``RetryBackoff``.
+    """
+
+    def __init__(
+        self,
+        sources: Sequence[Source],
+        publish: Callable[[SourceSet], None],
+        *,
+        wall_clock: Callable[[], float],
+        rng: Random,
+        pauses: RetryBackoff = RetryBackoff(),
+    ) -> None:
+        self._publish = publish
+        self._wall_clock = wall_clock
+        self._rng = rng
+        self._pauses = pauses
+        # All mutable state: the sources, their status, the cancel scopes of their present runs, and the nursery.
+        self._sources: dict[str, Source] = {}
+        self._status: dict[str, SourceStatus] = {}
+        self._runs: dict[str, trio.CancelScope] = {}
+        self._nursery: trio.Nursery | None = None
+        for source in sources:
+            self.add(source)
+
+    @property
+    def status(self) -> Mapping[str, SourceStatus]:
+        """The status of every source by name."""
+        return self._status
+
+    @property
+    def findings(self) -> tuple[Finding, ...]:
+        """The findings about failing sources."""
+        return tuple(
+            Finding(CANNOT_BE_READ, Level.WARNING, f"{each.problem}; {each.stays}", origin=Origin(each.name))
+            for each in self._status.values()
+            if each.state is State.FAILING
+        )
+
+    def add(self, source: Source) -> None:
+        """Add a source. If the supervisor is running, the source starts immediately."""
+        if source.name in self._sources:
+            raise ValueError(f"two sources have the same name: {source.name}")
+        self._sources[source.name] = source
+        self._status[source.name] = SourceStatus(source.name, State.WAITING, self._wall_clock())
+        if self._nursery is not None:
+            self._nursery.start_soon(self._keep, source)
+
+    def remove(self, name: str) -> None:
+        """Remove a source. It publishes nothing more; the caller must remove its last set."""
+        del self._sources[name], self._status[name]
+        self.restart(name)
+        self._runs.pop(name, None)
+
+    def restart(self, name: str) -> None:
+        """Restart a source, because its configuration has changed. Its last set stays in force."""
+        if name in self._runs:
+            self._runs[name].cancel()
+
+    async def run(self) -> None:
+        """Run all sources until cancelled."""
+        # ``_keep`` handles the errors of sources. Any other error is a bug of the supervisor, and ends the process.
+        async with trio.open_nursery() as self._nursery:
+            for source in tuple(self._sources.values()):
+                self._nursery.start_soon(self._keep, source)
+
+    def _has(self, source: Source) -> bool:
+        return self._sources.get(source.name) is source
+
+    async def _keep(self, source: Source) -> None:
+        in_a_row = 0
+        while self._has(source):
+            began = trio.current_time()
+            anew = await self._run_once(source)
+            if anew or trio.current_time() - began > 2 * self._pauses.most:
+                # The source worked for long enough, or has a new configuration, so this counts as a first failure.
+                in_a_row = 0
+            if anew or not self._has(source):
+                continue
+            in_a_row += 1
+            with trio.CancelScope() as self._runs[source.name]:
+                await trio.sleep(self._pauses.after(in_a_row, self._rng.random()))
+
+    async def _run_once(self, source: Source) -> bool:
+        """Run a source until it fails. Return True if it was restarted on purpose."""
+        try:
+            with trio.CancelScope() as scope:
+                self._runs[source.name] = scope
+                await source.run(partial(self._accept, source))
+        except Exception as error:  # noqa: BLE001 - whatever it is, it is this source's own
+            expected = _expected(error)
+            self._failed(source, str(expected) if expected is not None else BUG, None if expected else error)
+        else:
+            if scope.cancelled_caught:
+                return True
+            self._failed(source, "the source ended unexpectedly: " + BUG, None)
+        return False
+
+    def _accept(self, source: Source, incoming: SourceSet) -> None:
+        name = source.name
+        if not self._has(source):
+            # It was removed, but its task has not ended yet.
+            return
+        if incoming.name != name:
+            raise ValueError(f"the source {name} published a set with the name {incoming.name}")
+        self._publish(incoming)
+        status = self._status[name]
+        if status.state is State.FAILING:
+            logger.info("a source works again", extra={"source": name})
+        self._status[name] = attrs.evolve(
+            status,
+            state=State.WORKING,
+            since=status.since if status.state is State.WORKING else self._wall_clock(),
+            objects=len([entry for entry in incoming.entries if entry.document is not None]),
+            problem=str(incoming.findings[0]) if incoming.findings else "",
+        )
+
+    def _failed(self, source: Source, problem: str, bug: Exception | None) -> None:
+        if not self._has(source):
+            return
+        name = source.name
+        status = self._status[name]
+        news = status.state is not State.FAILING
+        if news or (bug is not None and status.problem != problem):
+            logger.error(
+                "a source fails and is retried; %s",
+                status.stays,
+                extra={"source": name, "error": problem},
+                exc_info=bug,
+            )
+        self._status[name] = attrs.evolve(
+            status,
+            state=State.FAILING,
+            since=self._wall_clock() if news else status.since,
+            problem=problem,
+            failures=status.failures + 1,
+        )
+
+
+def _expected(error: Exception) -> MeshdError | OSError | None:
+    """Return the expected error of a source; None for a bug. A source with a nursery raises a group."""
+    if isinstance(error, ExceptionGroup):
+        leaves = [_expected(each) for each in error.exceptions]
+        return None if None in leaves else leaves[0]
+    return error if isinstance(error, MeshdError | OSError) else None

@@ -1,0 +1,196 @@
+"""Saves the known services of the mesh in a file, so that they are kept over restarts until an operator removes them.
+
+``tombstones.py`` and ``control/sources/sidecars/history.py`` describe the stored facts and the reasons.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Callable
+from pathlib import Path
+from typing import TypeVar
+
+import trio
+
+from meshd.certs import files
+from meshd.config.documents.source import ListedClusters
+from meshd.config.model.cache import IncrementalResults
+from meshd.config.model.discovery.services import Service
+from meshd.config.model.findings import Finding
+from meshd.config.model.hosts import service_aliases
+from meshd.config.model.mesh import Mesh
+from meshd.config.yaml.document import Document
+from meshd.control.autosave import keep_saved
+from meshd.control.sources.sidecars.history import SavedHistory, SidecarHistory
+from meshd.control.sources.tombstones import (
+    DeclaredHosts,
+    KnownService,
+    declared_hosts,
+    declared_hosts_after_update,
+    is_protected,
+    undeclared,
+)
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.codec import Codecs
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+SIDECARS = "sidecars.json"
+"""The file of the sidecar history. It is a separate file, because older releases reject unknown fields."""
+CLUSTERS = "service-clusters.json"
+"""The file with the cluster of each known Kubernetes Service. It is separate for the same reason."""
+MIB = 1024 * 1024
+MAX_FILE = 64 * MIB
+MOST = 50_000
+"""The highest number of services, equal to the highest number of proxies. Beyond it, the oldest one is removed."""
+
+
+class ServiceMemory:
+    """Remembers services.
+
+    Args:
+        path: The file for the services. Its directory exists and is private.
+        on_forgotten: Called when an operator has removed a service.
+    """
+
+    def __init__(self, path: Path, on_forgotten: Callable[[], None] = lambda: None) -> None:
+        self._path = path
+        self._on_forgotten = on_forgotten
+        # All mutable state: the known services by host, the service each was last made from, the services of the last
+        # mesh, the hosts that resources declare, the known services that nothing else declares, with their resources,
+        # the hosts with only silent sidecars, the clusters of the known Kubernetes Services and of the declared ones,
+        # and an event for the next change.
+        self._known: dict[str, KnownService] = {}
+        self._made_of: dict[str, Service] = {}
+        self._learned: tuple[object, object] = (None, None)
+        self._declared: IncrementalResults[Document, DeclaredHosts] = IncrementalResults(
+            declared_hosts, declared_hosts_after_update
+        )
+        self._gone: dict[KnownService, Document] = {}
+        self._silent: frozenset[str] = frozenset()
+        self._clusters: dict[str, str] = {}
+        self._hosts = DeclaredHosts()
+        self._changed = trio.Event()
+        self.sidecars = SidecarHistory(self._tell)
+
+    @property
+    def gone(self) -> tuple[KnownService, ...]:
+        """The services that nothing else declares now, or only silent sidecars."""
+        return tuple(self._gone)
+
+    @property
+    def findings(self) -> tuple[Finding, ...]:
+        """The findings about services and instances that lack their sidecars."""
+        gone = (service.finding(silent=service.host in self._silent) for service in self._gone)
+        return (*gone, *self.sidecars.findings)
+
+    def load(self) -> None:
+        """Restore the services of the previous process."""
+        self._known = {service.host: service for service in _read(self._path, tuple[KnownService, ...]) or ()}
+        self._clusters = dict(_read(self._path.with_name(CLUSTERS), tuple[tuple[str, str], ...]) or ())
+        self.sidecars.restore(_read(self._path.with_name(SIDECARS), SavedHistory) or SavedHistory())
+
+    def complete(
+        self, documents: tuple[Document, ...], listed: ListedClusters = ListedClusters()
+    ) -> tuple[Document, ...]:
+        """Return the resources, and one for each known service that none of them declares."""
+        before, declared = self._gone, self._declared.of(documents)
+        self._hosts = declared
+        if listed.complete:
+            missing = self._clusters.keys() - declared.active
+            for host in [host for host in missing if self._clusters[host] in listed.names]:
+                self._drop(host)
+                self._tell()
+        self._gone = {each: before.get(each) or each.document for each in undeclared(self._known, declared.active)}
+        self._silent = declared.silent
+        added = [document for service, document in self._gone.items() if service.host not in self._silent]
+        return (*documents, *added) if added else documents
+
+    def learn(self, mesh: Mesh) -> None:
+        """Remember the services of this mesh that callers reach with mutual TLS."""
+        services, backends = self._learned
+        if services is mesh.services and backends is mesh.backends:
+            return
+        self._learned = (mesh.services, mesh.backends)
+        news = False
+        for found in mesh.by_host.values():
+            # If several services have the same host, always remember the same one.
+            several = len(found) > 1
+            service = next((each for each in found if is_protected(mesh, each)), found[0]) if several else found[0]
+            if self._made_of.get(service.host) is service or not is_protected(mesh, service):
+                continue
+            if service.host in self._silent:
+                # An operator may just have removed it, together with its silent sidecars.
+                continue
+            self._made_of[service.host] = service
+            known = KnownService.of(service)
+            if self._known.get(service.host) != known:
+                self._known[service.host] = known
+                news = True
+            cluster = self._hosts.clusters.get(service.host)
+            # A remembered service keeps the cluster that it came from.
+            if service.host in self._hosts.active and self._clusters.get(service.host) != cluster:
+                self._clusters.pop(service.host, None)
+                self._clusters |= {} if cluster is None else {service.host: cluster}
+                news = True
+        while len(self._known) > MOST:
+            self._drop(next(iter(self._known)))
+        if news:
+            self._tell()
+
+    def forget(self, name: str, namespace: str) -> str:
+        """Remove a stopped service, by any name that callers in a namespace use for it.
+
+        With the host of a registry's service, its instances need no sidecar any more.
+
+        Returns:
+            Its host; "" if the name matches no such service.
+        """
+        gone = (each.host for each in self._gone if name.lower() in service_aliases(each.host, namespace))
+        host = next(gone, "")
+        if host:
+            self._drop(host)
+            self._tell()
+        if self.sidecars.forget(host or name.lower()):
+            host = host or name.lower()
+        if host:
+            self._on_forgotten()
+        return host
+
+    async def run(self) -> None:
+        """Write the file shortly after every change, until cancelled."""
+        await keep_saved(lambda: self._changed, self._save, "known services")
+
+    def _drop(self, host: str) -> None:
+        self._known.pop(host, None)
+        self._clusters.pop(host, None)
+        self._made_of.pop(host, None)
+
+    def _tell(self) -> None:
+        self._changed.set()
+        self._changed = trio.Event()
+
+    def _save(self) -> None:
+        saved = Codecs().of(tuple[KnownService, ...]).write(tuple(self._known.values()))
+        files.write(self._path, json.dumps(saved).encode())
+        if self._clusters or self._path.with_name(CLUSTERS).exists():
+            files.write(self._path.with_name(CLUSTERS), json.dumps(list(self._clusters.items())).encode())
+        history, path = self.sidecars.saved, self._path.with_name(SIDECARS)
+        if history != SavedHistory() or path.exists():
+            files.write(path, json.dumps(Codecs().of(SavedHistory).write(history)).encode())
+
+
+def _read(path: Path, kind: type[T]) -> T | None:
+    try:
+        data = files.read(path, limit=MAX_FILE)
+        return None if data is None else Codecs().of(kind).read(json.loads(data), "")
+    except (OSError, ValueError, RecursionError, ConfigError) as error:
+        log.warning(
+            "the stored services cannot be read: calls to services that were removed since then may be sent "
+            "in plain text",
+            extra={"file": str(path), "error": str(error)},
+        )
+        return None

@@ -1,0 +1,159 @@
+"""The services that the mesh remembers after they are gone, so that callers do not reach their names in plain text. Pure.
+
+Requests to an undeclared name are passed through in plain text. A service that its callers reached with mutual TLS
+must not become such a name when its last sidecar stops or its resource is removed. Therefore the service stays,
+without endpoints, and its callers get an error response.
+
+A Service that was deleted from its Kubernetes cluster is not remembered: the cluster's DNS no longer has its name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from itertools import chain
+from typing import Final
+
+import attrs
+
+from meshd.config.documents.version import CLUSTER
+from meshd.config.kinds.fields import Map
+from meshd.config.kinds.kubernetes import Service as KubernetesService
+from meshd.config.kinds.kubernetes import ServicePort as KubernetesPort
+from meshd.config.kinds.networking.entries import Location, Resolution, ServiceEntry, ServicePort
+from meshd.config.kinds.problems import Level
+from meshd.config.model.discovery.services import EXPORT_TO, Protocol, Service, Source
+from meshd.config.model.findings import Finding
+from meshd.config.model.hosts import service_host
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import SERVICE_LABEL
+from meshd.config.yaml.document import Document, Origin
+from meshd.control.sources.sidecars.workloads import is_silent_service
+from meshd.protocol.snapshot.diff import Replaced
+
+ORIGIN: Final = Origin("remembered")
+_DECLARE: Final = frozenset({"Service", "ServiceEntry"})
+SERVICE_GONE: Final = "MD0092"
+
+
+@attrs.frozen
+class KnownPort:
+    """A declared port. If ``protocol`` is "", the proxy detects the protocol."""
+
+    number: int
+    name: str = ""
+    protocol: str = ""
+
+
+@attrs.frozen
+class KnownService:
+    """The stored facts about a service.
+
+    ``registry``: the host is derived from the name, as for a Kubernetes Service.
+    """
+
+    host: str
+    namespace: str
+    name: str
+    registry: bool = True
+    ports: tuple[KnownPort, ...] = ()
+    addresses: tuple[str, ...] = ()
+    export_to: tuple[str, ...] = ()
+
+    @classmethod
+    def of(cls, service: Service) -> KnownService:
+        """Return the facts to store about a service of the mesh."""
+        ports = (
+            KnownPort(port.number, port.name, "" if port.protocol is Protocol.AUTO else port.protocol.lower())
+            for port in service.ports
+        )
+        return cls(
+            service.host,
+            service.namespace,
+            service.name,
+            service.registry,
+            tuple(ports),
+            service.addresses,
+            service.export_to,
+        )
+
+    @property
+    def document(self) -> Document:
+        """Return a resource that declares the service without endpoints."""
+        if self.registry:
+            ports = tuple(KubernetesPort(port.number, port.name, appProtocol=port.protocol) for port in self.ports)
+            first = next(iter(self.addresses), "")
+            return Document.of(
+                KubernetesService(ports=ports, clusterIP=first, clusterIPs=self.addresses),
+                self.name,
+                namespace=self.namespace,
+                annotations=Map({EXPORT_TO: ",".join(self.export_to)} if self.export_to else {}),
+                origin=ORIGIN,
+            )
+        entry = ServiceEntry(
+            hosts=(self.host,),
+            addresses=self.addresses,
+            ports=tuple(ServicePort(port.number, port.name, port.protocol) for port in self.ports),
+            location=Location.MESH_INTERNAL,
+            resolution=Resolution.STATIC,
+            exportTo=self.export_to,
+        )
+        return Document.of(entry, f"remembered.{self.host}", namespace=self.namespace, origin=ORIGIN)
+
+    def finding(self, *, silent: bool) -> Finding:
+        """Return the finding for a service that nothing else declares, or that has only ``silent`` sidecars."""
+        problem = (
+            "all its sidecars are silent, so callers try their last addresses"
+            if silent
+            else "none of its sidecars is registered and no resource declares it, so calls to it get a 503 response "
+            "and are never sent in plain text"
+        )
+        return Finding(
+            SERVICE_GONE,
+            Level.WARNING,
+            f"{problem}. Start a sidecar for it, or remove the service with `meshd forget {self.host}`",
+            f"Service {self.namespace}/{self.name}" if self.registry else f"ServiceEntry {self.namespace}/{self.host}",
+        )
+
+
+def is_protected(mesh: Mesh, service: Service) -> bool:
+    """Whether callers use mutual TLS for a service, or would use it if one of its sidecars were healthy."""
+    return service.source is Source.WORKLOADS and (
+        any(label == SERVICE_LABEL for label, _ in service.selector)
+        or any(each.mtls for _, listed in mesh.backends[service.host, service.namespace] for each in listed)
+    )
+
+
+@attrs.frozen
+class DeclaredHosts:
+    """The hosts of the services that the resources declare. ``silent``: those that only silent sidecars declare."""
+
+    active: frozenset[str] = frozenset()
+    silent: frozenset[str] = frozenset()
+    clusters: Mapping[str, str] = attrs.field(factory=dict)
+    """The cluster of each host that is a Service for the pods of a Kubernetes cluster."""
+
+
+def declared_hosts(documents: Iterable[Document]) -> DeclaredHosts:
+    """Return the hosts of the services that the resources declare."""
+    active: set[str] = set()
+    silent: set[str] = set()
+    clusters: dict[str, str] = {}
+    for document in documents:
+        if isinstance(document.resource, KubernetesService):
+            host = service_host(document.name, document.namespace)
+            (silent if is_silent_service(document) else active).add(host)
+            if document.origin.file.startswith(CLUSTER) and SERVICE_LABEL not in document.resource.selector:
+                clusters[host] = document.cluster
+        elif isinstance(document.resource, ServiceEntry):
+            active.update(document.resource.hosts)
+    return DeclaredHosts(frozenset(active), frozenset(silent), clusters)
+
+
+def declared_hosts_after_update(declared: DeclaredHosts, news: Replaced[Document]) -> DeclaredHosts | None:
+    """Return the declared hosts after some resources were replaced; None if the new ones may declare other hosts."""
+    return None if any(each.kind in _DECLARE for each in chain.from_iterable(news)) else declared
+
+
+def undeclared(known: Mapping[str, KnownService], declared: Collection[str]) -> tuple[KnownService, ...]:
+    """Return the known services (by host) that no resource declares."""
+    return tuple(known[host] for host in sorted(known.keys() - declared))

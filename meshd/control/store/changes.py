@@ -1,0 +1,286 @@
+"""The recorded changes of the configuration, and their form for operators, without secrets. Pure."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.documents.text import STAMP, WrittenResource, as_object, to_yaml, without_secrets
+from meshd.config.documents.version import CLUSTER, version_of
+from meshd.config.model.findings import Finding
+from meshd.config.yaml.document import Document, Key
+from meshd.control.store.plan import Action, ChangeNotPossible, Present, Step
+from meshd.protocol.messages.operator import MIB, ObjectChange, ObjectRow, PastChange, Remark
+
+# The history of the configuration as a list of changes.
+
+MOST_CHANGES: Final = 200
+"""The number of stored changes."""
+MOST_OBJECTS: Final = 100
+"""The number of resource names in one change."""
+
+UNKNOWN: Final = "unknown"
+"""The digest of a text whose content is unknown."""
+
+Marks = Mapping[str, str]
+Digests = Mapping[str, str]
+
+
+@attrs.frozen
+class AnnouncedChange:
+    """The announced change of an operator."""
+
+    by: str = ""
+    how: str = ""
+    """``apply``, ``delete``, ``rollback to 3f2a9c1b7e4d``."""
+    texts: Digests = attrs.field(factory=dict)
+    """The digests of the new texts by name."""
+    before: Digests = attrs.field(factory=dict)
+    """The digests of the present texts. They may have changed since the last version, for example in a comment."""
+
+
+@attrs.frozen
+class Change:
+    """One change, with the version that it created.
+
+    ``by`` is an operator, "" if the change came from outside; ``files`` are the texts that were edited by hand.
+    """
+
+    version: str
+    time: float
+    by: str = ""
+    how: str = ""
+    files: tuple[str, ...] = ()
+    objects: tuple[tuple[str, str], ...] = ()
+    """``("created", "VirtualService default/reviews")``; the first ``MOST_OBJECTS`` of ``count``."""
+    count: int = 0
+    texts: Mapping[str, tuple[str, str]] = attrs.field(factory=dict)
+    """The digests before and after the change by name; "" where there was no text."""
+
+
+@attrs.frozen
+class ConfigurationHistory:
+    """The present configuration, and the changes that led to it, the newest first."""
+
+    marks: Marks = attrs.field(factory=dict)
+    digests: Digests = attrs.field(factory=dict)
+    changes: tuple[Change, ...] = ()
+    release: str = ""
+
+    @property
+    def version(self) -> str:
+        """The present version; "" before the first one."""
+        return self.changes[0].version if self.changes else ""
+
+    def find(self, version: str) -> int | None:
+        """Return the latest change that created a version. The first digits of the version are sufficient."""
+        found = (index for index, change in enumerate(self.changes) if version and change.version.startswith(version))
+        return next(found, None)
+
+    def texts_then(self, index: int) -> dict[str, str]:
+        """Return the texts that were different after a change, with their digests at that time."""
+        then: dict[str, str] = {}
+        for change in self.changes[:index]:
+            then |= {name: before for name, (before, _) in change.texts.items()}
+        return then
+
+    def named_digests(self) -> Iterator[str]:
+        """Yield the digests of all texts that changes name."""
+        for change in self.changes:
+            for pair in change.texts.values():
+                yield from filter(None, pair)
+
+
+def follow(
+    past: ConfigurationHistory,
+    marks: Marks,
+    digests: Digests,
+    told: AnnouncedChange,
+    *,
+    now: float,
+    release: str,
+    elsewhere: str = "",
+) -> ConfigurationHistory:
+    """Return the history with the present configuration, if it has changed.
+
+    Args:
+        past: The previous history.
+        marks: The marks of the resources in force.
+        digests: The digests of the texts that contain them.
+        told: The last announced change of an operator.
+        now: Seconds since the epoch.
+        release: The release of meshd.
+        elsewhere: The author of changes without edited texts or a new release.
+    """
+    version = version_of(marks)
+    if past.changes and version == past.version:
+        return attrs.evolve(past, digests=digests) if UNKNOWN in past.digests.values() else past
+    if not past.changes:
+        return ConfigurationHistory(
+            marks, digests, (Change(version, now, how="first seen", count=len(marks)),), release
+        )
+    texts = {
+        name: (past.digests.get(name, ""), digests.get(name, ""))
+        for name in sorted({*past.digests, *digests})
+        if past.digests.get(name) != digests.get(name)
+    }
+    theirs = {name for name, (_, after) in texts.items() if name in told.texts and told.texts[name] == after}
+    texts |= {name: (told.before.get(name, texts[name][0]), texts[name][1]) for name in theirs}
+    # Objects of a cluster are not files that a user has edited. Their author is unknown here.
+    files = tuple(name for name in texts if name not in theirs and not name.startswith(CLUSTER))
+    unsaid = elsewhere if texts or release == past.release else f"meshd {release}"
+    objects = tuple(_compare(past.marks, marks))
+    change = Change(
+        version,
+        now,
+        told.by if theirs else "",
+        told.how if theirs else "" if files else unsaid,
+        files,
+        objects[:MOST_OBJECTS],
+        len(objects),
+        texts,
+    )
+    return ConfigurationHistory(marks, digests, (change, *past.changes[: MOST_CHANGES - 1]), release)
+
+
+def _compare(before: Marks, after: Marks) -> Iterator[tuple[str, str]]:
+    for name in sorted({*before, *after}):
+        if name not in before:
+            yield "created", _shown(name)
+        elif name not in after:
+            yield "deleted", _shown(name)
+        elif before[name] != after[name]:
+            yield "configured", _shown(name)
+
+
+def _shown(identity: str) -> str:
+    """Return the name in the usual form: ``VirtualService default/reviews``."""
+    _, kind, namespace, name = identity.split("/", 3)
+    return f"{kind} {namespace}/{name}" if namespace else f"{kind} {name}"
+
+
+def without_oldest(past: ConfigurationHistory, sizes: Mapping[str, int], most: int) -> ConfigurationHistory:
+    """Remove the oldest changes, until the texts that only the history needs have at most this many bytes."""
+    present = set(past.digests.values())
+    seen: set[str] = set()
+    total = 0
+    for index, change in enumerate(past.changes):
+        fresh = {digest for pair in change.texts.values() for digest in pair if digest} - present - seen
+        total += sum(sizes.get(digest, 0) for digest in fresh)
+        if total > most and index:
+            return attrs.evolve(past, changes=past.changes[:index])
+        seen |= fresh
+    return past
+
+
+def unneeded(past: ConfigurationHistory, present: Iterable[str], there: Iterable[str]) -> set[str]:
+    """Return the digests of stored texts that nothing uses any more."""
+    return {*there} - {*present} - {*past.digests.values()} - {*past.named_digests()}
+
+
+def past_of(said: dict[str, Any]) -> ConfigurationHistory:
+    """Parse the result of ``attrs.asdict``.
+
+    Raises:
+        TypeError, KeyError, ValueError: it is not a history.
+    """
+    changes = tuple(
+        Change(
+            **{
+                **each,
+                "files": tuple(each["files"]),
+                "objects": tuple((str(action), str(name)) for action, name in each["objects"]),
+                "texts": {name: (str(before), str(after)) for name, (before, after) in each["texts"].items()},
+            }
+        )
+        for each in said["changes"]
+    )
+    return ConfigurationHistory(dict(said["marks"]), dict(said["digests"]), changes, str(said["release"]))
+
+
+# Resources and changes in the form for operators: without secrets, and easy to compare.
+
+MOST_TEXT: Final = 32 * MIB
+"""The highest number of characters in one response."""
+MISTAKES: Final = "this version has errors and is not in force; the last valid version stays in force"
+
+
+def rows(
+    documents: Iterable[Document], wanted: frozenset[tuple[str, str]], present: Present, *, texts: bool
+) -> list[ObjectRow]:
+    """Return resources for ``meshd get``.
+
+    Args:
+        documents: The resources.
+        wanted: Groups and kinds; empty for all.
+        present: The store with their texts.
+        texts: Whether to include the texts.
+
+    Raises:
+        Unwanted: the response would be too large.
+    """
+    found: list[ObjectRow] = []
+    size = 0
+    for document in documents:
+        key = document.key
+        if wanted and (key.group, key.kind) not in wanted:
+            continue
+        text = value = note = ""
+        if texts:
+            text, value, note = _text(document, present)
+            size += len(text)
+            if size > MOST_TEXT:
+                raise ChangeNotPossible("too_many", ["the response would be too large: name a kind or a namespace"])
+        origin = present.name_of(str(document.origin))
+        found.append(ObjectRow(key.kind, document.api_version, key.namespace, key.name, origin, text, value, note))
+    return found
+
+
+def _text(document: Document, present: Present) -> tuple[str, str, str]:
+    """Return a resource's YAML, its JSON, and a remark."""
+    places = [entry for entry in present.held.places(document.key) if entry.file == document.origin.file]
+    written = _written(document.key, present.name_of(document.origin.file), present) if places else None
+    if written is None:
+        value: Mapping[str, Any] = without_secrets(as_object(document))
+        return to_yaml(value), json.dumps(value), ""
+    stamped = {**written.value, "metadata": {**written.value["metadata"], STAMP: written.stamp}}
+    value = without_secrets(stamped)
+    # Objects of a cluster are stored as JSON, which is hard to read.
+    as_written = value is stamped and not written.text.startswith("{")
+    text = written.with_metadata(STAMP, written.stamp) if as_written else to_yaml(value)
+    return text, json.dumps(value, default=str), "" if places[0].document is not None else MISTAKES
+
+
+def _written(key: Key, name: str, present: Present) -> WrittenResource | None:
+    return next((each for each in present.objects(name) if each.key == key), None)
+
+
+def change_of(step: Step, *, texts: bool = True) -> ObjectChange:
+    """Return one resource before and after the change. An unchanged resource has no texts."""
+    if step.action is Action.UNCHANGED or not texts:
+        return ObjectChange(step.action, str(step.key), step.name, problem=step.problem)
+    before = step.before.essence if step.before else None
+    after = step.becomes or step.after
+    return ObjectChange(
+        step.action,
+        str(step.key),
+        step.name,
+        "" if before is None else to_yaml(without_secrets(before), ordered=True),
+        "" if after is None else to_yaml(without_secrets(after.essence, before), ordered=True),
+        step.problem,
+    )
+
+
+def remarks(findings: Iterable[Finding]) -> Iterator[Remark]:
+    """Return findings in the form of ``GET /v1/findings``, the worst first, without duplicates."""
+    for finding in sorted(set(findings), key=lambda finding: finding.sort_key):
+        yield Remark(**finding.to_json())
+
+
+def past_change(change: Change) -> PastChange:
+    """Return a change of the history with the names of its resources."""
+    objects = tuple(ObjectChange(action, name) for action, name in change.objects)
+    return PastChange(change.version, change.time, change.by, change.how, change.files, objects, change.count)

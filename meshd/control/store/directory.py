@@ -1,0 +1,224 @@
+"""A writable store in a directory of YAML files.
+
+A change of several files takes effect completely or not at all, also after a crash or on a full disk.
+
+Applied resources have their own files in ``applied``. Every new file is first written and flushed beside the old one,
+so that a full disk changes nothing. Then a journal lists the files to move, and they are moved. If the process ends
+in between, the next start reads the journal and continues.
+
+During this time the control plane does not read the directory (``Folder.reading``).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import json
+import os
+import stat
+import threading
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import attrs
+
+from meshd.certs import files
+from meshd.config.documents.source import SourceSet
+from meshd.config.yaml.document import Key
+from meshd.control.sources.files import Store
+from meshd.control.store.plan import APPLIED, ConcurrentChange, NotWritable, digest_of, place_of
+
+NOTE: Final = "change.json"
+PRIVATE, USUAL = 0o600, 0o666
+MOST_BYTES: Final = 64 * 1024 * 1024
+"""The largest file that is read. The limit of the store itself is much lower."""
+
+Work = Callable[[Callable[[], None]], Awaitable[None]]
+
+
+@attrs.frozen
+class Move:
+    """One file of a change. The staged file replaces it ("": the file is deleted)."""
+
+    file: str
+    staged: str
+    before: str
+    """The digest of the previous content."""
+
+
+@attrs.define(eq=False)
+class Folder:
+    """A ``WritableStore`` in the directory of a store.
+
+    ``state``: a private directory for the journal of an unfinished change.
+    """
+
+    root: Path
+    state: Path
+    work: Work
+    """Runs blocking functions in a thread."""
+    _alone: threading.Lock = attrs.field(factory=threading.Lock, init=False)
+    _swept: bool = attrs.field(default=False, init=False)
+
+    def name_of(self, file: str) -> str:
+        """Return the name of a file in the directory."""
+        return file.removeprefix(f"{self.root}/")
+
+    def reading(self, store: Store) -> Store:
+        """Return the same directory as a store to read from."""
+        return _Reading(store, self.unchanging)
+
+    @contextlib.contextmanager
+    def unchanging(self) -> Iterator[None]:
+        """Prevent changes during a block. A change that an earlier process began is completed first.
+
+        Raises:
+            OSError: it cannot be completed.
+        """
+        with self._alone:
+            self._go_on()
+            if not self._swept:
+                # Remove the staged files of an earlier process that ended before it wrote the journal.
+                for path, below, _ in os.walk(self.root):
+                    below[:] = [name for name in below if not name.startswith(".")]
+                    files.delete_unfinished_files(Path(path))
+                self._swept = True
+            yield
+
+    def place_of(self, key: Key) -> str:
+        """See ``WritableStore``."""
+        return place_of(key)
+
+    def read_text(self, name: str) -> bytes | None:
+        """See ``WritableStore``."""
+        return files.read(self.root / name, limit=MOST_BYTES)
+
+    async def replace(self, texts: Mapping[str, bytes | None], expected: Mapping[str, str]) -> None:
+        """See ``WritableStore``."""
+        await self.work(partial(self._replace, texts, expected))
+
+    def _replace(self, texts: Mapping[str, bytes | None], expected: Mapping[str, str]) -> None:
+        with self._alone:
+            try:
+                self._go_on()
+                for name, digest in expected.items():
+                    if digest_of(self.read_text(name)) != digest:
+                        raise ConcurrentChange(
+                            f"{name} was changed at the same time: check the latest version, then try again"
+                        )
+                moves = self._stage(texts, expected)
+                files.write(self.state / NOTE, json.dumps([attrs.asdict(move) for move in moves]).encode())
+                self._go_on()
+            except OSError as error:
+                raise NotWritable(_why(self.root, error)) from error
+
+    def _stage(self, texts: Mapping[str, bytes | None], expected: Mapping[str, str]) -> list[Move]:
+        """Write all new files beside the files that they replace.
+
+        Raises:
+            OSError: the disk rejected one of them. All of them are removed.
+        """
+        moves: list[Move] = []
+        try:
+            for name, text in texts.items():
+                # A symbolic link stays, and its target is replaced.
+                file = Path(os.path.realpath(self.root / name))
+                staged = ""
+                if text is None:
+                    if not os.access(file.parent, os.W_OK):
+                        raise PermissionError(errno.EACCES, "permission denied", str(file))
+                else:
+                    file.parent.mkdir(parents=True, exist_ok=True)
+                    staged = str(_write(file, text))
+                moves.append(Move(str(file), staged, expected.get(name, "")))
+        except OSError:
+            for move in moves:
+                _remove(move.staged)
+            raise
+        return moves
+
+    def _go_on(self) -> None:
+        """Complete the change in the journal, if there is one.
+
+        Raises:
+            OSError: a file cannot be moved. The journal stays for the next attempt.
+        """
+        # One change can have tens of thousands of files.
+        note = files.read(self.state / NOTE, limit=MOST_BYTES)
+        if note is None:
+            return
+        moves = [Move(**move) for move in json.loads(note)]
+        for move in moves:
+            _carry_out(move)
+        # A directory that was created for a file must also be flushed.
+        for directory in {above for move in moves for above in Path(move.file).parents[:3]}:
+            files.flush_directory(directory)
+        files.remove(self.state / NOTE)
+        _sweep(self.root / APPLIED)
+
+
+@attrs.frozen
+class _Reading:
+    store: Store
+    unchanging: Callable[[], contextlib.AbstractContextManager[None]]
+
+    @property
+    def name(self) -> str:
+        return self.store.name
+
+    def read(self) -> SourceSet:
+        with self.unchanging():
+            return self.store.read()
+
+
+def _write(file: Path, text: bytes) -> Path:
+    """Write a file with the permissions of the old one.
+
+    New files use the umask, and Secrets are readable only for their owner.
+    """
+    try:
+        mode = stat.S_IMODE(file.stat().st_mode)
+    except FileNotFoundError:
+        return files.write_beside(file, text, mode=PRIVATE if b"Secret" in text else USUAL)
+    staged = files.write_beside(file, text)
+    try:
+        staged.chmod(mode)
+    except OSError:
+        _remove(str(staged))
+        raise
+    return staged
+
+
+def _carry_out(move: Move) -> None:
+    """Move a file, unless this is already done or the file was changed in the meantime."""
+    file = Path(move.file)
+    if digest_of(files.read(file, limit=MOST_BYTES)) != move.before:
+        _remove(move.staged)
+    elif move.staged:
+        with contextlib.suppress(FileNotFoundError):
+            Path(move.staged).replace(file)
+    else:
+        file.unlink(missing_ok=True)
+
+
+def _why(root: Path, error: OSError) -> str:
+    said = f"the directory {root} cannot be written: {(error.strerror or str(error)).lower()}"
+    if error.errno in (errno.EROFS, errno.EACCES, errno.EPERM):
+        return (
+            f"{said}. Change its files at their source, or give the control plane's user write access to the directory"
+        )
+    return said
+
+
+def _remove(staged: str) -> None:
+    if staged:
+        Path(staged).unlink(missing_ok=True)
+
+
+def _sweep(directory: Path) -> None:
+    """Remove empty directories."""
+    for path, _, _ in os.walk(directory, topdown=False):
+        with contextlib.suppress(OSError):
+            Path(path).rmdir()

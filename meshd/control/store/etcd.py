@@ -1,0 +1,334 @@
+"""A writable store in etcd, which all control planes of a mesh share: resources and their history.
+
+The value of the key ``head`` contains the names of all texts, their hashes, and the history. The texts have keys of
+their own and never change. A change of any size is therefore one write of ``head``, which succeeds only if ``head``
+has not changed in the meantime. A watch on this one key reports every change.
+"""
+
+from __future__ import annotations
+
+import json
+import zlib
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import attrs
+import trio
+
+from meshd import __version__
+from meshd.certs import files
+from meshd.config.documents.source import Entry, SourceSet, read_entries
+from meshd.config.documents.version import identify, marks_of
+from meshd.config.kinds.problems import Level
+from meshd.config.model.cache import IncrementalCache
+from meshd.config.model.findings import CANNOT_BE_READ, Finding
+from meshd.config.yaml.document import Document, Key, Origin
+from meshd.config.yaml.loader import Loader
+from meshd.control.sources.files import FileSource, ManualWatcher, Store, inline
+from meshd.control.store.changes import (
+    AnnouncedChange,
+    ConfigurationHistory,
+    Digests,
+    Marks,
+    follow,
+    past_of,
+    without_oldest,
+)
+from meshd.control.store.plan import ConcurrentChange, Held, NotWritable, digest_of, place_of
+from meshd.errors import ConfigError
+from meshd.net.clients import ServiceError
+from meshd.net.clients.etcd import Compare, EtcdClient
+
+KIB = 1024
+MIB = 1024 * KIB
+MOST_VALUE: Final = 1400 * KIB
+"""The largest value of a key. By default etcd accepts requests of 1.5 MiB."""
+MOST_HEAD: Final = 64 * MIB
+"""The largest head after decompression."""
+MOST_PAST: Final = 16 * MIB
+"""The size of texts that only the history needs. Every control plane keeps them in memory."""
+AT_ONCE: Final = 100
+"""Keys in one request. The limit of etcd is 128."""
+
+
+@attrs.define(eq=False)
+class EtcdStore:
+    """A ``Source``, the ``WritableStore`` of its texts, and the memory of a ``VersionHistory``.
+
+    ``connect`` creates a client with the present credentials. ``prefix`` is the beginning of its keys.
+    """
+
+    connect: Callable[[], EtcdClient]
+    prefix: str
+    wall_clock: Callable[[], float]
+    settled: Callable[[Store], Store] = lambda store: store
+    """Adds resources from outside the store, such as a MeshConfig in a file."""
+    _loader: Loader = attrs.field(factory=Loader)
+    mark: Path | None = None
+    """A file of this control plane. It records that etcd had a configuration, so that a restarted control plane does not
+    mistake a lost configuration for an empty one, and remove all policies."""
+    name: str = attrs.field(default="etcd", init=False)
+    # All mutable state: the head and its revision, the texts that it names and their resources; the configuration in
+    # force, and the pending change of an operator.
+    shared: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
+    past: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
+    held: Held = attrs.field(factory=Held, init=False)
+    _revision: int = attrs.field(default=0, init=False)
+    _texts: dict[str, bytes] = attrs.field(factory=dict, init=False)
+    _entries: dict[tuple[str, str], tuple[Entry, ...]] = attrs.field(factory=dict, init=False)
+    _missing: tuple[str, ...] = attrs.field(default=(), init=False)
+    _told: AnnouncedChange = attrs.field(factory=AnnouncedChange, init=False)
+    _client: EtcdClient | None = attrs.field(default=None, init=False)
+    _changes: ManualWatcher = attrs.field(factory=ManualWatcher, init=False)
+    _files: FileSource = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._files = FileSource(self.settled(self), lambda: self._changes, run_sync=inline)
+
+    # Methods of ``Source``.
+
+    async def run(self, publish: Callable[[SourceSet], None]) -> None:
+        """See ``Source``."""
+        client = self._client = self.connect()
+        try:
+            seen = await self._look(client)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._follow, client, seen)
+                await self._files.run(publish)
+        finally:
+            self._client = None
+            client.close()
+
+    @property
+    def looking(self) -> bool:
+        """See ``FileSource``."""
+        return self._files.looking
+
+    def look(self) -> None:
+        """See ``FileSource``."""
+        self._files.look()
+
+    def read(self) -> SourceSet:
+        """See ``Store``. Returns the resources that the head names."""
+        missing = tuple(
+            Finding(
+                CANNOT_BE_READ,
+                Level.ERROR,
+                "the content of this file is missing in etcd: apply its resources again",
+                origin=Origin(name),
+            )
+            for name in self._missing
+        )
+        return SourceSet(self.name, self.held.entries, missing, self._missing)
+
+    async def _follow(self, client: EtcdClient, seen: int) -> None:
+        while True:
+            await client.wait_change(f"{self.prefix}head", seen)
+            seen = await self._look(client)
+
+    async def _look(self, client: EtcdClient) -> int:
+        """Read the head. Return the revision of etcd at that moment."""
+        before = self._revision
+        head, seen = await client.get(f"{self.prefix}head")
+        if head is None and before:
+            raise ConfigError(f"the key {self.prefix}head was deleted from etcd, so the store is empty")
+        if head is None and self._had_configuration():
+            raise ConfigError(
+                f"the configuration is missing in etcd (key {self.prefix}head): restore it, or remove the file {self.mark} "
+                "to begin with an empty configuration"
+            )
+        past = ConfigurationHistory() if head is None else unpack(head.value)
+        if head is None or head.revision != before:
+            await self._fetch(client, past)
+            await self._read(past)
+            # A change made here in the meantime is newer. The watch reports it immediately.
+            if self._revision == before:
+                self._adopt(past, 0 if head is None else head.revision)
+        return seen
+
+    async def _read(self, past: ConfigurationHistory) -> None:
+        """Parse the texts, and let other tasks run in between."""
+        for name, digest in past.digests.items():
+            text = self._texts.get(digest)
+            if text is not None and (name, digest) not in self._entries:
+                self._entries[name, digest] = read_entries(self._loader, text, name)
+                await trio.lowlevel.checkpoint()
+
+    async def _fetch(self, client: EtcdClient, past: ConfigurationHistory) -> None:
+        """Fetch the texts that are not in memory yet."""
+        wanted = {*past.digests.values(), *past.named_digests()} - self._texts.keys()
+        if len(wanted) > AT_ONCE:
+            found = await client.get_all(f"{self.prefix}texts/")
+            self._texts |= {digest: item.value for digest, item in found.items() if digest in wanted}
+            return
+        for digest in wanted:
+            item, _ = await client.get(f"{self.prefix}texts/{digest}")
+            if item is not None:
+                self._texts[digest] = item.value
+
+    def _adopt(self, past: ConfigurationHistory, revision: int) -> None:
+        """Make this head the present one."""
+        needed = {*past.digests.values(), *past.named_digests()}
+        # Keep only texts whose hash is correct, so that no other writer can replace them.
+        self._texts = {
+            digest: text for digest, text in self._texts.items() if digest in needed and digest_of(text) == digest
+        }
+        present = {name: digest for name, digest in past.digests.items() if digest in self._texts}
+        self._entries = {
+            (name, digest): self._entries.get((name, digest)) or read_entries(self._loader, self._texts[digest], name)
+            for name, digest in sorted(present.items())
+        }
+        self._missing = tuple(sorted(past.digests.keys() - present.keys()))
+        self.held = Held(tuple(entry for found in self._entries.values() for entry in found), past.digests)
+        self.shared, self._revision = past, revision
+        if revision and not self._had_configuration():
+            self._write_mark()
+        self._changes.changed()
+
+    def _had_configuration(self) -> bool:
+        with suppress(OSError):
+            return self.mark is not None and files.read(self.mark) == self.prefix.encode()
+        return False
+
+    def _write_mark(self) -> None:
+        if self.mark is not None:
+            # A full disk must not prevent a change.
+            with suppress(OSError):
+                files.write(self.mark, self.prefix.encode())
+
+    # Methods of ``WritableStore``.
+
+    def place_of(self, key: Key) -> str:
+        """See ``WritableStore``."""
+        return place_of(key)
+
+    def read_text(self, name: str) -> bytes | None:
+        """See ``WritableStore``."""
+        return self._texts.get(self.shared.digests.get(name, ""))
+
+    async def replace(self, texts: Mapping[str, bytes | None], expected: Mapping[str, str]) -> None:
+        """See ``WritableStore``."""
+        client = self._client
+        if client is None:
+            raise NotWritable(
+                "etcd does not respond, or has lost its data: nothing was changed, and the present configuration stays in "
+                "force. The log of the control plane contains the reason"
+            )
+        if any(self.shared.digests.get(name, "") != digest for name, digest in expected.items()):
+            raise ConcurrentChange(
+                "the configuration was changed at the same time: check the latest version, then try again"
+            )
+        past = self._with(texts)
+        while len(head := pack(past)) > MOST_VALUE and len(past.changes) > 1:
+            past = attrs.evolve(past, changes=past.changes[: len(past.changes) // 2])
+        sizes = [len(head), *(len(text) for text in texts.values() if text is not None)]
+        if max(sizes) > MOST_VALUE:
+            raise NotWritable(
+                f"one resource file has {max(sizes)} bytes; the limit of etcd is {MOST_VALUE}: split the file"
+            )
+        fresh = {digest_of(text): text for text in texts.values() if text is not None}
+        before = {*self._texts}
+        try:
+            await self._put(client, fresh)
+            key = f"{self.prefix}head"
+            revision = await client.change([Compare(key, self._revision)], {key: head})
+            if revision is None:
+                revision = await self._revision_of(client, head)
+        except ServiceError as error:
+            raise NotWritable(
+                f"{error}. It is unknown whether the configuration was changed: check it with `meshd history`"
+            ) from error
+        self._texts |= fresh
+        self._adopt(past, revision)
+        with suppress(ServiceError):
+            await self._sweep(client, before - self._texts.keys())
+
+    def _with(self, texts: Mapping[str, bytes | None]) -> ConfigurationHistory:
+        """Return the head after a change."""
+        digests = {name: digest for name, digest in self.shared.digests.items() if name not in texts}
+        digests |= {name: digest_of(text) for name, text in texts.items() if text is not None}
+        marks = dict(self.past.marks)
+        for name, text in texts.items():
+            for document in self._documents(name, self.read_text(name)):
+                marks.pop(identify(document), None)
+            marks |= marks_of(self._documents(name, text), IncrementalCache())
+        known = attrs.evolve(self.past, digests=self.shared.digests)
+        past = follow(known, marks, digests, self._told, now=self.wall_clock(), release=__version__)
+        # Store the new digests also after a change without an effect, for example in a comment.
+        past = attrs.evolve(past, digests=digests)
+        return without_oldest(past, {digest: len(text) for digest, text in self._texts.items()}, MOST_PAST)
+
+    def _documents(self, name: str, text: bytes | None) -> Iterator[Document]:
+        for entry in () if text is None else read_entries(self._loader, text, name):
+            if entry.document is not None:
+                yield entry.document
+
+    async def _put(self, client: EtcdClient, texts: Mapping[str, bytes]) -> None:
+        """Write texts, also existing ones: cleaning up deletes only texts that are older than the head."""
+        batch: dict[str, bytes] = {}
+        for digest, text in texts.items():
+            if batch and (len(batch) == AT_ONCE or sum(map(len, batch.values())) + len(text) > MOST_VALUE):
+                await client.change((), batch)
+                batch = {}
+            batch[f"{self.prefix}texts/{digest}"] = text
+        if batch:
+            await client.change((), batch)
+
+    async def _revision_of(self, client: EtcdClient, head: bytes) -> int:
+        """Return the revision that wrote this head, after a lost response.
+
+        Raises:
+            Overtaken: another control plane has written a different head.
+        """
+        found, _ = await client.get(f"{self.prefix}head")
+        if found is None or found.value != head:
+            raise ConcurrentChange(
+                "the configuration was changed at the same time: check the latest version, then try again"
+            )
+        return found.revision
+
+    async def _sweep(self, client: EtcdClient, digests: Iterable[str]) -> None:
+        """Delete texts that nothing uses any more, unless another control plane is about to use them."""
+        for digest in digests:
+            key = f"{self.prefix}texts/{digest}"
+            since = self._revision
+            await client.change([Compare(f"{self.prefix}head", since), Compare(key, since, "LESS")], {}, [key])
+
+    # Methods of ``Memory``.
+
+    def tell(self, told: AnnouncedChange) -> None:
+        """Record that an operator is about to change the store."""
+        self._told = told
+
+    def record(self, marks: Marks, digests: Digests, now: float) -> ConfigurationHistory:
+        """Add the present configuration. Resources from outside the store are known only to this control plane."""
+        known = attrs.evolve(self.shared, marks=self.past.marks or self.shared.marks)
+        past = follow(known, marks, digests, AnnouncedChange(), now=now, release=__version__)
+        self.past = attrs.evolve(past, marks=marks, digests=digests)
+        return self.past
+
+    def text(self, digest: str) -> bytes | None:
+        """Return a text from the history; None if it is not stored."""
+        return self._texts.get(digest)
+
+
+def pack(past: ConfigurationHistory) -> bytes:
+    """Return the value of the head. Equal histories have equal values."""
+    return zlib.compress(json.dumps(attrs.asdict(past), sort_keys=True, separators=(",", ":")).encode(), 9)
+
+
+def unpack(value: bytes) -> ConfigurationHistory:
+    """Parse the value of the head.
+
+    Raises:
+        ConfigError: the value is invalid, or a newer release has written it.
+    """
+    try:
+        unpacking = zlib.decompressobj()
+        text = unpacking.decompress(value, MOST_HEAD)
+        # An incomplete or too large value is rejected as invalid JSON.
+        return past_of(json.loads(text if unpacking.eof else b""))
+    except (zlib.error, ValueError, TypeError, KeyError, RecursionError) as error:
+        raise ConfigError(f"the head of the store in etcd cannot be read: {error}") from error

@@ -1,0 +1,1 @@
+"""A writable store in a Kubernetes cluster."""

@@ -1,0 +1,473 @@
+"""A writable store in a Kubernetes cluster, changed by server-side apply.
+
+Source: Kubernetes' "API Concepts" (dry run, preconditions, field validation) and "Server-Side Apply".
+
+An API server writes one object at a time. Therefore the control plane first tries all of them with a dry run, and
+writes nothing unless the server accepts every object. Operators see the resulting objects, including defaults,
+changes by webhooks and fields of other owners.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import closing
+from functools import partial
+from typing import Any, Final, Protocol, TypeVar
+from urllib.parse import quote, urlencode
+
+import attrs
+import trio
+
+from meshd.config.documents.source import Entry
+from meshd.config.documents.text import LAST_APPLIED, STAMP, WrittenResource
+from meshd.config.kinds.problems import Level
+from meshd.config.model.findings import Finding
+from meshd.config.yaml.document import Key, Origin
+from meshd.control.sources.kubernetes.client import CONFLICT, MISSING, ApiServer
+from meshd.control.sources.kubernetes.conversion import address_of, is_of_mesh, key_at, text_of, user_written_content
+from meshd.control.sources.kubernetes.kinds import PAGE, Resource, base
+from meshd.control.sources.kubernetes.source import KubernetesSource
+from meshd.control.store.apply import ApplyOptions, DryRunResult
+from meshd.control.store.kubernetes.errors import (
+    ANOTHERS,
+    NOT_TRIED,
+    finding_at_field,
+    findings_in,
+    is_judgement,
+    owners_in,
+    right_in,
+    warned,
+)
+from meshd.control.store.kubernetes.owners import (
+    MANAGER,
+    Owned,
+    differing,
+    fields_of_other_owners,
+    is_by_hand,
+    taken_over,
+)
+from meshd.control.store.plan import (
+    MOST_TOLD,
+    Action,
+    ChangeNotPossible,
+    ConcurrentChange,
+    Held,
+    NotWritable,
+    Plan,
+    Present,
+    RecordingMemory,
+    Step,
+    action_of,
+    digest_of,
+)
+from meshd.errors import MeshdError
+from meshd.net.clients import ServiceError
+
+# Reads and writes one object of a Kubernetes API server, also as a dry run.
+
+Value = Mapping[str, Any]
+APPLY, PATCH = "application/apply-patch+yaml", "application/json-patch+json"
+MOST_TRIES: Final = 5
+"""Attempts when the object has changed in the meantime. Controllers often update the status of objects."""
+
+
+@attrs.frozen
+class PlannedObjectWrite:
+    """A planned write of an object.
+
+    ``value``: the value to apply; None: delete the object. ``there``: the object when the change was planned.
+    """
+
+    value: Value | None
+    there: Value | None
+    force: bool = False
+    adopt: frozenset[str] = frozenset()
+    """Owners whose fields meshd takes over first, so that the apply removes the fields that ``value`` does not have."""
+    whole: bool = False
+
+
+@attrs.frozen(eq=False)
+class Place:
+    """The address of an object, which may not exist yet."""
+
+    server: ApiServer
+    resource: Resource
+    key: Key
+
+    async def fetch(self) -> list[Value]:
+        """Return the object in a list, or an empty list. This needs only the right to list, not the right to get."""
+        return (await self._list({"fieldSelector": f"metadata.name={self.key.name}"}))[0]
+
+    async def fetch_beside(self) -> list[Value]:
+        """Return all objects of its kind and namespace."""
+        found, after = await self._list({"limit": str(PAGE)})
+        while after:
+            more, after = await self._list({"limit": str(PAGE), "continue": after})
+            found += more
+        return found
+
+    async def _list(self, query: dict[str, str]) -> tuple[list[Value], str]:
+        found = await self.server.exchange("GET", f"{self.beside}?{urlencode(query)}")
+        # The server leaves these fields out in lists.
+        kind = {"apiVersion": self.resource.api_version, "kind": self.key.kind}
+        return [kind | each for each in found.get("items") or ()], str(found["metadata"].get("continue") or "")
+
+    async def apply(
+        self, value: Value, *, force: bool, dry: bool = False, warn: Callable[[str], None] | None = None
+    ) -> Value:
+        """Apply the value as ``meshd``. Return the resulting object."""
+        return await self.server.exchange("PATCH", self._path(dry=dry, force=force), value, APPLY, warn)
+
+    async def try_alone(self, value: Value, made: Value, *, whole: bool) -> Value:
+        """Return the object as it would be if no other owner had written to it.
+
+        Args:
+            value: The value to apply.
+            made: The result of the apply, with the fields of other owners.
+            whole: Whether to remove their labels and annotations, too.
+        """
+        metadata = {name: each for name, each in made["metadata"].items() if name != "managedFields"}
+        if whole:
+            notes = {name: each for name, each in metadata.pop("annotations", {}).items() if name == LAST_APPLIED}
+            wanted = value["metadata"]
+            metadata |= {"labels": wanted.get("labels"), "annotations": notes | wanted.get("annotations", {})}
+        return await self.server.exchange("PUT", self._path(dry=True), {**value, "metadata": metadata})
+
+    async def remove(self, there: Value, *, dry: bool = False) -> None:
+        """Delete the object if it has not changed. A dry run only checks that the same object still exists."""
+        seen = {name: there["metadata"][name] for name in (("uid",) if dry else ("uid", "resourceVersion"))}
+        # The server ignores the query of a request with a body.
+        await self.server.exchange(
+            "DELETE", self._object, {"preconditions": seen, **({"dryRun": ["All"]} if dry else {})}
+        )
+
+    async def carry_out(self, act: PlannedObjectWrite) -> str:
+        """Write or delete the object. Return the digest of the new object ("" if there is none).
+
+        Raises:
+            Overtaken: the object has changed since the change was planned.
+            ServiceError: the server rejected the request.
+        """
+        there = act.there
+        for _ in range(MOST_TRIES):
+            try:
+                return await self._once(act, there)
+            except ServiceError as error:
+                if error.status == MISSING and act.value is None:
+                    return ""
+                if error.status != CONFLICT or owners_in(error):
+                    raise
+            there = next(iter(await self.fetch()), None)
+            if there is None or act.there is None or text_of(there) != text_of(act.there):
+                break
+        raise ConcurrentChange(f"{self.key} was changed at the same time: check the latest version, then try again")
+
+    async def _once(self, act: PlannedObjectWrite, there: Value | None) -> str:
+        if act.value is None:
+            if there is not None:
+                await self.remove(there)
+            return ""
+        if there is not None and act.adopt:
+            there = await self._adopt(there, act)
+        # If the object was deleted in the meantime, do not create it again: the deletion was intended. The
+        # preconditions ensure this.
+        seen = {name: there["metadata"][name] for name in ("uid", "resourceVersion")} if there else {}
+        value = {**act.value, "metadata": {**act.value["metadata"], **seen}}
+        return digest_of(text_of(await self.apply(value, force=act.force)))
+
+    async def _adopt(self, there: Value, act: PlannedObjectWrite) -> Value:
+        """Make meshd the owner of the fields of these owners. The object's values stay the same."""
+        metadata = there["metadata"]
+        owners = taken_over(metadata, self.resource.api_version, act.adopt, whole=act.whole)
+        patch = [
+            {"op": "replace", "path": "/metadata/managedFields", "value": owners},
+            {"op": "replace", "path": "/metadata/resourceVersion", "value": metadata["resourceVersion"]},
+        ]
+        return await self.server.exchange("PATCH", self._path(), patch, PATCH)
+
+    @property
+    def beside(self) -> str:
+        """The path of all objects of its kind and namespace."""
+        within = f"namespaces/{quote(self.key.namespace, safe='')}/" if self.key.namespace else ""
+        return f"{base(self.resource.group, self.resource.version)}/{within}{quote(self.resource.name, safe='')}"
+
+    @property
+    def _object(self) -> str:
+        return f"{self.beside}/{quote(self.key.name, safe='')}"
+
+    def _path(self, *, dry: bool = False, force: bool = False) -> str:
+        query = {"fieldManager": MANAGER, "fieldValidation": "Strict"}
+        query |= {"dryRun": "All"} if dry else {}
+        query |= {"force": "true"} if force else {}
+        return f"{self._object}?{urlencode(query)}"
+
+
+# A Kubernetes cluster as a store, changed with server-side apply.
+
+SECONDS = 1.0
+HEARD: Final = 5 * SECONDS
+"""How long to wait for the written objects to return through the watch. A webhook may have changed them."""
+LOOK: Final = 0.02 * SECONDS
+EACH: Final = 10
+"""A page of this many objects costs about as much as one object."""
+AT_ONCE: Final = 8
+"""Parallel requests. A client has no more connections."""
+HOW: Final = "grant the right with `kubectl apply -f deploy/editing.yaml` (the value control.edits of the Helm chart)"
+KUBECTL: Final = "or use kubectl with your own rights"
+
+T = TypeVar("T")
+
+
+class Texts(Protocol):
+    """The history with the earlier texts."""
+
+    def text(self, digest: str) -> bytes | None:
+        """See ``version_history.Memory``."""
+        ...
+
+
+@attrs.frozen
+class DryRunStepResult:
+    """The server's response to one step of a dry run."""
+
+    step: Step
+    act: PlannedObjectWrite | None = None
+    refused: tuple[Finding, ...] = ()
+    found: tuple[Finding, ...] = ()
+
+
+@attrs.define(eq=False)
+class ClusterStore:
+    """A ``ValidatingStore``.
+
+    ``connect`` creates a client, which is closed here; ``noting`` is the memory of the source.
+    """
+
+    source: KubernetesSource
+    connect: Callable[[], ApiServer]
+    texts: Texts
+    noting: RecordingMemory
+    # All mutable state: the objects of the change that is being planned, by address.
+    _there: dict[str, Value] = attrs.field(factory=dict, init=False)
+
+    @property
+    def held(self) -> Held:
+        """The content at the last read."""
+        return self.noting.held
+
+    def read_text(self, name: str) -> bytes | None:
+        """See ``ValidatingStore``."""
+        digest = self.held.digests.get(name)
+        return self.texts.text(digest) if digest else None
+
+    def keys_of(self, names: Iterable[str]) -> tuple[Key, ...]:
+        """See ``ValidatingStore``."""
+        return tuple(map(key_at, names))
+
+    async def present(self, keys: Iterable[Key]) -> Present:
+        """See ``ValidatingStore``."""
+        with closing(self.connect()) as server:
+            places = [self._place(server, key) for key in dict.fromkeys(keys) if is_of_mesh(key.group)]
+            try:
+                found = await _all(list(self._questions(places)))
+            except ServiceError as error:
+                raise _unwritten(error) from error
+        self._there = {_address(value): value for values in found for value in values}
+        texts = {address: text_of(value) for address, value in self._there.items()}
+        return Present(Held(), address_of, str, texts.get, _not_ours)
+
+    def _questions(self, places: list[Place]) -> Iterator[Callable[[], Awaitable[list[Value]]]]:
+        """Many objects of one kind are read faster with a list."""
+        beside: dict[str, list[Place]] = {}
+        for place in places:
+            beside.setdefault(place.beside, []).append(place)
+        for some in beside.values():
+            if len(some) * EACH > max(PAGE, self.source.objects.count(some[0].resource.family)):
+                yield some[0].fetch_beside
+            else:
+                yield from (place.fetch for place in some)
+
+    async def rehearse(self, plan: Plan, way: ApplyOptions) -> DryRunResult:
+        """See ``ValidatingStore``."""
+        with closing(self.connect()) as server:
+            tried = await _all([partial(self._try, server, step, way) for step in plan.steps])
+        steps = tuple(each.step for each in tried)
+        changed = {
+            step.name: text_of(step.becomes.value) if step.becomes else None
+            for step in steps
+            if step.action is not Action.UNCHANGED
+        }
+        acts = [(each.step.key, each.act) for each in tried if each.act and each.step.action is not Action.UNCHANGED]
+        return DryRunResult(
+            attrs.evolve(plan, steps=steps, texts=changed),
+            partial(self._write, acts),
+            tuple(finding for each in tried for finding in each.refused),
+            tuple(finding for each in tried for finding in each.found),
+        )
+
+    def _place(self, server: ApiServer, key: Key) -> Place:
+        resource = self.source.objects.resources.get((key.group, key.kind))
+        if resource is None:
+            why = (
+                f"the cluster has no kind {key.kind} in the group {key.group}, or meshd has no right to see it: "
+                "install its CustomResourceDefinition, for example from meshd's Helm chart"
+            )
+            raise ChangeNotPossible("not_found", [why])
+        return Place(server, resource, key)
+
+    async def _try(self, server: ApiServer, step: Step, way: ApplyOptions) -> DryRunStepResult:
+        if step.action is Action.UNCHANGED:
+            return DryRunStepResult(step)
+        place, there = self._place(server, step.key), self._there.get(step.name)
+        if way.unasked:
+            return _untried(step, place, "only editors can do this")
+        try:
+            if step.after is not None:
+                return await self._try_apply(place, step, step.after, way)
+            assert there is not None
+            await place.remove(there, dry=True)
+            return DryRunStepResult(step, PlannedObjectWrite(None, there))
+        except ServiceError as error:
+            right = right_in(error)
+            if right is not None and way.looking:
+                return _untried(step, place, f"meshd has no right to {right}; {HOW}")
+            if right is None and error.status == CONFLICT:
+                raise ConcurrentChange(
+                    f"{step.key} has changed since you read it (its {STAMP} is different): get the latest version "
+                    "and try again"
+                ) from error
+            if right is None and is_judgement(error) and step.after is not None:
+                return DryRunStepResult(step, refused=findings_in(error, step.after))
+            raise _unwritten(error, step.after) from error
+
+    async def _try_apply(
+        self, place: Place, step: Step, written: WrittenResource, way: ApplyOptions
+    ) -> DryRunStepResult:
+        there = self._there.get(step.name)
+        wanted = _wanted(written, place)
+        conflicts: tuple[Owned, ...] = ()
+        warnings: list[str] = []
+        try:
+            seen = _as_seen(wanted, written)
+            made = await place.apply(seen, force=way.force or way.whole, dry=True, warn=warnings.append)
+        except ServiceError as error:
+            if not (conflicts := owners_in(error)):
+                raise
+            made = await place.apply(wanted, force=True, dry=True, warn=warnings.append)
+        left: tuple[Owned, ...] = ()
+        if there is not None and (left := fields_of_other_owners(made["metadata"], whole=way.whole)):
+            # The difference includes fields that the server sets itself.
+            alone = await place.try_alone(wanted, made, whole=way.whole)
+            left = differing(left, made, alone)
+            made = alone if left else made
+        # The server reports conflicts before it adds its default values. Some of them are therefore no real conflicts.
+        owners = frozenset(each.owner for each in left)
+        act = PlannedObjectWrite(wanted, there, way.force or way.whole or bool(conflicts), owners, way.whole)
+        changed = [(each, "also writes this field, with another value") for each in differing(conflicts, there, made)]
+        changed += [(each, "has written this field, and your resource does not contain it") for each in left]
+        found = [
+            finding_at_field(written, ANOTHERS, each.path, f"{each.owner} {what}")
+            for each, what in changed
+            if not (way.force or way.whole or is_by_hand(each.owner))
+        ]
+        return DryRunStepResult(_becoming(step, _written(made, step)), act, found=(*found, *warned(written, warnings)))
+
+    async def _write(self, acts: list[tuple[Key, PlannedObjectWrite]]) -> None:
+        """Write the objects. Proxies receive all changes together."""
+        digests: dict[str, str] = {}
+        with closing(self.connect()) as server, self.source.gathering():
+
+            async def carry_out(key: Key, act: PlannedObjectWrite) -> None:
+                digests[address_of(key)] = await self._place(server, key).carry_out(act)
+
+            try:
+                await _all([partial(carry_out, key, act) for key, act in acts])
+            except (ServiceError, ConcurrentChange) as error:
+                trouble = _unwritten(error) if isinstance(error, ServiceError) else error
+                raise (_halfway(trouble, digests) if digests else trouble) from error
+            with trio.move_on_after(HEARD):
+                while True:
+                    if self.source.objects.says(digests):
+                        return
+                    await trio.sleep(LOOK)
+
+
+def _wanted(written: WrittenResource, place: Place) -> Value:
+    """Return the value to apply, in the API version in which the object is read, so that both can be compared."""
+    value = user_written_content(written.value)
+    namespace = {"namespace": place.key.namespace} if place.key.namespace else {}
+    return {**value, "apiVersion": place.resource.api_version, "metadata": {**value["metadata"], **namespace}}
+
+
+def _as_seen(wanted: Value, written: WrittenResource) -> Value:
+    """Return the value with the version that the user has seen, if that version is the cluster's."""
+    seen = written.value["metadata"].get(STAMP)
+    if written.seen or not isinstance(seen, str):
+        return wanted
+    return {**wanted, "metadata": {**wanted["metadata"], STAMP: seen}}
+
+
+def _written(value: Value, step: Step) -> WrittenResource:
+    """Return the server's result in the form of a written resource."""
+    return WrittenResource(step.key, user_written_content(value), "", Origin(step.name), Entry(step.key))
+
+
+def _address(value: Value) -> str:
+    metadata = value["metadata"]
+    group = str(value["apiVersion"]).rpartition("/")[0]
+    return address_of(Key(group, str(value["kind"]), str(metadata.get("namespace") or ""), str(metadata["name"])))
+
+
+def _becoming(step: Step, becomes: WrittenResource | None) -> Step:
+    return attrs.evolve(step, action=action_of(step.before, becomes), becomes=becomes)
+
+
+def _not_ours(key: Key) -> str:
+    return "" if is_of_mesh(key.group) else "belongs to Kubernetes: change it with kubectl"
+
+
+def _untried(step: Step, place: Place, why: str) -> DryRunStepResult:
+    """Return a step without a dry run, as if the server changed nothing."""
+    becomes = None if step.after is None else _written(_wanted(step.after, place), step)
+    message = f"the control plane did not do a dry run in the cluster for this resource: {why}"
+    return DryRunStepResult(
+        _becoming(step, becomes), found=(Finding(NOT_TRIED, Level.INFO, message, origin=Origin("kubernetes")),)
+    )
+
+
+def _unwritten(error: ServiceError, written: WrittenResource | None = None) -> NotWritable:
+    where = f"{written.key} at {written.origin}: " if written is not None else ""
+    right = right_in(error)
+    if right is None:
+        return NotWritable(f"{where}{error}")
+    return NotWritable(f"{where}meshd has no right to {right}: {HOW}; {KUBECTL}")
+
+
+def _halfway(trouble: MeshdError, digests: Mapping[str, str]) -> NotWritable:
+    done = [str(key_at(address)) for address in digests]
+    more = f" and {len(done) - MOST_TOLD} more" if len(done) > MOST_TOLD else ""
+    named = f"{', '.join(done[:MOST_TOLD])}{more}"
+    return NotWritable(f"{trouble}; the control plane had already written {named}, and `meshd rollback` reverts that")
+
+
+async def _all(asked: list[Callable[[], Awaitable[T]]]) -> list[T]:
+    """Return all responses in order. After the first error, send no further requests, and raise the error."""
+    answers: dict[int, T] = {}
+    errors: dict[int, MeshdError] = {}
+    places = trio.CapacityLimiter(AT_ONCE)
+
+    async def ask(index: int) -> None:
+        async with places:
+            if errors:
+                return
+            try:
+                answers[index] = await asked[index]()
+            except MeshdError as error:
+                errors[index] = error
+
+    async with trio.open_nursery() as nursery:
+        for index in range(len(asked)):
+            nursery.start_soon(ask, index)
+    if errors:
+        raise errors[min(errors)]
+    return [answers[index] for index in range(len(asked))]

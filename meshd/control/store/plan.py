@@ -1,0 +1,423 @@
+"""Plans which texts of a store must be written so that its resources are as an operator wants them, or explains why that is impossible. The module also defines the interface of a writable store.
+
+A text has a name (a file, a key) and contains one or more resources. A change includes the digests of the texts that
+it was based on: either all texts change, or none.
+
+An applied resource has a text of its own. meshd does not edit texts that were written by hand, because that would
+remove their comments and confuse open editors. It also writes no second copy of such a resource, because one of the
+copies would have no effect. Instead, the error message names the place to edit.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
+from enum import StrEnum
+from functools import cached_property
+from typing import Final, Protocol
+
+import attrs
+
+from meshd.config.documents.directory import Memory
+from meshd.config.documents.source import Entry, SourceSet
+from meshd.config.documents.text import STAMP, WrittenResource, is_hidden, is_same_secret, read_written
+from meshd.config.kinds.fields import DEFAULT_NAMESPACE
+from meshd.config.kinds.registry import CORE, FOREIGN_KINDS, KINDS
+from meshd.config.yaml.document import Key, Origin
+from meshd.config.yaml.loader import Loader
+from meshd.errors import MeshdError
+
+# The content of a store at the last read: the place of each resource, and the digests of the files.
+
+
+@attrs.frozen
+class Held:
+    """The result of one read."""
+
+    entries: tuple[Entry, ...] = ()
+    digests: Mapping[str, str] = attrs.field(factory=dict)
+    """The digest of every text by its name."""
+
+    def places(self, key: Key) -> tuple[Entry, ...]:
+        """Return where a resource is defined, valid or not."""
+        return tuple(self._places.get(key, ()))
+
+    @cached_property
+    def _places(self) -> dict[Key, list[Entry]]:
+        found: dict[Key, list[Entry]] = {}
+        for entry in self.entries:
+            if entry.key is not None:
+                found.setdefault(entry.key, []).append(entry)
+        return found
+
+
+@attrs.define(eq=False)
+class RecordingMemory:
+    """A store's ``Memory`` that also records the read files, for changes by operators."""
+
+    memory: Memory
+    name_of: Callable[[str], str]
+    """Converts a file path to its name within the store."""
+    keep_texts: Callable[[Mapping[str, str], Mapping[str, bytes]], None]
+    """Called with the digests of all texts by name, and the new texts by digest."""
+    held: Held = attrs.field(factory=Held, init=False)
+
+    def keep(self, found: SourceSet, texts: Mapping[str, tuple[str, bytes | None]], loader: Loader) -> SourceSet:
+        """See ``Memory``."""
+        digests = {self.name_of(file): digest for file, (digest, _) in texts.items()}
+        self.keep_texts(digests, {digest: text for digest, text in texts.values() if text is not None})
+        self.held = Held(found.entries, digests)
+        return self.memory.keep(found, texts, loader)
+
+    def save(self) -> bool:
+        """See ``Memory``."""
+        return self.memory.save()
+
+
+# The writing side of a store. A ``Source`` is the reading side.
+
+ABSENT: Final = ""
+"""The digest of a text that does not exist."""
+APPLIED: Final = "applied"
+"""The first part of the names of applied resources' texts. In a directory store it is a directory."""
+_TIMES = Counter(name.lower() for name, _ in {(kind.name, kind.group) for kind in (*KINDS, *FOREIGN_KINDS)})
+"""The number of kinds that share a name. Some file systems do not distinguish ``Quota`` and ``quota``."""
+
+
+class ConcurrentChange(MeshdError):
+    """A text has changed since it was read."""
+
+
+class NotWritable(MeshdError):
+    """The store rejects writes: it is read-only, or full."""
+
+
+class WritableStore(Protocol):
+    """The writing side of a store."""
+
+    def place_of(self, key: Key) -> str:
+        """Return the name of the text for an applied resource."""
+        ...
+
+    def read_text(self, name: str) -> bytes | None:
+        """Return the present text; None if it does not exist.
+
+        Raises:
+            OSError: it cannot be read.
+        """
+        ...
+
+    async def replace(self, texts: Mapping[str, bytes | None], expected: Mapping[str, str]) -> None:
+        """Replace texts (None: delete), either all or none of them.
+
+        Args:
+            texts: The new texts by name.
+            expected: The digests (``digest_of``) of all texts that the change was based on.
+
+        Raises:
+            Overtaken: one of them has changed in the meantime.
+            NotWritable: the store rejects writes.
+        """
+        ...
+
+
+def digest_of(text: bytes | None) -> str:
+    """Return the digest of a text."""
+    return ABSENT if text is None else hashlib.sha256(text).hexdigest()
+
+
+def place_of(key: Key) -> str:
+    """Return the name for an applied resource: ``applied/default/VirtualService-reviews.yaml``."""
+    kind = key.kind if _TIMES[key.kind.lower()] < 2 else f"{key.kind}.{key.group or CORE}"
+    name = key.name
+    if len(name) > 150:
+        # A file name may have 255 bytes, and the staged file has a longer name.
+        name = f"{name[:100]}-{digest_of(name.encode())[:16]}"
+    return "/".join(filter(None, (APPLIED, key.namespace, f"{kind}-{name}.yaml")))
+
+
+# Plans the writes for a change of resources, or returns why the change is not possible.
+
+MOST_TOLD: Final = 10
+"""The highest number of reasons in one error message."""
+
+
+class ChangeNotPossible(MeshdError):
+    """The change is not possible in this way. ``code`` as in a response of the API."""
+
+    def __init__(self, code: str, reasons: Iterable[str]) -> None:
+        found = list(reasons)
+        more = len(found) - MOST_TOLD
+        super().__init__("; ".join(found[:MOST_TOLD]) + (f"; and {more} more" if more > 0 else ""))
+        self.code = code
+
+
+class Action(StrEnum):
+    """The effect of a change on a resource, in kubectl's words."""
+
+    CREATED = "created"
+    CONFIGURED = "configured"
+    UNCHANGED = "unchanged"
+    DELETED = "deleted"
+
+
+@attrs.frozen
+class Step:
+    """One resource before and after the change. ``name``: the text that contains it."""
+
+    key: Key
+    action: Action
+    name: str
+    before: WrittenResource | None = None
+    after: WrittenResource | None = None
+    problem: str = ""
+    """Why the change is not possible. It is only set in a dry run."""
+    becomes: WrittenResource | None = None
+    """The resource as the store would save it, if the store can change it."""
+
+
+@attrs.frozen
+class Plan:
+    """The planned changes. ``texts`` and ``expected`` are the arguments of ``WritableStore.replace``."""
+
+    steps: tuple[Step, ...] = ()
+    texts: Mapping[str, bytes | None] = attrs.field(factory=dict, repr=False)
+    expected: Mapping[str, str] = attrs.field(factory=dict)
+
+
+@attrs.define(eq=False)
+class Present:
+    """The present content of the store."""
+
+    held: Held
+    place_of: Callable[[Key], str]
+    name_of: Callable[[str], str]
+    """Converts the file of an origin to the name of a text."""
+    read: Callable[[str], bytes | None]
+    not_ours: Callable[[Key], str] = lambda _key: ""
+    """Returns why a resource cannot be changed here; "" if it can."""
+    loader: Loader = attrs.field(factory=Loader)
+    registered: Callable[[Key], str] = lambda _key: ""
+    """Returns the stamp of a resource that exists only because a proxy has registered; "" if there is none."""
+    was_deleted: Callable[[Key], bool] = lambda _key: True
+    """Whether a resource that does not exist may have been deleted here, and did not only exist in another mesh."""
+    # All mutable state: the texts that were read.
+    expected: dict[str, str] = attrs.field(factory=dict, init=False)
+    _texts: dict[str, tuple[WrittenResource, ...]] = attrs.field(factory=dict, init=False)
+
+    def objects(self, name: str) -> tuple[WrittenResource, ...]:
+        """Return the resources in a text."""
+        if name not in self._texts:
+            text = self.read(name)
+            self.expected[name] = digest_of(text)
+            self._texts[name] = () if text is None else read_written(self.loader, text, name)[0]
+        return self._texts[name]
+
+    def holds(self, one: WrittenResource) -> bool:
+        """Whether a resource is unchanged, and only its own text contains it.
+
+        This check is fast and usually sufficient.
+        """
+        own = self.place_of(one.key)
+        if one.seen or any(self.name_of(entry.file) != own for entry in self.held.places(one.key)):
+            return False
+        text = self.read(own)
+        if text is None or text != _text_of(one):
+            return False
+        self.expected[own] = digest_of(text)
+        return True
+
+    def find(self, key: Key, *, own_first: bool = False) -> tuple[str, WrittenResource | None, Origin | None]:
+        """Return the name of a resource's text, its present form, and the place of a manual definition.
+
+        A resource with a manual definition cannot be changed here.
+
+        Args:
+            key: The resource.
+            own_first: Whether to prefer the applied form if the resource exists twice.
+
+        Raises:
+            Unwanted: its text is being changed.
+        """
+        own = self.place_of(key)
+        names = list(dict.fromkeys(self.name_of(entry.file) for entry in self.held.places(key)))
+        for name in sorted(names, key=lambda name: (name == own) is not own_first):
+            there = self.objects(name)
+            found = next((each for each in there if each.key == key), None)
+            if found is None:
+                raise ChangeNotPossible("conflict", [f"{name} is being changed: try again"])
+            if name != own or len(there) > 1:
+                return name, found, found.origin
+            return own, found, None
+        return own, next((each for each in self.objects(own) if each.key == key), None), None
+
+
+def plan_apply(wanted: Iterable[WrittenResource], present: Present, *, looking: bool = False) -> Plan:
+    """Plan to create or update resources.
+
+    Args:
+        wanted: The resources.
+        present: The store.
+        looking: Whether to include changes that are not possible.
+
+    Raises:
+        Unwanted: one of them is written by hand in another file, occurs twice, or was changed in the meantime.
+    """
+    steps: dict[Key, Step] = {}
+    problems: dict[str, list[str]] = {}
+    for one in wanted:
+        if one.key not in steps and _is_as_shown(one, present):
+            steps[one.key] = Step(one.key, Action.UNCHANGED, present.place_of(one.key))
+            continue
+        code, problem, entry = _left_out(one, present)
+        if code and looking:
+            after = attrs.evolve(one, entry=entry)
+            steps[one.key] = Step(one.key, Action.UNCHANGED, present.place_of(one.key), None, after, problem)
+            continue
+        name, before, by_hand = present.place_of(one.key), None, None
+        if not code and one.key not in steps and present.holds(one):
+            steps[one.key] = Step(one.key, Action.UNCHANGED, name, one, one)
+            continue
+        if not code:
+            name, before, by_hand = present.find(one.key)
+            code, problem = _objection(one, before, by_hand, steps.get(one.key), present)
+        if problem and not (looking and code in ("by_hand", "conflict")):
+            problems.setdefault(code, []).append(problem)
+        else:
+            steps[one.key] = Step(one.key, action_of(before, one), name, before, one, problem)
+    _refuse(problems)
+    return _planned(steps.values(), present)
+
+
+def _is_as_shown(one: WrittenResource, present: Present) -> bool:
+    """Whether a resource is unchanged output of ``meshd get`` that cannot be written.
+
+    It is a Secret with hidden values, or it comes from the registration of a proxy.
+    """
+    if present.not_ours(one.key):
+        return False
+    if is_hidden(one.value):
+        _, before, _ = present.find(one.key)
+        return before is not None and is_same_secret(one, before)
+    return not one.seen and not present.held.places(one.key) and present.registered(one.key) == one.stamp
+
+
+def _left_out(one: WrittenResource, present: Present) -> tuple[str, str, Entry]:
+    """Return why a resource cannot be compared, and the entry that is valid nevertheless; "" if it can be compared."""
+    if elsewhere := present.not_ours(one.key):
+        # Assume that the resource will exist.
+        return "elsewhere", f"{one.key} at {one.origin} {elsewhere}", attrs.evolve(one.entry, findings=())
+    if is_hidden(one.value):
+        why = (
+            f"{one.key} at {one.origin} has hidden values, as `meshd get` prints them: replace them with the real "
+            "values"
+        )
+        return "hidden", why, Entry(one.key)
+    return "", "", one.entry
+
+
+def _objection(
+    one: WrittenResource, before: WrittenResource | None, by_hand: Origin | None, twice: Step | None, present: Present
+) -> tuple[str, str]:
+    """Return why a resource cannot be written; "" if it can."""
+    if twice is not None and twice.after is not None:
+        return "twice", f"{one.key} occurs twice: at {twice.after.origin} and at {one.origin}; remove one of them"
+    if one.seen and before is None:
+        if present.was_deleted(one.key):
+            return "conflict", f"{one.key} has been deleted in the meantime: to create it again, remove its {STAMP}"
+    elif one.seen and before is not None and before.stamp not in {one.seen, one.stamp}:
+        return "conflict", f"{one.key} has changed since you read it: get the latest version, or remove its {STAMP}"
+    if by_hand is not None and before is not None and before.stamp != one.stamp:
+        return "by_hand", _by_hand(one.key, by_hand)
+    return "", ""
+
+
+def plan_delete(
+    keys: Iterable[Key], present: Present, *, missing: bool = False, others: Mapping[Key, Origin] | None = None
+) -> Plan:
+    """Plan to delete resources.
+
+    Args:
+        keys: The resources.
+        present: The store.
+        missing: Whether to ignore resources that do not exist.
+        others: The origins of all resources, including those outside the store.
+
+    Raises:
+        Unwanted: one of them does not exist, or is written by hand in a file.
+    """
+    steps: list[Step] = []
+    problems: dict[str, list[str]] = {}
+    for key in dict.fromkeys(keys):
+        if elsewhere := present.not_ours(key):
+            problems.setdefault("elsewhere", []).append(f"{key} {elsewhere}")
+            continue
+        name, before, by_hand = present.find(key, own_first=True)
+        if before is None:
+            if not missing:
+                origin = (others or {}).get(key)
+                why = f": it comes from {origin}, so remove it there" if origin else ""
+                problems.setdefault("not_found", []).append(f"there is no {key} in the store{why}")
+        elif by_hand is not None:
+            problems.setdefault("by_hand", []).append(_by_hand(key, by_hand))
+        else:
+            steps.append(Step(key, Action.DELETED, name, before))
+    _refuse(problems)
+    return _planned(steps, present)
+
+
+def plan_texts(texts: Mapping[str, bytes | None], present: Present) -> Plan:
+    """Plan to restore whole texts. Texts with equal resources stay as they are, with their comments."""
+    steps: list[Step] = []
+    changed: dict[str, bytes | None] = {}
+    for name, text in texts.items():
+        before = {each.key: each for each in present.objects(name)}
+        after = {} if text is None else {each.key: each for each in read_written(present.loader, text, name)[0]}
+        found = [
+            Step(key, action_of(before.get(key), after.get(key)), name, before.get(key), after.get(key))
+            for key in sorted({*before, *after}, key=str)
+        ]
+        steps += found
+        if any(step.action is not Action.UNCHANGED for step in found):
+            changed[name] = text
+    return Plan(tuple(steps), changed, dict(present.expected))
+
+
+def _planned(steps: Iterable[Step], present: Present) -> Plan:
+    done = tuple(steps)
+    texts = {
+        step.name: _text_of(step.after) if step.after else None for step in done if step.action is not Action.UNCHANGED
+    }
+    return Plan(done, texts, dict(present.expected))
+
+
+def _text_of(written: WrittenResource) -> bytes:
+    """Return the text of a resource, so that it is the same resource wherever it is read."""
+    if written.seen:
+        written = _again(written, written.with_metadata(STAMP, ""))
+    if written.key.namespace not in ("", DEFAULT_NAMESPACE) and "namespace" not in written.value["metadata"]:
+        return written.with_metadata("namespace", written.key.namespace).encode("utf-8", "replace")
+    return written.text.encode("utf-8", "replace")
+
+
+def _again(written: WrittenResource, text: str) -> WrittenResource:
+    return read_written(Loader(namespace=written.key.namespace), text, written.origin.file)[0][0]
+
+
+def action_of(before: WrittenResource | None, after: WrittenResource | None) -> Action:
+    """Return the effect on a resource."""
+    if before is None:
+        return Action.CREATED
+    if after is None:
+        return Action.DELETED
+    return Action.UNCHANGED if before.stamp == after.stamp else Action.CONFIGURED
+
+
+def _by_hand(key: Key, origin: Origin) -> str:
+    return f"{key} is written by hand at {origin}: change it there, or remove it from that file first"
+
+
+def _refuse(problems: Mapping[str, list[str]]) -> None:
+    if problems:
+        raise ChangeNotPossible(next(iter(problems)), [each for found in problems.values() for each in found])

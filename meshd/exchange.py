@@ -1,0 +1,381 @@
+"""One request with its response, as filters, access logs and metrics see it, and the interfaces of filters. Pure.
+
+A TCP connection is recorded as an exchange whose request has an empty method.
+
+A ``HeadFilter`` makes a decision: it reads heads, changes them, or responds. It is synchronous and takes
+microseconds. A ``Filter`` may wait, for example for a server, a delay or another attempt. A ``ConnectionFilter``
+decides about a connection. Filter chains are compiled when a snapshot is applied (``proxy/compiler.py``):
+neighbouring head filters share one loop, and only filters that wait add an ``await next(exchange)``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from ipaddress import IPv6Address, IPv6Network
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+import attrs
+
+from meshd.errors import ResponseFlag
+from meshd.net.address import Address
+from meshd.net.http.abc import Body
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.protocol.snapshot.cluster import Peer
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.route import Route
+
+if TYPE_CHECKING:
+    from meshd.callout import Answer, Question
+    from meshd.protocol.snapshot.filters import Compression
+
+
+# One request with its response: filters change it, and it becomes the log line and the metrics.
+
+_MOST_TRIES: Final = 16
+"""Maximum number of attempts in the record, beginning with the latest. A route may allow any number."""
+_LONGEST_OUTCOME: Final = 300
+
+REASON_HEADER: Final = b"x-meshd-reason"
+"""Marks a response that a proxy sent itself, and says why: the flag, and inside the mesh an explanation."""
+
+
+@attrs.frozen
+class ConnectionInfo:
+    """The downstream connection for policies and logs. There is one object for each connection.
+
+    ``principal`` is the peer's SPIFFE ID without ``spiffe://``, "" without mutual TLS. For inbound requests,
+    ``destination_port`` is the port of the application (which policies compare), not that of the listener.
+    """
+
+    direction: Direction
+    peer: Address
+    local: Address
+    destination_port: int
+    principal: str = ""
+    namespace: str = ""
+    server_name: str = ""
+    tls: bool = False
+    mtls: bool = False
+    listener: str = ""
+    chain: str = ""
+    captured: bool = False
+    """Whether the kernel redirected the connection. Then ``local`` is the original destination of the client."""
+    direct: Address | None = None
+    """The address of the load balancer, when ``peer`` comes from a PROXY protocol header."""
+    logged: bytes = b""
+    """``local peer server-name`` for log lines, rendered once for each connection. Not an argument."""
+
+    def __attrs_post_init__(self) -> None:
+        text = f"{self.local} {self.peer} {self.server_name or '-'}"
+        object.__setattr__(self, "logged", text.encode("utf-8", "surrogateescape"))
+
+
+def client_address_key(host: str) -> str:
+    """The value that represents a client's address in counters: an IPv4 address itself, for IPv6 its /64 network."""
+    if ":" not in host:
+        return host or "unknown"
+    try:
+        address = IPv6Address(host)
+    except ValueError:
+        return host
+    if address.ipv4_mapped is not None:
+        return str(address.ipv4_mapped)
+    return str(IPv6Network((int(address) >> 64 << 64, 64)))
+
+
+def namespace_of(principal: str) -> str:
+    """The namespace in ``trust-domain/ns/NAMESPACE/sa/ACCOUNT``; "" for other identities."""
+    parts = principal.split("/")
+    return parts[2] if len(parts) >= 5 and parts[1] == "ns" else ""
+
+
+@attrs.define
+class Reply:
+    """A response that the proxy sends itself."""
+
+    status: int
+    body: bytes = b""
+    headers: tuple[tuple[bytes, bytes], ...] = ()
+    flags: tuple[ResponseFlag, ...] = ()
+    detail: str = ""
+    """``%RESPONSE_CODE_DETAILS%``: ``rbac_access_denied_matched_policy[...]``, ``route_not_found``, ..."""
+    reason: str = ""
+    """One sentence for ``x-meshd-reason`` inside the mesh and for the logs: the problem, its cause, and the fix."""
+    grpc_status: int = -1
+    """The gRPC status, when the usual conversion from ``status`` is wrong."""
+    reset: int = -1
+    """The HTTP/2 error code with which the stream is reset instead of a response."""
+
+
+TOO_LARGE: Final = Reply(
+    413, b"Payload Too Large", detail="request_payload_too_large", reason="the request body is too large"
+)
+"""The response of filters that need the whole body, see ``ControlPlaneRequest.hold_body``."""
+
+
+@attrs.define
+class Response:
+    """A response: a head that filters may change, and a body that is read as it arrives."""
+
+    head: ResponseHead
+    body: Body
+    local: bool = False
+    """Whether the proxy created the response itself."""
+
+
+class Exchange:
+    """One request and its response, from the head to the last byte. Created by the downstream side of the proxy.
+
+    Filters read and change ``request``. The other fields are the record for the access log, the metrics and
+    explanations. Byte counts are those of bodies.
+
+    This is a plain class with slots and not an attrs class, because one is created for every request, and its fields
+    are used a hundred times.
+    """
+
+    __slots__ = (
+        "allowed_by",
+        "answer_edits",
+        "answered_by",
+        "attempts",
+        "bytes_received",
+        "bytes_sent",
+        "cluster",
+        "compression",
+        "connection",
+        "detail",
+        "downstream_peer",
+        "ended",
+        "error_pages",
+        "flags",
+        "grpc",
+        "grpc_status",
+        "metadata",
+        "original_path",
+        "overrides",
+        "reason",
+        "remote_host",
+        "request",
+        "request_id",
+        "reroute",
+        "response_headers",
+        "response_trailers",
+        "route",
+        "started",
+        "status",
+        "trace",
+        "tries",
+        "upstream_failure",
+        "upstream_host",
+        "upstream_local",
+        "upstream_mtls",
+        "upstream_peer",
+        "upstream_service_time_ms",
+        "virtual_host",
+    )
+
+    answer_edits: Sequence[Callable[[Exchange, ResponseHead], None]]
+    """Changes to the response by rules of header policies. Set by their filter. Most requests have none."""
+
+    compression: Compression | None
+    """How the response is compressed. Only set if a header policy compresses responses."""
+
+    ended: float
+    """When the record was complete (trio's clock); not set before."""
+
+    error_pages: Mapping[int, bytes]
+    """Pages for browsers by status, for errors of the proxies. Only set if a header policy has such pages."""
+
+    metadata: Mapping[str, Mapping[str, Any]]
+    """Data of filters for the access log, by their names in Envoy. Most requests have none."""
+
+    response_trailers: Headers
+    """The trailers of the response, for the access log. Only set when there are some."""
+
+    def __init__(self, connection: ConnectionInfo, request: RequestHead, started: float, **known: object) -> None:
+        """``known``: values for any other fields."""
+        self._begin(connection, request, started)
+        for name, value in known.items():
+            setattr(self, name, value)
+
+    def _begin(self, connection: ConnectionInfo, request: RequestHead, started: float) -> None:
+        """Set all fields to their first values."""
+        self.connection = connection
+        self.request = request
+        self.started = started
+        """When the request head was complete (trio's clock)."""
+        self.request_id = b""
+        self.route: Route | None = None
+        self.virtual_host = ""
+        self.cluster = ""
+        self.upstream_host = ""
+        self.upstream_peer: Peer | None = None
+        self.upstream_mtls = False
+        self.upstream_local = ""
+        self.upstream_service_time_ms = -1
+        self.downstream_peer: Peer | None = None
+        self.attempts = 0
+        self.tries: tuple[tuple[str, str, float], ...] = ()
+        """The earlier attempts: for each, the host, the result, and the duration in seconds."""
+        self.status = 0
+        self.flags: list[ResponseFlag] = []
+        self.detail = ""
+        self.reason = ""
+        self.answered_by = ""
+        """The filter that sent the response instead of the server, by its name in ``policy/chain.py``."""
+        self.allowed_by = ""
+        """The rule of an AuthorizationPolicy that allowed the request, in the format of ``reason``; "" when none was
+        necessary."""
+        self.upstream_failure = ""
+        self.original_path = b""
+        self.bytes_received = 0
+        self.bytes_sent = 0
+        self.grpc = False
+        self.grpc_status = -1
+        self.response_headers: Headers | None = None
+        """The sent response headers, for the access log."""
+        self.remote_host = ""
+        """The client's address from trusted proxies (x-forwarded-for, PROXY protocol); "" means the peer of the
+        connection."""
+        self.overrides = False
+        """Whether the application of this proxy may set timeouts and retries with headers (``proxy/http/attempts.py``)."""
+        self.trace: Trace | None = None
+        """The trace. Only requests that are sent to a collector have one."""
+        self.reroute = False
+        """Set by a filter that changed values on which the route depends. The route is then selected again."""
+
+    def note(self, found: Mapping[str, Mapping[str, Any]]) -> None:
+        """Add to ``metadata``."""
+        known: Mapping[str, Mapping[str, Any]] = getattr(self, "metadata", {})
+        self.metadata = {**known, **{name: {**known.get(name, {}), **more} for name, more in found.items()}}
+
+    def note_try(self, outcome: ResponseHead | Exception, seconds: float) -> None:
+        """Add the current attempt to ``tries``, because it failed and another one begins."""
+        came_to = str(outcome.status) if isinstance(outcome, ResponseHead) else str(outcome)[:_LONGEST_OUTCOME]
+        self.tries = (*self.tries[1 - _MOST_TRIES :], (self.upstream_host, came_to, seconds))
+
+    def hold_body(self, most: int, *, part: bool = False) -> Awaitable[bytes | None]:
+        """Wait for the whole request body before the request continues. Only for filters that wait.
+
+        Args:
+            most: Maximum bytes to hold.
+            part: Whether the beginning is enough. Then at least this number of bytes of a longer body is returned,
+                and the
+                rest follows as it arrives.
+
+        Returns:
+            The body, which every attempt sends unchanged. None when it is longer, or is already being sent. The
+            filter must
+            then respond with ``TOO_LARGE``, or allow the request without a check.
+
+        Raises:
+            MeshdError: the client did not send the whole body. The filter should not catch this.
+        """
+        raise NotImplementedError("only an exchange of a proxy has a body")
+
+    def ask(self, question: Question) -> Awaitable[Answer]:
+        """Send a request to a service of the mesh over the connections of this proxy. Only for filters that wait.
+
+        A failure raises no exception; the result contains the reason. The request ends with this exchange.
+        """
+        raise NotImplementedError("only an exchange of a proxy can send requests to services")
+
+    def beside(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Run a function that may last longer than this request. It must handle its own errors."""
+        raise NotImplementedError("only an exchange of a proxy can run functions in the background")
+
+    def replace_body(self, data: bytes) -> None:
+        """Send this body instead of the one that ``hold_body`` returned."""
+        raise NotImplementedError("only an exchange of a proxy has a body")
+
+
+# The interface of a trace for the code that sends a request.
+
+
+class Trace(Protocol):
+    """The type of ``ControlPlaneRequest.trace``."""
+
+    def again(
+        self, headers: Headers, host: str, outcome: ResponseHead | Exception | None, ended: float, now: float
+    ) -> None:
+        """An attempt has failed, and another one begins.
+
+        Args:
+            headers: The request headers, which identify the trace for the next host.
+            host: The host of the attempt.
+            outcome: The result of the attempt.
+            ended: When it ended (trio's clock).
+            now: When the next one begins.
+        """
+        ...
+
+
+# The interfaces of filters.
+
+
+class HeadFilter(Protocol):
+    """Makes a decision from heads; synchronous."""
+
+    def request(self, exchange: Exchange) -> Reply | None:
+        """Change ``exchange.request``, or return a response."""
+        ...
+
+    def response(self, exchange: Exchange, response: ResponseHead) -> None:
+        """Change the head of a response (also of the proxy's own responses)."""
+        ...
+
+
+Next = Callable[[Exchange], Awaitable[Response]]
+
+
+class Filter(Protocol):
+    """A filter that waits. It calls ``next`` once, or responds itself."""
+
+    async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply: ...
+
+
+@attrs.frozen(eq=False)
+class Named:
+    """A filter of a chain or route, with its name."""
+
+    name: str
+    item: HeadFilter | Filter
+
+
+def waits(candidate: Any) -> bool:
+    """Whether this is a ``Filter``, which must be awaited, and not a ``HeadFilter``.
+
+    For connections: a ``WaitingConnectionFilter``.
+    """
+    return callable(candidate)
+
+
+@attrs.frozen
+class Denial:
+    """The refusal of a connection filter."""
+
+    detail: str
+    reason: str = ""
+
+
+class ConnectionFilter(Protocol):
+    """Decides about a connection by its addresses, server name and identity.
+
+    A filter with data for the access log has a method ``note(exchange)``, which is called with the record of a TCP
+    connection.
+    """
+
+    def accept(self, connection: ConnectionInfo) -> Denial | None: ...
+
+
+Ask = Callable[["Question"], Awaitable["Answer"]]
+"""``ControlPlaneRequest.ask``, for a connection."""
+
+
+class WaitingConnectionFilter(Protocol):
+    """Decides about a connection, and may wait for a service."""
+
+    async def __call__(self, connection: ConnectionInfo, ask: Ask) -> Denial | None: ...
+
+
+ForConnections = ConnectionFilter | WaitingConnectionFilter

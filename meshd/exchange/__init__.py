@@ -1,1 +1,0 @@
-"""Exchanges, and the interfaces of code that processes them: values for policies, telemetry and the proxy."""

@@ -1,7 +1,0 @@
-"""Adds sidecars to pods, for the webhook and for ``meshd inject``. Input and output are plain JSON. Pure.
-
-``pod_selection.py`` selects the pods, and ``pod_spec.py`` adds the sidecar. The other modules each compute one part
-of the result. Annotations and labels have the same meaning as in Istio, so existing pods need no changes.
-
-Source: ``pkg/kube/inject`` of Istio, and ``injection-template.yaml`` of its chart.
-"""

@@ -1,1 +1,0 @@
-"""One-shot commands: they send requests, or change files, and then exit."""

@@ -1,0 +1,89 @@
+"""Opens TCP and TLS connections to external services, for any protocol.
+
+``Dialer`` connects to exactly the address that it has checked. A second DNS lookup could return another address.
+"""
+
+from __future__ import annotations
+
+import attrs
+import trio
+
+from meshd.errors import ConnectionLost, IdentityError, MeshdError, ProtocolError, TlsAlert
+from meshd.net.abc import Connection, Network, Resolver
+from meshd.net.address import Address
+from meshd.net.clients.blocklist import blocked_address_reason
+from meshd.net.http.client import ClientTls
+from meshd.net.tls.connection import wrap_client
+
+SECONDS = 1.0
+
+
+class NotConnected(ConnectionLost):
+    """There is no connection, so no service has received the request."""
+
+
+class AddressBlocked(MeshdError):
+    """A name has only addresses to which meshd does not connect."""
+
+
+@attrs.frozen
+class Dialer:
+    """Opens connections; keeps none.
+
+    ``timeout``: seconds to resolve a name, and then for each of its addresses, including TLS.
+    """
+
+    network: Network
+    resolver: Resolver
+    timeout: float = 5 * SECONDS
+    source: str = ""
+    """The local address of the connections; "" lets the kernel choose."""
+
+    async def connect(self, host: str, port: int, tls: ClientTls | None = None) -> Connection:
+        """Connect to the first address that responds.
+
+        Args:
+            host: A name or an IP literal (IPv6 without brackets).
+            port: The port.
+            tls: The settings for TLS; None for a connection without TLS. SNI is sent for names only.
+
+        Raises:
+            NotConnected: no address responds.
+            NeverAsked: meshd does not connect to these addresses.
+            IdentityError: the server has another identity than expected.
+            ProtocolError: the server does not support TLS.
+            TlsAlert: the server refuses the TLS handshake.
+        """
+        problem: MeshdError = NotConnected(f"{host} has no address")
+        for literal in await self._resolve(host):
+            if reason := blocked_address_reason(literal):
+                problem = AddressBlocked(f"{host} has the address {literal}, to which meshd never connects ({reason})")
+                continue
+            address = Address(literal, port)
+            try:
+                with trio.fail_after(self.timeout):
+                    return await self._open(address, host, tls)
+            except trio.TooSlowError:
+                problem = NotConnected(f"{address} did not answer within {self.timeout:g} s")
+            except (IdentityError, ProtocolError, TlsAlert) as error:
+                problem = error
+            except ConnectionLost as error:
+                problem = NotConnected(f"{address}: {error}")
+        raise problem
+
+    async def _resolve(self, host: str) -> tuple[str, ...]:
+        try:
+            with trio.fail_after(self.timeout):
+                return await self.resolver.resolve(host)
+        except trio.TooSlowError as error:
+            raise NotConnected(f"DNS did not resolve {host} within {self.timeout:g} s") from error
+        except ConnectionLost as error:
+            raise NotConnected(str(error)) from error
+
+    async def _open(self, address: Address, host: str, tls: ClientTls | None) -> Connection:
+        connection = await self.network.connect(address, source=self.source)
+        if tls is None:
+            return connection
+        return await wrap_client(
+            connection, tls.context, server_hostname=tls.server_name or host.rstrip("."), verify=tls.verify
+        )

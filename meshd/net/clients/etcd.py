@@ -1,0 +1,364 @@
+"""A client for etcd version 3, which uses the JSON API of etcd's gRPC gateway.
+
+The API encodes keys and values in base64 and integers as strings, and leaves out values that are false or zero. Any
+server of a cluster can answer all requests. If one does not respond, the client uses the next one.
+
+A token becomes invalid after some minutes, after a restart of etcd, and after every change of a user or role. etcd
+reports these cases with different errors (``rpctypes/error.go``). Its own client logs in again after each of them.
+"""
+
+from __future__ import annotations
+
+import json
+from base64 import b64decode, b64encode
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from types import MappingProxyType
+from typing import Any, Final, TypeVar
+
+import attrs
+import trio
+
+from meshd.net.clients.http import ClientContext, StreamingServiceClient
+from meshd.net.clients.service import Service, ServiceError
+
+SECONDS = 1.0
+PAGE: Final = 200
+"""The maximum number of values in one response."""
+WATCH: Final = 300 * SECONDS
+"""A watch ends after this time and starts again, so that the client notices a lost connection."""
+TOKEN_ERRORS: Final = ("invalid auth token", "revision of auth store is old", "user name is empty")
+"""The errors after which a new token helps. The first has the status 401, the others have 400."""
+LOGINS: Final = 3
+"""The maximum number of logins for one request. Users may change between a login and the request."""
+OPEN: Final = "authentication is not enabled"
+ELSEWHERE: Final = ("no leader", "not supported for learner")
+"""Errors of one server that others do not have."""
+MENDING: Final = {
+    "user name is empty": "it requires a login: set ETCDCTL_USER and ETCDCTL_PASSWORD",
+    "CommonName of client": (
+        "its JSON API refuses client certificates with a common name (CN): use one without a common name, and log in "
+        "with ETCDCTL_USER and ETCDCTL_PASSWORD"
+    ),
+    "404 page not found": "its JSON API is disabled: start etcd with --enable-grpc-gateway",
+}
+"""The fix for an error."""
+HAS_LEADER: Final = (("grpc-metadata-hasleader", "true"),)
+"""A server ends the watch if it has lost its cluster. Otherwise the watch would be silent until it returns."""
+GRPC_STATUS: Final = {3: 400, 4: 504, 7: 403, 9: 400, 14: 503, 16: 401}
+"""The HTTP status for a gRPC code, as in the JSON API."""
+
+T = TypeVar("T")
+
+
+@attrs.frozen
+class Item:
+    """A value, and the revision of the store that wrote it."""
+
+    value: bytes = attrs.field(repr=False)
+    revision: int
+
+
+@attrs.frozen
+class Compare:
+    """A condition for the revision of a key, which is 0 if the key does not exist.
+
+    With ``value``, a condition for its value.
+    """
+
+    key: str
+    revision: int = 0
+    result: str = "EQUAL"
+    """The other possible value is ``LESS``."""
+    value: bytes | None = attrs.field(default=None, repr=False)
+
+    def to_json(self) -> dict[str, str]:
+        """The condition in the JSON format of etcd."""
+        about = {"key": _encoded(self.key), "result": self.result}
+        if self.value is not None:
+            return {**about, "target": "VALUE", "value": b64encode(self.value).decode()}
+        return {**about, "target": "MOD", "mod_revision": str(self.revision)}
+
+
+@attrs.frozen
+class Event:
+    """A key was changed or removed."""
+
+    key: str
+    revision: int
+    value: bytes | None = attrs.field(repr=False)
+
+
+@attrs.frozen
+class WatchBatch:
+    """The events of a watch, and the revision of the store up to which they are complete."""
+
+    events: tuple[Event, ...] | None
+    """The events in their order; empty if nothing changed for a long time; None if etcd no longer has them."""
+    revision: int
+
+
+class _Changed(Exception):
+    """Ends a response that would continue. Only this module raises and catches it."""
+
+    def __init__(self, news: WatchBatch) -> None:
+        super().__init__()
+        self.news = news
+
+
+class EtcdClient:
+    """Sends requests to an etcd cluster. The creator of a client closes it.
+
+    Args:
+        services: The servers; each URL ends in ``/v3/``.
+        login: Name and password; None if the cluster needs none.
+        world: The dependencies of a client.
+    """
+
+    def __init__(self, services: Sequence[Service], login: tuple[str, str] | None, world: ClientContext) -> None:
+        self._clients = [StreamingServiceClient(service, world) for service in services]
+        self._login = login
+        # The whole mutable state: the current server, the token of this client, and whether etcd needs no login.
+        self._at = 0
+        self._token = ""
+        self._open = login is None
+
+    def close(self) -> None:
+        """Close idle connections."""
+        for client in self._clients:
+            client.close()
+
+    async def get(self, key: str) -> tuple[Item | None, int]:
+        """The value of a key (None if it does not exist), and the revision of the store.
+
+        Raises:
+            ServiceError: no server responds.
+        """
+        answer = await self._post("kv/range", {"key": _encoded(key)})
+        found = answer.get("kvs") or ()
+        return (_item(found[0]) if found else None), int(answer["header"]["revision"])
+
+    async def get_all(self, prefix: str, after: int = 0) -> dict[str, Item]:
+        """All keys with this prefix, without the prefix; only those that changed after a revision. Raises as ``get``."""
+        found: dict[str, Item] = {}
+        start = prefix
+        while True:
+            asked = {"key": _encoded(start), "range_end": _encoded(_end(prefix)), "limit": str(PAGE)}
+            if after:
+                asked["min_mod_revision"] = str(after + 1)
+            page = await self._post("kv/range", asked)
+            for each in page.get("kvs") or ():
+                start = b64decode(each["key"]).decode("utf-8", "replace")
+                found[start.removeprefix(prefix)] = _item(each)
+            if not page.get("more"):
+                return found
+            start += "\0"
+
+    async def get_some(self, keys: Sequence[str]) -> tuple[dict[str, Item], int]:
+        """The existing ones of these keys, which are 128 at most, and the revision of the store. Raises as ``get``."""
+        asked = {"success": [{"request_range": {"key": _encoded(key)}} for key in keys]}
+        answer = await self._post("kv/txn", asked)
+        found = (each.get("response_range", {}).get("kvs") for each in answer.get("responses") or ())
+        items = {key: _item(items[0]) for key, items in zip(keys, found, strict=True) if items}
+        return items, int(answer["header"]["revision"])
+
+    async def remove(self, start: str, end: str) -> None:
+        """Remove the keys from ``start`` up to ``end``, exclusive. Raises as ``get``."""
+        await self._post("kv/deleterange", {"key": _encoded(start), "range_end": _encoded(end)})
+
+    async def grant(self, ttl: float) -> str:
+        """Create a lease. etcd deletes the keys of a lease ``ttl`` seconds after the last call of ``keep_alive``.
+
+        Raises as ``get``.
+        """
+        return str((await self._post("lease/grant", {"TTL": str(round(ttl))}))["ID"])
+
+    async def keep_alive(self, lease: str) -> bool:
+        """Renew a lease; return False if it has expired. Raises as ``get``."""
+        answer = await self._post("lease/keepalive", {"ID": lease})
+        return int((answer.get("result") or {}).get("TTL", 0)) > 0
+
+    async def change(
+        self,
+        compares: Iterable[Compare],
+        puts: Mapping[str, bytes],
+        deletes: Iterable[str] = (),
+        leases: Mapping[str, str] = MappingProxyType({}),
+    ) -> int | None:
+        """Write all changes if every condition is true, or none.
+
+        The response can get lost after etcd has written the changes. The conditions are then false for the repeated
+        request.
+
+        Args:
+            compares: The conditions.
+            puts: Keys and their new values.
+            deletes: Keys to delete.
+            leases: The keys that belong to a lease, each with its lease.
+
+        Returns:
+            The new revision; None if a condition was false.
+
+        Raises:
+            ServiceError: no server responds.
+        """
+        asked = {
+            "compare": [each.to_json() for each in compares],
+            "success": [
+                *(
+                    {
+                        "request_put": {
+                            "key": _encoded(key),
+                            "value": b64encode(value).decode(),
+                            "lease": leases.get(key, "0"),
+                        }
+                    }
+                    for key, value in puts.items()
+                ),
+                *({"request_delete_range": {"key": _encoded(key)}} for key in deletes),
+            ],
+        }
+        answer = await self._post("kv/txn", asked)
+        return int(answer["header"]["revision"]) if answer.get("succeeded") else None
+
+    async def wait_change(self, key: str, revision: int) -> None:
+        """Wait until a key changes after a revision of the store.
+
+        Also return after a long time, or if etcd no longer has the changes.
+
+        Raises, Cancellation: as ``wait_news``.
+        """
+        await self._watch({"key": _encoded(key)}, revision)
+
+    async def wait_news(self, prefix: str, revision: int) -> WatchBatch:
+        """Wait until a key with this prefix changes after a revision of the store. Also return after a long time.
+
+        Raises:
+            ServiceError: no server responds.
+
+        Cancellation: the connection is closed.
+        """
+        return await self._watch({"key": _encoded(prefix), "range_end": _encoded(_end(prefix))}, revision)
+
+    async def _watch(self, what: Mapping[str, str], revision: int) -> WatchBatch:
+        body = json.dumps({"create_request": {**what, "start_revision": str(revision + 1)}}).encode()
+
+        async def follow(client: StreamingServiceClient, headers: tuple[tuple[str, str], ...]) -> WatchBatch:
+            def take(line: bytes) -> None:
+                if (news := _news(_read(client, line), revision)) is not None:
+                    raise _Changed(news)
+
+            with trio.move_on_after(WATCH):
+                try:
+                    await client.follow("watch", take, lasts=2 * WATCH, body=body, headers=(*headers, *HAS_LEADER))
+                except _Changed as changed:
+                    return changed.news
+                return WatchBatch(None, revision)
+            return WatchBatch((), revision)
+
+        return await self._ask(follow)
+
+    async def _post(self, path: str, asked: object) -> dict[str, Any]:
+        body = json.dumps(asked).encode()
+
+        async def post(client: StreamingServiceClient, headers: tuple[tuple[str, str], ...]) -> dict[str, Any]:
+            # Every request that changes something has a condition for the old value, so it can be repeated.
+            return _read(client, (await client.request("POST", path, headers=headers, body=body, repeatable=True)).body)
+
+        return await self._ask(post)
+
+    async def _ask(self, ask: Callable[[StreamingServiceClient, tuple[tuple[str, str], ...]], Awaitable[T]]) -> T:
+        """Try one server, then the others. If the token is not valid any more, log in and try again."""
+        silent = logins = 0
+        while True:
+            client = self._clients[self._at]
+            try:
+                if self._login is not None and not (self._token or self._open):
+                    logins += 1
+                    self._token = await self._authenticate(client, self._login)
+                return await ask(client, (("authorization", self._token),) if self._token else ())
+            except ServiceError as error:
+                if self._login is not None and logins < LOGINS and _says(error, *TOKEN_ERRORS):
+                    self._token, self._open = "", False
+                    continue
+                silent += 1
+                elsewhere = error.passing or error.status >= 500 or _says(error, *ELSEWHERE)
+                if not elsewhere or silent >= len(self._clients):
+                    raise _explain(client, error) from error
+                self._at = (self._at + 1) % len(self._clients)
+
+    async def _authenticate(self, client: StreamingServiceClient, login: tuple[str, str]) -> str:
+        """Return a new token; "" if authentication is disabled."""
+        body = json.dumps({"name": login[0], "password": login[1]}).encode()
+        try:
+            answer = await client.request("POST", "auth/authenticate", body=body, repeatable=True)
+        except ServiceError as error:
+            if not _says(error, OPEN):
+                raise
+            self._open = True
+            return ""
+        return str(_read(client, answer.body).get("token", ""))
+
+
+def _says(error: ServiceError, *texts: str) -> bool:
+    return any(text in str(error) for text in texts)
+
+
+def _explain(client: StreamingServiceClient, error: ServiceError) -> ServiceError:
+    """Return the error with its fix, if it is known."""
+    mend = next((mend for text, mend in MENDING.items() if _says(error, text)), "")
+    if not mend:
+        return error
+    return ServiceError(client.name, "refuses the requests", mend=mend, status=error.status, body=error.body)
+
+
+def _news(said: Mapping[str, Any], revision: int) -> WatchBatch | None:
+    """Return the content of a watch's message; None if it has none."""
+    result = said.get("result") or {}
+    if events := tuple(map(_event, result.get("events") or ())):
+        return WatchBatch(events, events[-1].revision)
+    # etcd has deleted the old revisions (compaction). The caller must read the current values.
+    return WatchBatch(None, revision) if result.get("canceled") else None
+
+
+def _read(client: StreamingServiceClient, body: bytes) -> dict[str, Any]:
+    try:
+        found = json.loads(body)
+    except (ValueError, RecursionError):
+        found = None
+    if isinstance(found, dict) and (refused := _refusal(found)):
+        text, code = refused
+        status = GRPC_STATUS.get(code, 500)
+        raise ServiceError(client.name, f"returned an error: {text:.300}", status=status, passing=status >= 500)
+    if not isinstance(found, dict) or not found.keys() & {"header", "result"}:
+        raise ServiceError(client.name, "did not respond like an etcd server", mend="check the address")
+    return found
+
+
+def _refusal(found: Mapping[str, Any]) -> tuple[str, int] | None:
+    """Return the error and its gRPC code in a response that began successfully; None if there is none."""
+    error, result = found.get("error"), found.get("result")
+    if isinstance(error, dict):
+        return str(error.get("message")), int(error.get("grpc_code") or error.get("code") or 0)
+    # Without a reason, the watch has ended because of a compaction.
+    if isinstance(result, dict) and result.get("canceled") and (reason := str(result.get("cancel_reason") or "")):
+        return None if "compacted" in reason else (reason, 7)
+    return None
+
+
+def _item(found: Mapping[str, Any]) -> Item:
+    return Item(b64decode(found.get("value", "")), int(found["mod_revision"]))
+
+
+def _event(found: Mapping[str, Any]) -> Event:
+    item = found["kv"]
+    value = None if found.get("type") == "DELETE" else b64decode(item.get("value", ""))
+    return Event(b64decode(item["key"]).decode("utf-8", "replace"), int(item["mod_revision"]), value)
+
+
+def _encoded(key: str) -> str:
+    return b64encode(key.encode()).decode()
+
+
+def _end(prefix: str) -> str:
+    """The first key after all keys with this prefix."""
+    return prefix[:-1] + chr(ord(prefix[-1]) + 1)

@@ -1,0 +1,307 @@
+"""An HTTP client for one external service, with retries and limits.
+
+``StreamingServiceClient`` can also read a response that continues, line by line.
+
+Theory of operation. A client belongs to one ``Service``, so it cannot use its connections, certificates and
+credentials for another one. The client in ``net/http/client.py`` keeps the connections. ``ServiceClient``
+adds the protection that external services need: the ``Dialer`` with its forbidden addresses, a limit for connections,
+retries with pauses, and one deadline for all of it. ``service.py`` decides about responses
+and failures.
+
+The client does not accept compressed responses, so it never decompresses data.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import TypeVar
+
+import attrs
+import trio
+
+from meshd.certs.spiffe.svid import Identity
+from meshd.certs.tls.contexts import TlsContexts
+from meshd.certs.tls.peers import verify_spiffe
+from meshd.errors import ConfigError, DeadlineExceeded, MeshdError, ProtocolError
+from meshd.net.abc import Connection, Network, Resolver
+from meshd.net.clients.dialer import Dialer
+from meshd.net.clients.service import (
+    REDIRECTS,
+    REPEATABLE,
+    Service,
+    ServiceError,
+    check_response,
+    next_url,
+    to_service_error,
+)
+from meshd.net.http.client import ClientResponse, ClientTls, HttpClient, Origin, StreamingResponse
+from meshd.net.timers import Timers
+
+# An HTTP client for one service outside the mesh, with retries and limits.
+
+ALPN = ("http/1.1",)
+MOST_REDIRECTS = 3
+MOST_ROOTS = 4 * 1024 * 1024
+"""The maximum size of a file of root certificates in bytes. Mozilla's file has 0.2 MB."""
+
+T = TypeVar("T")
+
+
+@attrs.frozen
+class ClientContext:
+    """Network, clock and other dependencies of a client; ``timers`` must be running."""
+
+    network: Network
+    resolver: Resolver
+    timers: Timers
+    rng: random.Random
+    wall_clock: Callable[[], float]
+
+
+@attrs.frozen
+class Call:
+    """One request to a service."""
+
+    method: str
+    path: str
+    body: bytes = attrs.field(repr=False)
+    headers: tuple[tuple[str, str], ...] = attrs.field(repr=False)
+    repeatable: bool
+
+
+@attrs.define
+class _NoIdentity:
+    """External services do not get the certificate of the workload.
+
+    The configuration can still give it as a credential.
+    """
+
+    current: Identity | None = None
+
+
+class ServiceClient:
+    """Sends requests to one service. The creator of a client closes it."""
+
+    def __init__(self, service: Service, world: ClientContext) -> None:
+        limits = service.limits
+        self._service = service
+        self._world = world
+        self._dialler = Dialer(world.network, world.resolver, limits.connect)
+        self._contexts = TlsContexts(_NoIdentity(), wall_clock=world.wall_clock)
+        # The whole mutable state: the kept connections, and the limit for connections in use.
+        self._http = HttpClient(world.network, world.resolver, world.timers, connect=self._connect)
+        self._places = trio.CapacityLimiter(limits.connections)
+
+    @property
+    def name(self) -> str:
+        """The name of the service in messages."""
+        return self._service.name
+
+    def close(self) -> None:
+        """Close idle connections; requests in progress continue."""
+        self._http.close()
+
+    async def ask(
+        self, kind: type[T], path: str = "", *, body: bytes | None = None, repeatable: bool | None = None
+    ) -> T:
+        """Send a request and decode its JSON response. The method is GET, or POST if there is a body.
+
+        Args:
+            kind: The type of the response (see ``json.py``).
+            path: The path after the URL of the service.
+            body: JSON to post.
+            repeatable: As for ``request``.
+
+        Raises:
+            ServiceError: as for ``request``, or the response has another structure.
+        """
+        headers = [("accept", "application/json")]
+        if body is not None:
+            headers.append(("content-type", "application/json"))
+        response = await self.request(
+            "GET" if body is None else "POST", path, headers=headers, body=body or b"", repeatable=repeatable
+        )
+        # Not at the top: this library costs memory (see the docstring of the package).
+        from meshd.net.clients.json import decode_json
+
+        try:
+            return decode_json(response.body, kind)
+        except ConfigError as error:
+            raise ServiceError(
+                self._service.name,
+                f"sent an unexpected response: {error}",
+                mend="check the URL and the version of the service",
+                status=response.status,
+            ) from error
+
+    async def request(
+        self,
+        method: str,
+        path: str = "",
+        *,
+        headers: Iterable[tuple[str, str]] = (),
+        body: bytes = b"",
+        repeatable: bool | None = None,
+    ) -> ClientResponse:
+        """Send a request and wait for its complete response with the status 2xx or 304.
+
+        Args:
+            method: In capitals.
+            path: The path after the URL of the service.
+            headers: Additional headers to those of the service.
+            body: The body to send.
+            repeatable: Whether the service may get the request twice. With None, the HTTP method decides.
+
+        Raises:
+            ServiceError: there is no such response. The text has the name of the service, the problem and the fix.
+
+        Cancellation: the connection is closed.
+        """
+        service = self._service
+        may_repeat = method in REPEATABLE if repeatable is None else repeatable
+        own = (("accept-encoding", "identity"), *service.headers, *headers)
+        with trio.move_on_after(service.limits.total) as whole:
+            return await self._persist(Call(method, path, body, own, may_repeat), whole.deadline)
+        raise ServiceError(service.name, f"did not respond: timeout after {service.limits.total:g} s", passing=True)
+
+    async def _persist(self, call: Call, deadline: float) -> ClientResponse:
+        limits = self._service.limits
+        tries = 0
+        while True:
+            tries += 1
+            try:
+                async with self._places:
+                    return await self._follow(call)
+            except ServiceError as error:
+                again = error.passing and (call.repeatable or error.unasked)
+                again = again and (tries < limits.tries or error.retry_after > 0)
+                pause = limits.pauses.after(tries, self._world.rng.random(), at_least=error.retry_after)
+                # If the next attempt would be too late, the caller gets the error now.
+                if not again or trio.current_time() + pause >= deadline:
+                    raise
+            await trio.sleep(pause)
+
+    async def _follow(self, call: Call) -> ClientResponse:
+        service = self._service
+        url = f"{service.url.rstrip('/')}/{call.path.lstrip('/')}" if call.path else service.url
+        for _ in range(MOST_REDIRECTS + 1):
+            response = await self._once(call, url)
+            if response.status not in REDIRECTS:
+                return check_response(service, response, self._world.wall_clock())
+            url = next_url(service, call.method, url, response)
+        raise ServiceError(service.name, f"sent more than {MOST_REDIRECTS} redirects", status=response.status)
+
+    async def _once(self, call: Call, url: str) -> ClientResponse:
+        limits = self._service.limits
+        try:
+            return await self._http.request(
+                call.method, url, timeout=limits.answer, headers=call.headers, body=call.body, max_body=limits.body
+            )
+        except MeshdError as error:
+            raise to_service_error(self._service, error) from error
+
+    async def _connect(self, origin: Origin) -> Connection:
+        scheme, host, port = origin
+        return await self._dialler.connect(host, port, self._tls() if scheme == "https" else None)
+
+    def _tls(self) -> ClientTls:
+        trust = self._service.trust
+        context = self._contexts.web_client(
+            alpn=ALPN,
+            roots_pem=_read(trust.roots) if isinstance(trust.roots, Path) else trust.roots,
+            credential=trust.credential,
+            verify_host=not trust.spiffe_id,
+        )
+        return ClientTls(context, verify_spiffe(ids=(trust.spiffe_id,)) if trust.spiffe_id else None)
+
+
+def _read(roots: Path) -> str:
+    try:
+        with roots.open("rb") as file:
+            return file.read(MOST_ROOTS).decode("ascii", "replace")
+    except OSError as error:
+        raise ConfigError(f"cannot read the trusted root certificates: {error.strerror}", origin=str(roots)) from error
+
+
+# A client for responses that continue: the service sends a line for each event.
+
+
+class StreamingServiceClient(ServiceClient):
+    """A ``ServiceClient`` that can also read continuing responses.
+
+    Each such response has its own connection, which ``Limits.connections`` does not count.
+    """
+
+    async def follow(
+        self,
+        path: str,
+        take: Callable[[bytes], None],
+        *,
+        lasts: float,
+        answered: Callable[[], None] = lambda: None,
+        body: bytes | None = None,
+        headers: Iterable[tuple[str, str]] = (),
+    ) -> None:
+        """Send a request and pass every line of the response to ``take`` until the response ends.
+
+        Args:
+            path: The path after the URL of the service.
+            take: Gets each line without its line end; empty lines are left out. An exception from it ends the
+                response.
+            lasts: Seconds after which the response counts as lost. Its head must come within ``Limits.answer``.
+            answered: Called when the response starts. Its first line may come much later.
+            body: JSON to post; None for GET.
+            headers: Additional headers to those of the service.
+
+        Raises:
+            ServiceError: as for ``request``, or a line has more than ``Limits.body`` bytes.
+
+        Cancellation: the connection is closed.
+        """
+        service = self._service
+        url = f"{service.url.rstrip('/')}/{path.lstrip('/')}"
+        method = "GET" if body is None else "POST"
+        whole = (("accept-encoding", "identity"), ("accept", "application/json"), *service.headers, *headers)
+        try:
+            with trio.move_on_after(service.limits.answer) as until_head:
+                async with self._http.stream(method, url, timeout=lasts, headers=whole, body=body or b"") as response:
+                    if response.status != 200:
+                        said = await response.read(service.limits.body)
+                        check_response(
+                            service,
+                            ClientResponse(response.status, response.headers, said, response.tls),
+                            self._world.wall_clock(),
+                        )
+                    until_head.deadline = math.inf
+                    answered()
+                    await _split(response, take, service.limits.body)
+                    return
+        except ServiceError:
+            raise
+        except DeadlineExceeded as error:
+            problem = f"did not end its response within {lasts:g} s"
+            raise ServiceError(service.name, problem, passing=True) from error
+        except MeshdError as error:
+            raise to_service_error(service, error) from error
+        raise ServiceError(service.name, f"did not respond: timeout after {service.limits.answer:g} s", passing=True)
+
+
+async def _split(response: StreamingResponse, take: Callable[[bytes], None], longest: int) -> None:
+    begun = bytearray()
+    while piece := await response.receive():
+        *whole, rest = piece.split(b"\n")
+        for line in whole:
+            begun += line
+            if begun:
+                take(bytes(begun))
+            begun.clear()
+        begun += rest
+        if len(begun) > longest:
+            raise ProtocolError(
+                f"the response has a line of more than {longest} bytes", status=502, detail="body_too_large"
+            )
+    if begun:
+        take(bytes(begun))

@@ -1,0 +1,291 @@
+"""The settings of an external HTTP service (URL, trusted certificates, limits), and which of its responses are errors, redirects or worth a retry. Pure."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+from typing import Any
+from urllib.parse import urljoin, urlsplit
+
+import attrs
+
+from meshd.certs.tls.contexts import Credential
+from meshd.errors import ConfigError, DeadlineExceeded, IdentityError, MeshdError, ProtocolError, TlsAlert
+from meshd.net.backoff import Backoff
+from meshd.net.clients.dialer import AddressBlocked, NotConnected
+from meshd.net.http.client import ClientResponse
+from meshd.net.http.retry_after import retry_after
+
+# The settings of a service outside the mesh: its address, its identity and its limits.
+
+SECONDS = 1.0
+MIB = 1024 * 1024
+PASSING = frozenset({408, 425, 429, 502, 503, 504})
+"""Status codes of temporary errors."""
+
+_VALUE = re.compile(r"[\t\x20-\x7e]*")
+
+
+@attrs.frozen
+class Trust:
+    """The expected identity of the service, and the client certificate for it."""
+
+    roots: str | Path | None = None
+    """The root certificates: PEM text, a file, or None for those of the system. The file is read again for every
+    connection, because it may be renewed."""
+    spiffe_id: str = ""
+    """The SPIFFE ID of the service; "" to check the host name of its URL instead."""
+    credential: Credential | None = None
+    """The client certificate of meshd."""
+
+
+@attrs.frozen
+class Limits:
+    """Limits for the requests to one service."""
+
+    connect: float = 5 * SECONDS
+    """Seconds to resolve the name, and for each of its addresses, including TLS."""
+    answer: float = 15 * SECONDS
+    """Seconds for one attempt, up to the last byte of the response."""
+    total: float = 30 * SECONDS
+    """Seconds for the whole request: the wait for a connection, all attempts and the pauses between them."""
+    body: int = 16 * MIB
+    """The maximum size of a response in bytes."""
+    connections: int = 8
+    """The maximum number of connections at the same time; further requests wait."""
+    tries: int = 3
+    """The maximum number of attempts. If the service asks for a later request (``retry-after``), there are more, up to
+    the limit ``total``."""
+    pauses: Backoff = Backoff(first=0.1 * SECONDS, most=5 * SECONDS)
+    """The pauses between attempts, unless the service asks for longer ones."""
+
+
+def _check_headers(_: object, __: object, headers: tuple[tuple[str, str], ...]) -> None:
+    for name, value in headers:
+        if not _VALUE.fullmatch(value):
+            # The value is left out, because it may be a secret.
+            raise ConfigError(f"cannot send the header {name}: its value has a line break or is not ASCII")
+
+
+def origin_of(url: str) -> tuple[str, str, int]:
+    """The scheme, host and port of a URL.
+
+    Raises:
+        ConfigError: the text is not a usable URL. The error does not repeat a password.
+    """
+    shown = repr(url.rpartition("@")[2])
+    try:
+        parts = urlsplit(url)
+        port = parts.port or {"http": 80, "https": 443}.get(parts.scheme, 0)
+    except ValueError as error:
+        raise ConfigError(f"{shown} is not a URL: {error}") from error
+    if not port or not parts.hostname or not url.isascii():
+        raise ConfigError(f"{shown} is not a URL of a service; expected https://HOST[:PORT]/PATH")
+    if parts.username is not None:
+        raise ConfigError(f"the URL of {shown} contains a user; send the credentials in a header instead")
+    return parts.scheme, parts.hostname, port
+
+
+def _check_url(_: object, __: object, url: str) -> None:
+    origin_of(url)
+
+
+@attrs.frozen
+class Service:
+    """One service.
+
+    - ``name``: the name in messages, such as "the control plane at 10.0.0.1:15012".
+    - ``url``: the beginning of all URLs; paths are appended to it.
+    - ``headers``: mostly credentials. Every request has them, but only requests to this origin.
+    - ``passing``: the status codes of temporary errors.
+    """
+
+    name: str
+    url: str = attrs.field(validator=_check_url)
+    headers: tuple[tuple[str, str], ...] = attrs.field(default=(), repr=False, validator=_check_headers)
+    trust: Trust = Trust()
+    limits: Limits = Limits()
+    passing: frozenset[int] = PASSING
+
+
+class ServiceError(MeshdError):
+    """A request to a service failed.
+
+    Args:
+        service: The name of the service.
+        problem: The problem, as a sentence without its beginning, which is the name.
+        mend: The fix.
+        status: The HTTP status; 0 if there was none.
+        body: The response, if there was one.
+        passing: Whether another attempt may succeed.
+        unasked: Whether the service has certainly not received the request.
+        retry_after: The seconds before the next request that the service asks for; 0 if it does not ask.
+    """
+
+    def __init__(
+        self,
+        service: str,
+        problem: str,
+        *,
+        mend: str = "",
+        status: int = 0,
+        body: bytes = b"",
+        passing: bool = False,
+        unasked: bool = False,
+        retry_after: float = 0.0,
+    ) -> None:
+        super().__init__(f"{service} {problem}{'; ' if mend else ''}{mend}")
+        self.status = status
+        self.body = body
+        self.passing = passing
+        self.unasked = unasked
+        self.retry_after = retry_after
+
+
+class ResponseTooLargeError(ServiceError):
+    """A response has more bytes than ``Limits.body``."""
+
+
+# The meaning of responses and failures of external services.
+
+REPEATABLE = frozenset({"GET", "HEAD", "OPTIONS", "PUT", "DELETE"})
+"""Idempotent (RFC 9110, section 9.2.2)."""
+REDIRECTS = frozenset({301, 302, 303, 307, 308})
+MOST_SAID = 300
+"""The maximum number of characters from a service's response in an error."""
+
+
+def check_response(service: Service, response: ClientResponse, now: float) -> ClientResponse:
+    """Return a successful response: 2xx, or 304 for a conditional request.
+
+    Args:
+        service: The service that sent the response.
+        response: The response.
+        now: Seconds since the epoch.
+
+    Raises:
+        ServiceError: the response is an error.
+    """
+    status = response.status
+    coding = (response.headers.get(b"content-encoding") or b"identity").decode("latin-1")
+    if coding.lower() != "identity":
+        raise ServiceError(
+            service.name,
+            f"sent a response with the content coding {coding!r:.40}, which meshd did not accept",
+            mend="check for a proxy in front of the service",
+        )
+    if 200 <= status < 300 or status == 304:
+        return response
+    words = response_error_message(response.body)
+    after = retry_after(response.headers, now)
+    raise ServiceError(
+        service.name,
+        f"responded with status {status}{': ' if words else ''}{words}",
+        mend=f"it accepts the next request in {after:.0f} s" if after else _mending(status, known=bool(words)),
+        status=status,
+        body=response.body,
+        passing=status in service.passing,
+        retry_after=after,
+    )
+
+
+def _mending(status: int, *, known: bool) -> str:
+    if known:
+        return ""
+    if status in {401, 403}:
+        return "check the credentials for this service"
+    return "check the URL" if status == 404 else ""
+
+
+def next_url(service: Service, method: str, url: str, response: ClientResponse) -> str:
+    """The URL of a redirect, which must have the same origin.
+
+    No other service may get the credentials. With redirects to other origins, a service could also make its client
+    send requests to hosts that the service itself cannot reach. Key sets and API servers redirect only to themselves.
+
+    Raises:
+        ServiceError: meshd does not follow this redirect.
+    """
+    location = (response.headers.get(b"location") or b"").decode("latin-1")
+    try:
+        target = urljoin(url, location).partition("#")[0]
+        if location and method in {"GET", "HEAD"} and origin_of(target) == origin_of(url):
+            return target
+    except (ValueError, ConfigError):
+        pass
+    raise ServiceError(
+        service.name,
+        # The query is left out, because it may be a credential.
+        f"redirects to {_one_line(location.partition('?')[0]) or 'an empty URL'}, and meshd does not follow redirects to other servers",
+        mend="if the service has moved there, configure that URL",
+        status=response.status,
+    )
+
+
+def to_service_error(service: Service, error: MeshdError) -> ServiceError:
+    """The error for a failed request: it has the name of the service, the problem and the fix."""
+    alert = next((each for each in (error, error.__cause__) if isinstance(each, TlsAlert)), None)
+    if isinstance(error, ServiceError):
+        return error
+    if isinstance(error, AddressBlocked):
+        return ServiceError(
+            service.name, f"has a forbidden address: {error}", mend="configure the real address of the service"
+        )
+    if alert is not None:
+        return ServiceError(
+            service.name, f"refused the TLS handshake: {alert}", mend="check which client certificate it expects"
+        )
+    if isinstance(error, IdentityError):
+        return ServiceError(
+            service.name,
+            f"did not prove its identity: {error}",
+            mend="check its certificate, and the certificate authorities that are configured for it",
+        )
+    if isinstance(error, ProtocolError) and error.detail == "body_too_large":
+        return ResponseTooLargeError(
+            service.name, f"sent a response of more than {service.limits.body} bytes, which is the limit"
+        )
+    if isinstance(error, ProtocolError):
+        return ServiceError(
+            service.name,
+            f"did not send a valid HTTP response: {error}",
+            mend="check the scheme and the port of the URL",
+        )
+    if isinstance(error, ConfigError):
+        return ServiceError(service.name, f"cannot be used: {error}")
+    unasked = isinstance(error, NotConnected)
+    return ServiceError(
+        service.name,
+        f"did not respond: {f'timeout after {service.limits.answer:g} s' if isinstance(error, DeadlineExceeded) else error}",
+        mend="check that it is running at this address" if unasked else "",
+        passing=True,
+        unasked=unasked,
+    )
+
+
+def response_error_message(body: bytes, most: int = MOST_SAID) -> str:
+    """The error message in a response, in one line: the JSON members that APIs use for it, or the first line."""
+    text = body[: 64 * 1024].decode("utf-8", "replace").strip()
+    try:
+        data = json.loads(text)
+    except (ValueError, RecursionError):
+        return "" if text.startswith("<") else _one_line(text.partition("\n")[0], most)
+    if not isinstance(data, dict):
+        return ""
+    words = [_words(data.get(name)) for name in ("message", "error_description", "error", "errors")]
+    mend = _words(data.get("mend"))
+    return _one_line("; ".join(part for part in (next(filter(None, words), ""), mend) if part), most)
+
+
+def _words(value: Any) -> str:
+    if isinstance(value, list):
+        return ", ".join(each for each in value if isinstance(each, str))
+    if isinstance(value, dict):
+        return _words(value.get("message"))
+    return value if isinstance(value, str) else ""
+
+
+def _one_line(text: str, most: int = MOST_SAID) -> str:
+    shown = "".join(each if each.isprintable() else "?" for each in text[:most])
+    return shown if len(text) <= most else f"{shown}..."

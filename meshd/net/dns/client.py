@@ -1,0 +1,194 @@
+"""Reads /etc/resolv.conf and sends DNS queries to the name servers that it lists.
+
+After a server refuses, fails or is unreachable, the next one is asked immediately. When a server is silent, the next
+one is asked after some time, and a late response is still used. Clients use the timeouts of the same file, so all
+servers together must respond within one client timeout.
+
+Source: resolv.conf(5); ``res_send`` of the GNU C library for the responses that do not count.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from pathlib import Path
+
+import attrs
+import trio
+
+from meshd.net.address import is_ip_literal
+from meshd.net.dns.message import Kind, answers, declines, least_ttl
+from meshd.net.dns.message import ask as question
+
+# Reads ``/etc/resolv.conf``: the DNS servers, their timeouts, and the search domains.
+
+MOST_SERVERS = 3
+"""resolv.conf(5), MAXNS: the number of servers that other programs use."""
+LOCAL = "127.0.0.1"
+"""The server when the file has none."""
+MOST_DOMAINS = 32
+RESOLV_CONF = Path("/etc/resolv.conf")
+_MOST = {"ndots": 15, "timeout": 30, "attempts": 5}
+"""The maximum values of the options. Larger ones are reduced to these."""
+
+
+@attrs.frozen
+class ResolvConf:
+    """The settings of the file.
+
+    ``servers`` are IP addresses, link-local ones with their zone. ``search`` are domains in lower case without a dot
+    at the end.
+    """
+
+    servers: tuple[str, ...] = ()
+    search: tuple[str, ...] = ()
+    ndots: int = 1
+    """Names with fewer dots are first queried with the search domains."""
+    timeout: int = 5
+    """Seconds to wait for one server."""
+    attempts: int = 2
+    """How often all servers are asked."""
+    rotate: bool = False
+    """Whether the first server changes with each query."""
+
+
+def read_resolv_conf(file: Path = RESOLV_CONF, hostname: str = "") -> ResolvConf:
+    """Read the file. A missing file counts as an empty one. For ``hostname`` see ``parse_resolv_conf``."""
+    try:
+        text = file.read_text(encoding="utf-8", errors="replace")
+    except OSError:
+        text = ""
+    return parse_resolv_conf(text, hostname)
+
+
+def parse_resolv_conf(text: str, hostname: str = "") -> ResolvConf:
+    """Parse the file. Invalid lines are ignored, as by all resolvers.
+
+    Args:
+        text: The content of the file.
+        hostname: The machine's name. The part after its first dot is the search domain when the file has none.
+    """
+    servers: list[str] = []
+    own = hostname.partition(".")[2].strip(".").lower()
+    search: tuple[str, ...] = (own,) if own else ()
+    numbers: dict[str, int] = {}
+    rotate = False
+    for line in text.splitlines():
+        words = line.partition("#")[0].partition(";")[0].split()
+        if len(words) < 2:
+            continue
+        if words[0] == "nameserver" and is_ip_literal(words[1]):
+            servers.append(words[1])
+        elif words[0] in {"search", "domain"}:
+            search = tuple(each.rstrip(".").lower() for each in words[1:] if each.strip("."))
+        elif words[0] == "options":
+            for word in words[1:]:
+                name, _, value = word.partition(":")
+                if name in _MOST and value.isdigit():
+                    numbers[name] = min(int(value), _MOST[name])
+                rotate = rotate or word == "rotate"
+    return ResolvConf(
+        tuple(dict.fromkeys(servers))[:MOST_SERVERS] or (LOCAL,),
+        search[:MOST_DOMAINS],
+        numbers.get("ndots", 1),
+        # The timeout and the number of attempts are at least 1.
+        max(1, numbers.get("timeout", 5)),
+        max(1, numbers.get("attempts", 2)),
+        rotate=rotate,
+    )
+
+
+# Sends queries to the DNS servers of the machine, with the order and timeouts in resolv.conf.
+
+PORT = 53
+MOST_MESSAGE = 4096
+"""Maximum bytes of a response. EDNS allows as many for clients that ask for them."""
+
+Ask = Callable[[str, bytes], Awaitable[bytes]]
+"""Sends one query to one server. Returns the response, or b""."""
+
+
+def order(resolv: ResolvConf, turn: int) -> tuple[str, ...]:
+    """The order of the servers.
+
+    All are repeated as often as the file says; with ``rotate``, the first one changes.
+    """
+    servers = resolv.servers
+    if resolv.rotate and servers:
+        at = turn % len(servers)
+        servers = servers[at:] + servers[:at]
+    return servers * resolv.attempts
+
+
+async def ask_in_order(sent: bytes, servers: tuple[str, ...], ask: Ask, patience: float) -> bytes:
+    """The first valid response. If all servers decline, the first refusal; b"" when no server responded.
+
+    The caller sets the deadline.
+    """
+    answers: list[bytes] = []
+    declined: dict[str, bytes] = {}
+    async with trio.open_nursery() as server_nursery:
+
+        async def one(server: str, over: trio.Event) -> None:
+            message = await ask(server, sent)
+            if message and not declines(message):
+                answers.append(message)
+                server_nursery.cancel_scope.cancel()
+            declined.setdefault(server, message)
+            over.set()
+
+        for server in servers:
+            # Servers that declined are not asked again. Silent ones are, because the query may have been lost.
+            if server not in declined:
+                over = trio.Event()
+                server_nursery.start_soon(one, server, over)
+                with trio.move_on_after(patience):
+                    await over.wait()
+    return next(filter(None, (*answers, *declined.values())), b"")
+
+
+async def ask_by_udp(server: str, sent: bytes, *, port: int = PORT) -> bytes:
+    """An ``Ask`` over UDP; b"" after a failure.
+
+    Each query has its own socket, whose port nobody can predict.
+    """
+    family = socket.AF_INET6 if ":" in server else socket.AF_INET
+    try:
+        with trio.socket.socket(family, socket.SOCK_DGRAM) as sock:
+            await sock.connect((server, port))
+            await sock.send(sent)
+            while True:
+                message = await sock.recv(MOST_MESSAGE)
+                # Any machine may send data to this socket, so other messages are ignored.
+                if answers(message, sent):
+                    return message
+    except OSError:
+        return b""
+
+
+def search_list_names(name: str, resolv: ResolvConf) -> tuple[str, ...]:
+    """The names to query when a program asks for this one, in order (resolv.conf(5), ``search``)."""
+    longer = tuple(f"{name}.{domain}" for domain in resolv.search)
+    return (name, *longer) if name.count(".") >= resolv.ndots else (*longer, name)
+
+
+async def lifetime(name: str, kinds: Iterable[Kind], resolv: ResolvConf, *, port: int = PORT) -> float:
+    """For how many seconds the addresses of a name are valid; 0.0 when no server responds in time."""
+    ask = partial(ask_by_udp, port=port)
+    with trio.move_on_after(resolv.timeout):
+        for full in search_list_names(name, resolv):
+            lives = []
+            for kind in kinds:
+                try:
+                    sent = question(full, kind, int.from_bytes(os.urandom(2), "big"))
+                    found = await ask_in_order(sent, resolv.servers, ask, resolv.timeout)
+                    lives.append(least_ttl(found) if found else None)
+                except ValueError:
+                    # With a search domain, the name is too long; or the response is invalid.
+                    continue
+            known = [each for each in lives if each is not None]
+            if known:
+                return float(min(known))
+    return 0.0

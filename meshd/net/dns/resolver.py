@@ -1,0 +1,292 @@
+"""Resolves host names to addresses with the system's resolver, and caches the answers.
+
+``getaddrinfo`` blocks, so each query needs a thread. The number of threads is limited, and simultaneous requests for
+a name share one query. Results are cached for ``ttl`` seconds. When a query fails, the last valid result stays in
+use, so that a short failure of DNS does not interrupt working connections.
+
+Clusters with DNS names need the current addresses and their TTL (``NameService``). ``getaddrinfo`` returns no TTL, so
+the resolver asks the DNS servers for it separately. The addresses still come from ``getaddrinfo``, because it also
+knows names that no server has, and all search domains.
+"""
+
+from __future__ import annotations
+
+import math
+import socket
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+import attrs
+import trio
+
+from meshd.errors import ConnectionLost
+from meshd.net.address import is_ip_literal
+
+SECONDS = 1.0
+
+TTL = 5 * SECONDS
+"""Seconds. Envoy's ``dns_refresh_rate``."""
+FAILURE_TTL = 1 * SECONDS
+"""Seconds for which a failure is cached, so that retries of clients do not each cause a query."""
+TIMEOUT = 30 * SECONDS
+"""Seconds. This must be longer than the limits of the system's resolver: three servers, asked twice, with 5 s each
+(resolv.conf(5)). Otherwise a machine whose first server has failed could not resolve any name."""
+MAX_ENTRIES = 1024
+CONCURRENCY = 8
+MAX_NAME = 253
+"""Maximum length of a name as text (RFC 1035, section 2.3.4)."""
+
+RECENT = 1 * SECONDS
+"""Seconds for which a result counts as current, because the ports and subsets of one service use the same name."""
+LEAST_LIFETIME = 0.1 * SECONDS
+"""Minimum seconds until the next query when a TTL is just ending."""
+HOSTS = Path("/etc/hosts")
+
+LookUp = Callable[[str], tuple[str, ...]]
+"""The blocking function that returns the addresses of a name in order of preference. Raises OSError."""
+Lifetime = Callable[[str, tuple[str, ...]], Awaitable[float]]
+"""Returns for how many seconds the addresses of a name are valid; 0.0 when this is unknown."""
+
+_NO_ADDRESS = frozenset({socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME)})
+"""Errors which mean that the name has no address."""
+
+
+def system_look_up(host: str) -> tuple[str, ...]:
+    """The result of ``getaddrinfo`` in its order (RFC 6724), without duplicates and unreachable families.
+
+    Clusters use each address as an endpoint, so half of them could otherwise be unreachable.
+    """
+    found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    addresses = tuple(dict.fromkeys(_with_zone(name) for *_, name in found))
+    first = {":" in address: address for address in reversed(addresses)}
+    if len(first) < 2:
+        return addresses
+    there = {ipv6 for ipv6, address in first.items() if has_route(address)}
+    return tuple(address for address in addresses if (":" in address) in there) or addresses
+
+
+def has_route(address: str) -> bool:
+    """Whether this machine has a route to an address. This sends no packet."""
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as sock:
+            sock.connect((address, 9))
+    except OSError:
+        return False
+    return True
+
+
+async def system_lifetime(name: str, addresses: tuple[str, ...]) -> float:
+    """Ask the DNS servers of the machine for the TTL of a name."""
+    if name.rpartition(".")[2] == "localhost" or name in _named_here():
+        return 0.0
+    # Loaded here because only clusters with DNS names need it.
+    from meshd.net.dns.client import lifetime, read_resolv_conf
+    from meshd.net.dns.message import Kind
+
+    kinds = dict.fromkeys(Kind.AAAA if ":" in address else Kind.A for address in addresses)
+    return await lifetime(name, kinds, read_resolv_conf())
+
+
+def _named_here() -> frozenset[str]:
+    """The names in the hosts file (hosts(5)), in lower case."""
+    try:
+        text = HOSTS.read_text(encoding="utf-8", errors="replace")
+    except OSError:
+        return frozenset()
+    lines = (line.partition("#")[0].lower().split() for line in text.splitlines())
+    return frozenset(name for words in lines for name in words[1:])
+
+
+def _with_zone(name: tuple[object, ...]) -> str:
+    """An address with its zone, which distinguishes link-local addresses of interfaces (RFC 4007, section 11).
+
+    Names in the local network (``printer.local``) have such addresses.
+    """
+    host, scope = str(name[0]), name[3] if len(name) == 4 else 0
+    return f"{host}%{scope}" if scope and "%" not in host else host
+
+
+@attrs.frozen
+class ResolverStatistics:
+    """The counters of a ``SystemResolver``."""
+
+    look_ups: int
+    failures: int
+    hits: int
+    stale_answers: int
+    """How often the last valid result was used because the query failed."""
+    entries: int
+
+
+@attrs.define
+class _Entry:
+    """The cached result for one name. ``running`` is set when the current query has ended."""
+
+    addresses: tuple[str, ...] = ()
+    fault: str = ""
+    missing: bool = False
+    """Whether the failure means that the name does not exist or has no address."""
+    asked: float = -math.inf
+    """When the last query ended."""
+    expires: float = -1.0
+    running: trio.Event | None = None
+    ends: float = 0.0
+    """When the TTL from the DNS server ends; 0.0 when it is unknown."""
+    measured: float = -math.inf
+    """When the TTL was last requested."""
+    measuring: trio.Lock = attrs.field(factory=trio.Lock)
+
+
+class _NoAddress(OSError):
+    """The name exists, but has no address."""
+
+
+class SystemResolver:
+    """The system's resolver with a cache (``Resolver``). Created by the process; need not be closed.
+
+    Args:
+        ttl: Seconds for which a result is cached.
+        timeout: Maximum seconds of one query.
+        max_entries: Maximum number of cached names; then the oldest is removed.
+        concurrency: Maximum number of simultaneous queries (threads).
+        look_up: Resolves a name; tests use their own function.
+        lifetime: Returns how long a result is valid.
+    """
+
+    def __init__(
+        self,
+        *,
+        ttl: float = TTL,
+        timeout: float = TIMEOUT,
+        max_entries: int = MAX_ENTRIES,
+        concurrency: int = CONCURRENCY,
+        look_up: LookUp = system_look_up,
+        lifetime: Lifetime = system_lifetime,
+    ) -> None:
+        self._ttl = ttl
+        self._timeout = timeout
+        self._max_entries = max_entries
+        self._look_up = look_up
+        self._lifetime = lifetime
+        self._limiter = trio.CapacityLimiter(concurrency)
+        # The whole mutable state: the names in the order of their first use, and counters.
+        self._entries: dict[str, _Entry] = {}
+        self._look_ups = 0
+        self._failures = 0
+        self._hits = 0
+        self._stale_answers = 0
+
+    async def resolve(self, host: str) -> tuple[str, ...]:
+        """See ``Resolver.resolve``."""
+        if is_ip_literal(host):
+            return (host,)
+        name = _checked(host)
+        while True:
+            entry = self._entry(name)
+            if trio.current_time() < entry.expires:
+                self._hits += 1
+                return self._answer(name, entry)
+            if entry.running is None:
+                await self._refresh(name, entry)
+                return self._answer(name, entry)
+            await entry.running.wait()
+
+    async def look_up(self, host: str) -> tuple[str, ...]:
+        """See ``NameService.look_up``."""
+        if is_ip_literal(host):
+            return (host,)
+        name = _checked(host)
+        while True:
+            entry = self._entry(name)
+            if trio.current_time() - entry.asked < RECENT:
+                break
+            if entry.running is None:
+                await self._refresh(name, entry)
+                break
+            await entry.running.wait()
+        if entry.missing:
+            return ()
+        if entry.fault:
+            raise ConnectionLost(entry.fault)
+        return entry.addresses
+
+    async def lifetime(self, host: str) -> float:
+        """See ``NameService.lifetime``."""
+        if is_ip_literal(host):
+            return 0.0
+        name = _checked(host)
+        entry = self._entry(name)
+        async with entry.measuring:
+            if trio.current_time() - entry.measured >= RECENT:
+                life = await self._lifetime(name, entry.addresses)
+                entry.measured = trio.current_time()
+                entry.ends = entry.measured + life if life else 0.0
+        return max(entry.ends - trio.current_time(), LEAST_LIFETIME) if entry.ends else 0.0
+
+    def _entry(self, name: str) -> _Entry:
+        entry = self._entries.get(name)
+        if entry is None:
+            if len(self._entries) >= self._max_entries:
+                del self._entries[next(iter(self._entries))]
+            entry = self._entries[name] = _Entry()
+        return entry
+
+    def _answer(self, name: str, entry: _Entry) -> tuple[str, ...]:
+        if not entry.addresses:
+            raise ConnectionLost(f"cannot resolve {name!r}: {entry.fault}")
+        if entry.fault:
+            self._stale_answers += 1
+        return entry.addresses
+
+    async def _refresh(self, name: str, entry: _Entry) -> None:
+        """Resolve a name once. If cancelled, the entry does not change, and the next waiting task tries."""
+        entry.running = trio.Event()
+        try:
+            self._look_ups += 1
+            entry.addresses = await self._ask(name)
+            entry.fault, entry.missing = "", False
+            entry.asked = trio.current_time()
+            entry.expires = entry.asked + self._ttl
+        except (OSError, UnicodeError) as error:
+            # UnicodeError: IDNA does not allow a label of the name.
+            self._failures += 1
+            entry.fault = (error.strerror if isinstance(error, OSError) else "") or str(error)
+            entry.missing = isinstance(error, _NoAddress) or getattr(error, "errno", None) in _NO_ADDRESS
+            entry.asked = trio.current_time()
+            entry.expires = entry.asked + min(self._ttl, FAILURE_TTL)
+        finally:
+            entry.running.set()
+            entry.running = None
+
+    async def _ask(self, name: str) -> tuple[str, ...]:
+        with trio.move_on_after(self._timeout):
+            addresses = await trio.to_thread.run_sync(
+                self._look_up, name, abandon_on_cancel=True, limiter=self._limiter
+            )
+            if not addresses:
+                raise _NoAddress(None, "the name has no address")
+            return addresses
+        raise OSError(None, f"DNS did not answer within {self._timeout:g} s")
+
+    def statistics(self) -> ResolverStatistics:
+        """The counters since the start."""
+        return ResolverStatistics(
+            look_ups=self._look_ups,
+            failures=self._failures,
+            hits=self._hits,
+            stale_answers=self._stale_answers,
+            entries=len(self._entries),
+        )
+
+
+def _checked(host: str) -> str:
+    """A name in the form for queries.
+
+    Raises:
+        ConnectionLost: the name is invalid.
+    """
+    name = host.lower().rstrip(".")
+    if not name or len(name) > MAX_NAME or not name.isascii():
+        raise ConnectionLost(f"{host[:MAX_NAME]!r} is no valid host name")
+    return name

@@ -1,0 +1,251 @@
+"""gRPC calls over HTTP/2: the client, the server, and the messages that they receive."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from types import TracebackType
+from typing import Self
+
+import trio
+
+from meshd.errors import MeshdError
+from meshd.net.abc import Connection
+from meshd.net.grpc.wire import MOST, CallFailed, Code, Unframer, frame, raise_for_grpc_status, write_status
+from meshd.net.http.abc import Body, ClientStream, ServerStream
+from meshd.net.http.handler import log_bug
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead, read_grpc_timeout, write_grpc_timeout
+
+# Reads the messages of a body one after the other.
+
+
+class Messages:
+    """Reads a body by messages. It reads only as much of the body as necessary."""
+
+    __slots__ = ("_body", "_unframer")
+
+    def __init__(self, body: Body, most: int = MOST) -> None:
+        self._body = body
+        self._unframer = Unframer(most)
+
+    async def receive(self) -> bytes | None:
+        """The next message; None after the last one.
+
+        Raises:
+            CallFailed: the data is invalid, or a message is too large.
+            MeshdError: as ``Body.receive``.
+        """
+        while (message := self._unframer.next()) is None:
+            if self._body.ended or not (piece := await self._body.receive()):
+                self._unframer.end()
+                return None
+            self._unframer.feed(piece)
+        return message
+
+
+# The client side of gRPC: one call on one stream of an HTTP/2 connection.
+
+CONTENT_TYPE = b"application/grpc"
+AGENT = b"meshd-grpc"
+
+
+class ClientCall:
+    """A call with one request message and any number of response messages. It ends with its ``with`` block.
+
+    Args:
+        stream: The stream of the call, which owns it.
+        method: ``/package.Service/Method``.
+        authority: The host name of the server.
+        metadata: Additional headers; names in lower case.
+        timeout: Seconds that are sent to the server as its deadline. The caller must enforce the timeout.
+        agent: The name of the client for the server.
+        most: Maximum bytes of one response message.
+    """
+
+    __slots__ = ("_head", "_messages", "_most", "_request", "_stream")
+
+    def __init__(
+        self,
+        stream: ClientStream,
+        method: str,
+        authority: str,
+        *,
+        metadata: Iterable[tuple[bytes, bytes]] = (),
+        timeout: float | None = None,
+        agent: bytes = AGENT,
+        most: int = MOST,
+    ) -> None:
+        own = ((b"content-type", CONTENT_TYPE), (b"te", b"trailers"), (b"user-agent", agent))
+        headers = Headers.of((*own, *metadata))
+        if timeout is not None:
+            write_grpc_timeout(headers, max(int(timeout * 1000), 1))
+        self._request = RequestHead(b"POST", method.encode("ascii"), authority.encode("ascii", "replace"), headers)
+        self._stream = stream
+        self._most = most
+        self._head: ResponseHead | None = None
+        self._messages: Messages | None = None
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+        self._stream.finish()
+
+    async def send(self, message: bytes) -> None:
+        """Send the request.
+
+        Raises:
+            MeshdError: as ``ClientStream.send_head``.
+        """
+        body = frame(message)
+        self._request.length = len(body)
+        await self._stream.send_head(self._request, body, end=True)
+
+    async def receive(self) -> bytes | None:
+        """The next response message; None when the call has succeeded.
+
+        Raises:
+            CallFailed: the call has failed, or the response is not gRPC.
+            MeshdError: as ``ClientStream.receive_head`` and ``Body.receive``.
+        """
+        stream = self._stream
+        if self._head is None:
+            self._head = await stream.receive_head()
+            self._messages = Messages(stream.body, self._most)
+        head = self._head
+        assert self._messages is not None
+        if head.status == 200 and (head.headers.get(b"content-type") or b"").startswith(CONTENT_TYPE):
+            message = await self._messages.receive()
+            if message is not None:
+                return message
+            raise_for_grpc_status(head.status, stream.body.trailers, head.headers)
+            return None
+        raise_for_grpc_status(head.status)
+        raise AssertionError("a response that is not gRPC cannot have a successful status")
+
+
+async def ask(call: ClientCall, message: bytes) -> bytes:
+    """Make a call with a single response message.
+
+    Raises:
+        CallFailed: the call has failed, or did not return exactly one message.
+        MeshdError: as ``Call``.
+    """
+    with call:
+        await call.send(message)
+        answer = await call.receive()
+        if answer is None or await call.receive() is not None:
+            raise CallFailed(Code.INTERNAL, "the response does not have exactly one message")
+    return answer
+
+
+# The server side of gRPC: a table of methods. Each method is a coroutine that receives and sends messages.
+
+
+class ServerCall:
+    """One call for the code of its method."""
+
+    __slots__ = ("_begun", "_messages", "_stream", "connection", "request")
+
+    def __init__(self, stream: ServerStream, most: int) -> None:
+        self._stream = stream
+        self._messages = Messages(stream.body, most)
+        self._begun = False
+        self.connection: Connection = stream.connection
+        self.request: RequestHead = stream.request
+        """The request head. Its headers are the metadata of the call."""
+
+    async def receive(self) -> bytes | None:
+        """The next message; None after the last one.
+
+        Raises:
+            CallFailed: the received data is invalid.
+        """
+        return await self._messages.receive()
+
+    async def send(self, message: bytes) -> None:
+        """Send a message. Waits while the client does not read."""
+        if self._begun:
+            await self._stream.send(frame(message))
+        else:
+            self._begun = True
+            head = ResponseHead(200, Headers.of(((b"content-type", CONTENT_TYPE),)), length=None)
+            await self._stream.respond(head, frame(message), end=False)
+
+    async def end(self, code: Code, message: str = "") -> None:
+        """End the call. ``GrpcServer`` does this when the method has ended."""
+        fields = write_status(code, message)
+        if self._begun:
+            await self._stream.send_trailers(Headers.of(fields))
+        else:
+            headers = Headers.of(((b"content-type", CONTENT_TYPE), *fields))
+            await self._stream.respond(ResponseHead(200, headers, length=None), end=True)
+
+
+Method = Callable[[ServerCall], Awaitable[None]]
+"""Handles one call. It ends the call by returning, or with ``CallFailed``.
+
+It is cancelled when the client disconnects, or the deadline of the client has passed.
+"""
+
+
+class GrpcServer:
+    """Serves gRPC calls (``handle`` is an HTTP handler).
+
+    Args:
+        methods: The methods by path: ``/package.Service/Method``.
+        most: Maximum bytes of one received message.
+        on_bug: Called with unexpected exceptions of a method.
+    """
+
+    def __init__(
+        self, methods: Mapping[str, Method], *, most: int = MOST, on_bug: Callable[[BaseException], None] = log_bug
+    ) -> None:
+        self._methods = dict(methods)
+        self._most = most
+        self._on_bug = on_bug
+
+    async def handle(self, stream: ServerStream) -> None:
+        """Serve one request."""
+        request = stream.request
+        if request.method != b"POST" or not (request.headers.get(b"content-type") or b"").startswith(CONTENT_TYPE):
+            text = b"this is a gRPC service\n"
+            await stream.respond(ResponseHead(415, Headers(), length=len(text)), text, end=True)
+            return
+        call = ServerCall(stream, self._most)
+        try:
+            code, message = await self._answer(stream, call)
+            await call.end(code, message)
+        except MeshdError as error:
+            # The client has disconnected.
+            stream.abort(error)
+
+    async def _answer(self, stream: ServerStream, call: ServerCall) -> tuple[Code, str]:
+        """Run the method. Returns the final status of the call."""
+        path = stream.request.target.decode("latin-1")
+        method = self._methods.get(path)
+        if method is None:
+            return Code.UNIMPLEMENTED, f"the method {path} does not exist"
+        gone: list[Exception] = []
+        seconds = read_grpc_timeout(stream.request.headers)
+        with trio.move_on_after(trio.CancelScope().deadline if seconds is None else seconds) as scope:
+
+            def leave(error: Exception) -> None:
+                gone.append(error)
+                scope.cancel()
+
+            stream.on_abort = leave
+            try:
+                await method(call)
+            except CallFailed as error:
+                return error.code, error.message
+            except MeshdError:
+                raise
+            except Exception as error:  # noqa: BLE001 - whatever a method does, its caller is answered
+                self._on_bug(error)
+                return Code.INTERNAL, "a bug in the service; its log has the traceback"
+            finally:
+                stream.on_abort = None
+            return Code.OK, ""
+        if gone:
+            raise gone[0]
+        return Code.DEADLINE_EXCEEDED, "the deadline of the call has passed"

@@ -1,0 +1,333 @@
+"""Hands listening sockets and directory locks over to another process, for example at a hot restart.
+
+A ``Channel`` transfers messages over a Unix stream socket, each with its file descriptors (``SCM_RIGHTS``, unix(7)).
+Both processes then have the same socket. Its waiting connections are lost only when the last process closes it.
+``TransferableResources`` has the sockets that a process received and those that it can pass on.
+
+Code that binds an address or locks a directory first checks whether the predecessor, or systemd, has passed it. After
+that it registers the socket or lock in ``TransferableResources``, for the next process.
+"""
+
+from __future__ import annotations
+
+import array
+import contextlib
+import json
+import os
+import socket
+import struct
+from collections.abc import Callable, Iterable, Mapping, Sequence
+
+import attrs
+import trio
+
+from meshd.errors import ConnectionLost
+from meshd.net.address import Address, is_everywhere, is_loopback
+
+# Passes sockets from one process to another, so that a listening address stays open during a restart.
+
+KIB = 1024
+MIB = 1024 * KIB
+
+MOST_AT_ONCE = 253
+"""Maximum number of descriptors in one operation on Linux (SCM_MAX_FD, include/net/scm.h)."""
+_HEADER = struct.Struct("!II")
+"""The size of the message in bytes, and the number of its descriptors."""
+_CLOSE_ON_EXEC = getattr(socket, "MSG_CMSG_CLOEXEC", 0)
+_CREDENTIALS = struct.Struct("3i")
+"""``struct ucred``: process, user and group (unix(7), SO_PEERCRED)."""
+
+
+@attrs.frozen
+class Message:
+    """A received message. The receiver owns the descriptors and must close them."""
+
+    data: bytes = attrs.field(repr=False)
+    descriptors: tuple[int, ...] = ()
+
+
+class Channel:
+    """Transfers messages with descriptors, in order.
+
+    At most one task sends and one receives at a time. The creator closes the channel.
+
+    Args:
+        sock: A connected Unix stream socket, which the channel owns from now on.
+        most: Maximum bytes of a received message.
+    """
+
+    def __init__(self, sock: socket.socket, *, most: int = MIB) -> None:
+        self._sock = trio.socket.from_stdlib_socket(sock)
+        self._most = most
+        # The whole mutable state: descriptors that arrived before the end of their message.
+        self._descriptors: list[int] = []
+
+    @property
+    def peer_user(self) -> int | None:
+        """The user id of the other process when it connected; None when the system does not report it."""
+        return self._credential(1)
+
+    @property
+    def peer_process(self) -> int | None:
+        """The process id of the other process when it connected; None when the system does not report it."""
+        return self._credential(0)
+
+    def _credential(self, at: int) -> int | None:
+        if not hasattr(socket, "SO_PEERCRED"):
+            return None
+        found = self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+        return int(_CREDENTIALS.unpack(found)[at])
+
+    async def send(self, data: bytes, descriptors: Sequence[int] = ()) -> None:
+        """Send a message. The descriptors stay open in this process.
+
+        Raises:
+            ConnectionLost: the other process has disconnected.
+
+        Cancellation: the message may be sent partly; the channel must then be closed.
+        """
+        whole = memoryview(_HEADER.pack(len(data), len(descriptors)) + data)
+        try:
+            # Descriptors need at least one byte of data. The message follows after the last of them.
+            for start in range(0, len(descriptors), MOST_AT_ONCE):
+                some = array.array("i", descriptors[start : start + MOST_AT_ONCE])
+                await self._sock.sendmsg([whole[:1]], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, some)])
+                whole = whole[1:]
+            while whole:
+                whole = whole[await self._sock.send(whole) :]
+        except OSError as error:
+            raise ConnectionLost(_why(error)) from error
+
+    async def receive(self) -> Message | None:
+        """The next message; None when the other side has closed.
+
+        Raises:
+            ConnectionLost: the connection ended inside a message, or the message is too long.
+        """
+        header = await self._exactly(_HEADER.size)
+        if not header:
+            return None
+        size, count = _HEADER.unpack(header)
+        if size > self._most:
+            raise ConnectionLost(f"the message of {size} bytes is longer than the limit of {self._most}")
+        data = await self._exactly(size)
+        if len(data) < size:
+            raise ConnectionLost("the connection ended inside a message")
+        if len(self._descriptors) < count:
+            raise ConnectionLost(
+                "not all file descriptors arrived, because this process has too many open files (raise `ulimit -n`)"
+            )
+        mine, self._descriptors = self._descriptors[:count], self._descriptors[count:]
+        return Message(data, tuple(mine))
+
+    async def _exactly(self, size: int) -> bytes:
+        """Read exactly this number of bytes; b"" at the end of the stream."""
+        data = b""
+        room = socket.CMSG_SPACE(MOST_AT_ONCE * array.array("i").itemsize)
+        while len(data) < size:
+            try:
+                piece, extra, _, _ = await self._sock.recvmsg(min(size - len(data), 256 * KIB), room, _CLOSE_ON_EXEC)
+            except OSError as error:
+                raise ConnectionLost(_why(error)) from error
+            for level, kind, content in extra:
+                if (level, kind) == (socket.SOL_SOCKET, socket.SCM_RIGHTS):
+                    self._keep(content)
+            if not piece:
+                if data:
+                    raise ConnectionLost("the connection ended inside a message")
+                break
+            data += piece
+        return data
+
+    def _keep(self, content: bytes) -> None:
+        came = array.array("i")
+        came.frombytes(content[: len(content) - len(content) % came.itemsize])
+        for descriptor in came:
+            os.set_inheritable(descriptor, False)  # noqa: FBT003 - that is its form
+            self._descriptors.append(descriptor)
+
+    def close(self) -> None:
+        """Close the channel, and all descriptors that were not returned. Idempotent."""
+        self._sock.close()
+        for descriptor in self._descriptors:
+            os.close(descriptor)
+        self._descriptors = []
+
+
+@attrs.frozen(eq=False)
+class BoundSocket:
+    """A bound socket for connections or datagrams, with its address ("" means all interfaces).
+
+    ``lasting``: another program (systemd) keeps the socket bound, whatever this process does.
+    """
+
+    address: Address
+    sock: socket.socket
+    lasting: bool = False
+
+
+async def send_sockets(channel: Channel, sockets: Iterable[BoundSocket]) -> None:
+    """Pass bound sockets to the other process. They stay open in this process, too.
+
+    Raises:
+        ConnectionLost: the other process has disconnected.
+    """
+    given = tuple(sockets)
+    addresses = json.dumps([[each.address.host, each.address.port, each.lasting] for each in given])
+    await channel.send(addresses.encode(), [each.sock.fileno() for each in given])
+
+
+async def receive_sockets(channel: Channel) -> tuple[BoundSocket, ...]:
+    """Receive the sockets from ``send_sockets``, which the caller then owns.
+
+    Raises:
+        ConnectionLost: the other process has disconnected, or sent something else.
+    """
+    message = await channel.receive()
+    if message is None:
+        raise ConnectionLost("the other process sent no sockets")
+    left = list(message.descriptors)
+    found: list[BoundSocket] = []
+    try:
+        said = [(Address(str(host), int(port)), bool(lasting)) for host, port, lasting in json.loads(message.data)]
+        for (address, lasting), descriptor in zip(said, message.descriptors, strict=True):
+            found.append(BoundSocket(address, socket.socket(fileno=descriptor), lasting))
+            left.remove(descriptor)
+    except (ValueError, TypeError, RecursionError, OSError) as error:
+        for bound in found:
+            bound.sock.close()
+        for descriptor in left:
+            os.close(descriptor)
+        raise ConnectionLost("the other process sent a message without valid sockets and addresses") from error
+    return tuple(found)
+
+
+def _why(error: OSError) -> str:
+    return (error.strerror or str(error)).lower()
+
+
+# Sockets and lock files that a process passes to its successor in a hot restart.
+
+_EVERYWHERE = ("", "::", "0.0.0.0")  # noqa: S104 - to find them
+
+
+@attrs.frozen(eq=False)
+class _Used:
+    bound: BoundSocket
+    close: Callable[[], None]
+
+
+class TransferableResources:
+    """The sockets and locks of a process. Created and closed by ``modes``.
+
+    Attributes:
+        addresses: The addresses of the predecessor, by flag (``admin``).
+        assigned: The addresses that systemd assigns to this process, by flag.
+        named: The addresses of this process, by flag.
+        opening: Connections of received sockets are accepted only after this event; None: immediately.
+    """
+
+    def __init__(self) -> None:
+        # The whole mutable state.
+        self.addresses: Mapping[str, Address] = {}
+        self.assigned: Mapping[str, Address] = {}
+        self.named: dict[str, Address] = {}
+        self.opening: trio.Event | None = None
+        self._given: list[BoundSocket] = []
+        """Received sockets that no code has requested yet. Several may have one address (SO_REUSEPORT)."""
+        self._fitting: list[BoundSocket] = []
+        """Lasting sockets that some code has requested at least once."""
+        self._used: list[_Used] = []
+        self._given_locks: dict[str, int] = {}
+        self._locks: dict[str, int] = {}
+
+    def receive(self, sockets: Iterable[BoundSocket], locks: Mapping[str, int] | None = None) -> None:
+        """Add sockets, and descriptors of lock files by path, from another process."""
+        self._given += sockets
+        self._given_locks |= locks or {}
+
+    def take(self, address: Address, kind: socket.SocketKind = socket.SOCK_STREAM) -> socket.socket | None:
+        """The socket for an address, which the caller then owns. None when none was received."""
+        bound = self._find(address, kind)
+        if bound is None:
+            return None
+        if bound.lasting:
+            # The sender keeps the socket bound, so it may be needed again when a later configuration has the address.
+            self._fitting.append(bound)
+            return bound.sock.dup()
+        self._given.remove(bound)
+        return bound.sock
+
+    def _find(self, address: Address, kind: socket.SocketKind) -> BoundSocket | None:
+        given = [each for each in self._given if each.address.port == address.port and each.sock.type == kind]
+        hosts = (address.host, *_EVERYWHERE) if is_everywhere(address.host) else (address.host,)
+        for host in hosts:
+            for bound in given:
+                if bound.address.host == host:
+                    return bound
+        lasting = [each for each in given if each.lasting]
+        if is_loopback(address.host):
+            # The listener closes the connections from other machines (``net/network.py``).
+            return next((each for each in lasting if is_everywhere(each.address.host)), None)
+        # When systemd has bound a single address, a listener for all addresses uses this one.
+        return next((each for each in lasting if is_everywhere(address.host)), None)
+
+    def has_received(self, address: Address) -> bool:
+        """Whether another process has sent its socket for an address. Sockets of systemd do not count."""
+        found = self._find(address, socket.SOCK_STREAM)
+        return found is not None and not found.lasting
+
+    def use(self, bound: BoundSocket, close: Callable[[], None]) -> None:
+        """Register a socket in use; ``close`` ends its use, and may be called several times."""
+        self._used = [each for each in self._used if each.bound.sock.fileno() >= 0]
+        self._used.append(_Used(bound, close))
+
+    @property
+    def unclaimed(self) -> tuple[BoundSocket, ...]:
+        """Lasting sockets without a listener. Connections to them would wait without end."""
+        return tuple(each for each in self._given if each.lasting and all(each is not known for known in self._fitting))
+
+    @property
+    def sockets(self) -> tuple[BoundSocket, ...]:
+        """The sockets for the successor: those in use, and those for a later configuration."""
+        used = (each.bound for each in self._used if each.bound.sock.fileno() >= 0)
+        return (*used, *(bound for bound in self._given if bound.lasting))
+
+    def take_lock(self, path: str) -> int | None:
+        """The descriptor of a lock file from the predecessor, with its lock (flock(2)). None when not received."""
+        return self._given_locks.pop(path, None)
+
+    def hold_lock(self, path: str, descriptor: int) -> None:
+        """Register a lock. The caller holds it until it closes the descriptor."""
+        self._locks[path] = descriptor
+
+    def drop_lock(self, path: str) -> None:
+        """Remove a lock that is no longer held."""
+        self._locks.pop(path, None)
+
+    @property
+    def locks(self) -> Mapping[str, int]:
+        """The held locks by path."""
+        return self._locks
+
+    def release(self) -> None:
+        """Stop all listeners, because the successor listens now."""
+        for used in self._used:
+            used.close()
+        self._used = []
+
+    def forget(self) -> None:
+        """Close the received sockets that no code has requested: addresses that only the predecessor used."""
+        for bound in self._given:
+            if not bound.lasting:
+                bound.sock.close()
+        self._given = [bound for bound in self._given if bound.lasting]
+        while self._given_locks:
+            os.close(self._given_locks.popitem()[1])
+
+    def close(self) -> None:
+        """Close everything that is not in use. Idempotent."""
+        self.forget()
+        while self._given:
+            with contextlib.suppress(OSError):
+                self._given.pop().sock.close()

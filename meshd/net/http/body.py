@@ -1,0 +1,356 @@
+"""How bodies are delimited: complete bodies, a declared length, chunked encoding, and bodies that end with the connection. Pure.
+
+Chunked bodies exist only in HTTP/1.1.
+
+A decoder receives the data of the connection and returns the bytes of the body. When it has ``ended``, ``rest``
+contains the data after the body. No objects are created for single chunks, and the data of small chunks that arrive
+together is returned together.
+
+Source: RFC 9112 sections 6 and 7. The decoders refuse everything that the RFC only tolerates.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, Protocol
+
+from meshd.errors import ConnectionLost, ProtocolError
+from meshd.net.http.headers import Headers
+from meshd.net.http.limits import HttpLimits
+from meshd.net.http.validation import TOKEN, refuse_trailers
+
+# Bodies that are complete or empty, for all HTTP versions.
+
+
+class WholeBody:
+    """A body that arrived completely with its head (``Body``)."""
+
+    __slots__ = ("_data", "ended", "received")
+    trailers: Headers | None = None
+
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+        self.ended = False
+        self.received = 0
+
+    async def receive(self) -> bytes:
+        """See ``Body``."""
+        return self.receive_nowait()
+
+    def receive_nowait(self) -> bytes:
+        """See ``Body``."""
+        if self.ended:
+            return b""
+        self.ended = True
+        data = self._data
+        self.received = len(data)
+        return data
+
+    def all_here(self) -> bool:
+        """Always True."""
+        return True
+
+
+class NoBody:
+    """The body of a message without one, or of a message whose head has not arrived yet."""
+
+    __slots__ = ()
+    ended = True
+    received = 0
+    trailers: Headers | None = None
+
+    async def receive(self) -> bytes:
+        """Returns nothing."""
+        return b""
+
+    def receive_nowait(self) -> bytes:
+        """Returns nothing."""
+        return b""
+
+    def all_here(self) -> bool:
+        """Always True."""
+        return True
+
+
+NO_BODY_HERE: Final = NoBody()
+
+
+def whole_body(data: bytes) -> WholeBody | NoBody:
+    """A complete body with these bytes and no trailers."""
+    return WholeBody(data) if data else NO_BODY_HERE
+
+
+# Ensures that an outgoing body has the length in its head, for all HTTP versions.
+
+
+class Encoder(Protocol):
+    """Adds the framing to one body."""
+
+    def encode(self, data: bytes, *, end: bool) -> bytes:
+        """The data to send for these bytes of the body; b"" for nothing.
+
+        Raises:
+            ValueError: the body does not have the declared length.
+        """
+        ...
+
+    def encode_trailers(self, trailers: Headers) -> bytes:
+        """The data that ends the body with trailers (dropped where the protocol does not allow them)."""
+        ...
+
+
+class LengthEncoder:
+    """A body with a declared length.
+
+    With another length, the connection ends, so that the body never looks complete.
+    """
+
+    __slots__ = ("remaining",)
+
+    def __init__(self, length: int) -> None:
+        self.remaining = length
+
+    def encode(self, data: bytes, *, end: bool) -> bytes:
+        """See ``Encoder``."""
+        self.remaining -= len(data)
+        if self.remaining < 0 or (end and self.remaining):
+            raise ValueError(f"the body does not have the declared length ({self.remaining:+d} bytes left)")
+        return data
+
+    def pass_by(self, size: int) -> None:
+        """The kernel sends this number of bytes of the body. They never include its last byte.
+
+        Raises:
+            ValueError: the body has fewer bytes left.
+        """
+        if size >= self.remaining:
+            raise ValueError(f"the body is longer than declared ({size - self.remaining:+d} bytes)")
+        self.remaining -= size
+
+    def encode_trailers(self, trailers: Headers) -> bytes:
+        """See ``Encoder``."""
+        del trailers
+        return self.encode(b"", end=True)
+
+
+class PlainEncoder:
+    """A body that ends with the stream, and the data of a tunnel."""
+
+    __slots__ = ()
+
+    def encode(self, data: bytes, *, end: bool) -> bytes:
+        """See ``Encoder``."""
+        del end
+        return data
+
+    def encode_trailers(self, trailers: Headers) -> bytes:
+        """See ``Encoder``."""
+        del trailers
+        return b""
+
+
+class NoBodyEncoder:
+    """A response without a body, whatever the caller sends: for HEAD, 204 and 304."""
+
+    __slots__ = ()
+
+    def encode(self, data: bytes, *, end: bool) -> bytes:
+        """See ``Encoder``."""
+        del data, end
+        return b""
+
+    def encode_trailers(self, trailers: Headers) -> bytes:
+        """See ``Encoder``."""
+        del trailers
+        return b""
+
+
+# The framing of HTTP/1.1 bodies: decoders for received bodies, and the encoder for chunks.
+
+NO_BODY: Final = 0
+LENGTH: Final = 1
+CHUNKED: Final = 2
+UNTIL_CLOSE: Final = 3
+
+LAST_CHUNK: Final = b"0\r\n\r\n"
+
+# 16 digits are enough for 64-bit numbers. The extension must not contain control characters. Spaces before an extension
+# are part of the grammar (RFC 9112 section 7.1.1). Some servers add spaces at the end of the line.
+_CHUNK_LINE: Final = re.compile(rb"([0-9A-Fa-f]{1,16})([\t ]*+(?>;[\t\x20-\x7e\x80-\xff]*+)?+)\r\n")
+_CHUNK_LINE_START: Final = re.compile(rb"[0-9A-Fa-f]{0,16}|[0-9A-Fa-f]{1,16}[\t ]*+(?:;[\t\x20-\x7e\x80-\xff]*+)?\r?")
+_TRAILERS: Final = re.compile(rb"(?>" + TOKEN + rb"++:[\t\x20-\x7e\x80-\xff]*+\r\n)*+\r\n")
+_TRAILERS_START: Final = re.compile(rb"[\t\x20-\x7e\x80-\xff\r\n]*+")
+
+
+class Decoder(Protocol):
+    """Removes the framing of one body."""
+
+    ended: bool
+    rest: bytes
+    """The data after the body. Only valid when the body has ended."""
+    trailers: Headers | None
+
+    def feed(self, data: bytes) -> bytes:
+        """The bytes of the body in ``data`` (which is not empty); b"" when it contains only framing.
+
+        Raises:
+            ProtocolError: with status 400: the framing is invalid.
+        """
+        ...
+
+    def feed_end(self) -> None:
+        """The connection has ended.
+
+        Raises:
+            ConnectionLost: the body is incomplete.
+        """
+        ...
+
+
+def truncated() -> ConnectionLost:
+    """The connection has ended before the end of the body."""
+    return ConnectionLost("the connection ended in the middle of a body")
+
+
+class UntilCloseDecoder:
+    """A body that ends with the connection (only responses); also the data of a tunnel."""
+
+    __slots__ = ("ended", "rest", "trailers")
+
+    def __init__(self) -> None:
+        self.ended = False
+        self.rest = b""
+        self.trailers: Headers | None = None
+
+    def feed(self, data: bytes) -> bytes:
+        """See ``Decoder``."""
+        return data
+
+    def feed_end(self) -> None:
+        """See ``Decoder``."""
+        self.ended = True
+
+
+class ChunkedDecoder:
+    """A chunked body, read strictly.
+
+    States: before the size line of a chunk (``_left`` 0), inside a chunk (``_left`` > 0), before the CR LF after it
+    (``_left`` -1), in the trailers (``_left`` -2). ``_held`` contains an incomplete line until the rest arrives.
+    """
+
+    __slots__ = ("_extensions", "_held", "_left", "_limits", "ended", "rest", "trailers")
+
+    def __init__(self, limits: HttpLimits) -> None:
+        self._limits = limits
+        self._left = 0
+        self._held = b""
+        self._extensions = 0
+        self.ended = False
+        self.rest = b""
+        self.trailers: Headers | None = None
+
+    def feed(self, data: bytes) -> bytes:
+        """See ``Decoder``."""
+        if self._held:
+            data, self._held = self._held + data, b""
+        pieces: list[bytes] = []
+        at, size = 0, len(data)
+        while at < size and not self.ended:
+            left = self._left
+            if left > 0:
+                piece = data[at : at + left]
+                pieces.append(piece)
+                at += len(piece)
+                self._left = left - len(piece) or -1
+            elif left == -1:
+                if data[at : at + 2] == b"\r\n":
+                    at += 2
+                    self._left = 0
+                elif data[at:] == b"\r":
+                    break
+                else:
+                    raise _broken("a chunk is longer than its size")
+            elif left == 0:
+                line = _CHUNK_LINE.match(data, at)
+                if line is None:
+                    self._check_start_of_line(data, at)
+                    break
+                self._begin_chunk(line)
+                at = line.end()
+            else:
+                end = self._end_of_trailers(data, at)
+                if end < 0:
+                    break
+                at = end
+        if self.ended:
+            self.rest = data[at:]
+        else:
+            self._held = data[at:]
+        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+
+    def _begin_chunk(self, line: re.Match[bytes]) -> None:
+        digits, extension = line.groups()
+        size = int(digits, 16)
+        if extension:
+            self._extensions += len(extension)
+            if len(extension) > self._limits.max_chunk_line or self._extensions > self._limits.max_chunk_extensions:
+                raise _broken("the body has too many chunk extensions")
+        if self._extensions:
+            # Uploads to S3 have a signature in each chunk. Only extensions without data are an attack.
+            self._extensions = max(0, self._extensions - 2 * (size + 1))
+        self._left = size or -2
+
+    def _check_start_of_line(self, data: bytes, at: int) -> None:
+        if len(data) - at > self._limits.max_chunk_line:
+            raise _broken("a chunk-size line is too long")
+        if _CHUNK_LINE_START.fullmatch(data, at) is None:
+            raise _broken("a chunk size is invalid")
+
+    def _end_of_trailers(self, data: bytes, at: int) -> int:
+        """The index after the trailers; -1 while they are incomplete."""
+        if data.startswith(b"\r\n", at):
+            self.ended = True
+            return at + 2
+        blank = data.find(b"\r\n\r\n", at)
+        end = blank + 4 if blank >= 0 else len(data)
+        lines = data.count(b"\n", at, end) - (blank >= 0)
+        if end - at > self._limits.max_trailers or lines > self._limits.max_headers:
+            raise ProtocolError("the body has too many trailers", status=431, detail="http1.trailers_too_large")
+        if blank < 0:
+            if _TRAILERS_START.fullmatch(data, at) is None:
+                raise _broken("a trailer has a control character")
+            return -1
+        block = data[at : blank + 4]
+        if _TRAILERS.fullmatch(block) is None:
+            raise _broken("a trailer is invalid")
+        refuse_trailers(block)
+        self.trailers = Headers(block[:-2])
+        self.ended = True
+        return blank + 4
+
+    def feed_end(self) -> None:
+        """See ``Decoder``."""
+        if not self.ended:
+            raise truncated()
+
+
+def _broken(what: str) -> ProtocolError:
+    return ProtocolError(what, detail="http1.codec_error")
+
+
+class ChunkedEncoder:
+    """A chunked body. Each piece becomes a chunk."""
+
+    __slots__ = ()
+
+    def encode(self, data: bytes, *, end: bool) -> bytes:
+        """See ``Encoder``."""
+        if not data:
+            return LAST_CHUNK if end else b""
+        return b"%x\r\n%b\r\n0\r\n\r\n" % (len(data), data) if end else b"%x\r\n%b\r\n" % (len(data), data)
+
+    def encode_trailers(self, trailers: Headers) -> bytes:
+        """See ``Encoder``."""
+        block = trailers.render()
+        refuse_trailers(block)
+        return b"0\r\n" + block + b"\r\n"

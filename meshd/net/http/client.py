@@ -1,0 +1,295 @@
+"""An HTTP/1.1 client that keeps its connections open.
+
+The control plane, the agent and the clients of external services use it.
+
+All resources are limited: the caller sets the total time of a request and the maximum size of the response. The
+client follows no redirects and stores no cookies. The upstream side of the proxy does not use this module; it has its
+own connection pools.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager
+from urllib.parse import urlsplit
+
+import attrs
+import trio
+
+from meshd.errors import ConfigError, ConnectionLost, DeadlineExceeded, MeshdError, ProtocolError, UpstreamError
+from meshd.net.abc import Connection, Network, Resolver, TlsInfo
+from meshd.net.address import Address
+from meshd.net.http.h1.client import H1ClientConnection, H1ClientStream
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.http.limits import MIB, SECONDS, HttpLimits
+from meshd.net.timers import Timers
+from meshd.net.tls.connection import Verify, wrap_client
+
+MAX_BODY = 16 * MIB
+"""The maximum size of a response, unless the caller sets another one."""
+ROUNDING = 0.001
+"""Seconds. The minimum delay of a timer. With the frozen clock of tests, a timer with a shorter delay would never end."""
+MAX_IDLE = 4
+"""Maximum number of idle connections for each origin."""
+KEEP = 30 * SECONDS
+"""Seconds until an idle connection is closed. This is less than the idle timeout of most servers (except Node, with 5
+s)."""
+_SAFE_TO_REPEAT = frozenset((b"GET", b"HEAD", b"OPTIONS", b"PUT", b"DELETE"))
+"""Idempotent methods (RFC 9110 section 9.2.2). They are repeated when an idle connection turns out to be closed."""
+
+
+Origin = tuple[str, str, int]
+"""Scheme, host and port."""
+
+
+@attrs.frozen
+class ClientTls:
+    """The TLS settings for one host.
+
+    ``context`` is an ``ssl.SSLContext`` for clients (its ALPN must not offer ``h2``); ``verify`` checks the peer
+    after the handshake; ``server_name`` is sent as SNI (the host in the URL when empty).
+    """
+
+    context: ssl.SSLContext
+    verify: Verify | None = None
+    server_name: str = ""
+
+
+@attrs.frozen
+class ClientResponse:
+    """A complete response."""
+
+    status: int
+    headers: Headers
+    body: bytes = attrs.field(repr=False)
+    tls: TlsInfo | None = None
+    """The result of the TLS handshake; None without TLS."""
+
+
+class StreamingResponse:
+    """A response whose body is still arriving. Created and ended by ``HttpClient.stream``."""
+
+    __slots__ = ("_body", "headers", "status", "tls")
+
+    def __init__(self, head: ResponseHead, stream: H1ClientStream) -> None:
+        self.status = head.status
+        self.headers = head.headers
+        self.tls = stream.connection.tls
+        self._body = stream.body
+
+    async def receive(self) -> bytes:
+        """The next piece of the body; b"" at its end.
+
+        Raises:
+            MeshdError: the body is incomplete or invalid.
+        """
+        return await self._body.receive()
+
+    async def read(self, max_body: int) -> bytes:
+        """The whole body.
+
+        Raises:
+            ProtocolError: the body is larger than ``max_body``.
+        """
+        pieces: list[bytes] = []
+        size = 0
+        while piece := await self._body.receive():
+            size += len(piece)
+            if size > max_body:
+                raise ProtocolError(f"the response has more than {max_body} bytes", status=502, detail="body_too_large")
+            pieces.append(piece)
+        return b"".join(pieces)
+
+
+class HttpClient:
+    """Sends requests and keeps connections open. Its creator must close it.
+
+    Args:
+        network: Opens connections.
+        resolver: Resolves names.
+        timers: Closes idle connections; its ``run`` must be running.
+        tls: Returns the TLS settings for a host. It is called for each new ``https`` connection, so that the current
+            certificate is used. Without it, ``https`` is not possible.
+        limits: The limits of response heads.
+        connect: Opens all connections, including TLS, instead of the arguments above.
+    """
+
+    def __init__(
+        self,
+        network: Network,
+        resolver: Resolver,
+        timers: Timers,
+        *,
+        tls: Callable[[str], ClientTls] | None = None,
+        limits: HttpLimits | None = None,
+        connect: Callable[[Origin], Awaitable[Connection]] | None = None,
+    ) -> None:
+        # The whole mutable state: idle connections by origin.
+        self._idle: dict[Origin, list[H1ClientConnection]] = {}
+        self._network = network
+        self._resolver = resolver
+        self._timers = timers
+        self._tls = tls
+        self._limits = limits or HttpLimits()
+        self._connect = connect or self._dial
+
+    async def request(
+        self,
+        method: str,
+        url: str,
+        *,
+        timeout: float,  # noqa: ASYNC109 - one number for the whole request, which the caller knows best
+        headers: Iterable[tuple[str, str]] = (),
+        body: bytes = b"",
+        max_body: int = MAX_BODY,
+    ) -> ClientResponse:
+        """Send a request and read its response.
+
+        Args:
+            method: In upper case.
+            url: ``http://`` or ``https://``.
+            timeout: Seconds for everything, from the DNS query to the last byte of the response.
+            headers: More headers (not Host, and none about the length of the body).
+            body: The request body.
+            max_body: Maximum bytes of the response.
+
+        Raises:
+            DeadlineExceeded: the request took too long.
+            ConfigError: the URL is invalid.
+            MeshdError: the server is unreachable, has a wrong identity, or does not speak HTTP/1.1.
+        """
+        async with self.stream(method, url, timeout=timeout, headers=headers, body=body) as response:
+            content = await response.read(max_body)
+        return ClientResponse(response.status, response.headers, content, response.tls)
+
+    @asynccontextmanager
+    async def stream(
+        self,
+        method: str,
+        url: str,
+        *,
+        timeout: float,  # noqa: ASYNC109 - one number for the whole request, which the caller knows best
+        headers: Iterable[tuple[str, str]] = (),
+        body: bytes = b"",
+    ) -> AsyncIterator[StreamingResponse]:
+        """The same as ``request``, but the block can read the body in pieces; ``timeout`` includes the block."""
+        origin, head = _request_head(method, url, headers, len(body))
+        with trio.move_on_after(timeout):
+            client, stream, answer = await self._exchange(origin, head, body)
+            try:
+                yield StreamingResponse(answer, stream)
+            finally:
+                stream.finish()
+                self._keep(origin, client)
+            return
+        raise DeadlineExceeded(f"{method} {url}: {timeout:g} seconds")
+
+    def close(self) -> None:
+        """Close idle connections, for example after a change of certificates. Running requests continue."""
+        for idle in self._idle.values():
+            for client in idle:
+                client.connection.on_hangup = None
+                client.close()
+        self._idle.clear()
+
+    async def _exchange(
+        self, origin: Origin, head: RequestHead, body: bytes
+    ) -> tuple[H1ClientConnection, H1ClientStream, ResponseHead]:
+        while True:
+            client = self._take(origin)
+            kept = client is not None
+            if client is None:
+                client = H1ClientConnection(await self._connect(origin), limits=self._limits)
+                self._expire_later(origin, client, KEEP)
+            stream = client.open()
+            try:
+                await stream.send_head(head, body, end=True)
+                return client, stream, await stream.receive_head()
+            except UpstreamError:
+                stream.finish()
+                # An idle connection may have been closed by the server, so the request is repeated on a new one.
+                if not kept or head.method not in _SAFE_TO_REPEAT:
+                    raise
+            except BaseException:
+                stream.finish()
+                raise
+
+    async def _dial(self, origin: Origin) -> Connection:
+        scheme, host, port = origin
+        if scheme == "https" and self._tls is None:
+            raise ConfigError(f"https://{host}:{port}: this client has no TLS settings")
+        failure: MeshdError = ConnectionLost(f"{host}: no address")
+        for literal in await self._resolver.resolve(host):
+            try:
+                connection = await self._network.connect(Address(literal, port))
+            except ConnectionLost as error:
+                failure = error
+                continue
+            if self._tls is None or scheme == "http":
+                return connection
+            tls = self._tls(host)
+            return await wrap_client(
+                connection, tls.context, server_hostname=tls.server_name or host, verify=tls.verify
+            )
+        raise failure
+
+    def _take(self, origin: Origin) -> H1ClientConnection | None:
+        idle = self._idle.get(origin, [])
+        while idle:
+            client = idle.pop()
+            client.connection.on_hangup = None
+            if client.is_available():
+                return client
+        return None
+
+    def _keep(self, origin: Origin, client: H1ClientConnection) -> None:
+        if not client.is_available():
+            return
+        idle = self._idle.setdefault(origin, [])
+        idle.append(client)
+        client.connection.on_hangup = lambda: self._drop(origin, client)
+        if len(idle) > MAX_IDLE:
+            self._drop(origin, idle[0])
+
+    def _expire_later(self, origin: Origin, client: H1ClientConnection, seconds: float) -> None:
+        """Close a connection that was idle for too long. There is one timer for each connection."""
+        self._timers.after(seconds, lambda: self._expire(origin, client))
+
+    def _expire(self, origin: Origin, client: H1ClientConnection) -> None:
+        idle_for = trio.current_time() - client.idle_since
+        if not client.is_idle():
+            self._expire_later(origin, client, KEEP)
+        elif idle_for >= KEEP - ROUNDING:
+            self._drop(origin, client)
+        elif not client.is_closed():
+            self._expire_later(origin, client, KEEP - idle_for)
+
+    def _drop(self, origin: Origin, client: H1ClientConnection) -> None:
+        idle = self._idle.get(origin, [])
+        if client in idle:
+            idle.remove(client)
+            if not idle:
+                del self._idle[origin]
+            client.connection.on_hangup = None
+            client.close()
+
+
+def _request_head(method: str, url: str, headers: Iterable[tuple[str, str]], length: int) -> tuple[Origin, RequestHead]:
+    try:
+        parts = urlsplit(url)
+        port = parts.port or (443 if parts.scheme == "https" else 80)
+    except ValueError as error:
+        raise ConfigError(f"{url!r} is not a valid URL: {error}") from error
+    if parts.scheme not in ("http", "https") or not parts.hostname or parts.username or not url.isascii():
+        raise ConfigError(f"{url!r} is not a valid URL for a request: expected http://HOST[:PORT]/PATH")
+    target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+    head = RequestHead(
+        method.encode(),
+        target.encode(),
+        parts.netloc.encode(),
+        Headers.of([(name.lower().encode(), value.encode()) for name, value in headers]),
+        length=length,
+        scheme=parts.scheme.encode(),
+    )
+    return (parts.scheme, parts.hostname, port), head

@@ -1,0 +1,357 @@
+"""The receive buffer and the deadlines of one HTTP/1.1 connection, and the bodies that arrive on it.
+
+``H1Transport.buffer`` contains all data that was received but not processed. Code that reads from it takes everything
+and returns what belongs to later messages. So no data after a message is lost or used twice.
+
+A server connection waits for the next request, for data of a body, and for space to send. Each wait sets a deadline
+and removes it afterwards, which is a single assignment each. One timer for each connection checks the deadlines when
+the earliest could have passed. It never moves, so busy connections cost no timer operations. The deadlines are exact,
+because no wait is shorter than the time between two checks.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import trio
+
+from meshd.errors import ConnectionLost
+from meshd.net.abc import Connection
+from meshd.net.http.body import Decoder, UntilCloseDecoder, truncated
+from meshd.net.http.h1.states import CUT, IDLE, State
+from meshd.net.http.headers import Headers
+from meshd.net.http.limits import KIB
+from meshd.net.http.validation import head_too_large, refuse_start
+from meshd.net.tcp import SocketConnection
+from meshd.net.timers import Timer, Timers
+
+# One HTTP/1.1 connection, shared by its codec, the running exchange and the bodies of that exchange.
+
+SLICE: Final = 256 * KIB
+"""Bytes that a client must read within one idle timeout. By default this is less than a kilobyte a second."""
+
+
+class ConnectionDeadlines:
+    """The deadlines of one connection. Created and ended by the code that serves the connection.
+
+    Args:
+        timers: Runs the checks.
+        shortest: Seconds of the shortest possible wait.
+        expired: Called once when a deadline has passed.
+    """
+
+    __slots__ = ("_expired", "_shortest", "_timer", "_timers", "now", "reading", "writing")
+
+    def __init__(self, timers: Timers, shortest: float, expired: Callable[[], None]) -> None:
+        # The whole mutable state: both deadlines (trio's clock, infinite without a wait), and the timer.
+        self.now = trio.lowlevel.current_clock().current_time
+        """The method of trio's clock, which saves several calls."""
+        self.reading = math.inf
+        self.writing = math.inf
+        self._timers = timers
+        self._shortest = shortest
+        self._expired: Callable[[], None] | None = expired
+        self._timer: Timer | None = timers.after(shortest, self._look)
+
+    def _look(self) -> None:
+        now = self.now()
+        due = min(self.reading, self.writing)
+        if due <= now:
+            assert self._expired is not None
+            self._timer = None
+            self._expired()
+            return
+        self._timer = self._timers.at(min(due, now + self._shortest), self._look)
+
+    def after(self, seconds: float, callback: Callable[[], None]) -> None:
+        """Call ``callback`` after this number of seconds, even when the connection has ended by then."""
+        self._timers.after(seconds, callback)
+
+    def end(self) -> None:
+        """Stop the timer. Idempotent."""
+        # Without this reference, the connection needs no garbage collection.
+        self._expired = None
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+
+class IncompleteHead(ConnectionLost):
+    """The connection ended in the middle of a head."""
+
+
+class H1Transport:
+    """The state of one connection. Created by its codec.
+
+    Args:
+        connection: Connected, after the TLS handshake.
+        patience: The deadlines of a server. For a client, the code that sends the request sets the deadline.
+        stream_idle: Maximum seconds to wait for data of a body.
+        send_timeout: Seconds in which the peer must accept ``SLICE`` bytes.
+    """
+
+    __slots__ = ("_send_timeout", "_stream_idle", "buffer", "connection", "patience", "state")
+
+    def __init__(
+        self,
+        connection: Connection,
+        patience: ConnectionDeadlines | None = None,
+        *,
+        stream_idle: float = math.inf,
+        send_timeout: float = math.inf,
+    ) -> None:
+        self.connection = connection
+        self.state: State = IDLE
+        """See ``net/http/h1/states.py``."""
+        self.buffer = b""
+        self.patience = patience
+        self._stream_idle = stream_idle
+        self._send_timeout = send_timeout
+
+    async def receive(self) -> bytes:
+        """The stored data, or the next data from the connection; b"" at the end."""
+        data = self.buffer
+        if data:
+            self.buffer = b""
+            return data
+        patience = self.patience
+        if patience is None:
+            return await self.connection.receive()
+        patience.reading = patience.now() + self._stream_idle
+        try:
+            return await self.connection.receive()
+        finally:
+            patience.reading = math.inf
+
+    async def receive_head(self, data: bytes, *, limit: int, check: Callable[[bytes], None] | None = None) -> bytes:
+        """The head at the beginning of ``data``. The data after it is stored.
+
+        Args:
+            data: The received part of the head.
+            limit: Maximum bytes of the head.
+            check: Called with each incomplete head; may refuse it.
+
+        Raises:
+            ProtocolError: 431 when the head is too large, 400 when it cannot become valid.
+            IncompleteHead: the connection ended in the middle of the head.
+        """
+        seen = 0
+        while True:
+            end = data.find(b"\r\n\r\n", max(0, seen - 3)) + 4
+            if end >= 4:
+                break
+            if len(data) > limit:
+                raise head_too_large()
+            refuse_start(data, seen)
+            if check is not None:
+                check(data)
+            seen = len(data)
+            more = await self.connection.receive()
+            if not more:
+                raise IncompleteHead("the connection ended in the middle of a head")
+            data += more
+        if end > limit:
+            raise head_too_large()
+        self.buffer = data[end:]
+        return data[:end]
+
+    async def send(self, wire: bytes) -> None:
+        """Send all data, within the deadlines for a client that does not read."""
+        patience = self.patience
+        if patience is None:
+            await self.connection.send(wire)
+            return
+        try:
+            # A large response to a slow client is sent in slices, because the deadline applies to each slice.
+            for at in range(0, len(wire), SLICE):
+                patience.writing = patience.now() + self._send_timeout
+                await self.connection.send(wire[at : at + SLICE])
+        finally:
+            self._sent(patience)
+
+    async def splice(self, pipe: int, size: int) -> None:
+        """Send this number of bytes from a pipe. At most one slice."""
+        connection, patience = self.connection, self.patience
+        assert isinstance(connection, SocketConnection), "see net/http/relay.py"
+        assert patience is not None, "a client's stream does it by itself"
+        patience.writing = patience.now() + self._send_timeout
+        try:
+            while size:
+                size -= await connection.splice_from(pipe, size)
+        finally:
+            self._sent(patience)
+
+    def _sent(self, patience: ConnectionDeadlines) -> None:
+        patience.writing = math.inf
+        if patience.reading < math.inf:
+            # A body or tunnel is idle only if neither side sends data.
+            patience.reading = patience.now() + self._stream_idle
+
+    def abort(self, error: Exception) -> None:
+        """Abort the running exchange and its connection."""
+        self.state = CUT
+        self.buffer = b""
+        self.connection.abort(error)
+
+
+# Bodies that arrive on an HTTP/1.1 connection, without their framing.
+
+PIECES_PER_TURN: Final = 64
+"""Number of pieces that are read without waiting before other tasks run."""
+
+
+class H1Body:
+    """An arriving body (``Body``). A decoder removes its framing. Created by the codecs for each message."""
+
+    __slots__ = ("_before", "_decoder", "_line", "_pieces", "ended", "received", "trailers")
+
+    def __init__(
+        self, line: H1Transport, decoder: Decoder, before: Callable[[], Awaitable[None]] | None = None
+    ) -> None:
+        self._line = line
+        self._decoder = decoder
+        self._before = before
+        self._pieces = 0
+        self.ended = decoder.ended
+        self.received = 0
+        """Number of bytes of the body that were returned so far."""
+        self.trailers: Headers | None = None
+
+    async def receive(self) -> bytes:
+        """See ``Body``."""
+        line = self._line
+        while not self.ended:
+            if self._before is not None:
+                before, self._before = self._before, None
+                if not line.buffer:
+                    await before()
+            self._pieces += 1
+            if not self._pieces % PIECES_PER_TURN:
+                await trio.lowlevel.checkpoint()
+            data = await line.receive()
+            if not data:
+                self._feed_end()
+                break
+            piece = self._feed(data)
+            if piece:
+                return piece
+        return b""
+
+    def receive_nowait(self) -> bytes:
+        """See ``Body``. Only returns data that was already received."""
+        line = self._line
+        if self.ended or not line.buffer:
+            return b""
+        data, line.buffer = line.buffer, b""
+        return self._feed(data)
+
+    def _feed(self, data: bytes) -> bytes:
+        decoder = self._decoder
+        piece = decoder.feed(data)
+        self.received += len(piece)
+        if decoder.ended:
+            self.ended = True
+            self.trailers = decoder.trailers
+            self._line.buffer = decoder.rest
+        return piece
+
+    def _feed_end(self) -> None:
+        decoder = self._decoder
+        if isinstance(decoder, UntilCloseDecoder) and self._line.connection.truncated:
+            raise ConnectionLost("the connection ended without a TLS close_notify, so the body may be incomplete")
+        decoder.feed_end()
+        self.ended = True
+
+    def all_here(self) -> bool:
+        """Whether the rest of the body has already arrived, as far as this is known without reading it."""
+        return self.ended
+
+
+class LengthBody:
+    """A body with a declared length (``Body``). Most bodies are of this kind, so it needs no separate decoder.
+
+    Args:
+        line: The connection.
+        length: The length in bytes, at least one.
+        before: Called once before the first wait for data.
+    """
+
+    __slots__ = ("_before", "_line", "_pieces", "ended", "received", "remaining")
+    trailers: Headers | None = None
+
+    def __init__(self, line: H1Transport, length: int, before: Callable[[], Awaitable[None]] | None = None) -> None:
+        self._line = line
+        self._before = before
+        self._pieces = 0
+        self.ended = False
+        self.received = 0
+        self.remaining = length
+
+    @property
+    def connection(self) -> Connection:
+        """The connection of the body."""
+        return self._line.connection
+
+    async def receive(self) -> bytes:
+        """See ``Body``."""
+        if self.ended:
+            return b""
+        line = self._line
+        if self._before is not None:
+            before, self._before = self._before, None
+            if not line.buffer:
+                await before()
+        self._pieces += 1
+        if not self._pieces % PIECES_PER_TURN:
+            await trio.lowlevel.checkpoint()
+        data = await line.receive()
+        if not data:
+            raise truncated()
+        return self._take(data)
+
+    def receive_nowait(self) -> bytes:
+        """See ``Body``. Only returns data that was already received."""
+        line = self._line
+        data = line.buffer
+        if self.ended or not data:
+            return b""
+        line.buffer = b""
+        return self._take(data)
+
+    def splice_into(self, pipe: int, most: int) -> int | None:
+        """See ``Source`` in ``net/tcp.py``.
+
+        ``receive`` handles the last byte and all failures, because it knows their meaning.
+        """
+        line = self._line
+        most = min(most, self.remaining - 1)
+        if line.buffer or most <= 0:
+            return None
+        assert isinstance(line.connection, SocketConnection), "see net/http/relay.py"
+        try:
+            size = line.connection.splice_into(pipe, most)
+        except Exception:  # noqa: BLE001 - it is raised again by ``receive``
+            return None
+        if not size:
+            return None
+        self.remaining -= size
+        self.received += size
+        return size
+
+    def _take(self, data: bytes) -> bytes:
+        remaining = self.remaining - len(data)
+        if remaining <= 0:
+            self.ended = True
+            if remaining < 0:
+                self._line.buffer = data[remaining:]
+                data = data[:remaining]
+                remaining = 0
+        self.remaining = remaining
+        self.received += len(data)
+        return data
+
+    def all_here(self) -> bool:
+        """Whether the rest of the body has already arrived."""
+        return self.ended or self.remaining <= len(self._line.buffer)

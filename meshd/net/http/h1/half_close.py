@@ -1,0 +1,183 @@
+"""Finds out whether a client that closed its sending side still waits for the response.
+
+A client that waits and a client that has disconnected look the same to TCP: no more data will arrive. But a machine
+without an open connection answers new data with a reset. All responses begin with the same bytes. So the proxy sends
+these first, one at a time, and a waiting client only sees a slow response. During a chunked response, it sends a zero
+before the next chunk size instead.
+
+The first byte is delayed, because some programs process the result of each read separately. Nearly all responses have
+begun by then.
+
+Source: Linux, ``tcp_rcv_state_process`` and ``tcp_timewait_state_process``: new data after a close is reset.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Protocol
+
+import trio
+
+from meshd.errors import MeshdError
+from meshd.net.abc import Acknowledged, Connection, TlsInfo
+from meshd.net.address import Address
+from meshd.net.http.abc import ServerStream
+from meshd.net.http.body import ChunkedEncoder, Encoder
+from meshd.net.http.h1.connection import H1Transport
+
+AHEAD = b"HTTP/1."
+"""The beginning of every response, for both HTTP versions."""
+FIRST_WAIT = 0.25
+"""Seconds until the first byte. Each further wait is twice as long, so the last byte is sent after half a minute."""
+
+
+class PartiallySentConnection:
+    """A connection on which the first bytes of the next message were already sent (``Connection``).
+
+    Created by ``HalfClosedProbe``.
+    """
+
+    def __init__(self, inner: Connection) -> None:
+        self.inner = inner
+        self.ahead = 0
+        """Number of bytes of the next message that were already sent."""
+        self.local: Address = inner.local
+        self.peer: Address = inner.peer
+        self.tls: TlsInfo | None = inner.tls
+
+    @property
+    def on_hangup(self) -> Callable[[], None] | None:
+        """See ``Connection``."""
+        return self.inner.on_hangup
+
+    @on_hangup.setter
+    def on_hangup(self, callback: Callable[[], None] | None) -> None:
+        self.inner.on_hangup = callback
+
+    @property
+    def truncated(self) -> bool:
+        """See ``Connection``."""
+        return self.inner.truncated
+
+    async def receive(self) -> bytes:
+        """See ``Connection``."""
+        return await self.inner.receive()
+
+    def receive_nowait(self) -> bytes | None:
+        """See ``Connection``."""
+        return self.inner.receive_nowait()
+
+    async def send(self, data: bytes) -> None:
+        """See ``Connection``."""
+        ahead, self.ahead = self.ahead, 0
+        await self.inner.send(data[ahead:])
+
+    def send_nowait(self, data: bytes) -> int:
+        """See ``Connection``. Uses ``send`` when some bytes were already sent."""
+        return 0 if self.ahead else self.inner.send_nowait(data)
+
+    def holds(self, size: int) -> bool:
+        """See ``Connection``."""
+        return not self.ahead and self.inner.holds(size)
+
+    async def send_eof(self) -> None:
+        """See ``Connection``."""
+        await self.inner.send_eof()
+
+    def unread(self, data: bytes) -> None:
+        """See ``Connection``."""
+        self.inner.unread(data)
+
+    def abort(self, error: Exception) -> None:
+        """See ``Connection``."""
+        self.inner.abort(error)
+
+    def close(self) -> None:
+        """See ``Connection``."""
+        self.inner.close()
+
+    async def aclose(self) -> None:
+        """See ``Connection``."""
+        await self.inner.aclose()
+
+
+class Exchange(ServerStream, Protocol):
+    """The part of ``H1ServerStream`` that this module needs."""
+
+    @property
+    def encoder(self) -> Encoder | None:
+        """Adds the framing to the rest of the response."""
+        ...
+
+
+class HalfClosedProbe:
+    """Checks during one exchange whether the client is still connected.
+
+    Created when the client has ended its stream.
+
+    Args:
+        stream: The exchange. It is over when it has no ``on_abort`` any more.
+        line: The connection.
+        gone: Called once, when the client has disconnected.
+    """
+
+    def __init__(self, stream: Exchange, line: H1Transport, gone: Callable[[], None]) -> None:
+        self._stream = stream
+        self._line = line
+        self._gone = gone
+        # The whole mutable state: the number of checks.
+        self._asked = 0
+        self._look()
+        self._wait()
+
+    def _is_over(self) -> bool:
+        return self._stream.on_abort is None or self._stream.ended
+
+    def _look(self) -> None:
+        """Report a client that has disconnected. Otherwise wait for the event."""
+        if self._is_over():
+            return
+        connection = self._line.connection
+        inner = connection.inner if isinstance(connection, PartiallySentConnection) else connection
+        if isinstance(inner, Acknowledged) and inner.gone():
+            self._gone()
+        else:
+            # The end of the stream was already reported, so the next event is a reset.
+            connection.on_hangup = self._look
+
+    def _wait(self) -> None:
+        patience = self._line.patience
+        if patience is not None and self._asked < len(AHEAD) and not self._is_over():
+            patience.after(FIRST_WAIT * 2**self._asked, self._ask)
+
+    def _ask(self) -> None:
+        self._look()
+        if self._is_over():
+            return
+        try:
+            self._send_ahead()
+        except (MeshdError, trio.ClosedResourceError):
+            self._gone()
+            return
+        self._asked += 1
+        self._wait()
+
+    def _send_ahead(self) -> None:
+        line, stream = self._line, self._stream
+        if line.patience is None or line.patience.writing != math.inf:
+            # Data that is being sent has the same effect.
+            return
+        if not line.state.answerable:
+            if isinstance(stream.encoder, ChunkedEncoder):
+                line.connection.send_nowait(b"0")
+        elif stream.body.ended:
+            # Otherwise the code that reads the request will notice the end, and may still use the original connection.
+            begun = (
+                line.connection
+                if isinstance(line.connection, PartiallySentConnection)
+                else PartiallySentConnection(line.connection)
+            )
+            if begun.inner.send_nowait(AHEAD[begun.ahead : begun.ahead + 1]):
+                begun.ahead += 1
+                line.connection = stream.connection = begun

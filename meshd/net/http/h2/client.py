@@ -1,0 +1,390 @@
+"""HTTP/2 as a client: the connection, and its concurrent requests."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Literal
+
+import trio
+
+from meshd.errors import ConnectionLost, MeshdError, ProtocolError, upstream_protocol_error
+from meshd.net.abc import Connection
+from meshd.net.http.abc import InformationalReceiver
+from meshd.net.http.body import NO_BODY_HERE, LengthEncoder, NoBody, PlainEncoder
+from meshd.net.http.h2.connection import H2Engine, Waiter
+from meshd.net.http.h2.frames import (
+    CANCEL,
+    NO_ERROR,
+    connection_ended_error,
+    stream_reset_error,
+    truncated_body_error,
+    unprocessed_stream_error,
+)
+from meshd.net.http.h2.heads import read_response, read_trailers, write_request
+from meshd.net.http.h2.state import (
+    DataReceived,
+    Event,
+    GoAway,
+    HeadReceived,
+    InformationalReceived,
+    ResetReceived,
+    SettingsReceived,
+    TrailersReceived,
+    WindowOpened,
+)
+from meshd.net.http.h2.streams import H2Body, H2StreamBase
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.http.limits import HttpLimits, InformationalLimit
+from meshd.net.timers import Timers
+
+if TYPE_CHECKING:
+    from meshd.net.http.h2.connection import KeepAlive
+
+
+class H2ClientStream(H2StreamBase):
+    """One exchange (``ClientStream``). Created by ``H2ClientConnection.open``; ended by ``finish``."""
+
+    __slots__ = (
+        "_client",
+        "_finished",
+        "_head",
+        "_informational",
+        "_request",
+        "_untold",
+        "_waiter",
+        "body",
+        "connection",
+        "request_bytes_sent",
+    )
+
+    def __init__(self, client: H2ClientConnection) -> None:
+        super().__init__(client.engine, 0)
+        self._client = client
+        self._request: RequestHead | None = None
+        self._head: ResponseHead | None = None
+        self._informational: InformationalLimit | None = None
+        self._untold: list[ResponseHead] | None = None
+        self._waiter = Waiter()
+        self._finished = False
+        self.connection = client.connection
+        self.body: H2Body | NoBody = NO_BODY_HERE
+        self.request_bytes_sent = False
+
+    # Called by the user of the stream
+
+    async def send_head(self, head: RequestHead, data: bytes = b"", *, end: bool) -> None:
+        """See ``ClientStream``."""
+        self.check()
+        if head.upgrade and not self.engine.codec.peer_extended_connect:
+            raise upstream_protocol_error(
+                "the server does not support upgrades over HTTP/2 (RFC 8441); HTTP/1.1 may work",
+                sent=False,
+            )
+        lines = write_request(head)
+        self._client.assign_id(self)
+        self._request = head
+        if not end or head.length != len(data):
+            plain = head.length is None or head.method == b"CONNECT" or bool(head.upgrade)
+            self._encoder = PlainEncoder() if plain else LengthEncoder(head.length or 0)
+            data = self._encoder.encode(data, end=end)
+        self.request_bytes_sent = True
+        if not self.begin_nowait(lines, data, end=end):
+            try:
+                await self.begin(lines, data, end=end)
+            except MeshdError:
+                # A server may respond after the head and need no more of the request (RFC 9113 section 8.1).
+                if self._head is None or self.aborted:
+                    raise
+
+    async def send(self, data: bytes, *, end: bool = False) -> None:
+        """See ``ClientStream``."""
+        assert self._encoder is not None, "send after send_head(end=False)"
+        await self.write(self._encoder.encode(data, end=end), end=end)
+
+    async def send_trailers(self, trailers: Headers) -> None:
+        """See ``ClientStream``."""
+        assert self._encoder is not None, "send_trailers after send_head(end=False)"
+        self._encoder.encode_trailers(trailers)
+        self.write_trailers(trailers)
+
+    async def receive_head(self, informed: InformationalReceiver | None = None) -> ResponseHead:
+        """See ``ClientStream``."""
+        while self._head is None or self._untold:
+            if self._untold:
+                untold, self._untold = self._untold, None
+                if informed is not None:
+                    for head in untold:
+                        await informed.send_informational(head)
+                continue
+            self.check()
+            await self._waiter.wait()
+        return self._head
+
+    def abort(self, error: Exception) -> None:
+        """See ``ClientStream``."""
+        if not self.aborted:
+            self.aborted = True
+            if self.stream_id:
+                self.engine.reset(self.stream_id, CANCEL)
+            self.end_with(error, error, at_once=True)
+
+    def finish(self) -> None:
+        """See ``ClientStream``."""
+        if self._finished:
+            return
+        self._finished = True
+        whole = self.send_ended and self._head is not None and self.body.ended
+        if self.stream_id and not whole:
+            self.engine.reset(self.stream_id, CANCEL)
+        if isinstance(self.body, H2Body):
+            self.body.discard()
+        self._client.release(self)
+
+    # Called by the connection
+
+    @property
+    def answered(self) -> bool:
+        """Whether the server has sent any response to this request."""
+        return self._head is not None or self._informational is not None
+
+    def begin_response(self, event: HeadReceived) -> None:
+        """The final head has arrived.
+
+        Raises:
+            ProtocolError: it is invalid.
+        """
+        assert self._request is not None
+        head = read_response(event.fields, self._request, ended=event.ended, limits=self.engine.limits)
+        bodiless = self._request.method == b"HEAD" or head.status in (204, 304)
+        self._head = head
+        self.body = H2Body(self, expected=0 if bodiless else head.length, complete=event.ended)
+        self._waiter.wake()
+
+    def informational(self, event: InformationalReceived) -> None:
+        """A 1xx response has arrived. It is passed to the task that waits for the head.
+
+        Raises:
+            ProtocolError: it is invalid, or there are too many.
+        """
+        self._informational = self._informational or InformationalLimit(self.engine.limits, "http2.codec_error")
+        self._informational.count(trio.current_time(), len(self._untold or ()))
+        assert self._request is not None
+        head = read_response(event.fields, self._request, ended=False, limits=self.engine.limits)
+        self._untold = [*(self._untold or ()), head]
+        self._waiter.wake()
+
+    def end_with(self, error: Exception, body_error: Exception, *, at_once: bool) -> None:
+        """The stream is over. A complete response stays valid."""
+        self.die(error)
+        if isinstance(self.body, H2Body):
+            self.body.fail(body_error, at_once=at_once)
+        self._waiter.wake()
+
+
+class H2ClientConnection:
+    """An HTTP/2 connection to a server (``ClientConnection``, ``Side``).
+
+    Created by ``connect_h2``; closed by its owner.
+    """
+
+    def __init__(self, connection: Connection, *, timers: Timers, limits: HttpLimits) -> None:
+        self.connection = connection
+        self.engine = H2Engine(connection, self, client=True, limits=limits, timers=timers)
+        self.protocol: Literal["h2"] = "h2"
+        self.requests = 0
+        self.idle_since = trio.current_time()
+        self._active = 0
+        self._leaving = False
+        self._error: Exception | None = None
+        self._ready = trio.Event()
+        self.most_streams = limits.h2_max_streams
+        """Maximum number of concurrent streams, unless the server allows fewer."""
+        self.keep_alive: KeepAlive | None = None
+        """Checks regularly whether the server still responds. Optional."""
+        self.on_closed: Callable[[], None] | None = None
+        """Called when the connection has ended, for any reason."""
+
+    async def run(self) -> None:
+        """Run until the connection ends. Actions of the server never raise an exception here."""
+        self.engine.codec.start()
+        self.engine.flush()
+        try:
+            await self.engine.run()
+        finally:
+            self._leaving = True
+            self._ready.set()
+            self.failed(ConnectionLost("this side closed the connection"))
+            self.connection.close()
+            if self.keep_alive is not None:
+                self.keep_alive.stop()
+            if self.on_closed is not None:
+                self.on_closed()
+
+    async def wait_ready(self) -> None:
+        """Wait for the server's settings, which prove that it speaks HTTP/2.
+
+        Raises:
+            ProtocolError: it does not.
+            ConnectionLost: the connection ended.
+        """
+        await self._ready.wait()
+        if self._error is not None:
+            raise self._error
+
+    # ClientConnection
+
+    def is_available(self) -> bool:
+        """See ``ClientConnection``."""
+        engine = self.engine
+        most = min(engine.codec.peer_max_streams, self.most_streams)
+        return not (self._leaving or engine.closed) and self._error is None and self._active < most
+
+    def is_idle(self) -> bool:
+        """See ``ClientConnection``."""
+        return not self._active
+
+    def is_closed(self) -> bool:
+        """See ``ClientConnection``."""
+        return self.engine.closed or self._error is not None or (self._leaving and not self._active)
+
+    def open(self) -> H2ClientStream:
+        """See ``ClientConnection``."""
+        self._active += 1
+        self.requests += 1
+        return H2ClientStream(self)
+
+    def close(self) -> None:
+        """See ``ClientConnection``."""
+        self._leaving = True
+        if self._active:
+            self.engine.fail(ConnectionLost("this side closed the connection"))
+        elif not self.engine.closed:
+            self.engine.codec.go_away(0, NO_ERROR)
+            self.engine.finish()
+
+    def assign_id(self, stream: H2ClientStream) -> None:
+        """Assign the next id to a stream, just before its head is sent (ids must increase).
+
+        Raises:
+            UpstreamError: the connection has ended in the meantime; nothing was sent.
+        """
+        if self._leaving or self._error is not None:
+            raise unprocessed_stream_error("the connection is closing")
+        stream.stream_id = self.engine.codec.next_stream_id()
+        if not stream.stream_id:
+            self._leaving = True
+            raise unprocessed_stream_error("the connection has no stream ids left")
+        self.engine.streams[stream.stream_id] = stream
+
+    def release(self, stream: H2ClientStream) -> None:
+        """An exchange is over. Called by its stream."""
+        self.engine.streams.pop(stream.stream_id, None)
+        self._active -= 1
+        if not self._active:
+            self.idle_since = trio.current_time()
+            if self._leaving and not self.engine.closed:
+                self.close()
+
+    # Side
+
+    def handle(self, event: Event) -> None:
+        """See ``Side``."""
+        if isinstance(event, (DataReceived, HeadReceived, TrailersReceived, InformationalReceived, ResetReceived)):
+            stream = self.engine.streams.get(event.stream_id)
+            if stream is not None:
+                assert isinstance(stream, H2ClientStream)
+                self._stream_event(stream, event)
+            elif isinstance(event, DataReceived):
+                self.engine.codec.acknowledge(event.stream_id, len(event.data))
+        elif isinstance(event, WindowOpened):
+            self.engine.window_opened(event.stream_id)
+        elif isinstance(event, SettingsReceived):
+            self._ready.set()
+            self.engine.settings_changed()
+        elif isinstance(event, GoAway):
+            self._go_away(event)
+        elif self.keep_alive is not None:
+            # The server acknowledged a PING.
+            self.keep_alive.answered()
+
+    def _stream_event(
+        self,
+        stream: H2ClientStream,
+        event: DataReceived | HeadReceived | InformationalReceived | TrailersReceived | ResetReceived,
+    ) -> None:
+        body = stream.body
+        try:
+            if isinstance(event, HeadReceived):
+                stream.begin_response(event)
+            elif isinstance(event, InformationalReceived):
+                stream.informational(event)
+            elif isinstance(event, ResetReceived):
+                self._reset(stream, event)
+            elif isinstance(body, H2Body):
+                if isinstance(event, DataReceived):
+                    body.feed(event.data, ended=event.ended)
+                else:
+                    body.complete(read_trailers(event.fields, self.engine.limits))
+        except ProtocolError as error:
+            error.status = 502
+            stream.abort(error)
+
+    def _reset(self, stream: H2ClientStream, event: ResetReceived) -> None:
+        error = stream_reset_error(event.code)
+        stream.end_with(error, truncated_body_error("the server reset the stream", error), at_once=False)
+
+    def _go_away(self, event: GoAway) -> None:
+        self._leaving = True
+        for stream_id, stream in list(self.engine.streams.items()):
+            if stream_id > event.last_stream_id:
+                assert isinstance(stream, H2ClientStream)
+                stream.end_with(
+                    unprocessed_stream_error("the server is closing the connection"),
+                    ConnectionLost("refused"),
+                    at_once=True,
+                )
+        if not self._active:
+            self.engine.finish()
+
+    def rest(self) -> None:
+        """See ``Side``. This side keeps nothing that could be released."""
+
+    def failed(self, error: Exception) -> None:
+        """See ``Side``."""
+        if self._error is None:
+            self._error = error if isinstance(error, MeshdError) else ConnectionLost("this side closed the connection")
+        self._ready.set()
+        for stream in list(self.engine.streams.values()):
+            assert isinstance(stream, H2ClientStream)
+            mapped = connection_ended_error(error, answered=stream.answered)
+            stream.end_with(mapped, truncated_body_error(str(error), mapped), at_once=False)
+
+    def __repr__(self) -> str:
+        return f"<H2ClientConnection {self.connection.peer} {self._active} active {self.requests} requests>"
+
+
+async def connect_h2(
+    connection: Connection, nursery: trio.Nursery, *, timers: Timers, limits: HttpLimits | None = None
+) -> H2ClientConnection:
+    """Start HTTP/2 on a connection and wait for the server's settings.
+
+    Args:
+        connection: Connected, after the TLS handshake. The result owns it from now on.
+        nursery: Runs the tasks of the connection, which end with it and never fail.
+        timers: Enforces timeouts.
+        limits: The limits for the server.
+
+    Raises:
+        ProtocolError: the server does not speak HTTP/2.
+        ConnectionLost: the connection ended.
+
+    Cancellation: the connection is closed.
+    """
+    client = H2ClientConnection(connection, timers=timers, limits=limits or HttpLimits())
+    nursery.start_soon(client.run)
+    try:
+        await client.wait_ready()
+    except BaseException:
+        client.engine.fail(ConnectionLost("this side closed the connection"))
+        raise
+    return client

@@ -1,0 +1,514 @@
+"""Runs an HTTP/2 connection: the tasks that read and write it, the task pool for its streams, and keep-alive PINGs.
+
+Theory of operation. The *reader* passes received data to the codec, and the events of the codec to the streams. Code
+that created output calls ``flush``. If the connection accepts data without waiting, ``flush`` sends it immediately,
+and the connection combines the data of several streams into one write (``net/poller.py``).
+Otherwise ``flush`` wakes the *writer*, which sends everything that is in the output by then. Only one of them sends
+at a time, so the frames keep the order of the codec.
+
+A stream that sends waits while the windows of the peer or the output are full. If only its own window is full, its
+own WINDOW_UPDATE wakes it. For the shared limits, streams wait in a queue, and a stream that leaves room wakes the
+next one. The reader also waits while the output is full, so a peer that causes responses but does not read them
+cannot fill the memory.
+
+A stream ends alone (RST_STREAM, or an invalid message) or with all others, when the connection fails.
+``H2Engine.fail`` reports this to each stream once.
+
+Without keep-alive PINGs, requests to a machine that has failed would wait for minutes until the TCP timeout. When a
+PING is not answered in time, the connection ends, and its exchanges fail as after a closed connection.
+
+Source of the PINGs: Envoy's ``connection_keepalive``.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+from typing import Final, Generic, Protocol, TypeVar
+
+import trio
+from trio.lowlevel import Abort, current_task, reschedule
+
+from meshd.errors import ConnectionLost, DeadlineExceeded, MeshdError
+from meshd.net.abc import Connection
+from meshd.net.http.h2.codec import H2Codec
+from meshd.net.http.h2.frames import NO_ERROR, H2Error
+from meshd.net.http.h2.state import Event
+from meshd.net.http.limits import HttpLimits
+from meshd.net.poller import GO_ON, Parking
+from meshd.net.timers import Timer, Timers
+
+# Lets one task wait until another task wakes it. This is the smallest form of an event.
+
+_CANCELLABLE: Final = Parking(lambda _: Abort.SUCCEEDED)
+
+
+class Waiter:
+    """At most one task waits. A wake-up before the wait is remembered.
+
+    After each wake-up, the task must check its condition, because the wake-up may be old.
+    """
+
+    __slots__ = ("_task", "_woken")
+
+    def __init__(self) -> None:
+        # The whole mutable state: the waiting task, and whether the next wait ends immediately.
+        self._task: trio.lowlevel.Task | None = None
+        self._woken = False
+
+    async def wait(self) -> None:
+        """Wait for a wake-up. Not a checkpoint when the wake-up has already happened.
+
+        Cancellation: only the wait is lost.
+        """
+        if self._woken:
+            self._woken = False
+            return
+        assert self._task is None, "only one task may wait at a time"
+        task = self._task = current_task()
+        # Trio removes this mark when it cancels the wait, before the task runs again.
+        task.custom_sleep_data = self
+        try:
+            await _CANCELLABLE
+        finally:
+            self._task = None
+
+    def wake(self) -> None:
+        """Wake the waiting task, or the next one that waits."""
+        task = self._task
+        if task is not None and task.custom_sleep_data is self:
+            reschedule(task, GO_ON)
+        else:
+            self._woken = True
+
+
+# Reuses tasks for many pieces of work, because waking a task costs a third of starting one (measured).
+
+Work = TypeVar("Work")
+
+MOST_RESTING: Final = 64
+"""Maximum number of tasks that wait for work."""
+
+
+class _Member(Generic[Work]):
+    """A task that executes work and then waits for more."""
+
+    __slots__ = ("task", "work")
+
+    def __init__(self, work: Work) -> None:
+        self.task: trio.lowlevel.Task | None = None
+        self.work: Work | None = work
+
+    def take_work(self) -> Work | None:
+        """The next work, which this object then no longer keeps. None when there is none."""
+        work, self.work = self.work, None
+        return work
+
+    def wake(self) -> None:
+        """Continue the task."""
+        assert self.task is not None
+        reschedule(self.task, GO_ON)
+
+
+class TaskPool(Generic[Work]):
+    """Runs as many tasks as there is concurrent work.
+
+    Created by the owner of the nursery, who must call ``dismiss``.
+
+    Args:
+        nursery: Runs the tasks. It may only be cancelled as a whole.
+        do: Executes one piece of work. Its exceptions go to the nursery.
+    """
+
+    __slots__ = ("_do", "_nursery", "_parking", "_resting")
+
+    def __init__(self, nursery: trio.Nursery, do: Callable[[Work], Awaitable[None]]) -> None:
+        self._nursery = nursery
+        self._do = do
+        # The whole mutable state: the waiting tasks, and the way to wait. That is None when no task may wait any longer,
+        # so that the pool needs no garbage collection.
+        self._resting: list[_Member[Work]] = []
+        self._parking: Parking | None = Parking(self._give_up)
+
+    def begin(self, work: Work) -> None:
+        """Execute a piece of work soon."""
+        if self._resting:
+            member = self._resting.pop()
+            member.work = work
+            member.wake()
+        else:
+            self._nursery.start_soon(self._labour, _Member(work))
+
+    async def _labour(self, member: _Member[Work]) -> None:
+        member.task = current_task()
+        work = member.take_work()
+        while work is not None:
+            await self._do(work)
+            # A waiting task must not keep references to old work.
+            work = None
+            if self._parking is not None and len(self._resting) < MOST_RESTING:
+                self._resting.append(member)
+                await self._parking
+                work = member.take_work()
+
+    def _give_up(self, _: object) -> Abort:
+        """The nursery was cancelled: no task may wait any longer."""
+        self._parking = None
+        self._resting.clear()
+        return Abort.SUCCEEDED
+
+    def rest(self) -> None:
+        """End the waiting tasks, because there was no work for some time."""
+        resting, self._resting = self._resting, []
+        for member in resting:
+            member.wake()
+
+    def dismiss(self) -> None:
+        """There will be no more work. Running work is finished."""
+        self._parking = None
+        self.rest()
+
+
+# The I/O of an HTTP/2 connection: one task reads, one task writes, and the streams use both.
+
+READS_PER_TURN: Final = 32
+"""Number of reads without a pause before other tasks run."""
+LOOK_EVERY: Final = 60.0
+"""Seconds between two checks of the deadlines of a connection, unless a limit is shorter."""
+GOODBYE: Final = 1.0
+"""Seconds for sending the last output, usually a GOAWAY (Envoy ``delayed_close_timeout``)."""
+
+
+class Side(Protocol):
+    """The part of a connection that differs between client and server. Called by the engine."""
+
+    def handle(self, event: Event) -> None:
+        """Process an event from the peer."""
+        ...
+
+    def rest(self) -> None:
+        """Called regularly: release memory that is only kept for speed."""
+        ...
+
+    def failed(self, error: Exception) -> None:
+        """The connection has ended. Called once."""
+        ...
+
+
+class _EndedSide:
+    """The side of an engine that has ended. It ignores all calls."""
+
+    def handle(self, event: Event) -> None:
+        """See ``Side``."""
+
+    def rest(self) -> None:
+        """See ``Side``."""
+
+    def failed(self, error: Exception) -> None:
+        """See ``Side``."""
+
+
+class Stream(Protocol):
+    """The common part of all streams. The sides create them."""
+
+    stream_id: int
+    room: Waiter | None
+    """Waits for the window of the peer or the socket. Created when first needed."""
+    reading: float
+    writing: float
+    """The deadline of the current wait for the peer (trio's clock)."""
+
+    def abort(self, error: Exception) -> None:
+        """End all waits."""
+        ...
+
+
+def _wake(stream: Stream) -> None:
+    """Wake a waiting sender, so that it checks for room. Senders that do not wait check it themselves."""
+    if stream.room is not None:
+        stream.room.wake()
+
+
+class H2Engine:
+    """The common part of one connection. Created and run by the client side or the server side.
+
+    Args:
+        connection: Connected.
+        side: Receives the events.
+        client: Whether this is the client's side.
+        limits: The limits for the peer.
+        timers: Enforces timeouts.
+        extended_connect: Whether a server offers CONNECT with ``:protocol``.
+    """
+
+    def __init__(
+        self,
+        connection: Connection,
+        side: Side,
+        *,
+        client: bool,
+        limits: HttpLimits,
+        timers: Timers,
+        extended_connect: bool = False,
+    ) -> None:
+        self.connection = connection
+        self.codec = H2Codec(client=client, limits=limits, extended_connect=extended_connect)
+        self.limits = limits
+        # For a client, the code that sends the request sets the deadlines, because it knows the purpose.
+        self.stream_idle = math.inf if client else limits.stream_idle_timeout or math.inf
+        self.send_timeout = math.inf if client else limits.send_timeout or self.stream_idle
+        self.streams: dict[int, Stream] = {}
+        self.closed = False
+        """Nothing more can be sent or received."""
+        self.deadline = math.inf
+        """The deadline of the connection itself (trio's clock)."""
+        self.on_deadline: Callable[[], None] = self.finish
+        self._side = side
+        self._failed = False
+        self._finishing = False
+        self._output = Waiter()
+        # Output that the connection did not accept immediately, which the writer will send; and the error of a failed
+        # send.
+        self._rest = b""
+        self._broken: Exception | None = None
+        # With TLS, every send creates a record, so it is better to combine the output first.
+        self._writing = connection.tls is not None
+        self._drained = Waiter()
+        self._reading = trio.CancelScope()
+        self._line: dict[int, Stream] = {}
+        self._timers = timers
+        self._timer: Timer | None = None
+        self._look_every = min(
+            LOOK_EVERY,
+            limits.idle_timeout or math.inf,
+            self.stream_idle,
+            self.send_timeout,
+            limits.header_timeout or math.inf,
+        )
+        self._head = 0
+        self._head_since = math.inf
+        self._send_due = math.inf
+
+    # Running
+
+    async def run(self) -> None:
+        """Read and write until the connection ends. Actions of the peer never raise an exception here."""
+        self._timer = self._timers.after(self._look_every, self._look)
+        try:
+            # The writer and the reader handle all errors that the peer can cause. A bug in one ends the other and the
+            # connection.
+            async with trio.open_nursery() as engine_nursery:
+                engine_nursery.start_soon(self._write)
+                with self._reading:
+                    await self._read()
+                self.finish()
+                if self._failed:
+                    engine_nursery.cancel_scope.deadline = trio.current_time() + GOODBYE
+        finally:
+            self.closed = True
+            self._stop_timer()
+            # Without these references, the side needs no garbage collection.
+            self._side = _EndedSide()
+            self.on_deadline = self._side.rest
+
+    def _stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    async def _write(self) -> None:
+        secure = self.connection.tls is not None
+        try:
+            while not self.closed:
+                if self._broken is not None:
+                    raise self._broken
+                self._writing = True
+                data, self._rest = self._rest + self.codec.take_output(), b""
+                if data:
+                    self._send_due = trio.current_time() + self.send_timeout
+                    await self.connection.send(data)
+                    self._send_due = math.inf
+                    self._drained.wake()
+                    self.pass_room_on()
+                elif self._finishing:
+                    return
+                else:
+                    self._writing = secure
+                    await self._output.wait()
+        except (MeshdError, trio.ClosedResourceError) as error:
+            self.fail(error)
+
+    async def _read(self) -> None:
+        codec, reads = self.codec, 0
+        try:
+            while not self.closed:
+                reads += 1
+                if not reads % READS_PER_TURN:
+                    await trio.lowlevel.checkpoint()
+                # Streams stop long before this limit. Only responses to a peer that does not read can reach it. (With
+                # equal limits, two busy peers could wait for each other for ever.)
+                while codec.pending >= 4 * self.limits.h2_send_buffer and not self.closed:
+                    await self._drained.wait()
+                data = await self.connection.receive()
+                if not data:
+                    # The connection keeps this error. If it were raised, its traceback would keep the connection.
+                    self.fail(ConnectionLost("the peer closed the connection"))
+                    return
+                for event in codec.receive(data):
+                    self._side.handle(event)
+                if codec.unfinished_head != self._head:
+                    self._head = codec.unfinished_head
+                    self._head_since = trio.current_time() if self._head else math.inf
+                self.flush()
+        except H2Error as refused:
+            # The writer still sends the GOAWAY with the reason.
+            self._tell(refused)
+        except (MeshdError, trio.ClosedResourceError) as error:
+            self.fail(error)
+
+    def flush(self) -> None:
+        """Send the output, if there is any. Never waits, and never raises an exception because of the peer."""
+        if not self.codec.pending:
+            return
+        if not (self._writing or self.closed):
+            data = self.codec.take_output()
+            try:
+                sent = self.connection.send_nowait(data)
+            except (MeshdError, trio.ClosedResourceError) as error:
+                # The writer reports the failure, because the caller may be in the middle of an operation.
+                self._broken = error
+            else:
+                if sent == len(data):
+                    return
+                self._rest = data[sent:]
+            self._writing = True
+        self._output.wake()
+
+    def finish(self) -> None:
+        """End when all output was sent. Idempotent."""
+        self._finishing = True
+        self._reading.cancel()
+        self._output.wake()
+
+    def fail(self, error: Exception) -> None:
+        """End immediately. Idempotent."""
+        if self.closed:
+            return
+        self.closed = True
+        self._output.wake()
+        self._drained.wake()
+        self.connection.abort(error)
+        self._tell(error)
+
+    def _tell(self, error: Exception) -> None:
+        if not self._failed:
+            self._failed = True
+            self._side.failed(error)
+
+    # Room to send
+
+    def has_room_for(self, size: int) -> bool:
+        """Whether the output has room for this number of bytes."""
+        return not self.closed and self.codec.pending + size <= self.limits.h2_send_buffer
+
+    def room(self, stream_id: int) -> int:
+        """Number of bytes that a stream may send now."""
+        codec = self.codec
+        return 0 if self.closed else min(codec.room(stream_id), self.limits.h2_send_buffer - codec.pending)
+
+    async def wait_room(self, stream: Stream) -> None:
+        """Wait until there may be room for this stream."""
+        if self.codec.stream_room(stream.stream_id) > 0:
+            self._line[stream.stream_id] = stream
+        else:
+            self.pass_room_on()
+        if stream.room is None:
+            stream.room = Waiter()
+        try:
+            await stream.room.wait()
+        finally:
+            self._line.pop(stream.stream_id, None)
+
+    def pass_room_on(self) -> None:
+        """Wake the next stream in the queue, so that it checks for room."""
+        for stream_id in self._line:
+            _wake(self._line.pop(stream_id))
+            return
+
+    def window_opened(self, stream_id: int) -> None:
+        """The peer accepts more data: for one stream, or for all (0)."""
+        if not stream_id:
+            self.pass_room_on()
+        elif stream_id in self.streams:
+            _wake(self.streams[stream_id])
+
+    def settings_changed(self) -> None:
+        """The settings of the peer may have opened the windows of all streams."""
+        for stream in self.streams.values():
+            _wake(stream)
+
+    def reset(self, stream_id: int, code: int = NO_ERROR) -> None:
+        """Send RST_STREAM."""
+        if not self.closed:
+            self.codec.reset(stream_id, code)
+            self.flush()
+
+    # Deadlines
+
+    def _look(self) -> None:
+        now = trio.current_time()
+        self.codec.forgive()
+        self._side.rest()
+        header_due = self._head_since + (self.limits.header_timeout or math.inf)
+        if min(header_due, self._send_due) <= now:
+            self._timer = None
+            self.fail(DeadlineExceeded("request head" if header_due <= now else "stream idle timeout"))
+            return
+        next_look = min(now + self._look_every, header_due, self._send_due)
+        for stream in list(self.streams.values()):
+            due = min(stream.reading, stream.writing)
+            if due <= now:
+                stream.abort(DeadlineExceeded("stream idle timeout"))
+            else:
+                next_look = min(next_look, due)
+        if self.deadline <= now:
+            self.deadline = math.inf
+            self.on_deadline()
+        self._timer = self._timers.at(min(next_look, self.deadline), self._look)
+
+
+# Sends PINGs on an HTTP/2 connection to detect a server that no longer responds (RFC 9113 section 6.7).
+
+
+class KeepAlive:
+    """The PINGs of one client connection.
+
+    The whole mutable state is the timer: for the next PING, or for its response.
+    """
+
+    __slots__ = ("_engine", "_interval", "_timeout", "_timer", "_timers")
+
+    def __init__(self, engine: H2Engine, timers: Timers, interval: float, timeout: float) -> None:
+        """Send a PING every ``interval`` seconds. Each response must arrive within ``timeout`` seconds."""
+        self._engine = engine
+        self._timers = timers
+        self._interval = interval
+        self._timeout = timeout
+        self._timer: Timer = timers.after(interval, self._ask)
+
+    def answered(self) -> None:
+        """The server has answered a PING."""
+        self._timer.cancel()
+        if not self._engine.closed:
+            self._timer = self._timers.after(self._interval, self._ask)
+
+    def stop(self) -> None:
+        """The connection has ended."""
+        self._timer.cancel()
+
+    def _ask(self) -> None:
+        self._engine.codec.ping()
+        self._engine.flush()
+        self._timer = self._timers.after(self._timeout, self._give_up)
+
+    def _give_up(self) -> None:
+        self._engine.fail(ConnectionLost(f"the server did not answer a PING within {self._timeout:g} s"))

@@ -1,0 +1,556 @@
+"""HTTP/2 as a server: the connection, and one request with its response.
+
+A stream may be reset with NO_ERROR as soon as its response is complete (RFC 9113 section 8.1). But some clients lose
+the response when both arrive in one packet while they are sending (curl), and some read the response only after they
+have sent everything. So the reset is delayed until the client has sent nothing for a moment, because a client that
+has read the response soon stops.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+import trio
+
+from meshd.errors import ConnectionLost, DeadlineExceeded, ProtocolError, StreamReset
+from meshd.net.abc import Connection
+from meshd.net.http.body import NO_BODY_HERE, Encoder, LengthEncoder, NoBody, NoBodyEncoder, PlainEncoder
+from meshd.net.http.h2.connection import H2Engine, TaskPool
+from meshd.net.http.h2.frames import (
+    CANCEL,
+    ENHANCE_YOUR_CALM,
+    INTERNAL_ERROR,
+    MAX_STREAM_ID,
+    NO_ERROR,
+    PROTOCOL_ERROR,
+    REFUSED_STREAM,
+    H2Error,
+)
+from meshd.net.http.h2.heads import RequestHeadReader, read_trailers, write_response
+from meshd.net.http.h2.state import (
+    DataReceived,
+    Event,
+    HeadReceived,
+    PingAcknowledged,
+    ResetReceived,
+    SettingsReceived,
+    TrailersReceived,
+    WindowOpened,
+)
+from meshd.net.http.h2.streams import H2Body, H2StreamBase
+from meshd.net.http.handler import Service
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.timers import Timers
+
+# One exchange of an HTTP/2 server connection: the response, the request body, a tunnel.
+
+
+class H2ServerStream(H2StreamBase):
+    """One exchange (``ServerStream``). Created by the connection for each request.
+
+    Args:
+        engine: The engine of the connection.
+        stream_id: The number of the stream.
+        request: The request head.
+        go_away: Tells the client that the connection ends.
+        ended: Whether no body follows.
+    """
+
+    __slots__ = (
+        "_go_away",
+        "_on_abort",
+        "began",
+        "body",
+        "connection",
+        "ended",
+        "expectation_forwarded",
+        "head_size",
+        "request",
+        "response_started",
+    )
+
+    def __init__(
+        self, engine: H2Engine, stream_id: int, request: RequestHead, go_away: Callable[[], None], *, ended: bool
+    ) -> None:
+        super().__init__(engine, stream_id)
+        self._go_away = go_away
+        self.connection = engine.connection
+        self.request = request
+        self.began = trio.current_time()
+        self.head_size = len(request.headers.render()) + len(request.target)
+        self.body: H2Body | NoBody = NO_BODY_HERE
+        if not ended:
+            self.body = H2Body(self, expected=request.length, complete=False)
+            if request.expect_continue:
+                self.body.ask_first(self._send_continue)
+            elif request.upgrade or request.method == b"CONNECT":
+                self.body.hold()
+        self.response_started = False
+        self.expectation_forwarded = False
+        self.ended = False
+        self._on_abort: Callable[[Exception], None] | None = None
+
+    @property
+    def on_abort(self) -> Callable[[Exception], None] | None:
+        """See ``ServerStream``."""
+        return self._on_abort
+
+    @on_abort.setter
+    def on_abort(self, callback: Callable[[Exception], None] | None) -> None:
+        if callback is not None and self._error is not None:
+            callback(self._error)
+        else:
+            self._on_abort = callback
+
+    @property
+    def bytes_received(self) -> int:
+        """See ``ServerStream``."""
+        return self.body.received
+
+    async def _send_continue(self) -> None:
+        if not self.response_started and not self.expectation_forwarded:
+            await self.send_informational(ResponseHead(100))
+
+    async def send_informational(self, head: ResponseHead) -> None:
+        """See ``ServerStream``."""
+        assert 100 <= head.status < 200
+        assert head.status != 101
+        assert not self.response_started
+        self.check()
+        self.engine.codec.send_head(self.stream_id, write_response(head), end=False)
+        self.engine.flush()
+
+    def _switch(self, head: ResponseHead) -> tuple[ResponseHead, bool]:
+        """The response to a request for a tunnel, and whether it accepts the tunnel."""
+        asked, agreed = self.request.upgrade, 200 <= head.status < 300
+        if head.status == 101 and not asked:
+            raise ValueError("the server sent a 101, but the request asked for no upgrade")
+        if isinstance(self.body, H2Body):
+            self.body.let_go()
+        if asked and agreed:
+            # Any 2xx would accept the tunnel here. But the server does not know the protocol (RFC 9220 section 3).
+            head = head.copy()
+            head.status = 501
+        return head, head.status == 101 if asked else agreed
+
+    async def respond(self, head: ResponseHead, data: bytes = b"", *, end: bool) -> None:
+        """See ``ServerStream``."""
+        assert not self.response_started, "a request can have only one response"
+        request = self.request
+        tunnel = False
+        if request.upgrade or request.method == b"CONNECT" or head.status == 101:
+            head, tunnel = self._switch(head)
+        self.response_started = True
+        self.check()
+        bodiless = request.method == b"HEAD" or head.status in (204, 304)
+        if not end or bodiless or head.length != len(data):
+            encoder: Encoder = NoBodyEncoder()
+            if not bodiless:
+                encoder = PlainEncoder() if head.length is None or tunnel else LengthEncoder(head.length)
+            self._encoder = encoder
+            data = encoder.encode(data, end=end)
+        lines = write_response(head, bodiless=bodiless or tunnel)
+        if not self.begin_nowait(lines, data, end=end or bodiless):
+            await self.begin(lines, data, end=end or bodiless)
+        self.ended = end
+
+    async def send(self, data: bytes, *, end: bool = False) -> None:
+        """See ``ServerStream``."""
+        assert self._encoder is not None, "send after respond"
+        data = self._encoder.encode(data, end=end)
+        if not self.send_ended:
+            await self.write(data, end=end)
+        self.ended = end
+
+    async def send_trailers(self, trailers: Headers) -> None:
+        """See ``ServerStream``."""
+        assert self._encoder is not None, "send_trailers after respond"
+        self._encoder.encode_trailers(trailers)
+        if not self.send_ended:
+            self.write_trailers(trailers)
+        self.ended = True
+
+    def abort(self, error: Exception) -> None:
+        """See ``ServerStream``."""
+        if self.aborted:
+            return
+        self.aborted = True
+        code = INTERNAL_ERROR
+        if self.send_ended:
+            # With any other code, the client would discard the whole response (RFC 9113 section 8.1).
+            code = NO_ERROR
+        elif isinstance(error, StreamReset):
+            code = error.code
+        elif isinstance(error, ProtocolError):
+            code = PROTOCOL_ERROR
+        elif isinstance(error, DeadlineExceeded):
+            code = CANCEL
+        self.engine.reset(self.stream_id, code)
+        self.end_with(error, at_once=True)
+
+    def close_after(self) -> None:
+        """See ``ServerStream``."""
+        self._go_away()
+
+    def end_with(self, error: Exception, *, at_once: bool) -> None:
+        """The stream is over. Inform the waiting task, or otherwise the handler's callback."""
+        waiting = min(self.reading, self.writing) != math.inf
+        self.die(error)
+        if isinstance(self.body, H2Body):
+            self.body.fail(error, at_once=at_once)
+        callback, self._on_abort = self._on_abort, None
+        if callback is not None and not waiting and not self.aborted:
+            callback(error)
+
+
+# Reads and discards the rest of requests that already have their response, for a limited time.
+
+QUIET: Final = 0.1
+"""Seconds without data. This is longer than a client needs to read the response."""
+LONGEST: Final = 30.0
+"""Maximum total seconds (nginx ``lingering_time``)."""
+
+
+class DiscardedBodies:
+    """The unneeded requests of one connection. Created by its server side.
+
+    Args:
+        engine: The engine of the connection.
+        timers: Runs the checks.
+    """
+
+    __slots__ = ("_engine", "_heard", "_timers")
+
+    def __init__(self, engine: H2Engine, timers: Timers) -> None:
+        self._engine = engine
+        self._timers = timers
+        # The whole mutable state: when data last arrived, by stream.
+        self._heard: dict[int, float] = {}
+
+    def __len__(self) -> int:
+        return len(self._heard)
+
+    def add(self, stream_id: int) -> None:
+        """A stream has its complete response."""
+        if self._engine.codec.is_open(stream_id):
+            now = trio.current_time()
+            self._heard[stream_id] = now
+            self._timers.at(now + QUIET, partial(self._look, stream_id, now + LONGEST))
+
+    def heard(self, stream_id: int, *, ended: bool) -> None:
+        """More data, or the end, has arrived on a stream that is no longer read."""
+        if stream_id in self._heard:
+            self._heard[stream_id] = trio.current_time()
+            if ended:
+                # A client that stops its upload may read its response only when something else arrives (curl).
+                self._engine.codec.open_window()
+
+    def _look(self, stream_id: int, end: float) -> None:
+        quiet_at = min(self._heard[stream_id] + QUIET, end)
+        if quiet_at > trio.current_time() and not self._engine.closed and self._engine.codec.is_open(stream_id):
+            self._timers.at(quiet_at, partial(self._look, stream_id, end))
+            return
+        del self._heard[stream_id]
+        # The client has ended the stream itself, so nothing is sent.
+        self._engine.reset(stream_id, NO_ERROR)
+
+
+# HTTP/2 as a server: each stream has its own task; one reader and one writer serve all of them.
+
+_GRACEFUL: Final = 1
+_FINAL: Final = 2
+LAST_WORDS: Final = 5.0
+"""Seconds for an idle client to acknowledge that the connection ends."""
+PREMATURE: Final = 0.5
+"""Seconds. A client that cancels an older stream has waited for the response (Envoy's value)."""
+REFUSAL: Final = 0.2
+"""The weight of a refused stream among premature resets. It starts no work, and a client that does not know the limit
+yet can cause many at once."""
+
+
+class H2ServerConnection:
+    """The connection of the streams (``Side``). Created and run by ``serve_h2``."""
+
+    def __init__(self, connection: Connection, service: Service) -> None:
+        self.connection = connection
+        self.engine = H2Engine(
+            connection,
+            self,
+            client=False,
+            limits=service.limits,
+            timers=service.timers,
+            extended_connect=service.upgrades,
+        )
+        self.engine.on_deadline = self._close_idle
+        self._service = service
+        self._requests = RequestHeadReader(secure=connection.tls is not None, limits=service.limits)
+        self._unwanted = DiscardedBodies(self.engine, service.timers)
+        self._crew: TaskPool[H2ServerStream] | None = None
+        self._live = 0
+        self._held = 0
+        """Bytes of the heads of running streams. Because of the compression, a thousand large heads may arrive in a few
+        packets."""
+        self._served = 0
+        self._premature = 0.0
+        """Premature resets minus streams with a response, at the time ``_premature_at``."""
+        self._premature_at = 0.0
+        self._leaving = 0
+
+    async def run(self) -> None:
+        """Serve until the connection ends. Then all its handlers have ended."""
+        engine, service = self.engine, self._service
+        engine.codec.start()
+        engine.flush()
+        self._set_idle()
+        service.drain.watch(self, self._drain)
+        try:
+            # The nursery of the handlers. ``_serve`` catches all their failures. When the connection ends, the handlers
+            # are informed and end too.
+            async with trio.open_nursery() as handler_nursery:
+                self._crew = TaskPool(handler_nursery, self._serve)
+                if service.drain.ending:
+                    self.go_away()
+                try:
+                    await engine.run()
+                finally:
+                    self._crew.dismiss()
+                    self._crew = None
+        finally:
+            service.drain.forget(self)
+
+    # Side
+
+    def handle(self, event: Event) -> None:
+        """See ``Side``."""
+        if isinstance(event, HeadReceived):
+            self._head(event)
+        elif isinstance(event, DataReceived):
+            self._data(event)
+        elif isinstance(event, WindowOpened):
+            self.engine.window_opened(event.stream_id)
+        elif isinstance(event, ResetReceived):
+            self._reset(event)
+        elif isinstance(event, TrailersReceived):
+            self._trailers(event)
+        elif isinstance(event, SettingsReceived):
+            self.engine.settings_changed()
+        elif isinstance(event, PingAcknowledged) and self._leaving == _GRACEFUL:
+            if self._live:
+                self._go_away_for_good()
+            else:
+                self._close_idle()
+
+    def rest(self) -> None:
+        """See ``Side``."""
+        if self._crew is not None and not self._live:
+            self._crew.rest()
+
+    def failed(self, error: Exception) -> None:
+        """See ``Side``."""
+        for stream in list(self.engine.streams.values()):
+            assert isinstance(stream, H2ServerStream)
+            stream.end_with(ConnectionLost(f"the client disconnected: {error}"), at_once=False)
+
+    def _head(self, event: HeadReceived) -> None:
+        engine, limits = self.engine, self.engine.limits
+        full = self._live + len(self._unwanted) >= limits.h2_max_streams or self._held >= limits.h2_connection_window
+        if self._leaving == _FINAL or full:
+            engine.reset(event.stream_id, REFUSED_STREAM)
+            if self._leaving != _FINAL:
+                self._count_premature(REFUSAL)
+            return
+        try:
+            request = self._requests.read(event.fields, ended=event.ended)
+        except ProtocolError as error:
+            self._refuse(event, error)
+            return
+        if request.upgrade and not self._service.upgrades:
+            self._refuse(
+                event,
+                ProtocolError(
+                    "the client requested an upgrade that was not offered", status=501, detail="http2.upgrade"
+                ),
+            )
+            return
+        stream = H2ServerStream(self.engine, event.stream_id, request, self.go_away, ended=event.ended)
+        engine.streams[event.stream_id] = stream
+        engine.deadline = math.inf
+        self._live += 1
+        self._held += stream.head_size
+        self._served += 1
+        assert self._crew is not None
+        self._crew.begin(stream)
+        if 0 < limits.max_requests <= self._served or self._service.drain.active:
+            self.go_away()
+
+    def _refuse(self, event: HeadReceived, error: ProtocolError) -> None:
+        """Respond to an invalid request, as far as the windows allow this without waiting."""
+        error.begun = _beginning(event)
+        head, data = self._service.on_protocol_error(self.connection, error)
+        self._count_premature()
+        codec = self.engine.codec
+        if not codec.is_open(event.stream_id):
+            # The client reset the stream in the same packet.
+            return
+        fits = len(data) <= codec.room(event.stream_id)
+        codec.send_head(event.stream_id, write_response(head), end=not data)
+        if data and fits:
+            codec.send_data(event.stream_id, data, end=True)
+        if not fits:
+            codec.reset(event.stream_id, PROTOCOL_ERROR)
+        elif not event.ended:
+            self._unwanted.add(event.stream_id)
+
+    async def _serve(self, stream: H2ServerStream) -> None:
+        service = self._service
+        try:
+            # The client reset the request in the same packet, so it is not started.
+            if not stream.dead:
+                await service.handler(stream)
+                if not stream.ended:
+                    await service.fail(stream, None)
+        except Exception as error:  # noqa: BLE001 - whatever it is, it ends this exchange and nothing else
+            await service.fail(stream, error)
+        finally:
+            self._finish(stream)
+
+    def _finish(self, stream: H2ServerStream) -> None:
+        engine = self.engine
+        engine.streams.pop(stream.stream_id, None)
+        if not stream.send_ended:
+            engine.reset(stream.stream_id, INTERNAL_ERROR)
+        else:
+            self._premature -= 1
+            if not stream.body.ended:
+                self._unwanted.add(stream.stream_id)
+        if isinstance(stream.body, H2Body):
+            stream.body.discard()
+        self._live -= 1
+        self._held -= stream.head_size
+        if not self._live:
+            self._set_idle()
+            if self._leaving == _FINAL:
+                self._close_idle()
+
+    def _data(self, event: DataReceived) -> None:
+        stream = self.engine.streams.get(event.stream_id)
+        if stream is None:
+            self.engine.codec.acknowledge(event.stream_id, len(event.data))
+            self._unwanted.heard(event.stream_id, ended=event.ended)
+            return
+        assert isinstance(stream, H2ServerStream)
+        assert isinstance(stream.body, H2Body)
+        try:
+            stream.body.feed(event.data, ended=event.ended)
+        except ProtocolError as error:
+            if event.ended and stream.response_started:
+                # A client may end its upload early when it sees an error (curl does), and still wants the rest of the
+                # response.
+                stream.body.fail(error, at_once=False)
+                return
+            stream.abort(error)
+            self._count_premature()
+
+    def _trailers(self, event: TrailersReceived) -> None:
+        stream = self.engine.streams.get(event.stream_id)
+        if stream is None:
+            return
+        assert isinstance(stream, H2ServerStream)
+        assert isinstance(stream.body, H2Body)
+        try:
+            stream.body.complete(read_trailers(event.fields, self.engine.limits))
+        except ProtocolError as error:
+            stream.abort(error)
+            self._count_premature()
+
+    def _reset(self, event: ResetReceived) -> None:
+        stream = self.engine.streams.get(event.stream_id)
+        if stream is None:
+            # The stream has its response, and the client stops the rest of its upload.
+            return
+        assert isinstance(stream, H2ServerStream)
+        if not stream.response_started:
+            if trio.current_time() - stream.began < PREMATURE:
+                self._count_premature()
+        elif not stream.send_ended:
+            self._premature -= 1
+        stream.end_with(ConnectionLost("the client reset the stream"), at_once=True)
+
+    def _count_premature(self, weight: float = 1.0) -> None:
+        """Raises H2Error when the client sends requests and cancels them at a high rate."""
+        most, now = self.engine.limits.h2_premature_resets, trio.current_time()
+        if self._premature > 0:
+            # A proxy sends the requests of many clients over one connection for days, so old resets must not count.
+            self._premature = max(0.0, self._premature - (now - self._premature_at) * most)
+        self._premature += weight
+        self._premature_at = now
+        if self._premature > most:
+            self.engine.codec.go_away(self.engine.codec.highest_peer_stream, ENHANCE_YOUR_CALM)
+            raise H2Error("the client reset too many streams", code=ENHANCE_YOUR_CALM)
+
+    # Ending the connection
+
+    def _set_idle(self) -> None:
+        # A client quickly acknowledges that the connection ends, see ``go_away``.
+        timeout = LAST_WORDS if self._leaving else self.engine.limits.idle_timeout or math.inf
+        self.engine.deadline = trio.current_time() + timeout
+
+    def _drain(self) -> None:
+        if self._service.drain.ending and not self._live:
+            self.end_idle()
+        elif self._served or self._service.drain.ending:
+            # A client that has not sent any request yet may send one.
+            self.go_away()
+
+    def idle_until(self) -> float | None:
+        """See ``IdleConnection``."""
+        return None if self._live else self.engine.deadline
+
+    def end_idle(self) -> None:
+        """See ``IdleConnection``."""
+        if not self._live:
+            self._close_idle()
+
+    def go_away(self) -> None:
+        """Finish running requests, accept no new ones, and end. Idempotent."""
+        if self._leaving:
+            return
+        self._leaving = _GRACEFUL
+        if not self._live:
+            self._set_idle()
+        # Requests on their way are still accepted. The final limit is sent when the client has read this GOAWAY (RFC
+        # 9113 section 6.8).
+        self.engine.codec.go_away(MAX_STREAM_ID)
+        self.engine.codec.ping()
+        self.engine.flush()
+
+    def _go_away_for_good(self) -> None:
+        self._leaving = _FINAL
+        self.engine.codec.go_away(self.engine.codec.highest_peer_stream)
+        self.engine.flush()
+
+    def _close_idle(self) -> None:
+        if self._leaving != _FINAL:
+            self._go_away_for_good()
+        self.engine.finish()
+
+
+async def serve_h2(connection: Connection, service: Service) -> None:
+    """Serve an HTTP/2 connection until it ends. The caller closes it.
+
+    Cancellation: the handlers are cancelled, and nothing more is sent.
+    """
+    await H2ServerConnection(connection, service).run()
+
+
+def _beginning(event: HeadReceived) -> bytes:
+    """The beginning of the request in the form of HTTP/1.1, as far as it is known."""
+    said = {field.name: field.value for field in event.fields or ()}
+    start = b"%b %b HTTP/2\r\nhost: %b\r\n" % tuple(
+        said.get(name, b"") for name in (b":method", b":path", b":authority")
+    )
+    # This header decides about error pages.
+    return b"%baccept: %b\r\n" % (start, said[b"accept"]) if b"accept" in said else start

@@ -1,0 +1,301 @@
+"""The parts of an HTTP/2 stream that client and server share: the received body and the sending of a body."""
+
+from __future__ import annotations
+
+import math
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import trio
+
+from meshd.errors import ProtocolError
+from meshd.net.http.body import Encoder
+from meshd.net.http.h2.connection import H2Engine, Waiter
+from meshd.net.http.headers import Headers
+
+MOST_PIECES: Final = 1024
+"""Number of frames of a body that are stored separately. With a few bytes each, they would need ten times the memory
+that the window allows."""
+
+
+class H2Body:
+    """A received body (``Body``). The window opens only for bytes that were read.
+
+    ``ended`` becomes true only when the reader has seen the end. Otherwise a reader that checks it, sends its data
+    and checks again could miss the end, and never forward it.
+    """
+
+    __slots__ = (
+        "_arrived",
+        "_before",
+        "_complete",
+        "_error",
+        "_expected",
+        "_pieces",
+        "_stream",
+        "_trailers",
+        "_waiter",
+        "ended",
+        "received",
+        "trailers",
+    )
+
+    def __init__(self, stream: H2StreamBase, *, expected: int | None, complete: bool) -> None:
+        # The stream refers to its body. Without this reference after the end, both need no garbage collection.
+        self._stream = None if complete else stream
+        self._pieces: list[bytes] = []
+        self._arrived = 0
+        self._expected = expected
+        self._complete = complete
+        self._error: Exception | None = None
+        self._waiter: Waiter | None = None
+        self._trailers: Headers | None = None
+        self._before: Callable[[], Awaitable[None]] | None = None
+        self.ended = complete
+        self.received = 0
+        """Number of bytes that were read so far."""
+        self.trailers: Headers | None = None
+
+    # Called by the engine
+
+    def feed(self, data: bytes, *, ended: bool) -> None:
+        """Data has arrived.
+
+        Raises:
+            ProtocolError: the body is longer or shorter than declared.
+        """
+        self._arrived += len(data)
+        if data:
+            self._pieces.append(data)
+            if len(self._pieces) >= MOST_PIECES:
+                self._pieces = [b"".join(self._pieces)]
+        if ended:
+            self.complete(None)
+        elif self._expected is not None and self._arrived > self._expected:
+            raise _wrong_length()
+        if self._waiter is not None:
+            self._waiter.wake()
+
+    def complete(self, trailers: Headers | None) -> None:
+        """No more data will arrive.
+
+        Raises:
+            ProtocolError: the body is longer or shorter than declared.
+        """
+        if self._expected not in (None, self._arrived):
+            raise _wrong_length()
+        self._complete = True
+        self._trailers = trailers
+        if self._waiter is not None:
+            self._waiter.wake()
+
+    def fail(self, error: Exception, *, at_once: bool) -> None:
+        """No more data can be received; ``at_once`` also discards data that has arrived."""
+        if self.ended or (self._complete and not at_once):
+            return
+        if self._error is None:
+            self._error = error
+        if at_once:
+            self.discard()
+        if self._waiter is not None:
+            self._waiter.wake()
+
+    def discard(self) -> None:
+        """Return the window of bytes that will never be read."""
+        if self._pieces:
+            size = sum(map(len, self._pieces))
+            self._pieces.clear()
+            self._acknowledge(size)
+
+    def hold(self) -> None:
+        """Behave like an empty body. The data that arrives belongs to a tunnel, if one is accepted."""
+        self._expected = None
+        self.ended = True
+
+    def let_go(self) -> None:
+        """The tunnel begins, or was refused."""
+        self.ended = self._complete and not self._pieces
+
+    def ask_first(self, before: Callable[[], Awaitable[None]]) -> None:
+        """Call ``before`` when the body is first read."""
+        self._before = before
+
+    # Called by the user of the stream
+
+    async def receive(self) -> bytes:
+        """See ``Body``."""
+        while True:
+            piece = self.receive_nowait()
+            if piece or self.ended:
+                return piece
+            if self._error is not None:
+                raise self._error
+            if self._before is not None:
+                before, self._before = self._before, None
+                await before()
+                continue
+            if self._waiter is None:
+                self._waiter = Waiter()
+            stream = self._stream
+            assert stream is not None
+            stream.reading = trio.current_time() + stream.engine.stream_idle
+            try:
+                await self._waiter.wait()
+            finally:
+                stream.reading = math.inf
+
+    def receive_nowait(self) -> bytes:
+        """See ``Body``."""
+        pieces = self._pieces
+        if not pieces:
+            if self._complete:
+                self._finish()
+            return b""
+        piece = pieces[0] if len(pieces) == 1 else b"".join(pieces)
+        pieces.clear()
+        self.received += len(piece)
+        self._acknowledge(len(piece))
+        if self._complete:
+            self._finish()
+        return piece
+
+    def _acknowledge(self, size: int) -> None:
+        assert self._stream is not None, "no data arrives after the end"
+        self._stream.acknowledge(size)
+
+    def _finish(self) -> None:
+        self._stream = None
+        self.ended = True
+        self.trailers = self._trailers
+
+
+def _wrong_length() -> ProtocolError:
+    return ProtocolError("the body does not have the declared length", detail="http2.content_length_mismatch")
+
+
+class H2StreamBase(ABC):
+    """The common part of both kinds of streams (``Stream``). Only the two sides may have subclasses."""
+
+    __slots__ = (
+        "_encoder",
+        "_error",
+        "aborted",
+        "bytes_sent",
+        "engine",
+        "reading",
+        "room",
+        "send_ended",
+        "stream_id",
+        "writing",
+    )
+
+    def __init__(self, engine: H2Engine, stream_id: int) -> None:
+        self.engine = engine
+        self.stream_id = stream_id
+        self.room: Waiter | None = None
+        self.reading = math.inf
+        self.writing = math.inf
+        self.send_ended = False
+        self.aborted = False
+        self.bytes_sent = 0
+        self._encoder: Encoder | None = None
+        self._error: Exception | None = None
+
+    def acknowledge(self, size: int) -> None:
+        """The user of the stream has read data."""
+        engine = self.engine
+        if size and not engine.closed:
+            engine.codec.acknowledge(self.stream_id, size)
+            engine.flush()
+
+    @property
+    def dead(self) -> bool:
+        """Whether the stream was aborted or reset, or the connection failed."""
+        return self._error is not None
+
+    def check(self) -> None:
+        """Raise the error that ended the stream."""
+        if self._error is not None:
+            raise self._error
+
+    def begin_nowait(self, lines: bytes, data: bytes, *, end: bool) -> bool:
+        """Send a head with the first bytes of its body, if this is possible immediately, as for most messages.
+
+        Returns:
+            False when it is not possible. Then nothing was sent, and ``begin`` must be called.
+        """
+        engine = self.engine
+        if not (engine.has_room_for(len(data)) and engine.codec.send_message(self.stream_id, lines, data, end=end)):
+            return False
+        self.send_ended = end
+        self.bytes_sent = len(data)
+        engine.flush()
+        return True
+
+    async def begin(self, lines: bytes, data: bytes, *, end: bool) -> None:
+        """Send a head and the first bytes of its body, as fast as the windows and the socket allow."""
+        self.send_ended = end and not data
+        self.engine.codec.send_head(self.stream_id, lines, end=self.send_ended)
+        self.engine.flush()
+        if data:
+            await self.write(data, end=end)
+
+    async def write(self, data: bytes, *, end: bool) -> None:
+        """Send bytes of the body, as fast as the windows and the socket allow."""
+        engine, codec = self.engine, self.engine.codec
+        at, size = 0, len(data)
+        due = math.inf
+        try:
+            self.check()
+            while at < size:
+                room = engine.room(self.stream_id)
+                if room <= 0:
+                    if due == math.inf:
+                        # One deadline for the whole piece, so that a peer gains no time by opening its window byte by
+                        # byte.
+                        due = trio.current_time() + engine.send_timeout
+                    self.writing = due
+                    await engine.wait_room(self)
+                    self.writing = math.inf
+                    self.check()
+                    continue
+                piece = data[at : at + room]
+                at += len(piece)
+                self.send_ended = end and at == size
+                codec.send_data(self.stream_id, piece, end=self.send_ended)
+                self.bytes_sent += len(piece)
+                if self.reading < math.inf:
+                    # A stream is idle only if neither side sends data.
+                    self.reading = trio.current_time() + engine.stream_idle
+                engine.flush()
+            if end and not self.send_ended:
+                codec.send_data(self.stream_id, b"", end=True)
+                self.send_ended = True
+                engine.flush()
+        finally:
+            self.writing = math.inf
+            # A stream that stops sending wakes the next one, so that all room is used.
+            engine.pass_room_on()
+
+    def write_trailers(self, trailers: Headers) -> None:
+        """End the message with trailers."""
+        self.check()
+        lines = trailers.render()
+        if lines:
+            self.engine.codec.send_head(self.stream_id, lines, end=True)
+        else:
+            self.engine.codec.send_data(self.stream_id, b"", end=True)
+        self.send_ended = True
+        self.engine.flush()
+
+    def die(self, error: Exception) -> None:
+        """Nothing can be sent any more."""
+        if self._error is None:
+            self._error = error
+        if self.room is not None:
+            self.room.wake()
+
+    @abstractmethod
+    def abort(self, error: Exception) -> None:
+        """See ``ServerStream`` and ``ClientStream``."""

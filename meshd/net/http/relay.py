@@ -1,0 +1,121 @@
+"""Relays bytes between two HTTP streams: tunnels after an upgrade or CONNECT, and the middle of long bodies with splice(2).
+
+After a 101 (or a 2xx to CONNECT), both streams carry raw data: ``body.receive`` returns the peer's data, ``send``
+sends data to the peer, and ``end=True`` ends one direction. Nothing is buffered here: a piece is received only after
+the previous one was sent.
+
+The kernel can transfer a body with splice(2) between two HTTP/1.1 connections without TLS when both heads declare the
+length of the body. The first pieces and the end are transferred normally, because only that code handles the start,
+the end and failures. In between, the caller calls ``splice_body`` after each piece that has the maximum size of
+``receive``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+import trio
+
+from meshd.errors import MeshdError
+from meshd.net.http.abc import Body, ClientStream, ServerStream
+from meshd.net.http.body import LengthEncoder
+from meshd.net.http.h1.client import H1ClientStream
+from meshd.net.http.h1.connection import LengthBody
+from meshd.net.http.h1.server import H1ServerStream
+from meshd.net.tcp import CHUNK, Pipes, SocketConnection, transfer_available_data
+
+# Forwards data after a change of protocol, in both directions until both sides have ended.
+
+
+class Source(Protocol):
+    """The part of ``Body`` that a tunnel needs."""
+
+    @property
+    def ended(self) -> bool: ...
+
+    async def receive(self) -> bytes: ...
+
+
+class TunnelEndpoint(Protocol):
+    """The part of ``ServerStream`` or ``ClientStream`` that a tunnel needs."""
+
+    @property
+    def body(self) -> Source: ...
+
+    async def send(self, data: bytes, *, end: bool = False) -> None: ...
+
+
+async def relay(
+    server: TunnelEndpoint, client: TunnelEndpoint, *, on_progress: Callable[[], None] | None = None
+) -> None:
+    """Forward in both directions. Returns when both have ended.
+
+    Args:
+        server: The stream after ``respond`` with the 101.
+        client: The stream after ``receive_head`` returned the 101.
+        on_progress: Called for every forwarded piece, for example to restart an idle timer.
+
+    Raises:
+        ConnectionLost: one side failed. The caller must abort the other.
+
+    Cancellation: data that is being forwarded is lost; the caller must abort both.
+    """
+    try:
+        # A failure of one direction ends the other, because a tunnel needs both.
+        async with trio.open_nursery() as tunnel_nursery:
+            tunnel_nursery.start_soon(_pump, client, server, on_progress)
+            await _pump(server, client, on_progress)
+    except* MeshdError as group:
+        failure = first_of(group)
+    else:
+        return
+    raise failure
+
+
+def first_of(group: BaseExceptionGroup[MeshdError]) -> MeshdError:
+    """One error of the group, because all have the same cause."""
+    error: BaseException = group
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    assert isinstance(error, MeshdError)
+    return error
+
+
+async def _pump(source: TunnelEndpoint, sink: TunnelEndpoint, on_progress: Callable[[], None] | None) -> None:
+    body = source.body
+    while not body.ended:
+        data = await body.receive()
+        if data:
+            await sink.send(data)
+            if on_progress is not None:
+                on_progress()
+    await sink.send(b"", end=True)
+
+
+# Lets the kernel transfer the middle of a long body, where both connections allow it.
+
+LONG = CHUNK
+"""The size of a piece after which ``splice_body`` is useful."""
+
+
+async def splice_body(body: Body, sink: ServerStream | ClientStream, pipes: Pipes, touch: Callable[[], None]) -> None:
+    """Transfer the available data of ``body``, except its end. Does nothing when the kernel cannot do it.
+
+    Args:
+        body: The received body. No other code may read it.
+        sink: The stream that sends the body. It must have sent all earlier data.
+        pipes: The pipes for the transfer.
+        touch: Called whenever data was transferred.
+
+    Raises:
+        MeshdError: as ``sink.send`` does.
+    """
+    if (
+        isinstance(body, LengthBody)
+        and isinstance(body.connection, SocketConnection)
+        and isinstance(sink, (H1ServerStream, H1ClientStream))
+        and isinstance(sink.connection, SocketConnection)
+        and isinstance(sink.encoder, LengthEncoder)
+    ):
+        await transfer_available_data(body, sink, pipes, lambda _size: touch())

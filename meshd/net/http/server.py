@@ -1,0 +1,75 @@
+"""Serves one connection with HTTP/1.1 or HTTP/2."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, Literal
+
+import trio
+
+from meshd.errors import MeshdError
+from meshd.net.abc import Connection
+from meshd.net.http.h1.server import H1ServerConnection
+from meshd.net.http.handler import Drain, ErrorReply, Handler, Service, log_bug, plain_reply, reply_to_protocol_error
+from meshd.net.http.limits import HttpLimits
+from meshd.net.timers import Timers
+
+H2_ALPN: Final = frozenset(("h2", "istio-h2"))
+"""The ALPN names for HTTP/2 (Istio's sidecars use an additional name among themselves)."""
+
+DEFAULT_LIMITS: Final = HttpLimits()
+
+
+async def serve_connection(
+    connection: Connection,
+    handler: Handler,
+    *,
+    timers: Timers,
+    limits: HttpLimits = DEFAULT_LIMITS,
+    protocol: Literal["auto", "http/1.1", "h2"] = "auto",
+    accept_http_10: bool = False,
+    upgrades: bool = False,
+    drain: Drain | None = None,
+    on_protocol_error: ErrorReply = reply_to_protocol_error,
+    on_bug: Callable[[BaseException], None] = log_bug,
+) -> None:
+    """Serve a connection until it ends, and close it.
+
+    Args:
+        connection: A new connection after the TLS handshake.
+        handler: Responds to each exchange. With HTTP/2, several run at the same time, each in its own task.
+        timers: Enforces timeouts; its ``run`` must be running.
+        limits: The limits for the client.
+        protocol: With ``auto``, ALPN selects the HTTP version, or without ALPN, whether the client sends the HTTP/2
+            preface.
+        accept_http_10: Accept HTTP/1.0 clients (otherwise 426, as in Envoy).
+        upgrades: Offer extended CONNECT with HTTP/2 (RFC 8441), which corresponds to an upgrade in HTTP/1.1.
+        drain: Ends the connection early, but after its current exchange.
+        on_protocol_error: Creates (and may log) the response to an invalid request.
+        on_bug: Called with an unexpected exception of a handler. The connection then sends a 500, if it still can,
+            and
+            closes.
+
+    Cancellation: the connection is closed immediately.
+    """
+    service = Service(handler, timers, limits, drain or Drain(), accept_http_10, on_protocol_error, on_bug, upgrades)
+    if protocol == "auto" and connection.tls is not None and connection.tls.alpn:
+        protocol = "h2" if connection.tls.alpn in H2_ALPN else "http/1.1"
+    try:
+        is_h2 = protocol == "h2"
+        if not is_h2:
+            is_h2 = await H1ServerConnection(connection, service, detect=protocol == "auto").run()
+        if is_h2:
+            # Without HTTP/2, a sidecar starts 60 ms faster and needs less memory.
+            from meshd.net.http.h2.server import serve_h2
+
+            await serve_h2(connection, service)
+        await connection.aclose()
+    except (MeshdError, trio.ClosedResourceError):
+        # The connection ended. The exchange has already reported this where necessary.
+        pass
+    finally:
+        connection.close()
+
+
+__all__ = ["Drain", "ErrorReply", "Handler", "plain_reply", "serve_connection"]

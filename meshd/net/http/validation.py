@@ -1,0 +1,501 @@
+r"""Rejects HTTP/1 heads that are invalid or that two parsers could read differently (request smuggling), and normalizes request paths. Pure.
+
+Request smuggling is possible when two parsers read the same message differently. Therefore everything that could be
+read in two ways is refused here, even if some parser accepts it. This module does not parse; it only refuses. Then
+``net/http/h1/parser.py`` reads the head with h11. HTTP/2 uses the same rules for targets and authorities.
+
+Source: RFC 9112 sections 2 to 6, RFC 9110 sections 5.5, 7.2 and 7.6.
+
+Path normalization has Istio's modes, with the results of Envoy 1.40:
+
+- ``NONE``: as sent (only ``%00`` and ``#`` are refused).
+- ``BASE``: RFC 3986 dot segments are removed (``%2e`` counts as a dot), ``\`` becomes ``/``, percent-codes of
+  unreserved characters are decoded, and characters that are not allowed in a path are encoded. Other percent-codes
+  keep their case. ``//`` does not change.
+- ``MERGE_SLASHES``: in addition, several ``/`` become one.
+- ``DECODE_AND_MERGE_SLASHES``: before that, ``%2F`` and ``%5C`` become slashes.
+
+There are two intended differences from Envoy, so that a second normalisation never changes the result: a dot segment
+with a parameter (``/..;x/``, which some servers read as ``/../``) is also a dot segment in its encoded forms, and
+``///`` becomes ``/``.
+
+The query never changes.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Final
+
+from meshd.errors import ConfigError, ProtocolError
+
+# Refuses ambiguous HTTP/1 heads before any parser reads them.
+
+TOKEN: Final = rb"[-!#$%&'*+.^_`|~0-9A-Za-z]"
+HOP_BY_HOP: Final = frozenset(
+    (b"connection", b"keep-alive", b"proxy-connection", b"te", b"upgrade", b"transfer-encoding")
+)
+"""Headers for one connection only, in addition to those that ``Connection`` names."""
+MAX_LENGTH_DIGITS: Final = 18
+"""Maximum digits of a Content-Length. Numbers below 10^18 fit into every 64-bit integer."""
+
+MAX_AUTHORITY: Final = 255 + len(":65535")
+"""Host names have at most 255 octets (RFC 1035 section 2.3.4)."""
+
+_STRAY: Final = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]|\r(?!\n)|(?<!\r)\n")
+_STRAY_START: Final = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]|\r(?!\n|\Z)|(?<!\r)\n")
+_REQUEST_LINE: Final = re.compile(rb"(" + TOKEN + rb"++) ([\x21-\x7e]++) HTTP/([0-9]\.[0-9])")
+_STATUS_LINE: Final = re.compile(rb"HTTP/([0-9]\.[0-9]) ([0-9]{3})(?: [\t\x20-\x7e\x80-\xff]*)?")
+_FIELD_NAME: Final = re.compile(TOKEN + rb"++")
+_AUTHORITY: Final = re.compile(rb"(?:[0-9A-Za-z._~-]++|\[[0-9A-Fa-f:.]++\])(?::([0-9]{1,5}))?")
+_METHOD: Final = re.compile(rb"[-!#$%&'*+.^_`|~0-9A-Z]{1,32}+")
+_PATH: Final = re.compile(rb"/[!-\"$-~]*+")
+_ABSOLUTE: Final = re.compile(rb"(?i:(https?)://)([^/?#]*)([!-\"$-~]*)")
+_DIGITS: Final = re.compile(rb"[0-9]{1,%d}" % MAX_LENGTH_DIGITS)
+
+_FRAMING: Final = frozenset((b"host", b"content-length", b"transfer-encoding"))
+_SAID_BY_THE_MESH: Final = (b"x-forwarded-", b"x-envoy-", b"x-meshd-")
+_SENSITIVE: Final = re.compile(
+    rb"host|content-length|transfer-encoding|te|trailer|expect|forwarded|via|x-forwarded-.*|x-envoy-.*|x-meshd-.*|x-real-ip"
+    rb"|x-request-id|authorization|proxy-authorization|cookie|content-encoding|content-type|content-range|:.*"
+)
+"""Headers that ``Connection`` must not name, because a client could thereby make a proxy remove them."""
+_MAY_BE_NAMED: Final = frozenset((b"te", b"trailer", b"transfer-encoding"))
+"""The exceptions. They concern one connection anyway, and large content networks name the last one in every response."""
+_FOLD: Final = re.compile(rb"[\t ]*+\r\n[\t ]++")
+_GAP: Final = re.compile(rb"((?:\A|\n)" + TOKEN + rb"++)[\t ]++:")
+_FORBIDDEN_TRAILER: Final = re.compile(
+    rb"(?:\A|\n)(?i:host|content-length|transfer-encoding|te|trailer|connection|keep-alive|proxy-connection|upgrade"
+    rb"|expect|content-encoding|content-type|content-range|authorization|proxy-authorization|cookie|set-cookie"
+    rb"|forwarded|x-forwarded-[^:]*|x-envoy-[^:]*|:[^:]*):"
+)
+"""Headers that are not allowed as trailers, because they control framing, routing, authentication or processing (RFC
+9110 section 6.5.1)."""
+
+
+def refuse_request(raw: bytes, *, accept_http_10: bool = False, underscores: bool = True) -> None:
+    """Refuse a request head that is ambiguous, invalid or unsupported.
+
+    Args:
+        raw: The head, including the blank line at its end.
+        accept_http_10: Whether HTTP/1.0 clients are accepted.
+        underscores: See ``keeps_underscored``.
+
+    Raises:
+        ProtocolError: with status 400, 417, 426, 501 or 505.
+    """
+    _refuse_stray_bytes(raw, _STRAY)
+    lines = raw[:-4].split(b"\r\n")
+    method, target, version = _request_line(lines[0], accept_http_10=accept_http_10)
+    fields = _fields(lines[1:])
+    for name in fields:
+        if b"_" in name:
+            keeps_underscored(name, allowed=underscores)
+    _refuse_ambiguous_length(fields, version)
+    hosts = fields.get(b"host", [])
+    if len(hosts) > 1:
+        raise ProtocolError("the request has more than one Host header", detail="http1.multiple_hosts")
+    if not hosts and version == b"1.1":
+        raise ProtocolError("the request has no Host header", detail="missing_host_header")
+    if hosts:
+        check_authority(hosts[0])
+    split_target(method, target)
+    _refuse_connection(fields)
+    if version == b"1.1" and any(value.lower() != b"100-continue" for value in fields.get(b"expect", ())):
+        raise ProtocolError(
+            "the request has an Expect header that is not supported", status=417, detail="http1.expectation_failed"
+        )
+    if method == b"CONNECT" and _says_body(fields):
+        raise ProtocolError("the CONNECT request has a body", detail="http1.codec_error")
+
+
+def mend_response(raw: bytes) -> bytes:
+    """Convert folded lines of a response head to single lines, and remove spaces before a colon.
+
+    In requests, both are refused. In responses, a proxy must correct them (RFC 9112 sections 5.1 and 5.2).
+    """
+    line, end, block = raw.partition(b"\r\n")
+    if block[:1] in (b" ", b"\t"):
+        # The status line itself is folded, which is refused later.
+        return raw
+    return line + end + _GAP.sub(rb"\1:", _FOLD.sub(b" ", block))
+
+
+def refuse_response(raw: bytes) -> None:
+    """Refuse a response head that is ambiguous or invalid.
+
+    Raises:
+        ProtocolError: with status 502.
+    """
+    try:
+        _refuse_response(raw)
+    except ProtocolError as error:
+        error.status = 502
+        raise
+
+
+def _refuse_response(raw: bytes) -> None:
+    _refuse_stray_bytes(raw, _STRAY)
+    lines = raw[:-4].split(b"\r\n")
+    match = _STATUS_LINE.fullmatch(lines[0])
+    if match is None:
+        raise ProtocolError("the response has no valid status line", detail="http1.codec_error")
+    version, digits = match.groups()
+    status = int(digits)
+    if version not in (b"1.0", b"1.1"):
+        raise ProtocolError("the response has an HTTP version that was not requested", detail="http1.codec_error")
+    if not 100 <= status <= 599:
+        raise ProtocolError("the status of the response is out of range", detail="http1.codec_error")
+    fields = _fields(lines[1:])
+    _refuse_ambiguous_length(fields, version)
+    if (status < 200 or status == 204) and _says_body(fields):
+        raise ProtocolError("the response has a body, but none is allowed", detail="http1.body_disallowed")
+    _refuse_connection(fields)
+
+
+def refuse_start(data: bytes, seen: int = 0) -> None:
+    """Refuse data that cannot become a valid head, as early as possible.
+
+    Args:
+        data: All received data. It does not contain the end of the head yet.
+        seen: The number of bytes that were checked before.
+
+    Raises:
+        ProtocolError: the data contains a byte that is not allowed in a head.
+    """
+    _refuse_stray_bytes(data, _STRAY_START, max(0, seen - 1))
+
+
+def check_method(method: bytes) -> None:
+    """Refuse invalid methods.
+
+    Lower case is also refused: for a policy, ``post`` is not ``POST``, but some servers treat them alike.
+
+    Raises:
+        ProtocolError: with status 400.
+    """
+    if _METHOD.fullmatch(method) is None:
+        raise ProtocolError("the method of the request is invalid", detail="http1.invalid_method")
+
+
+def check_authority(authority: bytes) -> None:
+    """Accept only ``name``, ``address`` or ``[v6]``, with or without a port.
+
+    Raises:
+        ProtocolError: with status 400.
+    """
+    match = _AUTHORITY.fullmatch(authority)
+    if match is None or len(authority) > MAX_AUTHORITY or (match[1] and int(match[1]) > 65535):
+        raise ProtocolError("the host of the request is invalid", detail="invalid_authority")
+
+
+def split_target(method: bytes, target: bytes, *, secure: bool = True) -> tuple[bytes, bytes | None]:
+    """Split a request target (RFC 9112 section 3.2).
+
+    Args:
+        method: The allowed forms depend on it.
+        target: The target in the request line.
+        secure: Whether the connection has TLS; without it ``https://`` targets are refused.
+
+    Returns:
+        The target in origin-form, ``*``, or b"" for CONNECT; and the authority if the target contains one (it
+        overrides
+        Host), else None.
+
+    Raises:
+        ProtocolError: with status 400.
+    """
+    if method == b"CONNECT":
+        check_authority(target)
+        if not target.rpartition(b":")[2].isdigit() or b":" not in target:
+            raise ProtocolError("the CONNECT request has no port", detail="invalid_authority")
+        return b"", target
+    if _PATH.fullmatch(target):
+        return target, None
+    if target == b"*" and method == b"OPTIONS":
+        return target, None
+    match = _ABSOLUTE.fullmatch(target)
+    if match is None or (match[1].lower() == b"https" and not secure):
+        detail = "path_normalization_failed" if b"#" in target else "http1.invalid_url"
+        raise ProtocolError("the target of the request is invalid or not supported", detail=detail)
+    check_authority(match[2])
+    rest = match[3]
+    if not rest:
+        return (b"*" if method == b"OPTIONS" else b"/"), match[2]
+    return (rest if rest.startswith(b"/") else b"/" + rest), match[2]
+
+
+def keeps_underscored(name: bytes, *, allowed: bool) -> bool:
+    """Whether a request keeps a header with ``_`` in its name. Many servers read ``_`` as ``-``.
+
+    Therefore ``content_length`` could change the framing and is refused. ``x_forwarded_client_cert`` could fake an
+    identity and is removed.
+
+    Args:
+        name: In lower case.
+        allowed: Whether names with ``_`` are allowed.
+
+    Raises:
+        ProtocolError: with status 400.
+    """
+    twin = name.replace(b"_", b"-")
+    if twin in _FRAMING or not allowed:
+        raise ProtocolError(
+            f"the request has the header {name.decode()}, which some servers read as {twin.decode()}",
+            detail="unexpected_underscore",
+        )
+    return not twin.startswith(_SAID_BY_THE_MESH)
+
+
+def refuse_trailers(block: bytes) -> None:
+    """Refuse trailers that would change the meaning of the message.
+
+    Raises:
+        ProtocolError: with status 400.
+    """
+    if _FORBIDDEN_TRAILER.search(block):
+        raise ProtocolError("a trailer is only allowed as a header", detail="http1.codec_error")
+
+
+def read_length(value: bytes) -> int:
+    """The number in a Content-Length header.
+
+    Raises:
+        ProtocolError: with status 400: the value is not a plain number.
+    """
+    if _DIGITS.fullmatch(value) is None:
+        raise ProtocolError("the value of Content-Length is not a number", detail="http1.invalid_content_length")
+    return int(value)
+
+
+def _refuse_stray_bytes(data: bytes, stray: re.Pattern[bytes], start: int = 0) -> None:
+    match = stray.search(data, start)
+    if match is not None:
+        what = {b"\r": "a bare CR", b"\n": "a bare LF"}.get(match[0], "a control character")
+        raise ProtocolError(f"the head has {what}", detail="http1.codec_error")
+
+
+def _request_line(line: bytes, *, accept_http_10: bool) -> tuple[bytes, bytes, bytes]:
+    match = _REQUEST_LINE.fullmatch(line)
+    if match is None:
+        # curl and other clients send the URL without encoding it.
+        plain = line.isascii() and line.count(b" ") <= 2
+        what = (
+            "the request line is invalid"
+            if plain
+            else "the URL has a space or a letter that must be percent-encoded, such as %20"
+        )
+        raise ProtocolError(what, detail="http1.codec_error")
+    method, target, version = match.groups()
+    if version == b"1.0" and not accept_http_10:
+        raise ProtocolError("HTTP/1.0 is not allowed (ISTIO_META_HTTP10 allows it)", status=426, detail="low_version")
+    if version not in (b"1.0", b"1.1"):
+        raise ProtocolError(
+            "the HTTP version of the request is not supported", status=505, detail="unsupported_version"
+        )
+    check_method(method)
+    return method, target, version
+
+
+def _fields(lines: list[bytes]) -> dict[bytes, list[bytes]]:
+    """Check the header names. Returns the values by name in lower case."""
+    fields: dict[bytes, list[bytes]] = {}
+    for line in lines:
+        name, colon, value = line.partition(b":")
+        if line[:1] in (b" ", b"\t"):
+            raise ProtocolError("a header line is folded", detail="http1.codec_error")
+        if not colon or _FIELD_NAME.fullmatch(name) is None:
+            raise ProtocolError("a header line has no valid name", detail="http1.codec_error")
+        fields.setdefault(name.lower(), []).append(value.strip(b" \t"))
+    return fields
+
+
+def _says_body(fields: dict[bytes, list[bytes]]) -> bool:
+    return b"transfer-encoding" in fields or fields.get(b"content-length", [b"0"]) != [b"0"]
+
+
+def _refuse_ambiguous_length(fields: dict[bytes, list[bytes]], version: bytes) -> None:
+    codings = fields.get(b"transfer-encoding")
+    lengths = fields.get(b"content-length")
+    if codings is not None:
+        if lengths is not None:
+            raise ProtocolError(
+                "the message has both Content-Length and Transfer-Encoding", detail="http1.content_length_not_allowed"
+            )
+        if version == b"1.0":
+            raise ProtocolError(
+                "the message has Transfer-Encoding, but HTTP/1.0", detail="http1.transfer_encoding_not_allowed"
+            )
+        if len(codings) > 1 or codings[0].lower() != b"chunked":
+            raise ProtocolError(
+                "the message has a transfer coding other than chunked",
+                status=501,
+                detail="http1.invalid_transfer_encoding",
+            )
+    if lengths is not None:
+        if len(lengths) > 1:
+            raise ProtocolError("the message has more than one Content-Length", detail="http1.invalid_content_length")
+        read_length(lengths[0])
+
+
+def _refuse_connection(fields: dict[bytes, list[bytes]]) -> None:
+    for value in fields.get(b"connection", ()):
+        for option in list_members(value):
+            if _FIELD_NAME.fullmatch(option) is None:
+                raise ProtocolError(
+                    "the Connection header has an invalid option", detail="http1.connection_header_rejected"
+                )
+            if _SENSITIVE.fullmatch(option) and option not in _MAY_BE_NAMED:
+                raise ProtocolError(
+                    "the Connection header names a protected header", detail="http1.connection_header_rejected"
+                )
+
+
+def list_members(value: bytes) -> list[bytes]:
+    """The members of a header with a comma-separated list, such as Connection, in lower case."""
+    return [member for item in value.lower().split(b",") if (member := item.strip(b" \t"))]
+
+
+def head_too_large() -> ProtocolError:
+    """The error for a head that exceeds its limit."""
+    return ProtocolError("the head is too large, or has too many headers", status=431, detail="http1.headers_too_large")
+
+
+# Path normalisation: routing, policies and the forwarded request use the same form of a path.
+
+MODES: Final = ("NONE", "BASE", "MERGE_SLASHES", "DECODE_AND_MERGE_SLASHES")
+
+_UNRESERVED: Final = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~")
+_PLAIN: Final = re.compile(rb"(?>/(?!\.)[A-Za-z0-9\-._~!$&'()*+,;=:@\[\]]*+)++(?:\?[^#]*+)?")
+"""Targets that need no change: no percent-code, and no dot at the start of a segment."""
+_PLAIN_MERGED: Final = re.compile(rb"(?>/(?![./])[A-Za-z0-9\-._~!$&'()*+,;=:@\[\]]*+)++(?:\?[^#]*+)?")
+"""The same, without empty segments except the last."""
+_HEX: Final = frozenset(b"0123456789abcdefABCDEF")
+_SLASHES: Final = re.compile(rb"//+")
+_ENCODED_SLASHES: Final = re.compile(rb"%(?:2[fF]|5[cC])")
+_SEPARATORS: Final = re.compile(rb"[/\\]")
+_ESCAPE: Final = re.compile(rb"%([0-9a-fA-F]{2})|[^A-Za-z0-9\-._~!$&'()*+,;=:@\[\]]")
+_CODED: Final = re.compile(rb"[^A-Za-z0-9\-._~!$&'()*+,;=:@\[\]/\\]")
+"""Finds characters to decode or encode."""
+_DOTS: Final = frozenset((b".", b".."))
+_FORBIDDEN: Final = re.compile(rb"[\x00-\x20\x7f-\xff#]")
+
+
+def normalizer(mode: str) -> Callable[[bytes], bytes]:
+    """The function that normalises a request target in this mode.
+
+    When nothing must change, it returns its argument in less than a microsecond. ``*`` and the empty target never
+    change. It raises ``ProtocolError`` (400, ``path_normalization_failed``) for paths without a safe meaning: with
+    ``%00``, a fragment, control characters or non-ASCII bytes, or without a slash at the start.
+
+    Raises:
+        ConfigError: the mode does not exist.
+    """
+    if mode not in MODES:
+        raise ConfigError(f"the path normalisation {mode!r} does not exist: expected one of {', '.join(MODES)}")
+    if mode == "NONE":
+        return _unchanged
+    merge = mode != "BASE"
+    decode = mode == "DECODE_AND_MERGE_SLASHES"
+    plain = (_PLAIN_MERGED if merge else _PLAIN).fullmatch
+
+    def normalize(target: bytes) -> bytes:
+        if plain(target):
+            return target
+        return _normalize(target, merge=merge, decode=decode)
+
+    return normalize
+
+
+def _unchanged(target: bytes) -> bytes:
+    if b"%00" in target or b"#" in target:
+        _check(target)
+    return target
+
+
+def _normalize(target: bytes, *, merge: bool, decode: bool) -> bytes:
+    if target in {b"*", b""}:
+        return target
+    path, mark, query = target.partition(b"?")
+    _check(target)
+    if path[:1] != b"/":
+        raise _refusal("does not begin with a slash")
+    if _FORBIDDEN.search(path):
+        raise _refusal("has bytes that must be percent-encoded")
+    if decode:
+        path = _ENCODED_SLASHES.sub(b"/", path)
+    path = _canonical(path)
+    if merge:
+        path = _SLASHES.sub(b"/", path)
+    return path + mark + query
+
+
+def _check(target: bytes) -> None:
+    if b"#" in target:
+        raise _refusal("has a fragment")
+    if b"%00" in target.partition(b"?")[0]:
+        raise _refusal("has an encoded NUL (%00)")
+
+
+def _refusal(what: str) -> ProtocolError:
+    return ProtocolError(f"the request's path {what}", status=400, detail="path_normalization_failed")
+
+
+def _canonical(path: bytes) -> bytes:
+    """Decode the segments, then remove dot segments; ``path`` begins with a slash.
+
+    A path may have 16,000 segments, so the code for each must be fast.
+    """
+    segments = _SEPARATORS.split(path)[1:]
+    if _CODED.search(path):
+        segments = [_decoded(segment) for segment in segments]
+    kept: list[bytes] = []
+    for segment in segments:
+        if segment[:1] != b"." or segment.partition(b";")[0] not in _DOTS:
+            kept.append(segment)
+        elif segment[:2] == b".." and kept:
+            kept.pop()
+    if segments[-1].partition(b";")[0] in _DOTS:
+        kept.append(b"")
+    return b"/" + b"/".join(kept)
+
+
+def _decoded(segment: bytes) -> bytes:
+    """Decode the unreserved characters of one segment, and encode unsafe bytes."""
+    if _ESCAPE.search(segment) is None:
+        return segment
+    pieces: list[bytes] = []
+    end = 0
+    for match in _ESCAPE.finditer(segment):
+        pieces.append(segment[end : match.start()])
+        end = match.end()
+        code = match.group(1)
+        if code is None:
+            byte = match.group()
+            pieces.append(byte if byte == b"%" else b"%%%02X" % byte[0])
+        else:
+            value = int(code, 16)
+            pieces.append(bytes((value,)) if value in _UNRESERVED else match.group())
+    pieces.append(segment[end:])
+    return _without_new_escapes(pieces)
+
+
+def _without_new_escapes(pieces: list[bytes]) -> bytes:
+    """Join the segments.
+
+    If decoding created a new percent-code, its ``%`` becomes ``%25`` (``%2%65`` is not ``%2e``).
+    """
+    joined = b"".join(pieces)
+    if b"%" not in pieces:
+        return joined
+    result = bytearray()
+    position = 0
+    for piece in pieces:
+        position += len(piece)
+        following = joined[position : position + 2]
+        if piece == b"%" and len(following) == 2 and following[0] in _HEX and following[1] in _HEX:
+            result += b"%25"
+        else:
+            result += piece
+    return bytes(result)

@@ -1,0 +1,439 @@
+"""The TCP network of the operating system: opens connections, binds listening sockets and accepts connections.
+
+*Resource handling.* When the process or the machine has no file descriptors or memory left, ``accept`` waits for a
+moment and tries again; meanwhile clients wait in the kernel's backlog. *Error handling.* Linux also reports errors of
+connections that have already ended; these are skipped. Any other exception of ``accept`` is a bug and propagates.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import logging
+import os
+import socket
+import sys
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager
+from typing import Generic, TypeVar
+
+import attrs
+import trio
+
+from meshd.errors import ConnectionLost
+from meshd.net.address import Address, is_everywhere, is_ip_literal, is_loopback
+from meshd.net.handover import BoundSocket, TransferableResources
+from meshd.net.poller import Poller, make_poller
+from meshd.net.tcp import SocketConnection, describe
+
+# Listening sockets: binding, and an accept loop that continues after a lack of resources.
+
+SECONDS = 1.0
+
+OVERLOAD_WAIT = 0.1 * SECONDS
+"""Seconds. trio.serve_listeners waits as long."""
+OVERLOAD_QUIET = 10 * SECONDS
+"""Seconds. Overloads within this time cause a single log message."""
+ACCEPTS_PER_WAKE = 16
+"""Number of connections that are accepted before other tasks run."""
+
+_OVERLOADED = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS})
+_DEAD_ALREADY = frozenset(
+    getattr(errno, name)
+    for name in (
+        # accept(2), "Error handling", and POSIX.
+        *("EPERM", "ECONNABORTED", "EPROTO", "ENETDOWN", "ENOPROTOOPT", "EHOSTDOWN"),
+        *("ENONET", "EHOSTUNREACH", "EOPNOTSUPP", "ENETUNREACH", "EINTR"),
+    )
+    if hasattr(errno, name)
+)
+
+logger = logging.getLogger(__name__)
+
+C = TypeVar("C")
+Adopt = Callable[[socket.socket, tuple[str, int]], C]
+
+
+class SocketListener(Generic[C]):
+    """A bound, listening socket (``Listener``). Created by ``SocketNetwork.listen``; the caller closes it.
+
+    Attributes:
+        accepted: The number of connections so far.
+        overloads: How often ``accept`` had to wait for descriptors or memory.
+
+    Args:
+        sock: A listening, non-blocking socket, which the listener owns from now on.
+        address: The address of the socket.
+        adopt: Creates a connection from an accepted socket and the address of its peer.
+        on_overload: Called whenever ``overloads`` grows.
+        opening: Nothing is accepted before this event, because another process still accepts.
+        only_local: Connections from other machines are closed, because the socket has more addresses than wanted.
+    """
+
+    def __init__(
+        self,
+        sock: socket.socket,
+        address: Address,
+        adopt: Adopt[C],
+        on_overload: Callable[[], None] = lambda: None,
+        *,
+        opening: trio.Event | None = None,
+        only_local: bool = False,
+    ) -> None:
+        self.address = address
+        self.accepted = 0
+        self.overloads = 0
+        self._sock = sock
+        self._adopt = adopt
+        self._on_overload = on_overload
+        self._opening = opening
+        self._only_local = only_local
+        self._waiting: trio.CancelScope | None = None
+        self._in_a_row = 0
+        self._last_overload = -OVERLOAD_QUIET
+
+    async def accept(self) -> C:
+        """See ``Listener.accept``."""
+        if self._opening is not None:
+            await self._wait_opening(self._opening)
+        while True:
+            if self._in_a_row >= ACCEPTS_PER_WAKE:
+                self._in_a_row = 0
+                await trio.lowlevel.checkpoint()
+            try:
+                sock, peer = self._sock.accept()
+            except BlockingIOError:
+                self._in_a_row = 0
+                await trio.lowlevel.wait_readable(self._sock)
+                continue
+            except OSError as error:
+                await self._survive(error)
+                continue
+            self._in_a_row += 1
+            try:
+                if self._only_local and not is_loopback(to_address(sock.getsockname()).host):
+                    sock.close()
+                    continue
+                connection = self._adopt(sock, peer)
+            except OSError:
+                # The client disconnected before its connection was accepted.
+                sock.close()
+                continue
+            self.accepted += 1
+            return connection
+
+    async def _wait_opening(self, opening: trio.Event) -> None:
+        with trio.CancelScope() as self._waiting:
+            await opening.wait()
+        # There is no checkpoint here. If the listener was closed in the meantime, ``accept`` notices it below.
+        self._opening = self._waiting = None
+
+    async def _survive(self, error: OSError) -> None:
+        """Wait, skip the error, or raise it."""
+        if self._sock.fileno() < 0:
+            raise trio.ClosedResourceError("this listener was closed") from None
+        if error.errno in _DEAD_ALREADY:
+            self._in_a_row += 1
+            return
+        if error.errno not in _OVERLOADED:
+            raise error
+        self.overloads += 1
+        self._on_overload()
+        now = trio.current_time()
+        if now - self._last_overload >= OVERLOAD_QUIET:
+            logger.warning(
+                "cannot accept connections at the moment: %s; new clients must wait (raise `ulimit -n`, or lower the connection limits)",
+                error.strerror,
+                extra={"listener": str(self.address), "errno": errno.errorcode.get(error.errno, "")},
+            )
+        self._last_overload = now
+        await trio.sleep(OVERLOAD_WAIT)
+
+    def close(self) -> None:
+        """See ``Listener.close``."""
+        if self._sock.fileno() >= 0:
+            trio.lowlevel.notify_closing(self._sock)
+            self._sock.close()
+        if self._waiting is not None:
+            self._waiting.cancel()
+
+
+def open_overlapping_listener(address: Address, backlog: int, others: Iterable[socket.socket]) -> socket.socket:
+    """Bind and listen at one address of a port, while another socket has all addresses; or the other way round.
+
+    The kernel gives a connection to the socket with exactly its address, otherwise to the one with all addresses.
+    Linux allows this only when both sockets have SO_REUSEPORT. They have it only during this call, so that no other
+    process can use the port.
+
+    Args:
+        address: The address to bind.
+        backlog: As for ``listen``.
+        others: The sockets of this process that listen at this port.
+
+    Raises:
+        OSError: as ``bind`` does.
+    """
+    given = list(others)
+    before = [sock.getsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT) for sock in given]
+    try:
+        for sock in given:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        made = open_listener(address, backlog, reuse_port=True)
+        made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 0)
+        return made
+    finally:
+        for sock, value in zip(given, before, strict=True):
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, value)
+
+
+def open_listener(address: Address, backlog: int | None, *, reuse_port: bool = False) -> socket.socket:
+    """Bind and listen. Without a ``backlog``, only bind, so that another process can listen.
+
+    Raises:
+        OSError: as ``bind`` does.
+    """
+    if address.host:
+        return _bind(*_resolve(address), backlog, reuse_port=reuse_port)
+    if socket.has_dualstack_ipv6():
+        try:
+            return _bind(socket.AF_INET6, ("::", address.port), backlog, reuse_port=reuse_port)
+        except OSError as error:
+            # The kernel supports IPv6, but it is switched off.
+            if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
+                raise
+    return _bind(socket.AF_INET, ("0.0.0.0", address.port), backlog, reuse_port=reuse_port)  # noqa: S104 - "" asks for it
+
+
+def _resolve(address: Address) -> tuple[socket.AddressFamily, tuple[str | int, ...]]:
+    flags = socket.AI_PASSIVE | (socket.AI_NUMERICHOST if is_ip_literal(address.host) else 0)
+    try:
+        found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM, flags=flags)
+    except socket.gaierror as error:
+        raise OSError(errno.EADDRNOTAVAIL, f"no address for {address.host!r}: {error.strerror}") from error
+    return found[0][0], found[0][4]  # type: ignore[return-value]  # int and bytes only without AI_NUMERIC support
+
+
+def _bind(
+    family: socket.AddressFamily, name: tuple[str | int, ...], backlog: int | None, *, reuse_port: bool
+) -> socket.socket:
+    sock = socket.socket(family, socket.SOCK_STREAM)
+    try:
+        sock.settimeout(0)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if reuse_port:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        if family == socket.AF_INET6:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0 if name[0] == "::" else 1)
+        sock.bind(name)
+        if backlog is not None:
+            sock.listen(backlog)
+    except BaseException:
+        sock.close()
+        raise
+    return sock
+
+
+# The network of the kernel: connecting and listening (``Network``). The connections are in ``net/tcp.py``.
+
+_BIND_ADDRESS_NO_PORT = 24
+"""``IP_BIND_ADDRESS_NO_PORT`` (linux/in.h)."""
+_INHERITS_OPTIONS = sys.platform == "linux"
+"""Whether accepted sockets inherit the options of their listener."""
+
+
+@attrs.frozen
+class SocketOptions:
+    """Options of sockets.
+
+    ``keepalive_idle``, ``keepalive_interval`` (seconds) and ``keepalive_probes`` detect peers that disappeared: by
+    default after 90 s. ``reuse_port`` lets several processes listen on one port; the kernel distributes the
+    connections.
+    """
+
+    keepalive_idle: int = 60
+    keepalive_interval: int = 10
+    keepalive_probes: int = 3
+    reuse_port: bool = False
+
+    def apply(self, sock: socket.socket) -> None:
+        """Set the options of a connected socket. On Linux, accepted connections inherit them from the listener."""
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        if hasattr(socket, "TCP_KEEPIDLE"):
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, self.keepalive_idle)
+        if hasattr(socket, "TCP_KEEPINTVL"):
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, self.keepalive_interval)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, self.keepalive_probes)
+
+
+@attrs.frozen
+class NetworkStatistics:
+    """The counters of a ``SocketNetwork``."""
+
+    connected: int
+    connect_failures: int
+    accepted: int
+    accept_overloads: int
+
+
+class SocketNetwork:
+    """Connections and listeners of the kernel (``Network``).
+
+    Args:
+        poller: Its ``run`` must be running in a nursery that lasts longer than all connections.
+        options: The options of new sockets.
+        estate: Contains sockets from another process, and registers listening ones.
+    """
+
+    def __init__(
+        self, poller: Poller, options: SocketOptions = SocketOptions(), estate: TransferableResources | None = None
+    ) -> None:
+        self._poller = poller
+        self._options = options
+        self._estate = estate if estate is not None else TransferableResources()
+        # The whole mutable state is these counters.
+        self._connected = 0
+        self._connect_failures = 0
+        self._accepted = 0
+        self._accept_overloads = 0
+
+    async def connect(self, address: Address, *, source: str = "") -> SocketConnection:
+        """See ``Network.connect``."""
+        await trio.lowlevel.checkpoint()
+        try:
+            sock = await self._connect(address, source)
+        except OSError as error:
+            self._connect_failures += 1
+            raise ConnectionLost(describe(error)) from error
+        self._connected += 1
+        return SocketConnection(sock, self._poller, to_address(sock.getsockname()), address)
+
+    async def _connect(self, address: Address, source: str) -> socket.socket:
+        family, target = _sockaddr(address)
+        sock = socket.socket(family, socket.SOCK_STREAM)
+        try:
+            sock.settimeout(0)
+            self._options.apply(sock)
+            if source:
+                _bind_source(sock, source)
+            try:
+                sock.connect(target)
+            except BlockingIOError:
+                await trio.lowlevel.wait_writable(sock)
+                failed = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+                if failed:
+                    raise OSError(failed, os.strerror(failed)) from None
+        except BaseException:
+            sock.close()
+            raise
+        if sock.getsockname() == target:
+            # Linux may connect a free ephemeral port of this machine to itself.
+            sock.close()
+            raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
+        return sock
+
+    def listen(self, address: Address, *, backlog: int = 1024) -> SocketListener[SocketConnection]:
+        """See ``Network.listen``. "" means IPv4 and IPv6 on one socket. A host name blocks until it is resolved.
+
+        Listeners for one address and for all addresses of a port are possible at the same time. The first gets the
+        connections to its address, the second all others.
+        """
+        sock = self._estate.take(address)
+        opening = None
+        if sock is None:
+            sock = self._open_listener(address, backlog)
+        else:
+            opening = self._estate.opening
+            sock.settimeout(0)
+            sock.listen(backlog)
+        self._options.apply(sock)
+        host, port = sock.getsockname()[:2]
+        own = Address(address.host, port)
+        # systemd may have bound all addresses.
+        only_local = is_loopback(address.host) and is_everywhere(host)
+        listener = SocketListener(sock, own, self._adopt, self._note_overload, opening=opening, only_local=only_local)
+        self._estate.use(BoundSocket(own, sock), listener.close)
+        return listener
+
+    def _open_listener(self, address: Address, backlog: int) -> socket.socket:
+        try:
+            return open_listener(address, backlog, reuse_port=self._options.reuse_port)
+        except OSError as error:
+            beside = [
+                each.sock
+                for each in self._estate.sockets
+                if each.address.port == address.port
+                and each.sock.type == socket.SOCK_STREAM
+                and is_everywhere(each.address.host) != is_everywhere(address.host)
+            ]
+            if error.errno != errno.EADDRINUSE or not beside:
+                raise
+        return open_overlapping_listener(address, backlog, beside)
+
+    def _note_overload(self) -> None:
+        self._accept_overloads += 1
+
+    def _adopt(self, sock: socket.socket, peer: tuple[str, int]) -> SocketConnection:
+        sock.settimeout(0)
+        if not _INHERITS_OPTIONS:
+            self._options.apply(sock)
+        connection = SocketConnection(sock, self._poller, to_address(sock.getsockname()), to_address(peer))
+        self._accepted += 1
+        return connection
+
+    def hold(self, sock: socket.socket, address: Address) -> SocketConnection:
+        """Create a connection from a connected socket without a network address (``net/unix.py``).
+
+        Args:
+            sock: A non-blocking socket, which the connection owns from now on.
+            address: The name for both ends in messages.
+        """
+        return SocketConnection(sock, self._poller, address, address)
+
+    def statistics(self) -> NetworkStatistics:
+        """The counters since the start."""
+        return NetworkStatistics(
+            connected=self._connected,
+            connect_failures=self._connect_failures,
+            accepted=self._accepted,
+            accept_overloads=self._accept_overloads,
+        )
+
+
+@asynccontextmanager
+async def open_socket_network(
+    options: SocketOptions = SocketOptions(), estate: TransferableResources | None = None
+) -> AsyncIterator[SocketNetwork]:
+    """A network whose poller runs as long as the block."""
+    poller = make_poller()
+    async with trio.open_nursery() as nursery:
+        await nursery.start(poller.run)
+        yield SocketNetwork(poller, options, estate)
+        nursery.cancel_scope.cancel()
+
+
+def _bind_source(sock: socket.socket, source: str) -> None:
+    """Connect from this address.
+
+    The kernel chooses the port later, when the destination is known, so that each port can be used for several
+    destinations.
+    """
+    if _INHERITS_OPTIONS:
+        with contextlib.suppress(OSError):  # Linux before 4.2
+            sock.setsockopt(socket.IPPROTO_IP, _BIND_ADDRESS_NO_PORT, 1)
+    sock.bind((source, 0))
+
+
+def _sockaddr(address: Address) -> tuple[socket.AddressFamily, tuple[str, int] | tuple[str, int, int, int]]:
+    if not is_ip_literal(address.host):
+        raise OSError(errno.EINVAL, f"{address.host!r} is not an IP address")
+    if ":" not in address.host:
+        return socket.AF_INET, (address.host, address.port)
+    found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
+    return found[0][0], found[0][4]  # type: ignore[return-value]
+
+
+def to_address(name: tuple[str, int] | tuple[str, int, int, int]) -> Address:
+    """Convert the result of ``getsockname``. IPv4 addresses of a dual-stack listener become normal IPv4 addresses."""
+    host = name[0]
+    return Address(host[7:] if host.startswith("::ffff:") and "." in host else host, name[1])

@@ -1,0 +1,519 @@
+"""A TCP connection on a non-blocking socket, and the relay of bytes between two such connections inside the kernel with splice(2).
+
+Theory of operation. A connection is a non-blocking socket that is registered once with a ``Poller``.
+
+- *Sending* is in the other half: ``net/poller.py``.
+- *Receiving* reads only when the socket was reported as readable (``_readable``), and otherwise waits first. A read
+  directly after sending a request would find no data yet.
+- The poller sets this flag whether or not a task waits, so an early event is not lost. A read that empties the socket
+  clears it: one that fails with EAGAIN, or returns less than requested. The second case is no proof after the peer
+  has ended its stream or sent urgent data (there will be no further event). From then on (``_eager``), only EAGAIN
+  counts.
+- A *waiting* task is in ``_reader``. Only the code that removes it from there (the poller or a cancellation)
+  reschedules it, so this never happens twice.
+- *Closing* closes the descriptor and sets all flags. Tasks that wake up or arrive later try an operation, fail with
+  the closed descriptor, and raise ``_error``. The common path needs no check.
+
+The kernel reports a reset only once, to a read or a write. Afterwards it looks like a normal end of the stream.
+Therefore ``_lost`` stores it, because an incomplete stream must never look complete.
+
+``splice`` moves received data into a pipe, and from there to another socket, without a copy. This needs 40 % of the
+processor time of receiving and sending (measured). It works only on Linux, and only between two sockets without TLS.
+Other data is received and sent normally.
+
+Small pieces are also received and sent normally, because a copy costs almost nothing. A transfer takes a pipe when a
+piece has the maximum size of ``receive``, and returns it when the source has no more data. So connections without
+data use no pipe. A transfer to a slow receiver keeps its pipe, so the number of pipes is limited. When none is left,
+data is copied.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import socket
+import struct
+from collections.abc import Callable, Coroutine
+from typing import Any, Final, Protocol
+
+import attrs
+import trio
+from trio.lowlevel import Abort, Task, current_task, reschedule
+
+from meshd.errors import ConnectionLost
+from meshd.net.abc import Connection, TlsInfo
+from meshd.net.address import Address
+from meshd.net.linux import original_destination
+from meshd.net.poller import FAILED, GO_ON, HUNG_UP, PEER_ENDED, READABLE, URGENT, WRITABLE, Parking, Poller, SendBuffer
+
+# TCP connections of the kernel with Trio. This code runs for every request and is optimised by measurements.
+
+KIB: Final = 1024
+SECONDS: Final = 1.0
+
+CHUNK: Final = 64 * KIB
+"""Maximum bytes that one ``receive`` returns (``Connection.receive``)."""
+FULL_READS: Final = 16
+"""Number of consecutive reads after which other tasks run: 1 MiB, or about 0.3 ms of forwarding."""
+DRAIN_BYTES: int = 256 * KIB
+DRAIN_TIME: float = 1 * SECONDS
+"""Maximum bytes and seconds for which ``aclose`` still reads, so that a reset does not destroy the last response.
+Envoy's ``delayed_close_timeout`` is 1 s."""
+
+_ENDED: Final = PEER_ENDED | HUNG_UP | FAILED
+_CAN_READ: Final = READABLE | URGENT | _ENDED
+_CAN_WRITE: Final = WRITABLE | HUNG_UP | FAILED
+_UNUSUAL: Final = ~(READABLE | WRITABLE)
+_LINGER_RESET: Final = struct.pack("ii", 1, 0)
+_MOST_KEEPALIVE: Final = 32767
+_MOST_PROBES: Final = 127
+"""The limits of Linux (``MAX_TCP_KEEPIDLE``, ``MAX_TCP_KEEPCNT``)."""
+
+
+class SocketConnection:
+    """A TCP connection (``Connection``). Created by ``SocketNetwork``; its user closes it.
+
+    Args:
+        sock: A connected, non-blocking socket, which the connection owns from now on.
+        poller: Reports the events of the socket.
+        local, peer: The two addresses.
+    """
+
+    __slots__ = (
+        "_eager",
+        "_error",
+        "_full_reads",
+        "_lost",
+        "_outgoing",
+        "_parking",
+        "_poller",
+        "_pushed",
+        "_readable",
+        "_reader",
+        "_rearm",
+        "_recv",
+        "_sock",
+        "local",
+        "on_hangup",
+        "peer",
+        "tls",
+    )
+
+    def __init__(self, sock: socket.socket, poller: Poller, local: Address, peer: Address) -> None:
+        self.local = local
+        self.peer = peer
+        self.tls: TlsInfo | None = None
+        self.on_hangup: Callable[[], None] | None = None
+        self._sock = sock
+        self._recv = sock.recv
+        self._poller = poller
+        self._rearm = None if poller.edge_triggered else poller.rearm
+        self._outgoing = SendBuffer(sock, poller, self)
+        self._pushed = b""
+        self._readable = False
+        self._eager = False
+        self._full_reads = 0
+        self._reader: Task | None = None
+        self._parking: Parking | None = Parking(self._abort_receive)
+        self._error: Exception | None = None
+        self._lost: ConnectionLost | None = None
+        poller.register(sock, self._wake)
+
+    @property
+    def truncated(self) -> bool:
+        """See ``Connection.truncated``."""
+        return False
+
+    async def receive(self) -> bytes:
+        """See ``Connection.receive``."""
+        while True:
+            if self._readable or self._pushed:
+                if self._full_reads >= FULL_READS:
+                    self._full_reads = 0
+                    await trio.lowlevel.checkpoint()
+                data = self.receive_nowait()
+                if data is not None:
+                    return data
+            if self._reader is not None:
+                raise trio.BusyResourceError("another task is receiving from this connection")
+            self._reader = current_task()
+            assert self._parking is not None
+            await self._parking
+
+    def receive_nowait(self) -> bytes | None:
+        """See ``Connection.receive_nowait``."""
+        if self._pushed:
+            pushed, self._pushed = self._pushed, b""
+            return pushed
+        if not self._readable:
+            return None
+        data: bytes | None
+        try:
+            data = self._recv(CHUNK)
+        except BlockingIOError:
+            data = None
+        except OSError as error:
+            raise self.explain(error) from error
+        if data is None or (len(data) < CHUNK and not self._eager):
+            self._readable = False
+            if self._rearm is not None:
+                self._rearm(self._sock, READABLE)
+        elif data:
+            self._full_reads += 1
+        elif self._lost is not None:
+            raise self._lost
+        return data
+
+    def splice_into(self, pipe: int, most: int) -> int | None:
+        """The same as ``receive_nowait``, but into an empty pipe.
+
+        Returns the number of bytes, None when there are none, 0 at the end.
+
+        A short read proves nothing here, because a pipe may be full before it has its nominal size. Linux only.
+        """
+        assert not self._pushed, "data that was put back must be received first"
+        if not self._readable:
+            return None
+        try:
+            size = os.splice(self._sock.fileno(), pipe, most, flags=os.SPLICE_F_NONBLOCK)
+        except BlockingIOError:
+            self._readable = False
+            if self._rearm is not None:
+                self._rearm(self._sock, READABLE)
+            return None
+        except OSError as error:
+            raise self.explain(error) from error
+        if not size and self._lost is not None:
+            raise self._lost
+        return size
+
+    def splice_from(self, pipe: int, most: int) -> Coroutine[Any, Any, int]:
+        """See ``SendBuffer.splice_from``."""
+        return self._outgoing.splice_from(pipe, most)
+
+    def send_nowait(self, data: bytes) -> int:
+        """See ``Connection.send_nowait``."""
+        return self._outgoing.send_nowait(data)
+
+    def holds(self, size: int) -> bool:
+        """See ``Connection.holds``."""
+        return self._outgoing.holds(size)
+
+    def send(self, data: bytes) -> Coroutine[Any, Any, None]:
+        """See ``Connection.send``."""
+        return self._outgoing.send(data)
+
+    def send_eof(self) -> Coroutine[Any, Any, None]:
+        """See ``Connection.send_eof``."""
+        return self._outgoing.send_eof()
+
+    def unread(self, data: bytes) -> None:
+        """See ``Connection.unread``."""
+        self._pushed = data + self._pushed
+
+    def original_destination(self) -> Address | None:
+        """See ``Redirected.original_destination``."""
+        return None if self._error is not None else original_destination(self._sock, self.local)
+
+    def keep_alive(self, after: int, interval: int, probes: int) -> None:
+        """Let the kernel send keep-alive probes to a silent peer, to detect one that has disappeared.
+
+        Args:
+            after: Seconds of silence before the first probe.
+            interval: Seconds between two probes.
+            probes: Number of unanswered probes until the connection is lost. A value of 0 keeps the default of the
+                network.
+        """
+        if self._error is not None:
+            return
+        for name, value, most in (
+            ("TCP_KEEPIDLE", after, _MOST_KEEPALIVE),
+            ("TCP_KEEPINTVL", interval, _MOST_KEEPALIVE),
+            ("TCP_KEEPCNT", probes, _MOST_PROBES),
+        ):
+            if value and hasattr(socket, name):
+                self._sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), min(value, most))
+
+    def forsaken(self) -> bool:
+        """See ``Acknowledged``."""
+        # Loaded here because only connections with a long wait need it.
+        from meshd.net.linux import is_unacknowledged
+
+        return self._error is None and is_unacknowledged(self._sock)
+
+    def gone(self) -> bool:
+        """See ``Acknowledged``: after an end of the stream, reading does not report a reset."""
+        if self._error is None and self._lost is None:
+            code = self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+            if not code:
+                return False
+            self.explain(OSError(code, os.strerror(code)))
+        return True
+
+    def abort(self, error: Exception) -> None:
+        """See ``Connection.abort``. The peer gets a reset."""
+        if self._error is None:
+            self._reset()
+            self._shut(error)
+
+    def _reset(self) -> None:
+        """Send a reset to the peer when this connection is closed."""
+        with contextlib.suppress(OSError):  # BSD systems refuse this after the peer has disconnected.
+            self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_RESET)
+
+    def close(self) -> None:
+        """See ``Connection.close``. The kernel still delivers sent data, unless there is unread data."""
+        if self._error is not None:
+            return
+        if not self._outgoing.flush():
+            # An incomplete stream must not look complete.
+            self._reset()
+        self._shut(trio.ClosedResourceError("this connection was closed"))
+
+    async def aclose(self) -> None:
+        """See ``Connection.aclose``. Limited by ``DRAIN_BYTES`` and ``DRAIN_TIME``.
+
+        Cancellation: closed immediately.
+        """
+        # A cancel scope would need a tenth of the processor time of a short connection.
+        limit = self._poller.timers.after(DRAIN_TIME, self.close)
+        try:
+            if self._error is None and self._reader is None and not self._outgoing.busy:
+                await self.send_eof()
+                await self._drain()
+        except ConnectionLost:
+            # The peer has disconnected and cannot read the last data.
+            pass
+        except Exception as error:
+            # The timer or another task has closed the connection in the meantime.
+            if error is not self._error:
+                raise
+        finally:
+            limit.cancel()
+            self.close()
+        await trio.lowlevel.checkpoint()
+
+    async def _drain(self) -> None:
+        left = DRAIN_BYTES
+        while left > 0 and (data := await self.receive()):
+            left -= len(data)
+
+    def _shut(self, error: Exception) -> None:
+        self._error = error
+        self._poller.unregister(self._sock)
+        self._sock.close()
+        self._pushed = b""
+        # No task waits any more. Without these references, the connection needs no garbage collection.
+        self._parking = self._lost = None
+        self._readable = True
+        self._wake_reader()
+        self._outgoing.end(error)
+
+    def _wake_reader(self) -> None:
+        reader, self._reader = self._reader, None
+        if reader is not None:
+            reschedule(reader, GO_ON)
+
+    def _wake(self, flags: int, error: OSError | None = None, /) -> None:
+        """Called by the poller."""
+        if flags & _CAN_READ:
+            self._readable = True
+            unusual = flags & _UNUSUAL
+            if unusual:
+                self._eager = True
+                if error is not None and self._lost is None:
+                    self._lost = ConnectionLost(describe(error))
+            reader = self._reader
+            if reader is not None:
+                self._reader = None
+                reschedule(reader, GO_ON)
+            elif unusual & _ENDED and self.on_hangup is not None:
+                callback, self.on_hangup = self.on_hangup, None
+                callback()
+        # While the socket is writable, no task waits for it.
+        if not self._outgoing.writable and flags & _CAN_WRITE:
+            self._outgoing.go_on()
+
+    def _abort_receive(self, _: object) -> Abort:
+        self._reader = None
+        return Abort.SUCCEEDED
+
+    def lose(self, error: OSError) -> None:
+        """See ``SendingConnection``: wake tasks that wait for other events."""
+        if self._error is None:
+            self.explain(error)
+            # Not called directly, because Trio may be about to wait.
+            trio.lowlevel.current_trio_token().run_sync_soon(self._wake_parked)
+
+    def _wake_parked(self) -> None:
+        self._wake_reader()
+        self._outgoing.wake()
+
+    def explain(self, error: OSError) -> Exception:
+        """The exception for a failed operation."""
+        if self._error is not None:
+            return self._error
+        if self._lost is None:
+            self._lost = ConnectionLost(describe(error))
+        self._readable = self._eager = True
+        return self._lost
+
+    def __repr__(self) -> str:
+        return f"<SocketConnection {self.local} with {self.peer}{' closed' if self._error else ''}>"
+
+
+def describe(error: OSError) -> str:
+    """The message of the system in lower case, such as ``connection refused``."""
+    return (error.strerror or str(error)).lower()
+
+
+# Forwards the data of one connection to another inside the kernel, where this is possible.
+
+MIB: Final = 1024 * 1024
+
+PIPE_SIZE: Final = 1 * MIB
+"""Bytes of a pipe, which Linux allows to every user (``/proc/sys/fs/pipe-max-size``). With the default of 64 KiB, a fast
+transfer needs a quarter more time."""
+TURN: Final = 1 * MIB
+"""Bytes that are moved before other tasks run, which takes about 0.3 ms."""
+
+
+@attrs.frozen
+class Pipe:
+    """The two descriptors of a pipe."""
+
+    out: int
+    into: int
+
+    def close(self) -> None:
+        """Close both. Data in the pipe is lost."""
+        os.close(self.out)
+        os.close(self.into)
+
+
+class Pipes:
+    """A pool of empty pipes. Created with the environment of the proxy; exists as long as the process.
+
+    Args:
+        limit: Maximum number of pipes, with two descriptors each; with 0, all data is copied.
+    """
+
+    def __init__(self, limit: int) -> None:
+        self._limit = limit if hasattr(os, "splice") else 0
+        # The whole mutable state: the unused pipes, and these two numbers.
+        self._free: list[Pipe] = []
+        self.open = 0
+        """The number of existing pipes."""
+        self.refused = 0
+        """How often a pipe was needed and none was free."""
+
+    def take(self) -> Pipe | None:
+        """Take an empty pipe, which must be returned with ``give`` or ``drop``. None when there is none."""
+        if self._free:
+            return self._free.pop()
+        pipe = _make() if self.open < self._limit else None
+        if pipe is None:
+            self.refused += 1
+        else:
+            self.open += 1
+        return pipe
+
+    def give(self, pipe: Pipe) -> None:
+        """Return an empty pipe."""
+        self._free.append(pipe)
+
+    def drop(self, pipe: Pipe) -> None:
+        """Return a pipe that may contain data."""
+        self.open -= 1
+        pipe.close()
+
+    def close(self) -> None:
+        """Close the unused pipes."""
+        while self._free:
+            self.drop(self._free.pop())
+
+
+def _make() -> Pipe | None:
+    """Create a pipe.
+
+    None when the process has no descriptors left, or the user's limit for pipes is reached (pipe(7)).
+    """
+    try:
+        pipe = Pipe(*os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC))
+    except OSError:
+        return None
+    try:
+        fcntl.fcntl(pipe.into, fcntl.F_SETPIPE_SZ, PIPE_SIZE)
+    except OSError:
+        pipe.close()
+        return None
+    return pipe
+
+
+class Source(Protocol):
+    """The source of a transfer."""
+
+    def splice_into(self, pipe: int, most: int) -> int | None:
+        """See ``SocketConnection.splice_into``."""
+        ...
+
+
+class Sink(Protocol):
+    """The destination of a transfer."""
+
+    async def splice_from(self, pipe: int, most: int) -> int:
+        """See ``SocketConnection.splice_from``."""
+        ...
+
+
+async def relay_until_end(source: Connection, sink: Connection, pipes: Pipes, moved: Callable[[int], None]) -> None:
+    """Forward data from ``source`` until its end. The caller must end ``sink``.
+
+    Args:
+        source: No other code may read it.
+        sink: No other code may write to it.
+        pipes: The pipes for the transfer.
+        moved: Called with the number of received bytes before they are sent; then with 0 each time a slow ``sink``
+            has
+            accepted more.
+
+    Raises:
+        ConnectionLost: one of the connections failed. Data in transit is lost.
+    """
+    while data := await source.receive():
+        moved(len(data))
+        await sink.send(data)
+        if (
+            len(data) >= CHUNK
+            and isinstance(source, SocketConnection)
+            and isinstance(sink, SocketConnection)
+            and await transfer_available_data(source, sink, pipes, moved) == 0
+        ):
+            return
+
+
+async def transfer_available_data(source: Source, sink: Sink, pipes: Pipes, moved: Callable[[int], None]) -> int | None:
+    """Transfer the available data, as long as there is more.
+
+    Returns:
+        The last result of ``source``: None when it has no more data now, 0 at its end. None when there is no pipe.
+    """
+    pipe = pipes.take()
+    if pipe is None:
+        return None
+    turn = TURN
+    try:
+        while size := source.splice_into(pipe.into, PIPE_SIZE):
+            moved(size)
+            turn -= size
+            while size := size - await sink.splice_from(pipe.out, size):
+                moved(0)
+            if turn <= 0:
+                turn = TURN
+                await trio.lowlevel.checkpoint()
+    except BaseException:
+        pipes.drop(pipe)
+        raise
+    pipes.give(pipe)
+    return size

@@ -1,0 +1,523 @@
+"""TLS over any connection: the handshake as a server or as a client, the check of the peer, and the encrypted connection.
+
+Compared with ``ssl.SSLSocket`` and ``trio.SSLStream``, this implementation takes 55 to 70 % of the time, works over
+connections in memory, and delivers alerts: all data that OpenSSL writes into its outgoing BIO is sent, even after a
+failed handshake.
+
+Guarantees:
+
+- A refused peer gets the alert, and the connection is closed gracefully, so that a reset does not destroy the alert.
+- ``send_eof`` sends close_notify, and receiving continues. Data that has already arrived is decrypted before, because
+  OpenSSL would otherwise discard it.
+- The peer's close_notify is a clean end of the stream. When the transport ends without it, the stream ends with
+  ``truncated`` set. Many peers never send close_notify, and only the framing of the protocol shows whether data is
+  missing.
+- Receiving never sends. When OpenSSL must respond to received data (after a key update), the response leaves with the
+  next send, as RFC 8446, section 4.6.3, requires. Its size is limited.
+- ``receive_nowait`` and ``receive`` return decrypted data even when the transport has no new data.
+
+The caller sets deadlines. A cancelled handshake closes the connection.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ssl
+from collections.abc import Callable
+from typing import Any, Final
+
+import trio
+
+from meshd.errors import ConnectionLost, IdentityError, MeshdError, ProtocolError, TlsAlert
+from meshd.net.abc import Acknowledged, Connection, TlsInfo
+from meshd.net.address import Address
+from meshd.net.tls.context import VerifyingSslContext
+from meshd.net.tls.subject import render
+
+# TLS over any connection, with OpenSSL's memory BIOs.
+
+KIB: Final = 1024
+SECONDS: Final = 1.0
+
+RECORD: Final = 16 * KIB
+"""Maximum bytes of plaintext in a record (RFC 8446, section 5.1), so that one read empties it."""
+RECEIVE_CHUNK: Final = 64 * KIB
+"""Maximum bytes that one ``receive`` returns (``Connection.receive``)."""
+SEND_CHUNK: Final = 64 * KIB
+"""Bytes that are encrypted at a time. This limits the second copy of data that a slow peer does not accept."""
+MAX_UNSENT_ANSWERS: Final = 4 * KIB
+"""Maximum bytes of OpenSSL's responses while this side only receives: more than 50 key updates."""
+MOST_ADDED: Final = MAX_UNSENT_ANSWERS + 1 * KIB
+"""Maximum bytes that encryption adds to a message of a few records, including earlier responses."""
+LAST_WORDS_TIME: Final = 1 * SECONDS
+"""Maximum seconds to send close_notify or an alert to a peer that does not read, before the connection is closed."""
+
+
+class TlsConnection:
+    """The connection inside TLS (``Connection``).
+
+    Created by ``wrap_server`` and ``wrap_client``; its user closes it.
+    """
+
+    __slots__ = (
+        "_closed",
+        "_decrypt",
+        "_encrypt",
+        "_ended",
+        "_eof_sent",
+        "_error",
+        "_incoming",
+        "_outgoing",
+        "_pushed",
+        "_transport",
+        "_truncated",
+        "_unread",
+        "local",
+        "on_closed",
+        "peer",
+        "ssl_object",
+        "tls",
+    )
+
+    def __init__(
+        self, transport: Connection, context: ssl.SSLContext, *, server_side: bool, server_hostname: str | None
+    ) -> None:
+        self.local: Address = transport.local
+        self.peer: Address = transport.peer
+        self.tls: TlsInfo | None = None
+        self.on_closed: Callable[[TlsConnection], None] | None = None
+        """Called once, when this connection is closed."""
+        self._transport = transport
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
+        self.ssl_object = context.wrap_bio(self._incoming, self._outgoing, server_side, server_hostname)
+        # The functions behind the methods of SSLObject, called directly to save time.
+        inner = self.ssl_object._sslobj  # type: ignore[attr-defined]
+        self._decrypt: Callable[[int], bytes] = inner.read
+        self._encrypt: Callable[[bytes | memoryview], int] = inner.write
+        self._pushed = b""
+        self._unread = 0
+        """Bytes in the incoming BIO after the handshake. Its own attribute is slower."""
+        self._ended = False
+        self._truncated = False
+        self._eof_sent = False
+        self._closed = False
+        self._error: Exception | None = None
+
+    @property
+    def on_hangup(self) -> Callable[[], None] | None:
+        """See ``Connection.on_hangup``. The callback of the transport."""
+        return self._transport.on_hangup
+
+    @on_hangup.setter
+    def on_hangup(self, callback: Callable[[], None] | None) -> None:
+        self._transport.on_hangup = callback
+
+    @property
+    def truncated(self) -> bool:
+        """See ``Connection.truncated``."""
+        return self._truncated
+
+    async def receive(self) -> bytes:
+        """See ``Connection.receive``.
+
+        Raises:
+            TlsAlert: the peer ended TLS with an alert.
+            ProtocolError: the received data is not a valid record.
+        """
+        while True:
+            data = self._take()
+            if data is not None:
+                return data
+            self._feed(await self._transport.receive())
+
+    def receive_nowait(self) -> bytes | None:
+        """See ``Connection.receive_nowait``."""
+        while True:
+            data = self._take()
+            if data is not None:
+                return data
+            fed = self._transport.receive_nowait()
+            if fed is None:
+                return None
+            self._feed(fed)
+
+    def _feed(self, data: bytes) -> None:
+        if data:
+            self._incoming.write(data)
+            self._unread += len(data)
+        else:
+            self._ended = self._truncated = True
+
+    def _take(self) -> bytes | None:
+        """Decrypted bytes; b"" at the end, None when more data of the transport is needed."""
+        if self._error is not None:
+            raise self._error
+        if self._pushed:
+            pushed, self._pushed = self._pushed, b""
+            return pushed
+        if self._ended:
+            return b""
+        if not self._unread:
+            return None
+        data = self._read_record()
+        return self._read_more(data) if data and self._unread >= RECORD else data
+
+    def _read_record(self) -> bytes | None:
+        try:
+            data = self._decrypt(RECORD)
+        except ssl.SSLWantReadError:
+            self._unread = self._incoming.pending
+            if self._outgoing.pending > MAX_UNSENT_ANSWERS:
+                raise self._break(ProtocolError("the peer sent too many TLS key updates", detail="tls_flood")) from None
+            return None
+        except ssl.SSLZeroReturnError:
+            data = b""
+        except ssl.SSLError as error:
+            raise self._break(_explain(error, "a TLS record")) from error
+        self._unread = self._incoming.pending
+        if not data:
+            self._ended = True
+        return data
+
+    def _read_more(self, first: bytes) -> bytes:
+        """Add further records that have already arrived, because one large piece needs fewer sends."""
+        pieces, size = [first], len(first)
+        while size <= RECEIVE_CHUNK - RECORD and (data := self._read_if_sound()):
+            pieces.append(data)
+            size += len(data)
+        return b"".join(pieces)
+
+    def _read_if_sound(self) -> bytes | None:
+        """The next record that has already arrived.
+
+        An error is stored for the next call, so that earlier data is not lost.
+        """
+        if self._ended or self._error is not None or not self._unread:
+            return None
+        try:
+            return self._read_record()
+        except MeshdError:
+            return None
+
+    def _break(self, error: Exception) -> Exception:
+        self._error = error
+        return error
+
+    def send_nowait(self, data: bytes) -> int:
+        """See ``Connection.send_nowait``.
+
+        Encrypted data must be sent completely, so this works only when the transport has room.
+        """
+        if not self._transport.holds(len(data) + MOST_ADDED):
+            return 0
+        self._write(data)
+        self._transport.send_nowait(self._outgoing.read())
+        return len(data)
+
+    def holds(self, size: int) -> bool:
+        """See ``Connection.holds``."""
+        return self._transport.holds(size + MOST_ADDED)
+
+    async def send(self, data: bytes) -> None:
+        """See ``Connection.send``. Data is encrypted and sent in pieces of ``SEND_CHUNK``."""
+        if len(data) <= SEND_CHUNK:
+            self._write(data)
+            wire = self._outgoing.read()
+            sent = self._transport.send_nowait(wire)
+            if sent < len(wire):
+                await self._transport.send(wire[sent:])
+            return
+        rest = memoryview(data)
+        while rest:
+            self._write(rest[:SEND_CHUNK])
+            rest = rest[SEND_CHUNK:]
+            await self._transport.send(self._outgoing.read())
+
+    def _write(self, data: bytes | memoryview) -> None:
+        if self._error is not None:
+            raise self._error
+        if self._eof_sent:
+            raise trio.ClosedResourceError("the sending direction of this connection has already ended")
+        if data:
+            try:
+                self._encrypt(data)
+            except ssl.SSLError as error:
+                raise self._break(_explain(error, "sending")) from error
+
+    async def send_eof(self) -> None:
+        """See ``Connection.send_eof``: sends close_notify. The transport stays open in both directions."""
+        if self._error is not None:
+            raise self._error
+        if not self._eof_sent:
+            self._close_notify()
+            await self._transport.send(self._outgoing.read())
+
+    def _close_notify(self) -> None:
+        """Write close_notify into the outgoing BIO. Keep data that has already arrived."""
+        kept: list[bytes] = []
+        while data := self._read_if_sound():
+            kept.append(data)
+        self._pushed += b"".join(kept)
+        self._eof_sent = True
+        # OpenSSL waits for the peer's close_notify, which ``receive`` will read; or TLS has already failed, and nothing
+        # can be sent.
+        with contextlib.suppress(ssl.SSLError):
+            self.ssl_object.unwrap()
+        self._unread = self._incoming.pending
+
+    def unread(self, data: bytes) -> None:
+        """See ``Connection.unread``."""
+        self._pushed = data + self._pushed
+
+    def forsaken(self) -> bool:
+        """See ``Acknowledged``."""
+        return isinstance(self._transport, Acknowledged) and self._transport.forsaken()
+
+    def gone(self) -> bool:
+        """See ``Acknowledged``."""
+        return isinstance(self._transport, Acknowledged) and self._transport.gone()
+
+    def abort(self, error: Exception) -> None:
+        """See ``Connection.abort``."""
+        if not self._closed:
+            self._end(error)
+            self._transport.abort(error)
+
+    def close(self) -> None:
+        """See ``Connection.close``. Sends no close_notify, because that could wait."""
+        if not self._closed:
+            self._end(trio.ClosedResourceError("this connection was closed"))
+            self._transport.close()
+
+    def _end(self, error: Exception) -> None:
+        """Later operations raise this error."""
+        self._closed = True
+        self._error = error
+        callback, self.on_closed = self.on_closed, None
+        if callback is not None:
+            callback(self)
+
+    async def aclose(self) -> None:
+        """See ``Connection.aclose``.
+
+        Sends the remaining output (close_notify or an alert), and then closes the transport.
+        """
+        try:
+            if not self._closed:
+                await self._say_last_words()
+        finally:
+            if not self._closed:
+                self._end(trio.ClosedResourceError("this connection was closed"))
+            await self._transport.aclose()
+
+    async def _say_last_words(self) -> None:
+        if not self._eof_sent and self._error is None:
+            self._close_notify()
+        words = self._outgoing.read()
+        try:
+            if self._transport.holds(len(words)):
+                self._transport.send_nowait(words)
+            elif words:
+                with trio.move_on_after(LAST_WORDS_TIME):
+                    await self._transport.send(words)
+        except ConnectionLost:
+            # The peer has disconnected and cannot receive it.
+            pass
+        except Exception as error:
+            if not self._closed or error is not self._error:
+                raise
+
+    async def shake_hands(self, max_bytes: int) -> None:
+        """Run the handshake. Afterwards ``ssl_object`` has the identity of the peer.
+
+        Args:
+            max_bytes: Maximum bytes that the peer may send before the end of the handshake.
+
+        Raises:
+            MeshdError: the handshake failed; ``aclose`` sends the reason to the peer.
+        """
+        received = 0
+        while True:
+            try:
+                self.ssl_object.do_handshake()
+            except ssl.SSLWantReadError:
+                pass
+            except ssl.SSLError as error:
+                raise self._break(_explain(error, "the TLS handshake")) from error
+            else:
+                break
+            if self._outgoing.pending:
+                await self._transport.send(self._outgoing.read())
+            if received > max_bytes:
+                raise self._break(ProtocolError("the TLS handshake has too many bytes", detail="tls_handshake"))
+            data = await self._transport.receive()
+            if not data:
+                raise self._break(ConnectionLost("the peer closed the connection during the TLS handshake"))
+            received += len(data)
+            self._incoming.write(data)
+        self._unread = self._incoming.pending
+        if self._outgoing.pending:
+            await self._transport.send(self._outgoing.read())
+
+    def __repr__(self) -> str:
+        return f"<TlsConnection over {self._transport!r}>"
+
+
+_NOT_TRUSTED: Final = frozenset({2, 18, 19, 20, 21})
+"""X509_V_ERR_*: no issuer was found, or only a self-signed one."""
+
+
+def _explain(error: ssl.SSLError, during: str) -> Exception:
+    """Convert an error of OpenSSL to one of meshd.
+
+    The reasons look like ``TLSV1_ALERT_UNKNOWN_CA`` (sent by the peer), ``CERTIFICATE_VERIFY_FAILED`` (found by this
+    side) and ``WRONG_VERSION_NUMBER``.
+    """
+    if isinstance(error, ssl.SSLCertVerificationError):
+        unknown = ", because no trusted certificate authority signed it" if error.verify_code in _NOT_TRUSTED else ""
+        return IdentityError(f"the peer's certificate is refused: {error.verify_message}{unknown}")
+    # ``reason`` is None for some alerts, although its type is ``str``, which compiled code would check. Then only the
+    # message has the text: "[SSL] tlsv1 alert no application protocol (_ssl.c:1006)".
+    known: Any = error
+    text = known.reason or str(error).partition("] ")[2].rpartition(" (")[0] or "protocol error"
+    reason = str(text).replace("_", " ").lower()
+    _, alert, name = reason.partition(" alert ")
+    if alert:
+        return TlsAlert(f"the peer ended TLS with the alert: {name}")
+    if reason in ("peer did not return a certificate", "no certificate returned"):
+        return IdentityError("the peer has no certificate")
+    return ProtocolError(
+        f"{during} failed: {reason}", detail="tls_handshake" if "handshake" in during else "tls_record"
+    )
+
+
+# Starts TLS on a connection as server or client, and checks the peer.
+
+MAX_HANDSHAKE_BYTES: Final = 128 * KIB
+"""Maximum bytes that a peer may send before the end of the handshake. OpenSSL accepts certificate lists of 100 KiB."""
+NO_APPLICATION_PROTOCOL: Final = bytes((21, 3, 3, 0, 2, 2, 120))
+"""A record with one fatal alert (RFC 7301 section 3.2)."""
+
+Verify = Callable[[ssl.SSLObject], str]
+"""Checks the peer after a handshake. Returns its SPIFFE ID, or "" for a peer that needs none. Raises IdentityError."""
+
+
+async def wrap_server(
+    connection: Connection,
+    context: ssl.SSLContext,
+    *,
+    verify: Verify | None = None,
+    server_name: str = "",
+    local_uri: str = "",
+    max_handshake_bytes: int = MAX_HANDSHAKE_BYTES,
+) -> TlsConnection:
+    """Run a TLS handshake as the server.
+
+    Args:
+        connection: The transport, which the result owns from now on.
+        context: The context for this ClientHello (``net/sniffing.py``).
+        verify: Checks the peer after its certificate was verified.
+        server_name: The server name in the ClientHello, for ``TlsInfo``.
+        local_uri: The SPIFFE ID of this workload, for ``TlsInfo``.
+        max_handshake_bytes: Maximum bytes that the peer may send before the end of the handshake.
+
+    Raises:
+        IdentityError: the peer's certificate is invalid, or ``verify`` refused it.
+        TlsAlert: the peer refused the handshake.
+        ProtocolError: the peer sent invalid TLS.
+        ConnectionLost: the peer disconnected. After all these errors, the connection is closed.
+
+    Cancellation: the connection is closed.
+    """
+    tls = TlsConnection(connection, context, server_side=True, server_hostname=None)
+    identity = await _begin(tls, verify, max_handshake_bytes)
+    tls.tls = _describe(tls.ssl_object, identity, server_name, local_uri)
+    return tls
+
+
+async def refuse_protocols(connection: Connection) -> None:
+    """Refuse a ClientHello that offers only unsupported protocols, which ``ssl`` itself would accept.
+
+    Closes the connection.
+
+    Raises:
+        ConnectionLost: the connection has already ended.
+    """
+    try:
+        await connection.send(NO_APPLICATION_PROTOCOL)
+    finally:
+        await connection.aclose()
+
+
+async def wrap_client(
+    connection: Connection,
+    context: ssl.SSLContext,
+    *,
+    server_hostname: str | None = None,
+    verify: Verify | None = None,
+    local_uri: str = "",
+    max_handshake_bytes: int = MAX_HANDSHAKE_BYTES,
+) -> TlsConnection:
+    """Run a TLS handshake as the client; otherwise as ``wrap_server``.
+
+    ``server_hostname`` is sent as SNI (unless it is an address), and checked if the context checks host names. With
+    TLS 1.3, the server may still refuse the client's certificate after the handshake. Then the first ``receive``
+    raises ``TlsAlert``.
+    """
+    server_hostname = _shown(server_hostname or "")
+    if context.check_hostname and not server_hostname:
+        # ``wrap_socket`` refuses this, but ``wrap_bio`` would silently check nothing.
+        connection.close()
+        raise IdentityError("the server's certificate cannot be checked, because there is no host name to compare")
+    try:
+        tls = TlsConnection(connection, context, server_side=False, server_hostname=server_hostname or None)
+    except ValueError as error:
+        connection.close()
+        raise IdentityError(f"the server's certificate cannot be checked: {error}") from error
+    identity = await _begin(tls, verify, max_handshake_bytes)
+    tls.tls = _describe(tls.ssl_object, identity, server_hostname, local_uri)
+    return tls
+
+
+def _shown(name: str) -> str:
+    """A host name as in certificates: without a final dot (RFC 6066, section 3), or an address without its zone."""
+    return name.partition("%")[0] if ":" in name else name.removesuffix(".")
+
+
+async def _begin(tls: TlsConnection, verify: Verify | None, max_bytes: int) -> str:
+    """Run the handshake, check the peer and return its SPIFFE ID.
+
+    After a failure, send an alert, close, and raise.
+    """
+    try:
+        await tls.shake_hands(max_bytes)
+        context = tls.ssl_object.context
+        if isinstance(context, VerifyingSslContext) and context.judge is not None:
+            context.judge(tls.ssl_object)
+        return verify(tls.ssl_object) if verify is not None else ""
+    except (IdentityError, ProtocolError, ConnectionLost):
+        await tls.aclose()
+        raise
+    except BaseException:
+        tls.close()
+        raise
+
+
+def _describe(peer: ssl.SSLObject, identity: str, server_name: str, local_uri: str) -> TlsInfo:
+    """The result of a finished handshake."""
+    cipher = peer.cipher()
+    verified = peer.context.verify_mode != ssl.CERT_NONE
+    shown: dict[str, Any] = (peer.getpeercert() or {}) if verified else {}
+    return TlsInfo(
+        version=peer.version() or "",
+        cipher=cipher[0] if cipher else "",
+        alpn=peer.selected_alpn_protocol() or "",
+        server_name=server_name,
+        peer_uri=identity,
+        peer_certificate=(peer.getpeercert(binary_form=True) or b"") if verified else b"",
+        local_uri=local_uri,
+        peer_subject=render(shown.get("subject", ())),
+        peer_dns=tuple(name for kind, name in shown.get("subjectAltName", ()) if kind == "DNS"),
+        peer_uris=tuple(name for kind, name in shown.get("subjectAltName", ()) if kind == "URI"),
+    )

@@ -1,0 +1,313 @@
+"""The filter that calls an adapter for each request, and the functions that the adapter can use: metrics, limits and HTTP requests."""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Callable, Mapping
+from functools import partial
+from time import perf_counter
+from typing import Any
+
+import attrs
+import trio
+
+from meshd.errors import ConfigError, MeshdError
+from meshd.exchange import Exchange, Filter, HeadFilter, Next, Reply, Response
+from meshd.net.clients import ClientContext, Service, ServiceClient, ServiceError
+from meshd.net.clients.service import origin_of
+from meshd.net.http.headers import ResponseHead
+from meshd.net.log_limit import LogLimit
+from meshd.policy.adapter import Answer, Fetched, Request
+from meshd.policy.adapter import Response as AnswerSeen
+from meshd.policy.adapters.loader import Source, describe_adapter_error
+from meshd.policy.adapters.memory import MIB, MOST, MemoryUsage
+from meshd.policy.adapters.watchdog import AdapterTimeout, Watchdog, WatchedCoroutine
+from meshd.policy.context import FilterContext, ServiceClientContext
+from meshd.protocol.snapshot.filters import Adapter
+from meshd.protocol.snapshot.matches import Recorder, Step
+from meshd.telemetry.metrics.prometheus import Counter, Family
+
+# The functions of a proxy for its adapters: metrics, limits and HTTP requests.
+
+MOST_KEYS = 10_000
+"""The maximum number of keys for ``take``. Beyond it, the key with the oldest use is forgotten."""
+MOST_SERVERS = 32
+
+
+class Helper:
+    """Implements ``Help`` for one adapter. It continues to exist when the configuration changes."""
+
+    def __init__(self, adapter: str, context: FilterContext) -> None:
+        self.now: Callable[[], float] = context.wall_clock
+        self._adapter = adapter
+        self._surroundings: ServiceClientContext | None = context.surroundings
+        self._counts: Family[Counter] = context.registry.counter(
+            "meshd_adapter_counts_total", "Values that adapters counted.", ("adapter", "name")
+        )
+        # The whole mutable state: the level of each key's bucket with its time, and the clients by origin.
+        self._levels: dict[str, tuple[float, float]] = {}
+        self._clients: dict[tuple[str, str, int], ServiceClient] = {}
+
+    def close(self) -> None:
+        """No configuration uses the adapter any more."""
+        for client in self._clients.values():
+            client.close()
+
+    def count(self, name: str, amount: float) -> None:
+        """See ``Request.count``."""
+        self._counts.labels(self._adapter, name).inc(amount)
+
+    def take(self, key: str, requests: int, seconds: float) -> bool:
+        """See ``Request.take``."""
+        now = trio.current_time()
+        level, since = self._levels.pop(key, (0.0, now))
+        level = max(0.0, level - (now - since) * requests / seconds)
+        fits = level + 1 <= requests
+        if len(self._levels) >= MOST_KEYS:
+            del self._levels[next(iter(self._levels))]
+        self._levels[key] = (level + fits, now)
+        return fits
+
+    async def fetch(self, method: str, url: str, headers: Mapping[str, str], body: bytes) -> Fetched:
+        """See ``Request.fetch``."""
+        origin = origin_of(url)
+        client = self._clients.get(origin)
+        if client is None:
+            client = self._clients[origin] = self._client(origin)
+            if len(self._clients) > MOST_SERVERS:
+                self._clients.pop(next(iter(self._clients))).close()
+        path = url.partition("://")[2].partition("/")[2]
+        try:
+            answer = await client.request(method.upper(), path, headers=tuple(headers.items()), body=body)
+        except ServiceError as error:
+            if not error.status:
+                raise
+            return Fetched(error.status, {}, error.body)
+        fields = {name.decode("latin-1"): value.decode("latin-1") for name, value in answer.headers.items()}
+        return Fetched(answer.status, fields, answer.body)
+
+    def _client(self, origin: tuple[str, str, int]) -> ServiceClient:
+        given = self._surroundings
+        if given is None:
+            raise ConfigError("requests to servers are not possible here")
+        scheme, host, port = origin
+        where = f"{scheme}://{f'[{host}]' if ':' in host else host}:{port}"
+        world = ClientContext(given.network, given.resolver, given.timers, given.rng, given.wall_clock)  # type: ignore[arg-type]
+        return ServiceClient(Service(f"the server at {where}", where), world)
+
+
+# The filters that call adapters: one for plain functions, and one for ``async`` functions, which may wait.
+
+log = logging.getLogger(__name__)
+
+TOO_MUCH = f"it used more than {MOST // MIB} MiB of this proxy's memory"
+MOST_SAID = 64 * 1024
+"""The maximum size of a response's text in bytes."""
+
+
+@attrs.define(eq=False)
+class AdapterCall:
+    """The common part of both filters."""
+
+    specification: Adapter
+    source: Source
+    alarm: Watchdog
+    appetite: MemoryUsage
+    helper: Helper
+    tell: Callable[[str], None]
+    """Logs a failure."""
+    allowed: Counter
+    answered: Counter
+    failures: Counter
+    seconds: Counter
+    timeout: float = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.timeout = self.specification.timeout
+
+    @property
+    def name(self) -> str:
+        """The name of the adapter, such as ``shop/hours``."""
+        return self.specification.resource.partition(" ")[2]
+
+    def failed(self, why: str) -> Reply | None:
+        """The result for a request if the adapter failed."""
+        self.failures.inc()
+        self.tell(why)
+        if self.specification.fail_open:
+            return None
+        return Reply(500, b"policy error", detail=f"adapter_failed[{self.name}]", reason=f"adapter {self.name}: {why}")
+
+    def read(self, answer: object) -> Reply | None:
+        """Convert the return value of the adapter."""
+        if answer is None:
+            self.allowed.inc()
+            return None
+        if not isinstance(answer, Answer) or not 200 <= answer.status <= 599:
+            return self.failed(f"it returned {answer!r:.80}; expected None or an Answer with a status from 200 to 599")
+        try:
+            headers = tuple((name.lower().encode("ascii"), value.encode()) for name, value in answer.headers.items())
+            text = answer.text.encode("utf-8", "replace")[:MOST_SAID]
+        except (AttributeError, UnicodeError):
+            return self.failed("the text and the headers of its response must be strings")
+        if any(b"\n" in value or b"\r" in value or not name for name, value in headers):
+            return self.failed("a header of its response has a line break")
+        self.answered.inc()
+        reason = f"adapter {self.name} responded with {answer.status}"
+        return Reply(answer.status, text, headers, detail=f"adapter_answered[{self.name}]", reason=reason)
+
+    def respond(self, exchange: Exchange, response: ResponseHead) -> None:
+        """Let the adapter change a response."""
+        code = self.source.code
+        if code is None or code.response is None:
+            return
+        self.alarm.begin(self.specification.timeout, perf_counter())
+        try:
+            code.response(AnswerSeen(response.status, response.headers, Request(exchange, self.helper)))
+        except AdapterTimeout:
+            self.tell(self.late)
+        except Exception as error:  # noqa: BLE001 - whatever a user's code raises
+            self.tell(self.wrong(error))
+        finally:
+            self.alarm.end()
+
+    @property
+    def late(self) -> str:
+        """The error for an adapter that exceeded its time limit."""
+        return f"it did not return within {self.specification.timeout:g} s"
+
+    def wrong(self, error: BaseException) -> str:
+        """The error for an exception of the adapter."""
+        return f"it raised {describe_adapter_error(error, self.source.origin)}"
+
+
+class PlainAdapterFilter:
+    """The head filter for a plain function."""
+
+    __slots__ = ("_asked",)
+
+    def __init__(self, asked: AdapterCall) -> None:
+        self._asked = asked
+
+    def request(self, exchange: Exchange) -> Reply | None:
+        asked = self._asked
+        began = perf_counter()
+        code = asked.source.look(began)
+        if code is None:
+            return asked.failed(asked.source.problem)
+        asked.appetite.begin(code)
+        asked.alarm.begin(asked.timeout, began)
+        try:
+            answer = code.request(Request(exchange, asked.helper))
+        except AdapterTimeout:
+            return asked.failed(asked.late)
+        except Exception as error:  # noqa: BLE001 - whatever a user's code raises
+            return asked.failed(asked.wrong(error))
+        finally:
+            asked.alarm.end()
+            asked.appetite.end()
+            asked.seconds.inc(perf_counter() - began)
+        if answer is None:
+            asked.allowed.inc()
+            return None
+        return asked.read(answer)
+
+    def response(self, exchange: Exchange, response: ResponseHead) -> None:
+        self._asked.respond(exchange, response)
+
+
+class AsyncAdapterFilter:
+    """The filter for an ``async`` function."""
+
+    __slots__ = ("_asked",)
+
+    def __init__(self, asked: AdapterCall) -> None:
+        self._asked = asked
+
+    async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
+        reply = await self._ask(exchange)
+        if reply is not None:
+            return reply
+        response = await next(exchange)
+        self._asked.respond(exchange, response.head)
+        return response
+
+    async def _ask(self, exchange: Exchange) -> Reply | None:
+        asked = self._asked
+        began = perf_counter()
+        code = asked.source.look(began)
+        if code is None:
+            return asked.failed(asked.source.problem)
+        answer: Any = None
+        try:
+            with trio.fail_after(asked.specification.timeout):
+                steps = code.request(Request(exchange, asked.helper))
+                answer = await WatchedCoroutine(
+                    steps, asked.alarm, asked.timeout, partial(asked.appetite.begin, code), asked.appetite.end
+                )
+        except (trio.TooSlowError, AdapterTimeout):
+            return asked.failed(asked.late)
+        except MeshdError as error:
+            return asked.failed(str(error))
+        except Exception as error:  # noqa: BLE001 - whatever a user's code raises
+            return asked.failed(asked.wrong(error))
+        finally:
+            asked.seconds.inc(perf_counter() - began)
+        return asked.read(answer)
+
+
+class ExplainedAdapter:
+    """The filter for explanations, which never runs the adapter; a head filter."""
+
+    def __init__(self, specification: Adapter) -> None:
+        self._specification = specification
+
+    def request(self, _: Exchange) -> Reply | None:
+        return None
+
+    def response(self, _: Exchange, __: ResponseHead) -> None:
+        pass
+
+    def explain(self, _: Exchange, record: Recorder) -> Reply | None:
+        """Report that the proxy would call the adapter."""
+        one = self._specification
+        because = f"{one.name} of {one.file} decides on the proxy's machine; explanations do not run it"
+        record(Step("filter", -1, matched=True, because=because, resource=one.resource, name="adapter"))
+        return None
+
+
+def make_adapter(specification: Adapter, context: FilterContext) -> HeadFilter | Filter:
+    """Create the filter of an adapter."""
+    if context.surroundings is None:
+        return ExplainedAdapter(specification)
+    name = specification.resource.partition(" ")[2]
+    registry = context.registry
+    outcomes = registry.counter(
+        "meshd_adapter_requests_total", "Requests by the decision of the adapter.", ("adapter", "outcome")
+    )
+    seconds = registry.counter("meshd_adapter_seconds_total", "Seconds that adapters needed.", ("adapter",))
+    alarm = context.kept.find("adapters' alarm", Watchdog)
+    key = (Adapter, specification)
+    helper = context.kept.find((*key, "helper"), lambda: Helper(name, context), Helper.close)
+    source: Source = context.kept.find(
+        (*key, "source"),
+        lambda: Source(
+            context.adapters, specification.file, specification.name, json.loads(specification.settings), alarm
+        ),
+    )
+    appetite = context.kept.find(
+        (*key, "appetite"), lambda: MemoryUsage(context.memory, partial(source.dismiss, TOO_MUCH))
+    )
+    timers = context.surroundings.timers
+    limit = context.kept.find("adapters' log", lambda: LogLimit(timers))
+
+    def tell(why: str) -> None:
+        limit.log(log, logging.ERROR, "an adapter failed", kind={"adapter": name}, extra={"error": why})
+
+    allowed, answered, failures = (outcomes.labels(name, each) for each in ("allowed", "answered", "failed"))
+    asked = AdapterCall(
+        specification, source, alarm, appetite, helper, tell, allowed, answered, failures, seconds.labels(name)
+    )
+    code = source.look(perf_counter())
+    return AsyncAdapterFilter(asked) if code is not None and code.waits else PlainAdapterFilter(asked)

@@ -1,0 +1,181 @@
+"""Loads the Python code of an adapter, and loads it again when its file changes."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+import sys
+from collections.abc import Callable, Mapping
+from itertools import count
+from pathlib import Path
+from time import perf_counter
+from types import ModuleType
+from typing import Any
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.policy.adapters.watchdog import AdapterTimeout, Watchdog
+from meshd.text import NotText, read_text
+
+log = logging.getLogger(__name__)
+
+SECONDS = 1.0
+LOOK_EVERY = 1 * SECONDS
+LOADING = 10 * SECONDS
+"""The time limit for loading a file. It is long, because libraries may need time."""
+MOST = 1024 * 1024
+"""The maximum size of a file in bytes."""
+_numbers = count(1)
+
+
+@attrs.frozen(eq=False)
+class Code:
+    """The functions of an adapter."""
+
+    request: Callable[..., Any]
+    response: Callable[..., Any] | None
+    waits: bool
+
+
+class Source:
+    """The file of one adapter.
+
+    It continues to exist when the configuration changes, and checks for changes once a second.
+    """
+
+    def __init__(self, folder: str, file: str, name: str, settings: Mapping[str, str | int], alarm: Watchdog) -> None:
+        self._path = Path(folder) / file if folder else None
+        self._name = name
+        self._settings = settings
+        self._alarm = alarm
+        # The whole mutable state: the code, its module, whether it is async, the state of the file that was loaded, the
+        # problem, and the time of the next check.
+        self.code: Code | None = None
+        self._module = ""
+        self._waits: bool | None = None
+        self.problem = "" if folder else "this proxy has no directory for adapters; start it with --adapters DIR"
+        self._state: tuple[int, int] | None = None
+        self._look_at = 0.0
+
+    @property
+    def origin(self) -> str:
+        """The file name in tracebacks."""
+        return str(self._path or "")
+
+    def look(self, now: float) -> Code | None:
+        """The code; None if there is none, and then ``problem`` has the reason. ``now``: the seconds of any clock."""
+        if now >= self._look_at and self._path is not None:
+            self._look_at = now + LOOK_EVERY
+            self._renew(self._path)
+        return self.code
+
+    def dismiss(self, why: str) -> None:
+        """Stop using the code until its file changes."""
+        log.error(
+            "the proxy does not call an adapter until its file changes", extra={"file": self.origin, "error": why}
+        )
+        self.code, self.problem = None, why
+        # The data of the code is deleted with its module.
+        sys.modules.pop(self._module, None)
+
+    def _renew(self, path: Path) -> None:
+        try:
+            found = path.stat()
+            state = (found.st_mtime_ns, found.st_size)
+            if state == self._state:
+                return
+            self._state = state
+            code = self._load(path)
+        except (OSError, ConfigError) as error:
+            why = f"{path}: {(error.strerror or str(error)).lower()}" if isinstance(error, OSError) else str(error)
+            self._fail(why)
+            return
+        if self._waits not in {None, code.waits}:
+            self._fail(f"{path}: the function changed between async and not async; restart the proxy to load it")
+            return
+        log.info("adapter loaded", extra={"file": str(path), "function": self._name})
+        self._waits = code.waits
+        self.code, self.problem = code, ""
+
+    def _fail(self, problem: str) -> None:
+        if problem != self.problem:
+            kept = "; the previous code remains active" if self.code is not None else ""
+            log.error("cannot load an adapter%s", kept, extra={"error": problem})
+        self.problem = problem
+
+    def _load(self, path: Path) -> Code:
+        """Run the file.
+
+        Raises:
+            ConfigError: the file fails, or has no function or class with this name.
+        """
+        origin = str(path)
+        module = ModuleType(f"meshd_adapter_{next(_numbers)}")
+        module.__file__ = origin
+        # Classes find their module by its name. Afterwards either the failed module or the previous one is removed.
+        unneeded = module.__name__
+        sys.modules[unneeded] = module
+        if str(path.parent) not in sys.path:
+            sys.path.append(str(path.parent))
+        self._alarm.begin(LOADING, perf_counter())
+        try:
+            with path.open("rb") as file:
+                source = read_text(file.read(MOST + 1)[: MOST + 1])
+            exec(compile(source, origin, "exec"), module.__dict__)  # noqa: S102 - that is what an adapter is
+            code = self._find(module, origin)
+        except (ConfigError, OSError, KeyboardInterrupt):
+            raise
+        except NotText as error:
+            raise ConfigError(str(error), origin=origin) from error
+        except AdapterTimeout:
+            raise ConfigError(f"did not load within {LOADING:g} s", origin=origin) from None
+        except SyntaxError as error:
+            raise ConfigError(f"{error.msg}", origin=f"{origin}:{error.lineno}") from error
+        except (Exception, SystemExit) as error:
+            raise ConfigError(f"raised {describe_adapter_error(error, origin)}", origin=origin) from error
+        else:
+            unneeded, self._module = self._module, module.__name__
+            return code
+        finally:
+            self._alarm.end()
+            sys.modules.pop(unneeded, None)
+
+    def _find(self, module: ModuleType, origin: str) -> Code:
+        found = getattr(module, self._name, None)
+        if found is None:
+            raise ConfigError(f"has no function or class {self._name!r}", origin=origin)
+        if inspect.isclass(found):
+            arguments = (dict(self._settings),) if _takes(found, 1) else ()
+            made: object = found(*arguments)
+            request, response = getattr(made, "request", None), getattr(made, "response", None)
+            if not callable(request):
+                raise ConfigError(f"the class {self._name} has no method request(self, request)", origin=origin)
+            return Code(request, response, inspect.iscoroutinefunction(request))
+        if not callable(found):
+            raise ConfigError(f"{self._name} is neither a function nor a class", origin=origin)
+        waits = inspect.iscoroutinefunction(found)
+        if not _takes(found, 2):
+            return Code(found, None, waits)
+        settings = dict(self._settings)
+        return Code(lambda request: found(request, settings), None, waits)
+
+
+def _takes(function: Callable[..., Any], arguments: int) -> bool:
+    try:
+        inspect.signature(function).bind(*range(arguments))
+    except (TypeError, ValueError):
+        return False
+    return True
+
+
+def describe_adapter_error(error: BaseException, origin: str) -> str:
+    """An exception of an adapter, with the line in its file."""
+    line = 0
+    at = error.__traceback__
+    while at is not None:
+        if at.tb_frame.f_code.co_filename == origin:
+            line = at.tb_lineno
+        at = at.tb_next
+    where = f" (line {line})" if line else ""
+    return f"{type(error).__name__}: {error}{where}"[:300]

@@ -1,0 +1,250 @@
+"""The authorization filter: it applies Istio's AuthorizationPolicy to requests and connections. Pure.
+
+A request is denied if a DENY rule matches it. If any ALLOW policy selects the workload, one of its rules must match.
+The rules are compiled once (``policy/authz/rules.py``) and found by their values
+(``policy/authz/index.py``), so the check takes about a microsecond for any number of rules. The reason
+with the failed field is computed only for denied requests. Policies that deny nothing
+(``policy/authz/dry_run.py``) cost time only if there are any.
+
+For TCP connections, an ALLOW rule with an HTTP field is dropped, because it can never match. A DENY rule only loses
+this field, so it denies more connections.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import attrs
+
+from meshd.exchange import ConnectionInfo, Denial, Exchange, Reply
+from meshd.net.http.headers import RequestHead, ResponseHead
+from meshd.policy.authz.attributes import Subject
+from meshd.policy.authz.index import find_first
+from meshd.policy.authz.rules import Rule, compile_rules, method_override_values
+from meshd.protocol.snapshot.filters import Authorization
+from meshd.protocol.snapshot.matches import Recorder, Step
+from meshd.telemetry.metrics.prometheus import Registry
+
+if TYPE_CHECKING:
+    from meshd.policy.authz.dry_run import DryRunAuthorization
+
+DENIED_BODY: Final = b"RBAC: access denied"
+_REASONS: Final = 3
+"""The maximum number of rules whose failed fields appear in a reason."""
+_NAMES: Final = 3
+"""The maximum number of policies without usable rules in a reason."""
+
+LABELS: Final = ("authz_enforce_result", "authz_dry_run_action", "authz_dry_run_result")
+"""The labels on Istio's Prometheus page for the counters of Envoy's RBAC filter."""
+
+
+class _Rules:
+    """Both lists of rules, the decision, and counters for both results."""
+
+    __slots__ = (
+        "_allow",
+        "_allowed",
+        "_allowing",
+        "_denied",
+        "_deny",
+        "_denying",
+        "_idle",
+        "_mistaken",
+        "_reasons",
+        "_restricted",
+        "shadow",
+    )
+
+    def __init__(self, specification: Authorization, registry: Registry | None, *, http: bool) -> None:
+        allow = specification.allow or ()
+        self._deny = compile_rules(specification.deny, http=http, denies=True)
+        self._allow = compile_rules(allow, http=http, denies=False)
+        self._denying = find_first([rule.entry for rule in self._deny]) if self._deny else None
+        self._allowing = find_first([rule.entry for rule in self._allow])
+        self._restricted = specification.allow is not None
+        able = {rule.policy for rule in self._allow}
+        self._idle = tuple(policy.name for policy in allow if policy.name not in able)
+        self._mistaken = tuple(policy.name for policy in (*specification.deny, *allow) if policy.stands_in)
+        self._reasons = {policy.name: policy.reason for policy in specification.deny if policy.reason}
+        registry = registry or Registry()
+        counted = registry.counter(
+            f"envoy_{'http' if http else 'tcp'}_rbac",
+            "Decisions of AuthorizationPolicies, including those in dry run.",
+            LABELS,
+        )
+        self._allowed, self._denied = counted.labels("allowed", "", ""), counted.labels("denied", "", "")
+        self.shadow: DryRunAuthorization | None = None
+        if specification.watched:
+            # Only few proxies have such policies.
+            from meshd.policy.authz.dry_run import DryRunAuthorization
+
+            self.shadow = DryRunAuthorization(specification.watched, counted, registry, http=http)
+
+    def decide(self, subject: Subject) -> Rule | str | None:
+        """Decide about a request or a connection.
+
+        Returns:
+            A text if it is allowed: the name of the ALLOW rule that matched, or "" if there are no ALLOW policies.
+            A rule if it is denied: the DENY rule that matched. None if no ALLOW rule matched.
+        """
+        if self._denying is not None:
+            rule = self._denying(subject)
+            if rule is not None:
+                self._denied.value += 1
+                return rule
+        allowing = ""
+        if self._restricted:
+            found = self._allowing(subject)
+            if found is None:
+                self._denied.value += 1
+                return None
+            allowing = found.name
+        self._allowed.value += 1
+        return allowing
+
+    def reason(self, rule: Rule | None, subject: Subject) -> str:
+        """One sentence with the policy, the rule and the field."""
+        if rule is not None and rule.policy in self._reasons:
+            return self._reasons[rule.policy]
+        said = self._said(rule, subject)
+        mistaken = [name for name in self._mistaken[:_NAMES] if name in said]
+        return (
+            f"{said}; because of errors in {' and '.join(mistaken)}, more requests are denied than configured"
+            if mistaken
+            else said
+        )
+
+    def _said(self, rule: Rule | None, subject: Subject) -> str:
+        if rule is not None:
+            meant = b", ".join(method_override_values(subject.request)).decode("ascii", "replace")
+            also = f" (a header overrides the method with {meant})" if meant else ""
+            return f"denied by {rule.policy} rule {rule.index}: it matches {rule.why()}{also}"
+        idle = self._without_rules()
+        if not self._allow:
+            return f"{idle or 'no ALLOW policy has a rule that can match'}, so all requests are denied"
+        failures = [f"{rule.policy} rule {rule.index}: {rule.why_not(subject)}" for rule in self._allow[:_REASONS]]
+        more = len(self._allow) - _REASONS
+        if more > 0:
+            failures.append(f"and {more} more")
+        return f"no ALLOW rule matches: {'; '.join([*failures, idle] if idle else failures)}"
+
+    def _without_rules(self) -> str:
+        """The ALLOW policies that can never match; "" if there are none."""
+        if not self._idle:
+            return ""
+        more = len(self._idle) - _NAMES
+        named = f"{', '.join(self._idle[:_NAMES])}{f' and {more} more' if more > 0 else ''}"
+        return f"{named} {'has' if len(self._idle) == 1 else 'have'} no rule that can match"
+
+    def explain(self, subject: Subject, record: Recorder) -> None:
+        """Report every evaluated rule to a recorder, first those of policies that deny nothing."""
+        if self.shadow is not None:
+            self.shadow.explain(subject, record)
+        for index, rule in enumerate((*self._deny, *self._allow)):
+            denies = index < len(self._deny)
+            failed = rule.why_not(subject)
+            said = failed or self._reasons.get(rule.policy) or f"{'DENY' if denies else 'ALLOW'}: {rule.why()}"
+            record(Step("authorization", rule.index, not failed, said, rule.policy))
+            if not failed:
+                return
+        if self._restricted:
+            for name in self._idle:
+                record(
+                    Step(
+                        "authorization",
+                        -1,
+                        matched=False,
+                        because="the policy has no rule that can match",
+                        resource=name,
+                    )
+                )
+            record(
+                Step(
+                    "authorization",
+                    -1,
+                    matched=False,
+                    because="there are ALLOW policies, but none of their rules matches",
+                )
+            )
+
+
+def _detail(rule: Rule | None) -> str:
+    return f"rbac_access_denied_matched_policy[{rule.name if rule is not None else 'none'}]"
+
+
+class RequestAuthorization:
+    """The head filter.
+
+    Raises (when created):
+        ConfigError: a rule is invalid.
+    """
+
+    __slots__ = ("_rules",)
+    decides_only = True
+    """``response`` does nothing, so the filter chain does not need to call it (``proxy/compiler.py``)."""
+
+    def __init__(self, specification: Authorization, registry: Registry | None = None) -> None:
+        """``registry``: for the counters of decisions."""
+        self._rules = _Rules(specification, registry, http=True)
+
+    def request(self, exchange: Exchange) -> Reply | None:
+        rules = self._rules
+        decided = rules.decide(exchange)
+        if rules.shadow is not None:
+            exchange.note(rules.shadow.judge(exchange, denied=isinstance(decided, Rule)))
+        if type(decided) is str:
+            exchange.allowed_by = decided
+            return None
+        rule = decided if isinstance(decided, Rule) else None
+        return Reply(403, body=DENIED_BODY, detail=_detail(rule), reason=rules.reason(rule, exchange))
+
+    def response(self, exchange: Exchange, response: ResponseHead) -> None:
+        pass
+
+    def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
+        """Decide, and report to a recorder why each rule matched or not."""
+        self._rules.explain(exchange, record)
+        return self.request(exchange)
+
+
+@attrs.frozen
+class ConnectionSubject:
+    """A connection without a request."""
+
+    connection: ConnectionInfo
+    request: RequestHead = RequestHead(b"", b"")
+    remote_host: str = ""
+
+
+class ConnectionAuthorization:
+    """The filter for TCP connections.
+
+    Raises (when created):
+        ConfigError: a rule is invalid.
+    """
+
+    __slots__ = ("_rules",)
+
+    def __init__(self, specification: Authorization, registry: Registry | None = None) -> None:
+        """``registry``: for the counters of decisions."""
+        self._rules = _Rules(specification, registry, http=False)
+
+    def accept(self, connection: ConnectionInfo) -> Denial | None:
+        subject = ConnectionSubject(connection)
+        decided = self._rules.decide(subject)
+        if self._rules.shadow is not None:
+            self._rules.shadow.judge(subject, denied=isinstance(decided, Rule))
+        if type(decided) is str:
+            return None
+        rule = decided if isinstance(decided, Rule) else None
+        return Denial(_detail(rule), self._rules.reason(rule, subject))
+
+    def note(self, exchange: Exchange) -> None:
+        """Add the results of policies in dry run to the log entry of the connection."""
+        if self._rules.shadow is not None:
+            exchange.note(self._rules.shadow.judge(ConnectionSubject(exchange.connection), denied=False, again=True))
+
+    def explain(self, connection: ConnectionInfo, record: Recorder) -> Denial | None:
+        """Decide, and report to a recorder why each rule matched or not."""
+        self._rules.explain(ConnectionSubject(connection), record)
+        return self.accept(connection)

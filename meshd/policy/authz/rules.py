@@ -1,0 +1,519 @@
+"""Compiles the rules of an AuthorizationPolicy, and each of their fields, to functions. Pure.
+
+A field is one line of a source, an operation or a condition. It is compiled once to a test for a subject (a request
+or a TCP connection). On request it also returns the compared values. So explanations use the same tests as the proxy.
+
+A missing identity, host or header never matches a positive field, and always matches its ``not`` variant (Istio).
+
+Clients can write a host, a method or a header in several ways. Fields that deny (``values`` of DENY, ``not_values``
+of ALLOW) recognize all of them. Fields that allow recognize only the form that Envoy recognizes.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from typing import Final, TypeVar
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.net.http.headers import RequestHead
+from meshd.policy.authz import attributes as of
+from meshd.policy.authz.attributes import Subject, accounts_of, compile_accounts
+from meshd.policy.authz.index import FEW, NO_KEYS, Entry, Key, Keys, common_required_values, find_first
+from meshd.policy.cidr import compile_blocks
+from meshd.protocol.snapshot.filters import AuthorizationPolicy, AuthorizationRule, Condition, Operation, Source
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.protocol.snapshot.matching import ELSEWHERE, Predicate, compile_any, compile_values, describe, host_of, text
+
+# The fields of authorization rules, compiled to tests.
+
+Test = Callable[[Subject], object]
+Reader = Callable[[Subject], bytes]
+T = TypeVar("T")
+
+_MOST_PARTS: Final = 4
+"""The maximum number of parts in a header name for which all combinations of dashes and underscores are checked."""
+_SHOWN: Final = 3
+"""The maximum number of values in a message."""
+
+_HEADER_KEY: Final = re.compile(r"request\.headers\[([!#$%&'*+\-.^_`|~0-9A-Za-z]+)\]")
+CONDITION_KEYS: Final = (
+    "request.headers[NAME]",
+    "source.ip",
+    "remote.ip",
+    "source.namespace",
+    "source.principal",
+    "destination.ip",
+    "destination.port",
+    "connection.sni",
+)
+
+
+@attrs.frozen(eq=False)
+class Field:
+    """One compiled field. ``test`` already includes a negation."""
+
+    name: str
+    wanted: str
+    test: Test
+    read: Reader
+    keys: Keys = NO_KEYS
+    """See ``rule_index.Entry``. Empty if more than a few exact values can match."""
+
+    def why_not(self, subject: Subject) -> str:
+        """The failed comparison."""
+        value = self.read(subject)
+        return (
+            f"{self.name}: {self.wanted} != {text(value)!r}"
+            if value
+            else f"{self.name}: {self.wanted}, but it is absent"
+        )
+
+
+def source_fields(source: Source) -> Iterable[Field]:
+    """The fields for the caller."""
+    yield from _strings("source principal", of.principal, source.principals, source.not_principals)
+    yield from _strings("source service account", of.principal, source.service_accounts, source.not_service_accounts)
+    yield from _strings("source trust domain", of.principal, source.trust_domains, source.not_trust_domains)
+    yield from _strings("source namespace", of.namespace, source.namespaces, source.not_namespaces)
+    yield from _blocks("source ip", of.source_ip, source.ip_blocks, source.not_ip_blocks)
+    yield from _blocks("remote ip", of.remote_ip, source.remote_ip_blocks, source.not_remote_ip_blocks)
+    if source.request_principals or source.not_request_principals:
+        read = _request_principal()
+        yield from _claims("request principal", read, source.request_principals, source.not_request_principals)
+
+
+def operation_fields(operation: Operation, *, http: bool, denies: bool) -> Iterable[Field]:
+    """The fields for the request; without ``http`` only those that TCP connections have."""
+    yield from _ports("destination port", operation.ports, operation.not_ports)
+    if http:
+        yield from _hosts(operation.hosts, operation.not_hosts, denies=denies)
+        yield from _methods(operation.methods, operation.not_methods, denies=denies)
+        yield from _strings("path", of.path, operation.paths, operation.not_paths)
+
+
+def condition_fields(condition: Condition, *, denies: bool) -> Iterable[Field]:
+    """The fields of an entry in ``when``.
+
+    Raises:
+        ConfigError: the key is unknown.
+    """
+    key, values, not_values = condition.key, condition.values, condition.not_values
+    texts = [match.value for match in values], [match.value for match in not_values]
+    header = _HEADER_KEY.fullmatch(key)
+    if header is not None:
+        name = header[1].lower()
+        if name in ELSEWHERE:
+            yield from pseudo_header_fields(attrs.evolve(condition, key=name), denies=denies)
+        else:
+            yield from _headers(name, values, not_values, denies=denies)
+    elif key in _IP_KEYS:
+        yield from _blocks(key, _IP_KEYS[key], *texts)
+    elif key in _TEXT_KEYS:
+        yield from _strings(key, _TEXT_KEYS[key], values, not_values)
+    elif key == "destination.port":
+        yield from _ports(key, [_port(value) for value in texts[0]], [_port(value) for value in texts[1]])
+    else:
+        raise ConfigError(
+            f"condition key {key!r} is not supported; the supported keys are {', '.join(CONDITION_KEYS)}",
+            path="when.key",
+        )
+
+
+def pseudo_header_fields(condition: Condition, *, denies: bool) -> Iterable[Field]:
+    """A condition for a part of the request head that Envoy treats as a header."""
+    name, values, not_values = condition.key, condition.values, condition.not_values
+    if name == ":method":
+        yield from _methods(values, not_values, denies=denies)
+    elif name in {":authority", "host"}:
+        yield from _hosts(values, not_values, denies=denies)
+    else:
+        yield from _strings(f"header {name}", _elsewhere(name), values, not_values)
+
+
+_IP_KEYS: Final = {"source.ip": of.source_ip, "remote.ip": of.remote_ip, "destination.ip": of.destination_ip}
+_TEXT_KEYS: Final = {
+    "source.namespace": of.namespace,
+    "source.principal": of.principal,
+    "connection.sni": of.server_name,
+}
+
+
+def _elsewhere(name: str) -> Reader:
+    read = ELSEWHERE[name]
+    return lambda subject: read(subject.request)
+
+
+def _exactly(read: Reader, values: tuple[StringMatch, ...]) -> Keys:
+    """The values, if all of them need an exact match."""
+    if any(match.kind is not MatchKind.EXACT or match.ignore_case for match in values):
+        return {}
+    return {read: frozenset(match.value.encode() for match in values)}
+
+
+def _compared(read: Reader, values: tuple[StringMatch, ...]) -> tuple[Predicate, Keys]:
+    if read is of.principal and (accounts := accounts_of(values)):
+        return compile_accounts(values, accounts), {of.account: accounts}
+    return compile_any(values), _exactly(read, values)
+
+
+def _strings(
+    name: str, read: Reader, values: tuple[StringMatch, ...], not_values: tuple[StringMatch, ...]
+) -> Iterable[Field]:
+    if values:
+        holds, keys = _compared(read, values)
+        yield Field(name, _list(values, describe), _on_text(read, holds), read, keys)
+    if not_values:
+        test = _not(_on_text(read, _compared(read, not_values)[0]))
+        yield Field(name, f"not {_list(not_values, describe)}", test, read)
+
+
+def _on_text(read: Reader, holds: Callable[[bytes], object]) -> Test:
+    return lambda subject: (value := read(subject)) and holds(value)
+
+
+def _hosts(values: tuple[StringMatch, ...], not_values: tuple[StringMatch, ...], *, denies: bool) -> Iterable[Field]:
+    """Compares the whole authority (Istio). A field that denies a host denies it with every port."""
+
+    def on(matches: tuple[StringMatch, ...], *, refuses: bool) -> Test:
+        holds = compile_any(StringMatch(match.kind, match.value.lower()) for match in matches)
+        if not refuses:
+            return lambda subject: (value := of.host(subject).lower()) and holds(value)
+        return lambda subject: (value := of.host(subject).lower()) and (holds(value) or holds(host_of(value)))
+
+    if values:
+        exact = all(match.kind is MatchKind.EXACT for match in values)
+        keys: Keys = {of.host_alone: frozenset(host_of(match.value.encode()) for match in values)} if exact else {}
+        yield Field("host", _list(values, describe), on(values, refuses=denies), of.host, keys)
+    if not_values:
+        test = _not(on(not_values, refuses=not denies))
+        yield Field("host", f"not {_list(not_values, describe)}", test, of.host)
+
+
+def _methods(values: tuple[StringMatch, ...], not_values: tuple[StringMatch, ...], *, denies: bool) -> Iterable[Field]:
+    """Compares the method, and the method in headers that override it."""
+
+    def on(matches: tuple[StringMatch, ...], *, refuses: bool) -> Test:
+        holds = compile_any(matches)
+
+        def refused(subject: Subject) -> object:
+            request = subject.request
+            return holds(request.method) or (
+                request.headers.mentions(b"method") and any(map(holds, method_override_values(request)))
+            )
+
+        def allowed(subject: Subject) -> object:
+            request = subject.request
+            return holds(request.method) and (
+                not request.headers.mentions(b"method") or all(map(holds, method_override_values(request)))
+            )
+
+        return refused if refuses else allowed
+
+    if values:
+        keys = {} if denies else _exactly(of.method, values)
+        yield Field("method", _list(values, describe), on(values, refuses=denies), _said_methods, keys)
+    if not_values:
+        test = _not(on(not_values, refuses=not denies))
+        yield Field("method", f"not {_list(not_values, describe)}", test, _said_methods)
+
+
+OVERRIDES: Final = tuple(
+    twin
+    for name in (b"x-http-method-override", b"x-http-method", b"x-method-override")
+    for twin in (name, name.replace(b"-", b"_"))
+)
+"""Headers with which many frameworks override the method of a request."""
+
+
+def _said_methods(subject: Subject) -> bytes:
+    return b", ".join((subject.request.method, *method_override_values(subject.request)))
+
+
+def method_override_values(request: RequestHead) -> Iterable[bytes]:
+    """The methods with which headers override that of the request."""
+    for name in OVERRIDES:
+        yield from (value.upper() for value in request.headers.get_all(name) if value)
+
+
+def _blocks(
+    name: str, read: Callable[[Subject], str], blocks: Sequence[str], not_blocks: Sequence[str]
+) -> Iterable[Field]:
+    def shown(subject: Subject) -> bytes:
+        return read(subject).encode()
+
+    if blocks:
+        inside = compile_blocks(blocks)
+        yield Field(name, f"in {_list(blocks)}", lambda subject: inside(read(subject)), shown)
+    if not_blocks:
+        excluded = compile_blocks(not_blocks)
+        yield Field(name, f"not in {_list(not_blocks)}", lambda subject: not excluded(read(subject)), shown)
+
+
+def _ports(name: str, ports: Sequence[int], not_ports: Sequence[int]) -> Iterable[Field]:
+    def shown(subject: Subject) -> bytes:
+        return b"%d" % subject.connection.destination_port
+
+    if ports:
+        allowed = frozenset(ports)
+        test: Test = lambda subject: subject.connection.destination_port in allowed  # noqa: E731
+        yield Field(name, _list(ports), test, shown, {of.destination_port: allowed})
+    if not_ports:
+        excluded = frozenset(not_ports)
+        wanted = f"not {_list(not_ports)}"
+        yield Field(name, wanted, lambda subject: subject.connection.destination_port not in excluded, shown)
+
+
+def _headers(
+    name: str, values: tuple[StringMatch, ...], not_values: tuple[StringMatch, ...], *, denies: bool
+) -> Iterable[Field]:
+    """Compares a header.
+
+    A field that denies a value also finds it in comma-separated lists, and under names that servers treat as equal.
+    """
+    encoded = name.encode()
+    title = f"header {name}"
+
+    def read(subject: Subject) -> bytes:
+        return b",".join(subject.request.headers.get_all(encoded))
+
+    def on(matches: tuple[StringMatch, ...], *, refuses: bool) -> Test:
+        one = compile_any(matches)
+        if not refuses:
+            holds = compile_values(one)
+            return lambda subject: (found := subject.request.headers.get_all(encoded)) and holds(found)
+        member, twins = _with_members(one), equivalent_header_names(encoded)
+
+        def refused(subject: Subject) -> object:
+            headers = subject.request.headers
+            found = headers.get_all(encoded)
+            if twins and headers.mentions(b"_"):
+                found += [value for twin in twins for value in headers.get_all(twin)]
+            return found and member(found)
+
+        return refused
+
+    if values:
+        yield Field(title, _list(values, describe), on(values, refuses=denies), read)
+    if not_values:
+        yield Field(title, f"not {_list(not_values, describe)}", _not(on(not_values, refuses=not denies)), read)
+
+
+def equivalent_header_names(name: bytes) -> tuple[bytes, ...]:
+    """Other names for the same header in CGI, WSGI and similar interfaces, which treat ``x_user`` as ``x-user``."""
+    parts = name.split(b"-")
+    if len(parts) > _MOST_PARTS:
+        return (b"_".join(parts),)
+    marks = itertools.product((b"-", b"_"), repeat=len(parts) - 1)
+    return tuple(parts[0] + b"".join(map(b"".join, zip(each, parts[1:], strict=True))) for each in marks)[1:]
+
+
+def _with_members(holds: Callable[[bytes], object]) -> Callable[[list[bytes]], object]:
+    """The same as ``compile_values``, but also for the members of a comma-separated value (RFC 9110, section 5.6.1)."""
+    whole = compile_values(holds)
+
+    def test(values: list[bytes]) -> object:
+        return whole(values) or any(
+            holds(member.strip(b" \t")) for value in values if b"," in value for member in value.split(b",")
+        )
+
+    return test
+
+
+def _request_principal() -> Callable[[Subject], list[bytes]]:
+    # Only few proxies verify tokens.
+    from meshd.protocol.snapshot.claims import claims_of, principal
+
+    return lambda subject: principal(claims_of(subject.request))
+
+
+def claim_fields(condition: Condition) -> Iterable[Field]:
+    """The fields for a condition on a verified token."""
+    from meshd.protocol.snapshot.claims import claim_path, claims_of, texts
+
+    path = claim_path(condition.key.removeprefix("request.auth.claims"))
+    read = _request_principal() if not path else lambda subject: texts(claims_of(subject.request), path)
+    return _claims(condition.key, read, condition.values, condition.not_values)
+
+
+def _claims(
+    name: str,
+    read: Callable[[Subject], list[bytes]],
+    values: tuple[StringMatch, ...],
+    not_values: tuple[StringMatch, ...],
+) -> Iterable[Field]:
+    """A field with several possible values, of which one must match."""
+
+    def shown(subject: Subject) -> bytes:
+        return b", ".join(read(subject)).replace(b"\0", b"/")
+
+    def on(matches: tuple[StringMatch, ...]) -> Test:
+        holds = compile_any(matches)
+        return lambda subject: any(value and holds(value) for value in read(subject))
+
+    if values:
+        yield Field(name, _list(values, describe), on(values), shown)
+    if not_values:
+        yield Field(name, f"not {_list(not_values, describe)}", _not(on(not_values)), shown)
+
+
+def _port(value: str) -> int:
+    if not (value.isascii() and value.isdigit()) or int(value) > 65535:
+        raise ConfigError(f"{value!r} is not a port; expected a number from 1 to 65535", path="when.values")
+    return int(value)
+
+
+def _list(items: Sequence[T], show: Callable[[T], str] = str) -> str:
+    shown = " or ".join([show(each) for each in items[:_SHOWN]])
+    return f"{shown} (and {len(items) - _SHOWN} more)" if len(items) > _SHOWN else shown
+
+
+def _not(test: Test) -> Test:
+    return lambda subject: not test(subject)
+
+
+# Authorization rules, compiled from their fields.
+
+NEVER: Final = "no request can match this rule: the workload verifies no tokens, or the port does not use HTTP"
+"""The reason for a rule that the compiler has marked as impossible."""
+_IMPOSSIBLE: Final = (Operation(ports=(0,)),)
+"""The compiler's form for such a rule."""
+_HTTP_FIELDS: Final = frozenset(("hosts", "not_hosts", "methods", "not_methods", "paths", "not_paths"))
+
+
+@attrs.frozen(eq=False)
+class Rule:
+    """One compiled rule: one of the sources, one of the operations, and all conditions must match."""
+
+    name: str
+    """The name, such as ``ns[default]-policy[reviews]-rule[0]``."""
+    policy: str
+    index: int
+    test: Test
+    alternatives: tuple[tuple[tuple[Field, ...], ...], ...]
+    """For each part its alternatives; each alternative is a list of fields that must all match."""
+    never: bool = False
+    """The compiler has found that no request can match."""
+
+    @property
+    def entry(self) -> Entry[Rule]:
+        """The entry of this rule in a search."""
+        keys: dict[Key, frozenset[Hashable]] = {}
+        for part in self.alternatives:
+            keys.update(common_required_values(map(_keys, part)))
+        return self, self.test, keys
+
+    def why_not(self, subject: Subject) -> str:
+        """The first field that failed, from the first part without a matching alternative; "" if the rule matches."""
+        if self.never:
+            return NEVER
+        for part in self.alternatives:
+            failures = [_first_failure(fields, subject) for fields in part]
+            if all(failures):
+                return failures[0] if len(failures) == 1 else f"{failures[0]} (and {len(failures) - 1} alternatives)"
+        return ""
+
+    def why(self) -> str:
+        """The conditions of the rule as text, for requests that it matched."""
+        named = [field.name + " " + field.wanted for part in self.alternatives for fields in part for field in fields]
+        return ", ".join(named[:4]) or "everything"
+
+
+def _keys(fields: tuple[Field, ...]) -> Keys:
+    return {key: values for field in fields for key, values in field.keys.items()}
+
+
+def _first_failure(fields: tuple[Field, ...], subject: Subject) -> str:
+    return next((field.why_not(subject) for field in fields if not field.test(subject)), "")
+
+
+def compile_rule(rule: AuthorizationRule, policy: str, index: int, *, http: bool, denies: bool) -> Rule:
+    """Compile one rule. Without ``http``, HTTP fields are left out, so the rule matches more.
+
+    ``denies``: the rule denies requests, so it must recognize all forms of a value.
+
+    Raises:
+        ConfigError: an address block, a port, a key or an expression is invalid.
+    """
+    parts: list[tuple[tuple[Field, ...], ...]] = []
+    if rule.sources:
+        parts.append(tuple(tuple(source_fields(source)) for source in rule.sources))
+    if rule.operations:
+        parts.append(
+            tuple(tuple(operation_fields(operation, http=http, denies=denies)) for operation in rule.operations)
+        )
+    conditions = [condition for condition in rule.conditions if http or not is_http_key(condition.key)]
+    parts += [(tuple(condition_fields(condition, denies=denies)),) for condition in conditions]
+    if http:
+        parts += [(tuple(claim_fields(condition)),) for condition in rule.claims]
+        parts += [(tuple(pseudo_header_fields(condition, denies=denies)),) for condition in rule.pseudo_headers]
+    tests = [_any_of(part) for part in parts]
+    never = rule.operations == _IMPOSSIBLE
+    return Rule(f"{policy}-rule[{index}]", policy, index, _all(tests), tuple(parts), never)
+
+
+def compile_rules(policies: Iterable[AuthorizationPolicy], *, http: bool, denies: bool) -> tuple[Rule, ...]:
+    """The rules of several policies in their order.
+
+    Args:
+        policies: Policies with the same action.
+        http: Whether the proxy reads HTTP requests.
+        denies: Whether the policies deny matching requests. Otherwise, rules that need more than a TCP connection has
+            are
+            left out without ``http``.
+
+    Raises:
+        ConfigError: a rule is invalid.
+    """
+    return tuple(
+        compile_rule(rule, policy.name, index, http=http, denies=denies)
+        for policy in policies
+        for index, rule in enumerate(policy.rules)
+        if http or denies or not needs_http(rule)
+    )
+
+
+def _any_of(part: tuple[tuple[Field, ...], ...]) -> Test:
+    """A test that is true if one of the alternatives matches."""
+    tests = [_all([field.test for field in fields]) for fields in part]
+    if len(tests) <= FEW:
+        return _any(tests)
+    return find_first([(True, test, _keys(fields)) for test, fields in zip(tests, part, strict=True)])
+
+
+def needs_http(rule: AuthorizationRule) -> bool:
+    """Tell whether the rule uses a field that only HTTP has."""
+    return (
+        any(getattr(operation, name) for operation in rule.operations for name in _HTTP_FIELDS)
+        or any(is_http_key(condition.key) for condition in rule.conditions)
+        or any(source.request_principals or source.not_request_principals for source in rule.sources)
+        or bool(rule.claims or rule.pseudo_headers)
+    )
+
+
+def is_http_key(key: str) -> bool:
+    """Tell whether the condition key needs an HTTP request."""
+    return key.startswith("request.")
+
+
+def _all(tests: list[Test]) -> Test:
+    match tests:
+        case []:
+            return lambda _subject: True
+        case [only]:
+            return only
+        case [first, second]:
+            return lambda subject: first(subject) and second(subject)
+    return lambda subject: all(test(subject) for test in tests)
+
+
+def _any(tests: list[Test]) -> Test:
+    match tests:
+        case [only]:
+            return only
+        case [first, second]:
+            return lambda subject: first(subject) or second(subject)
+    return lambda subject: any(test(subject) for test in tests)

@@ -1,0 +1,257 @@
+"""Creates the filters of a filter chain from their configuration, in the order in which they process a request.
+
+A new filter needs a module with its class, a value in ``protocol/snapshot/filters.py`` and a line in ``FILTERS``. The
+order is Istio's: authorization first, then limits, then the changes that a route makes. This order applies within a
+filter chain and within a route, for any order of their specifications. The filters of a filter chain come before
+those of its routes. ``meshd explain`` and the access log show the names in this list.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import Any
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.exchange import ForConnections, Named, waits
+from meshd.policy.authz.filter import ConnectionAuthorization, RequestAuthorization
+from meshd.policy.context import FilterContext
+from meshd.policy.cors import CrossOrigin
+from meshd.policy.faults import make_abort, make_delay
+from meshd.policy.grpc_web import GrpcWebCalls
+from meshd.policy.headers.edits import HeaderEdits
+from meshd.policy.limits.filter import RateLimiter
+from meshd.protocol.snapshot.filters import (
+    AccessLists,
+    Adapter,
+    Authorization,
+    ChallengeResponses,
+    Cors,
+    ExternalAuthorization,
+    Fault,
+    FilterSpec,
+    GrpcWeb,
+    HeaderEdit,
+    HeaderPolicies,
+    Quotas,
+    RateLimits,
+    RateLimitService,
+    TokenRules,
+)
+from meshd.protocol.snapshot.mixer_rules import MixerRules
+from meshd.protocol.snapshot.tracing import Tracing
+from meshd.telemetry.metrics.prometheus import Registry
+
+__all__ = [
+    "FILTERS",
+    "FilterContext",
+    "FilterRegistration",
+    "Named",
+    "build_connection_filters",
+    "build_filters",
+    "waits",
+]
+
+Factory = Callable[[Any, FilterContext], Any]
+"""Creates the filter of a specification; None if it has nothing to do. May raise ``ConfigError``."""
+
+
+@attrs.frozen
+class FilterRegistration:
+    """One type of specification with its filters.
+
+    There can be several in ``requests``, and at most one in ``connections``.
+    """
+
+    name: str
+    specification: type
+    requests: tuple[Factory, ...]
+    connections: Factory | None = None
+
+
+def _plain(made: Callable[[Any], Any]) -> Factory:
+    """A filter that needs only its specification."""
+    return lambda specification, _context: made(specification)
+
+
+def _counted(made: Callable[[Any, Registry], Any]) -> Factory:
+    """A filter that counts its decisions."""
+    return lambda specification, context: made(specification, context.registry)
+
+
+def _authorizer(specification: ExternalAuthorization, context: FilterContext) -> Any:
+    # Only few proxies have an external authorizer.
+    from meshd.policy.ext_authz.filter import ExternalAuthorizer
+
+    return ExternalAuthorizer(specification, context)
+
+
+def _connection_authorizer(specification: ExternalAuthorization, context: FilterContext) -> Any:
+    from meshd.policy.ext_authz.filter import ConnectionAuthorizer
+
+    return ConnectionAuthorizer(specification, context)
+
+
+def _tokens(specification: TokenRules, context: FilterContext) -> Any:
+    # Only few proxies verify tokens, and the library for signatures is large.
+    from meshd.policy.jwt.filter import make_tokens
+
+    return make_tokens(specification, context)
+
+
+def _rate_limit_service(specification: RateLimitService, context: FilterContext) -> Any:
+    # Only few proxies use such a service, and the library for its messages is large.
+    from meshd.policy.limits.service import ServiceLimiter
+
+    return ServiceLimiter(specification, context)
+
+
+def _shared_limits(specification: RateLimits, context: FilterContext) -> Any:
+    if not any(limit.shared for limit in specification.limits):
+        return None
+    # Most proxies have no shared limits.
+    from meshd.policy.limits.leases.filter import SharedLimits
+
+    return SharedLimits(specification, context)
+
+
+def _mixer(specification: MixerRules, context: FilterContext) -> Any:
+    # Only few proxies have rules of Istio 1.4.
+    from meshd.policy.mixer.filter import make_mixer_filter
+
+    return make_mixer_filter(specification, context)
+
+
+def _access_list(specification: AccessLists, context: FilterContext) -> Any:
+    from meshd.policy.lists.filter import make_access_list
+
+    return make_access_list(specification, context)
+
+
+def _connection_access_list(specification: AccessLists, context: FilterContext) -> Any:
+    from meshd.policy.lists.filter import CompiledLists, ConnectionAccessCheck
+
+    return ConnectionAccessCheck(CompiledLists(specification, context))
+
+
+def _header_policy(specification: HeaderPolicies, context: FilterContext) -> Any:
+    from meshd.policy.headers.filter import make_header_policy
+
+    return make_header_policy(specification, context)
+
+
+def _compressor(specification: HeaderPolicies, context: FilterContext) -> Any:
+    if all(rule.compression is None for rule in specification.rules):
+        return None
+    # Most proxies compress nothing.
+    from meshd.policy.compression.filter import Compressor
+
+    return Compressor(specification, context)
+
+
+def _error_pages(specification: HeaderPolicies, _context: FilterContext) -> Any:
+    if all(rule.error_page is None for rule in specification.rules):
+        return None
+    # Most proxies have no such pages.
+    from meshd.policy.error_pages import ErrorPages
+
+    return ErrorPages()
+
+
+def _quota(specification: Quotas, context: FilterContext) -> Any:
+    from meshd.policy.limits.quota import make_quota
+
+    return make_quota(specification, context)
+
+
+def _adapter(specification: Adapter, context: FilterContext) -> Any:
+    # Only few proxies have adapters.
+    from meshd.policy.adapters.filter import make_adapter
+
+    return make_adapter(specification, context)
+
+
+def _challenge(specification: ChallengeResponses, _context: FilterContext) -> Any:
+    # Only gateways need it, and only while an authority verifies a host.
+    from meshd.policy.challenge import ChallengeResponder
+
+    return ChallengeResponder(specification)
+
+
+def _tracer(specification: Tracing, context: FilterContext) -> Any:
+    # Only few proxies send traces.
+    from meshd.telemetry.tracing.filter import make_tracer
+
+    return make_tracer(specification, context.kept, context.rng)
+
+
+FILTERS: tuple[FilterRegistration, ...] = (
+    FilterRegistration("tracing", Tracing, (_tracer,)),
+    # The authority cannot fulfil the conditions of any policy.
+    FilterRegistration("certificate-challenge", ChallengeResponses, (_challenge,)),
+    # This filter comes before all policies. So they see the same request as the application, and no changed path
+    # bypasses them.
+    FilterRegistration("header-policy", HeaderPolicies, (_compressor, _error_pages, _header_policy)),
+    FilterRegistration("external-authorization", ExternalAuthorization, (_authorizer,), _connection_authorizer),
+    FilterRegistration("tokens", TokenRules, (_tokens,)),
+    FilterRegistration(
+        "authorization", Authorization, (_counted(RequestAuthorization),), _counted(ConnectionAuthorization)
+    ),
+    FilterRegistration("access-list", AccessLists, (_access_list,), _connection_access_list),
+    FilterRegistration("rate-limit", RateLimits, (_shared_limits, RateLimiter)),
+    FilterRegistration("rate-limit-service", RateLimitService, (_rate_limit_service,)),
+    FilterRegistration("quota", Quotas, (_quota,)),
+    FilterRegistration("mixer", MixerRules, (_mixer,)),
+    FilterRegistration("adapter", Adapter, (_adapter,)),
+    FilterRegistration("grpc-web", GrpcWeb, (_plain(GrpcWebCalls),)),
+    FilterRegistration("fault", Fault, (make_delay, make_abort)),
+    FilterRegistration("cors", Cors, (_plain(CrossOrigin),)),
+    FilterRegistration("headers", HeaderEdit, (_plain(HeaderEdits),)),
+)
+
+
+def registrations_in_order(specifications: Collection[FilterSpec]) -> tuple[tuple[FilterRegistration, FilterSpec], ...]:
+    """Specifications with their lines, in the order of the list.
+
+    Raises:
+        ConfigError: a specification has no line.
+    """
+    if not specifications:
+        return ()
+    places = {line.specification: place for place, line in enumerate(FILTERS)}
+    for specification in specifications:
+        if type(specification) not in places:
+            raise ConfigError(f"{type(specification).__name__} is not a filter")
+    ordered = sorted(specifications, key=lambda each: places[type(each)])
+    return tuple((FILTERS[places[type(each)]], each) for each in ordered)
+
+
+def build_filters(specifications: Collection[FilterSpec], context: FilterContext) -> tuple[Named, ...]:
+    """Create the filters of a filter chain or a route in their order.
+
+    Raises:
+        ConfigError: a specification is invalid.
+    """
+    return tuple(
+        Named(line.name, item)
+        for line, specification in registrations_in_order(specifications)
+        for make in line.requests
+        if (item := make(specification, context)) is not None
+    )
+
+
+def build_connection_filters(
+    specifications: Collection[FilterSpec], context: FilterContext
+) -> tuple[ForConnections, ...]:
+    """Create the filters for the TCP connections of a filter chain in their order.
+
+    Raises:
+        ConfigError: a specification is invalid, or not for connections.
+    """
+    filters: list[ForConnections] = []
+    for line, specification in registrations_in_order(specifications):
+        if line.connections is None:
+            raise ConfigError(f"{type(specification).__name__} is not a filter for connections")
+        filters.append(line.connections(specification, context))
+    return tuple(filters)

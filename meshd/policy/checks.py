@@ -1,0 +1,75 @@
+"""Checks of configured CEL expressions, access log formats and Redis addresses, for the validation of resources."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Final
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.cluster import Peer
+from meshd.protocol.snapshot.root import AccessLog
+from meshd.telemetry.attributes import vocabulary
+from meshd.telemetry.cel.compiler import compile_cel
+from meshd.telemetry.cel.parser import CelError
+from meshd.telemetry.logs.formatter import compile_format
+from meshd.telemetry.logs.operators import LOG_OPERATORS, OPERATOR
+from meshd.telemetry.metrics.labels import REQUEST_LABELS
+
+# Checks the CEL expressions of Telemetry resources.
+
+LABELS: Final = frozenset(REQUEST_LABELS)
+"""The labels of Istio's metrics."""
+
+
+@lru_cache(maxsize=256)
+def expression_error(text: str) -> str:
+    """The reason why a proxy cannot evaluate an expression; "" if it can."""
+    try:
+        compile_cel(text, vocabulary(Peer()))
+    except CelError as error:
+        return str(error)
+    return ""
+
+
+# Checks the formats of access logs.
+
+
+@lru_cache(maxsize=16)
+def log_format_error(settings: AccessLog) -> str:
+    """The error in a format; "" if it is valid. The result is needed for every proxy."""
+    try:
+        compile_format(settings)
+    except ConfigError as error:
+        return error.message
+    return ""
+
+
+def unknown_operators(layout: str) -> list[str]:
+    """The names of the operators in a format that proxies do not have."""
+    names = (found[1] for found in OPERATOR.finditer(layout))
+    return [name for name in dict.fromkeys(names) if name and name not in LOG_OPERATORS]
+
+
+def usable_layout(settings: AccessLog) -> str:
+    """A format with ``-`` for its unknown operators; "" if it has another error."""
+    layout = OPERATOR.sub(
+        lambda found: "-" if found[1] and found[1] not in LOG_OPERATORS else found[0], settings.layout
+    )
+    return "" if log_format_error(attrs.evolve(settings, layout=layout)) else layout
+
+
+# Checks the addresses of Redis servers in resources.
+
+
+def check_redis(url: str) -> None:
+    """Check the address of a Redis server.
+
+    Raises:
+        ConfigError: the address is invalid. The text has the reason.
+    """
+    # Only few resources have such an address, and the Redis client needs an event loop.
+    from meshd.net.clients.resp import read_server
+
+    read_server(url)

@@ -1,0 +1,233 @@
+"""The filter that compresses responses with gzip and zstd, for rules of header policies with ``compression``.
+
+The body is compressed as it arrives. After each piece, the compressor returns all its data, so that server-sent events
+are not delayed. A long piece is compressed in parts, and other tasks run between them.
+
+Source for the settings of gzip: Envoy's compressor filter also uses smaller windows than the largest ones, because
+each response needs its own.
+"""
+
+from __future__ import annotations
+
+import logging
+import zlib
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from importlib import import_module
+from typing import Any, Final
+from weakref import WeakSet
+
+import trio
+
+from meshd.exchange import Exchange, Next, Response
+from meshd.net.http.abc import Body
+from meshd.net.http.headers import Headers
+from meshd.policy.compression.rules import (
+    add_vary,
+    can_be_compressed,
+    choose_coding,
+    compile_content_types,
+    depends_on_client,
+    forbids_changes,
+    is_part_of_compressible,
+    mark_compressed,
+    mark_not_modified,
+    restore_tags,
+)
+from meshd.policy.context import FilterContext
+from meshd.protocol.snapshot.filters import Compression, HeaderPolicies, HeaderRule
+
+_log = logging.getLogger(__name__)
+
+GZIP: Final = "gzip"
+ZSTD: Final = "zstd"
+PART: Final = 16 * 1024
+"""The most bytes that are compressed at once. This takes less than a millisecond on most machines."""
+MOST_AT_ONCE: Final[Mapping[str, int]] = {ZSTD: 100, GZIP: 1000}
+"""The maximum number of responses that a process compresses at the same time. Each needs 0.4 MB for zstd, and 70 KB
+for gzip. Further responses use the other algorithm, or are not compressed."""
+NO_ZSTD: Final = (
+    "this proxy cannot compress with zstd: run it with Python 3.14, or install the Python package zstandard; "
+    "until then, it uses only gzip"
+)
+
+Compress = Callable[[bytes | memoryview, bool], bytes]
+"""Compresses a part of a body and returns all data so far. The second argument is True for the last part."""
+
+# The algorithms.
+
+
+def start_gzip() -> Compress:
+    """Begin a body with gzip."""
+    # 16 selects the format of gzip; the window has 8 KB.
+    made = zlib.compressobj(level=5, wbits=16 + 13, memLevel=6)
+    return lambda data, end: made.compress(data) + made.flush(zlib.Z_FINISH if end else zlib.Z_SYNC_FLUSH)
+
+
+def find_zstd(load: Callable[[str], Any] = import_module) -> Callable[[], Compress] | None:
+    """The function that begins a body with zstd; None if this Python does not have it.
+
+    Args:
+        load: Imports a module.
+    """
+    settings = {"window_log": 17, "hash_log": 14, "chain_log": 14}
+    try:
+        library = load("compression.zstd")
+    except ImportError:
+        pass
+    else:
+        names = library.CompressionParameter
+        options = {names.compression_level: 3, **{getattr(names, name): value for name, value in settings.items()}}
+
+        def start() -> Compress:
+            made = library.ZstdCompressor(options=options)
+            return lambda data, end: made.compress(data, made.FLUSH_FRAME if end else made.FLUSH_BLOCK)
+
+        return start
+    try:
+        package = load("zstandard")
+    except ImportError:
+        return None
+    parameters = package.ZstdCompressionParameters.from_level(3, **settings)
+
+    def start_with_package() -> Compress:
+        made = package.ZstdCompressor(compression_params=parameters).compressobj()
+        finish, flush = package.COMPRESSOBJ_FLUSH_FINISH, package.COMPRESSOBJ_FLUSH_BLOCK
+        return lambda data, end: made.compress(data) + made.flush(finish if end else flush)
+
+    return start_with_package
+
+
+# The filter and its bodies.
+
+
+class CompressedBody:
+    """The compressed form of another body (``Body``)."""
+
+    __slots__ = ("__weakref__", "_body", "_compress", "_rest", "ended")
+
+    def __init__(self, body: Body, compress: Compress) -> None:
+        self._body = body
+        self._compress = compress
+        # The whole mutable state: the received data that is not compressed yet.
+        self._rest = memoryview(b"")
+        self.ended = False
+
+    @property
+    def trailers(self) -> Headers | None:
+        """See ``Body``."""
+        return self._body.trailers if self.ended else None
+
+    async def receive(self) -> bytes:
+        """See ``Body``."""
+        if self.ended:
+            return b""
+        if self._rest:
+            # Other requests must not wait for a long body.
+            await trio.lowlevel.checkpoint()
+        while not self._rest and not self._body.ended:
+            self._rest = memoryview(await self._body.receive())
+        return self._next_part()
+
+    def receive_nowait(self) -> bytes:
+        """See ``Body``."""
+        if self.ended:
+            return b""
+        if not self._rest:
+            self._rest = memoryview(self._body.receive_nowait())
+        return self._next_part() if self._rest or self._body.ended else b""
+
+    def _next_part(self) -> bytes:
+        part, self._rest = self._rest[:PART], self._rest[PART:]
+        self.ended = not self._rest and self._body.ended
+        return self._compress(part, self.ended)
+
+
+class Compressor:
+    """The filter. It is the first one, so it compresses the response that all other filters have changed."""
+
+    __slots__ = ("_matches", "_open", "_start")
+
+    def __init__(self, specification: HeaderPolicies, context: FilterContext) -> None:
+        chosen = [(rule, rule.compression) for rule in specification.rules if rule.compression is not None]
+        self._matches = {each: compile_content_types(each.content_types) for _, each in chosen}
+        self._start: dict[str, Callable[[], Compress]] = {GZIP: start_gzip}
+        wanted = any(_wants_zstd(each) for _, each in chosen)
+        # Without the library, the search takes half a millisecond, and a gateway has a filter chain for each TLS host.
+        zstd = context.kept.find(("compression-library", ZSTD), find_zstd) if wanted else None
+        if zstd is not None:
+            self._start = {ZSTD: zstd, GZIP: start_gzip}
+        else:
+            _report_missing_zstd((rule for rule, each in chosen if _wants_zstd(each)), context)
+        # All listeners and configurations of the process share these sets.
+        self._open: dict[str, WeakSet[CompressedBody]] = {
+            coding: context.kept.find(("compressed-responses", coding), WeakSet) for coding in self._start
+        }
+
+    async def __call__(self, exchange: Exchange, next: Next) -> Response:
+        exchange.compression = None
+        # A rule may remove this header, so that the application does not compress.
+        accepted = exchange.request.headers.get(b"accept-encoding") or b""
+        unchanged = forbids_changes(exchange.request.headers)
+        # This applies to all requests, because a rule may match only the GET that returned the tag.
+        stored = restore_tags(exchange.request, accepted)
+        response = await next(exchange)
+        head = response.head
+        if stored and head.status == 304:
+            mark_not_modified(head, stored, accepted)
+        settings: Compression | None = exchange.compression
+        if settings is None:
+            return response
+        if not depends_on_client(settings, self._matches[settings], head):
+            if is_part_of_compressible(self._matches[settings], head):
+                add_vary(head.headers)
+            return response
+        add_vary(head.headers)
+        if unchanged or not can_be_compressed(exchange.request, head):
+            return response
+        coding = choose_coding(accepted, self._available(settings))
+        if coding and exchange.request.method == b"HEAD":
+            # The headers are those of GET (RFC 9110 section 9.3.2).
+            mark_compressed(head, coding)
+        elif coding and not response.body.ended:
+            mark_compressed(head, coding)
+            response.body = CompressedBody(response.body, self._start[coding]())
+            self._open[coding].add(response.body)
+        return response
+
+    def _available(self, settings: Compression) -> Iterable[str]:
+        return (
+            each
+            for each in settings.algorithms or self._start
+            if each in self._start and len(self._open[each]) < MOST_AT_ONCE[each]
+        )
+
+
+def _wants_zstd(settings: Compression) -> bool:
+    return not settings.algorithms or ZSTD in settings.algorithms
+
+
+def _report_missing_zstd(rules: Iterable[HeaderRule], context: FilterContext) -> None:
+    """Log the missing algorithm once for each resource, and report it if the resource names the algorithm."""
+    for rule in rules:
+        named = rule.compression is not None and ZSTD in rule.compression.algorithms
+        make = partial(_MissingZstd, rule.resource, context if named else None)
+        context.kept.find(("no-zstd", rule.resource, named), make, _MissingZstd.end)
+
+
+class _MissingZstd:
+    """The report, which lasts as long as the resource."""
+
+    def __init__(self, resource: str, context: FilterContext | None) -> None:
+        """Without ``context``, the algorithm is not required, and only the log contains it."""
+        self._resource = resource
+        surroundings = None if context is None else context.surroundings
+        self._report = None if surroundings is None else surroundings.on_trouble
+        _log.log(logging.INFO if context is None else logging.WARNING, "%s: %s", resource, NO_ZSTD)
+        if self._report is not None:
+            self._report(resource, "compression", NO_ZSTD)
+
+    def end(self) -> None:
+        """No configuration has the resource any more."""
+        if self._report is not None:
+            self._report(self._resource, "compression", "")

@@ -1,0 +1,89 @@
+"""The objects that a filter gets when it is created: metrics, timers, network, randomness and background tasks. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Protocol
+
+import attrs
+
+from meshd.filter_state import FilterStateClaim, FilterStateStore, OneProcess, Processes
+from meshd.telemetry.metrics.prometheus import Registry
+
+if TYPE_CHECKING:
+    from meshd.net.abc import Network, Resolver
+    from meshd.net.timers import Timers
+    from meshd.policy.limits.leases.ledger import LeaseStore
+
+
+class Randomness(Protocol):
+    """The method of ``random.Random`` that sampling needs."""
+
+    def random(self) -> float: ...
+
+
+class BackgroundTasks(Protocol):
+    """Starts background work that does not depend on requests."""
+
+    def start(self, work: Callable[[], Awaitable[None]]) -> Callable[[], None]:
+        """Run a function until the proxy stops or the returned function is called.
+
+        The function must handle its own errors.
+        """
+        ...
+
+
+class ServiceClientContext(Protocol):
+    """The dependencies of filters that call services: see ``meshd.net.clients.ClientContext``."""
+
+    @property
+    def errands(self) -> BackgroundTasks: ...
+    @property
+    def lists(self) -> str:
+        """The directory with access lists on this machine; "" if there is none."""
+        ...
+
+    @property
+    def network(self) -> Network: ...
+    @property
+    def resolver(self) -> Resolver: ...
+    @property
+    def timers(self) -> Timers: ...
+    @property
+    def rng(self) -> Randomness: ...
+    @property
+    def wall_clock(self) -> Callable[[], float]: ...
+    @property
+    def redis_logins(self) -> str: ...
+
+    @property
+    def on_trouble(self) -> Callable[[str, str, str], None]:
+        """Called when a part of a resource has a problem, or no longer has one.
+
+        The arguments are the resource (``AccessList default/blocked``), the part, and the problem; "" if it is
+        solved.
+        """
+        ...
+
+
+@attrs.frozen
+class FilterContext:
+    """The context of all filters in one snapshot."""
+
+    rng: Randomness
+    kept: FilterStateClaim = attrs.field(factory=lambda: FilterStateStore().claim())
+    """Objects that continue to exist when the snapshot changes: ``context.kept.find(key, make)``."""
+    registry: Registry = attrs.field(factory=Registry)
+    """The registry for the metrics of a filter."""
+    processes: Processes = OneProcess()
+    """The other processes of this proxy, with which limits are shared."""
+    wall_clock: Callable[[], float] = lambda: 0.0
+    """Seconds since the epoch, for times that other proxies and later processes use."""
+    adapters: str = ""
+    """The directory with adapters on this machine; "" if there is none."""
+    surroundings: ServiceClientContext | None = None
+    """For filters that call services; None if calls are not possible, as in explanations."""
+    pool: LeaseStore | None = None
+    """The pool for shared limits; None if there is none."""
+    memory: Callable[[], int] = lambda: 0
+    """The memory of the process in bytes; 0 if it is unknown."""

@@ -1,0 +1,253 @@
+"""Creates check requests for an authorization service with Envoy's gRPC API, and reads its responses.
+
+One thing differs from Envoy 1.40: for request headers, every explicit ``append_action`` has an effect; Envoy does
+this only for responses.
+
+Source: ``envoy/service/auth/v3/{external_auth,attribute_context}.proto`` and their imports, and tests with Envoy
+1.40.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final
+
+import attrs
+
+from meshd.callout import Answer, Question
+from meshd.exchange import ConnectionInfo, Exchange, Reply
+from meshd.net.address import Address
+from meshd.net.grpc.messages import declare, decode, plain
+from meshd.net.grpc.wire import CallFailed, Code, frame, only_message, raise_for_grpc_status
+from meshd.net.http.headers import Headers, RequestHead
+from meshd.policy.ext_authz.http import PARTIAL
+from meshd.policy.ext_authz.result import AuthorizerHeaderEdit, HeaderAppendMode, Verdict, edit_headers
+from meshd.protocol.snapshot.filters import ExternalAuthorization
+
+# The messages of Envoy's gRPC authorization service, limited to the fields that meshd uses.
+
+METHOD: Final = "/envoy.service.auth.v3.Authorization/Check"
+
+MESSAGES: Final = declare(
+    "envoy.service.auth.v3",
+    {
+        "CheckRequest": {"attributes": (1, "AttributeContext")},
+        "AttributeContext": {"source": (1, "Peer"), "destination": (2, "Peer"), "request": (4, "Request")},
+        "Peer": {"address": (1, "Address"), "service": (2, "string"), "principal": (4, "string")},
+        "Address": {"socket_address": (1, "SocketAddress")},
+        "SocketAddress": {"address": (2, "string"), "port_value": (3, "optional uint32")},
+        "Request": {"time": (1, "google.protobuf.Timestamp"), "http": (2, "HttpRequest")},
+        "HttpRequest": {
+            "id": (1, "string"),
+            "method": (2, "string"),
+            "headers": (3, "map<string, string>"),
+            "path": (4, "string"),
+            "host": (5, "string"),
+            "scheme": (6, "string"),
+            "size": (9, "int64"),
+            "protocol": (10, "string"),
+            "body": (11, "string"),
+            "raw_body": (12, "bytes"),
+        },
+        "CheckResponse": {
+            "status": (1, "Status"),
+            "denied_response": (2, "DeniedHttpResponse"),
+            "ok_response": (3, "OkHttpResponse"),
+            "dynamic_metadata": (4, "google.protobuf.Struct"),
+            "error_response": (5, "DeniedHttpResponse"),
+        },
+        "Status": {"code": (1, "int32"), "message": (2, "string")},
+        "DeniedHttpResponse": {
+            "status": (1, "HttpStatus"),
+            "headers": (2, "repeated HeaderValueOption"),
+            "body": (3, "string"),
+        },
+        "HttpStatus": {"code": (1, "int32")},
+        "OkHttpResponse": {
+            "headers": (2, "repeated HeaderValueOption"),
+            "headers_to_remove": (5, "repeated string"),
+            "response_headers_to_add": (6, "repeated HeaderValueOption"),
+            "query_parameters_to_set": (7, "repeated QueryParameter"),
+            "query_parameters_to_remove": (8, "repeated string"),
+        },
+        "HeaderValueOption": {
+            "header": (1, "HeaderValue"),
+            "append": (2, "google.protobuf.BoolValue"),
+            "append_action": (3, "int32"),
+        },
+        "HeaderValue": {"key": (1, "string"), "value": (2, "string"), "raw_value": (3, "bytes")},
+        "QueryParameter": {"key": (1, "string"), "value": (2, "string")},
+    },
+)
+"""The classes of the messages."""
+
+
+# The client for external authorizers with Envoy's gRPC interface.
+
+_HOWS: Final[Mapping[int, HeaderAppendMode]] = {
+    1: HeaderAppendMode.ADD_IF_ABSENT,
+    2: HeaderAppendMode.SET,
+    3: HeaderAppendMode.SET_IF_PRESENT,
+}
+"""The values of ``HeaderAppendAction`` except 0, which also stands for a missing value."""
+_NOT_UTF8: Final = re.compile("[\udc80-\udcff]")
+
+
+class GrpcAuthorizer:
+    """The gRPC protocol of external authorizers."""
+
+    __slots__ = ("_clock", "_specification")
+
+    def __init__(self, specification: ExternalAuthorization, clock: Callable[[], float]) -> None:
+        self._specification = specification
+        self._clock = clock
+
+    def question(self, exchange: Exchange, body: bytes, *, partial: bool | None) -> Question:
+        """See ``Form``. The authorizer gets all headers."""
+        request, attributes = exchange.request, self._attributes(exchange.connection)
+        http = attributes.request.http
+        http.id = exchange.request_id.decode("ascii", "replace")
+        http.method = _text(request.method)
+        http.path = _text(request.target)
+        http.host = _text(request.authority)
+        http.scheme = _text(request.scheme)
+        http.size = -1 if request.length is None else request.length
+        http.protocol = request.version
+        if self._specification.raw_body:
+            http.raw_body = body
+        else:
+            http.body = _text(body)
+        headers = _all_headers(request)
+        if partial is not None:
+            headers[PARTIAL.decode()] = "true" if partial else "false"
+        http.headers.update(headers)
+        return self._call(attributes)
+
+    def connection_question(self, connection: ConnectionInfo) -> Question:
+        """Create the request to the authorizer for a TCP connection."""
+        attributes = self._attributes(connection)
+        attributes.destination.service = connection.server_name
+        return self._call(attributes)
+
+    def _attributes(self, connection: ConnectionInfo) -> Any:
+        made = MESSAGES.AttributeContext()
+        now = self._clock()
+        made.request.time.seconds = int(now)
+        made.request.time.nanos = int(now % 1 * 1_000_000_000)
+        _place(made.source, connection.peer)
+        _place(made.destination, connection.local)
+        if connection.principal:
+            made.source.principal = f"spiffe://{connection.principal}"
+        if connection.mtls:
+            made.destination.principal = self._specification.identity
+        return made
+
+    def _call(self, attributes: Any) -> Question:
+        specification = self._specification
+        body = frame(MESSAGES.CheckRequest(attributes=attributes).SerializeToString())
+        headers = Headers.of(((b"content-type", b"application/grpc"), (b"te", b"trailers")))
+        # The version makes the proxy use HTTP/2 for a port without a declared protocol.
+        head = RequestHead(
+            b"POST", METHOD.encode(), specification.host.encode(), headers, length=len(body), version="HTTP/2"
+        )
+        return Question(specification.cluster, head, body, specification.timeout, grpc=True)
+
+    def verdict(self, exchange: Exchange | None, answer: Answer) -> Verdict:  # noqa: ARG002 - a form's
+        """See ``Form``."""
+        if answer.head is None:
+            return Verdict(failure=answer.failure)
+        try:
+            raise_for_grpc_status(answer.head.status, answer.trailers, answer.head.headers)
+            said = decode(MESSAGES.CheckResponse, only_message(answer.body))
+        except CallFailed as error:
+            return Verdict(failure=str(error))
+        verdict = _understood(said)
+        # Most responses have no metadata, and the library needs much time to convert them.
+        told = plain(said.dynamic_metadata) if said.HasField("dynamic_metadata") else {}
+        return attrs.evolve(verdict, metadata=told) if told else verdict
+
+
+def _understood(said: Any) -> Verdict:
+    if said.status.code == Code.OK:
+        return _yes(said)
+    if said.HasField("error_response"):
+        return Verdict(_reply(said.error_response, 0), failure=f"it reported an error: {_why(said)}")
+    return Verdict(_reply(said.denied_response, 403))
+
+
+def _yes(said: Any) -> Verdict:
+    ok = said.ok_response
+    response = tuple(_edits(ok.response_headers_to_add, HeaderAppendMode.ADD, HeaderAppendMode.ADD))
+    # Check the changes of the response now, while the proxy can still refuse the request.
+    edit_headers(Headers(), response)
+    return Verdict(
+        request=tuple(_edits(ok.headers, HeaderAppendMode.SET, HeaderAppendMode.JOIN)),
+        removed=tuple(name.lower().encode() for name in ok.headers_to_remove),
+        parameters=tuple((each.key.encode(), each.value.encode()) for each in ok.query_parameters_to_set),
+        dropped=tuple(name.encode() for name in ok.query_parameters_to_remove),
+        response=response,
+    )
+
+
+def _reply(said: Any, status: int) -> Reply:
+    """The reply for the client; ``status`` applies if the authorizer names none."""
+    headers = Headers()
+    edit_headers(
+        headers,
+        (
+            AuthorizerHeaderEdit(each.name, each.value, HeaderAppendMode.ADD)
+            for each in _edits(said.headers, HeaderAppendMode.ADD, HeaderAppendMode.ADD)
+        ),
+    )
+    code = said.status.code
+    return Reply(code if 200 <= code <= 599 else status, said.body.encode(), tuple(headers.items()))
+
+
+def _edits(
+    options: Iterable[Any], silent: HeaderAppendMode, appended: HeaderAppendMode
+) -> Iterable[AuthorizerHeaderEdit]:
+    """Convert ``HeaderValueOption`` messages to changes.
+
+    Args:
+        options: The list.
+        silent: The treatment if an option does not define it.
+        appended: The meaning of the older field ``append``.
+    """
+    for option in options:
+        how = _HOWS.get(option.append_action, silent)
+        if option.HasField("append"):
+            how = appended if option.append.value else HeaderAppendMode.SET
+        yield AuthorizerHeaderEdit(option.header.key.lower().encode(), option.header.value.encode(), how)
+
+
+def _why(said: Any) -> str:
+    return said.status.message or f"status {said.status.code}"
+
+
+def _place(peer: Any, address: Address) -> None:
+    peer.address.socket_address.address = address.host
+    peer.address.socket_address.port_value = address.port
+
+
+def _all_headers(request: RequestHead) -> dict[str, str]:
+    """All headers with each name once, including the pseudo-headers of HTTP/2."""
+    found = {
+        ":method": _text(request.method),
+        ":path": _text(request.target),
+        ":authority": _text(request.authority),
+        ":scheme": _text(request.scheme),
+    }
+    if request.length:
+        found["content-length"] = str(request.length)
+    for name, value in request.headers.items():
+        key = _text(name)
+        found[key] = f"{found[key]},{_text(value)}" if key in found else _text(value)
+    found.pop(PARTIAL.decode(), None)
+    return found
+
+
+def _text(data: bytes) -> str:
+    """Convert bytes to text as Envoy does, even if they are not valid UTF-8."""
+    text = data.decode("utf-8", "surrogateescape")
+    return text if text.isascii() else _NOT_UTF8.sub("!", text)

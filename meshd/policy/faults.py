@@ -1,0 +1,99 @@
+"""The fault injection filter: it delays requests or aborts them.
+
+The delay comes before the abort, and each has its own probability (Istio). Both happen before the proxy forwards the
+request. Therefore the timeout of the route does not include the delay, and retries do not repeat the abort. The
+timeout and the retries still apply to the real requests.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+
+from meshd.errors import ResponseFlag
+from meshd.exchange import Exchange, Next, Reply, Response
+from meshd.net.http.headers import ResponseHead
+from meshd.policy.context import FilterContext, Randomness
+from meshd.protocol.snapshot.filters import Fault, FaultAbort, FaultDelay
+from meshd.protocol.snapshot.matches import Percent
+
+_MILLION = 1_000_000
+
+_HTTP_STATUS = (200, 499, 500, 400, 504, 404, 409, 403, 429, 400, 409, 400, 501, 500, 503, 500, 401)
+"""The HTTP status for each gRPC status, for clients that do not use gRPC.
+
+Envoy sends the status 200 to these clients, which would be a success for them.
+"""
+
+
+def sampler(percent: Percent, rng: Randomness) -> Callable[[], bool]:
+    """A function that decides at random. For 0 % and 100 %, it needs no random numbers."""
+    share = percent.per_million
+    if share <= 0:
+        return lambda: False
+    if share >= _MILLION:
+        return lambda: True
+    return lambda: rng.random() * _MILLION < share
+
+
+class Delay:
+    """The filter that waits before the request continues."""
+
+    __slots__ = ("_rng", "_seconds", "_strikes")
+
+    def __init__(self, delay: FaultDelay, rng: Randomness) -> None:
+        self._seconds = delay.seconds
+        self._rng = rng if delay.exponential else None
+        self._strikes = sampler(delay.percent, rng)
+
+    async def __call__(self, exchange: Exchange, next: Next) -> Response:
+        if self._strikes():
+            # Every proxy has already loaded this library. Explanations import this module, but never wait.
+            import trio
+
+            exchange.flags.append(ResponseFlag.DELAY_INJECTED)
+            # A value of the exponential distribution, computed with the inverse of the cumulative distribution
+            # function.
+            await trio.sleep(self._seconds * (1.0 if self._rng is None else -math.log(1.0 - self._rng.random())))
+        return await next(exchange)
+
+
+class Abort:
+    """The head filter that responds instead of the service, or resets the request."""
+
+    __slots__ = ("_grpc_status", "_reset", "_status", "_strikes")
+
+    def __init__(self, abort: FaultAbort, rng: Randomness) -> None:
+        self._grpc_status = abort.grpc_status
+        by_grpc = _HTTP_STATUS[abort.grpc_status] if 0 <= abort.grpc_status < len(_HTTP_STATUS) else 500
+        self._status = abort.http_status if abort.http_status >= 0 else by_grpc
+        self._reset = abort.http2_error
+        if self._reset >= 0:
+            self._status = 0
+        self._strikes = sampler(abort.percent, rng)
+
+    def request(self, exchange: Exchange) -> Reply | None:  # noqa: ARG002 - how filters are called
+        if not self._strikes():
+            return None
+        return Reply(
+            self._status,
+            body=b"fault filter abort",
+            flags=(ResponseFlag.FAULT_INJECTED,),
+            detail="fault_filter_abort",
+            reason="the route's configuration injects this fault: to stop it, remove `fault` from the rule",
+            grpc_status=self._grpc_status,
+            reset=self._reset,
+        )
+
+    def response(self, exchange: Exchange, response: ResponseHead) -> None:
+        pass
+
+
+def make_delay(specification: Fault, context: FilterContext) -> Delay | None:
+    """The delay of a fault; None if it has none."""
+    return Delay(specification.delay, context.rng) if specification.delay is not None else None
+
+
+def make_abort(specification: Fault, context: FilterContext) -> Abort | None:
+    """The abort of a fault; None if it has none."""
+    return Abort(specification.abort, context.rng) if specification.abort is not None else None

@@ -1,0 +1,1 @@
+"""Edits the headers of requests and responses."""

@@ -1,0 +1,243 @@
+"""Compiles the configured header operations (set, add, remove) to functions that edit a request or a response. Pure.
+
+The order is Envoy's: remove, then set (overwrite), then add (append). Values without ``%`` are computed once. The
+others are Envoy's ``%OPERATOR%`` formats; all of them are evaluated before any header changes. Empty results are not
+written.
+
+Setting ``host`` or ``:authority`` of a request changes its host; other names that begin with ``:`` are ignored, as in
+Istio. If the new host is not valid, the old one remains. The configuration cannot change headers that control the
+message format or the connection.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING
+
+from meshd.errors import ConfigError
+from meshd.exchange import Exchange, Reply
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.protocol.snapshot.matches import HeaderOperations
+from meshd.protocol.snapshot.matching import compile_header
+from meshd.telemetry.logs.operators import HEADER_OPERATORS, Value, parse_format
+
+if TYPE_CHECKING:
+    from meshd.protocol.snapshot.filters import HeaderEdit
+
+RequestEdit = Callable[[Exchange, RequestHead], None]
+ResponseEdit = Callable[[Exchange, ResponseHead], None]
+
+_HOST = frozenset(("host", ":authority"))
+FRAMING = frozenset(
+    (
+        "content-length",
+        "transfer-encoding",
+        "connection",
+        "keep-alive",
+        "proxy-connection",
+        "te",
+        "upgrade",
+        "expect",
+        "trailer",
+    )
+)
+"""Headers that control the message format or the connection."""
+_AUTHORITY = re.compile(rb"[A-Za-z0-9\-._~%!$&'()*+,;=:\[\]]+")
+_FEW = 2
+"""Up to this number, headers are searched one by one; more are found in one search."""
+_TOKEN = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
+
+
+def check_host(host: str) -> None:
+    """Check a host for a rewrite or a redirect.
+
+    Raises:
+        ConfigError: the text contains a space, a slash or another character that is not valid in a host.
+    """
+    if host and not _AUTHORITY.fullmatch(host.encode()):
+        raise ConfigError(f"{host!r} is not a host; expected a name or an address, with or without a port")
+
+
+def check_operations(operations: HeaderOperations, *, request: bool) -> None:
+    """Check header changes for the validation of resources.
+
+    Raises:
+        ConfigError: a change is invalid. The text names it and the reason.
+    """
+    _Edits(operations, request=request)
+
+
+def compile_request(operations: HeaderOperations) -> RequestEdit | None:
+    """Compile changes of a request; None if there are none.
+
+    Raises:
+        ConfigError: a name or a format is invalid.
+    """
+    edits = _Edits(operations, request=True)
+    host = edits.host
+    if host is None:
+        if edits.empty:
+            return None
+        apply = edits.apply
+        return lambda exchange, head: apply(exchange, head.headers)
+
+    def edit(exchange: Exchange, head: RequestHead) -> None:
+        authority = host(exchange)
+        edits.apply(exchange, head.headers)
+        if _AUTHORITY.fullmatch(authority):
+            head.authority = authority
+
+    return edit
+
+
+def compile_response(operations: HeaderOperations) -> ResponseEdit | None:
+    """Compile changes of a response; None if there are none.
+
+    Raises:
+        ConfigError: a name or a format is invalid.
+    """
+    edits = _Edits(operations, request=False)
+    if edits.empty:
+        return None
+    apply = edits.apply
+
+    def edit(exchange: Exchange, head: ResponseHead) -> None:
+        # A value can contain the status (%RESPONSE_CODE%).
+        exchange.status = head.status
+        apply(exchange, head.headers)
+
+    return edit
+
+
+class _Edits:
+    """One compiled ``HeaderOperations``. Constant lines are prepared in advance."""
+
+    __slots__ = ("_dynamic", "_lines", "_removed", "_static", "empty", "host")
+
+    def __init__(self, operations: HeaderOperations, *, request: bool) -> None:
+        self.host: Callable[[Exchange], bytes] | None = None
+        removed = [name.lower().encode() for name in operations.remove if _editable(name)]
+        static: list[tuple[bytes, bytes]] = []
+        dynamic: list[tuple[bool, bytes, Callable[[Exchange], bytes]]] = []
+        for name, template in _compiled(operations.set):
+            if request and name in _HOST:
+                if isinstance(template, bytes):
+                    check_host(template.decode())
+                self.host = _constant(template) if isinstance(template, bytes) else template
+            elif not _editable(name):
+                continue
+            elif not isinstance(template, bytes):
+                dynamic.append((True, name.encode(), template))
+            elif template:
+                static = [line for line in static if line[0] != name.encode()]
+                static.append((name.encode(), template))
+                removed.append(name.encode())
+        for name, template in _compiled(operations.add):
+            if not _editable(name):
+                continue
+            if not isinstance(template, bytes):
+                dynamic.append((False, name.encode(), template))
+            elif template and any(each == name.encode() for _, each, _ in dynamic):
+                # This line must come after the values that are set for each request, because they would replace it.
+                dynamic.append((False, name.encode(), _constant(template)))
+            elif template:
+                static.append((name.encode(), template))
+        self._removed = tuple(dict.fromkeys(removed))
+        names = b"|".join(map(re.escape, self._removed))
+        self._lines = re.compile(rb"\r\n(?:%b):[^\r]*+" % names) if len(self._removed) > _FEW else None
+        self._dynamic = tuple(dynamic)
+        self._static = Headers.of(static) if static else None
+        self.empty = not (removed or static or dynamic)
+
+    def apply(self, exchange: Exchange, headers: Headers) -> None:
+        """Apply the changes to a list of headers."""
+        if self._dynamic:
+            self._apply_dynamic(exchange, headers)
+            return
+        self._remove(headers)
+        if self._static is not None:
+            headers.extend(self._static)
+
+    def _remove(self, headers: Headers) -> None:
+        if self._lines is not None:
+            headers.cut(self._lines)
+            return
+        for name in self._removed:
+            headers.remove(name)
+
+    def _apply_dynamic(self, exchange: Exchange, headers: Headers) -> None:
+        rendered = [(overwrite, name, value(exchange)) for overwrite, name, value in self._dynamic]
+        self._remove(headers)
+        if self._static is not None:
+            headers.extend(self._static)
+        for overwrite, name, value in rendered:
+            if value and overwrite:
+                headers.set(name, value)
+            elif value:
+                headers.add(name, value)
+
+
+def _constant(value: bytes) -> Callable[[Exchange], bytes]:
+    return lambda _exchange: value
+
+
+def _compiled(items: tuple[tuple[str, str], ...]) -> Iterator[tuple[str, bytes | Callable[[Exchange], bytes]]]:
+    for written, value in items:
+        name = written.strip().lower()
+        if name in FRAMING:
+            raise ConfigError(
+                f"header {written!r} controls the message format or the connection and cannot be changed; remove this change"
+            )
+        if not _TOKEN.fullmatch(name.removeprefix(":")):
+            raise ConfigError(f"{written!r} is not a valid header name")
+        yield name, _template(name, value)
+
+
+def _editable(name: str) -> bool:
+    return not name.startswith(":") and name.lower() != "host"
+
+
+def _template(name: str, value: str) -> bytes | Callable[[Exchange], bytes]:
+    if any(character in value for character in "\r\n\0"):
+        raise ConfigError(f"the value of header {name!r} contains a line break or NUL")
+    try:
+        parts = parse_format(value, HEADER_OPERATORS)
+    except ConfigError as error:
+        raise ConfigError(f"header {name!r}: {error.message}") from error
+    if not parts or (len(parts) == 1 and isinstance(parts[0], str)):
+        return "".join(part for part in parts if isinstance(part, str)).strip().encode()
+    return lambda exchange: _rendered(parts, exchange)
+
+
+def _rendered(parts: tuple[str | Value, ...], exchange: Exchange) -> bytes:
+    pieces = [part if isinstance(part, str) else part(exchange, 0.0, 0.0) for part in parts]
+    text = "".join(["" if piece is None else str(piece) for piece in pieces]).strip()
+    return text.encode("utf-8", "surrogateescape").translate(None, b"\r\n\0")
+
+
+class HeaderEdits:
+    """The head filter for the header changes of a filter chain (``HeaderEdit``).
+
+    ``when`` is evaluated for the request; its response is changed only if it was true.
+    """
+
+    __slots__ = ("_request", "_response", "_when")
+
+    def __init__(self, specification: HeaderEdit) -> None:
+        self._request = compile_request(specification.request)
+        self._response = compile_response(specification.response)
+        self._when = tuple(compile_header(match) for match in specification.when)
+
+    def request(self, exchange: Exchange) -> Reply | None:
+        if self._request is not None and self._applies(exchange):
+            self._request(exchange, exchange.request)
+        return None
+
+    def response(self, exchange: Exchange, response: ResponseHead) -> None:
+        if self._response is not None and self._applies(exchange):
+            self._response(exchange, response)
+
+    def _applies(self, exchange: Exchange) -> bool:
+        headers = exchange.request.headers
+        return all(holds(headers) for holds in self._when)

@@ -1,0 +1,581 @@
+"""The filter for HeaderPolicy resources, which edits headers first in a request and last in its response. Pure.
+
+This module also has the list of the headers that a HeaderPolicy cannot edit.
+
+Each change of a request head has a fixed cost. Therefore consecutive rules are evaluated together if none reads what
+an earlier one changes. The combined changes are computed once for each set of matching conditions, and then cached.
+
+Each condition is one bit of a number. ``Batch`` reads each part of a request once and keeps the bits of the
+conditions that it satisfies. Exact values need one lookup; other conditions are tested one by one.
+
+A changed path is normalized like that of a new request, so all later filters see the same path as the application. A
+value from the request becomes exactly one segment, one parameter or one host name in the new path or host; it is
+encoded if necessary. If the value is missing or invalid (``..``, a host with a space), the rule is skipped.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Final
+from urllib.parse import quote_from_bytes
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.exchange import Exchange, Reply
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.http.validation import normalizer
+from meshd.policy.context import FilterContext
+from meshd.policy.headers.edits import FRAMING, RequestEdit, ResponseEdit, check_host, compile_request, compile_response
+from meshd.policy.matchers import RequestPredicate, compile_rest
+from meshd.policy.rewrites import check_path, compile_prefix, redirector
+from meshd.protocol.snapshot.filters import HeaderPolicies, HeaderRule
+from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, MatchKind, Recorder, Step, StringMatch
+from meshd.protocol.snapshot.matching import (
+    ELSEWHERE,
+    Predicate,
+    compile_header,
+    compile_string,
+    describe_route_match,
+    text,
+    why_not,
+)
+from meshd.protocol.snapshot.regex import substitute
+from meshd.protocol.snapshot.route import RouteMatch
+from meshd.telemetry.logs.operators import HEADER_OPERATORS, Value, parse_format
+
+# Headers that a HeaderPolicy must not change, because the mesh itself relies on them.
+
+_FRAMING: Final = "controls the message format or the connection, which each proxy decides for itself"
+_OF_REQUESTS: Final[Mapping[str, str]] = {
+    "host": "is the host of the request; use rewrite: {authority: ...} instead",
+    ":authority": "is the host of the request; use rewrite: {authority: ...} instead",
+    "x-forwarded-client-cert": "contains the identity of the caller, which only the certificate of the connection can prove",
+    "x-forwarded-for": "contains the client's address for the next proxy, and policies use it (remoteIpBlocks); "
+    "set numTrustedProxies to accept it at a gateway",
+    "x-forwarded-proto": "contains the scheme for the next proxy, and routes use it; "
+    "set numTrustedProxies to accept it at a gateway",
+    "x-request-id": "identifies the request in logs and traces",
+}
+_PREFIXES: Final[Mapping[str, str]] = {
+    "x-meshd-": "carries messages between the proxies of the mesh",
+    "x-envoy-": "carries data about retries, limits and workloads between proxies",
+}
+_HARMLESS: Final = frozenset({"x-envoy-upstream-service-time", "x-envoy-decorator-operation"})
+"""Response headers without an effect; operators often remove them for external clients."""
+
+
+def immutable_header_reason(name: str, *, request: bool) -> str:
+    """The reason why a header of requests (or of responses) cannot be changed; "" if it can."""
+    name = name.strip().lower()
+    if name in FRAMING:
+        return _FRAMING
+    if request and name in _OF_REQUESTS:
+        return _OF_REQUESTS[name]
+    if not request and name in _HARMLESS:
+        return ""
+    return next((why for prefix, why in _PREFIXES.items() if name.startswith(prefix)), "")
+
+
+# Combines the header changes of several rules into one.
+
+MOST_KEPT: Final = 256
+"""The maximum number of cached sets of conditions. Beyond it, the whole cache is cleared."""
+
+Edits = tuple[RequestEdit | None, ResponseEdit | None]
+"""The changes of the request and of its response."""
+Bits = int
+Matches = Sequence[tuple[Bits, RouteMatch]]
+
+
+@attrs.frozen(eq=False)
+class _Exact:
+    """Conditions for exact values: the bits of all of them, and the bits that each value satisfies."""
+
+    asking: Bits
+    satisfied: Mapping[bytes, Bits]
+
+    @classmethod
+    def of(cls, wanted: Iterable[tuple[Bits, StringMatch]]) -> _Exact:
+        """The exact conditions among ``wanted``."""
+        asking, satisfied = 0, dict[bytes, Bits]()
+        for bit, match in wanted:
+            if _is_exact(match):
+                asking |= bit
+                satisfied[match.value.encode()] = satisfied.get(match.value.encode(), 0) | bit
+        return cls(asking, satisfied)
+
+
+def _is_exact(match: StringMatch) -> bool:
+    return match.kind is MatchKind.EXACT and not match.ignore_case
+
+
+class Batch:
+    """Rules that are evaluated together."""
+
+    __slots__ = ("_all", "_exact_paths", "_headers", "_known", "_paths", "_read", "_rest", "_rule_of", "_rules")
+
+    def __init__(self, rules: Iterable[HeaderRule]) -> None:
+        self._rules = tuple(rules)
+        ways = [(at, match) for at, rule in enumerate(self._rules) for match in rule.matches or (RouteMatch(),)]
+        self._rule_of = tuple(at for at, _ in ways)
+        self._all = (1 << len(ways)) - 1
+        matches = [(1 << bit, match) for bit, (_, match) in enumerate(ways)]
+        paths = [(bit, match.path) for bit, match in matches if match.path is not None]
+        self._exact_paths = _Exact.of(paths)
+        self._paths = tuple(_once((bit, path) for bit, path in paths if not _is_exact(path)))
+        names = sorted({each.name for _, match in matches for each in match.headers if each.name not in ELSEWHERE})
+        self._read = _reader(names)
+        self._headers = tuple(_OfHeader.of(name, matches) for name in names)
+        self._rest = tuple(_others(matches))
+        # The whole mutable state: the combined changes by the matching conditions.
+        self._known: dict[Bits, Edits] = {0: (None, None)}
+
+    def edits_for(self, head: RequestHead) -> Edits:
+        """The changes of all rules that match a request."""
+        left = self._all
+        exact = self._exact_paths
+        if exact.asking or self._paths:
+            path = head.target.partition(b"?")[0]
+            if exact.asking:
+                left &= exact.satisfied.get(path, 0) | ~exact.asking
+            for bits, holds in self._paths:
+                if not holds(path):
+                    left &= ~bits
+        if self._headers:
+            headers = head.headers
+            values = self._read(headers)
+            for at, header in enumerate(self._headers, 1):
+                if left & header.asking:
+                    left &= header.satisfied(values.get(at), headers)
+        for bits, all_hold in self._rest:
+            if left & bits and not all_hold(head):
+                left &= ~bits
+        found = self._known.get(left)
+        return self._make(left) if found is None else found
+
+    def _make(self, holding: Bits) -> Edits:
+        rules = [
+            self._rules[at] for at in dict.fromkeys(at for bit, at in enumerate(self._rule_of) if holding >> bit & 1)
+        ]
+        if len(self._known) > MOST_KEPT:
+            self._known = {0: (None, None)}
+        request, response = HeaderOperations(), HeaderOperations()
+        for rule in rules:
+            request, response = (
+                merge_header_operations(request, rule.request),
+                merge_header_operations(response, rule.response),
+            )
+        made = self._known[holding] = compile_request(request), compile_response(response)
+        return made
+
+
+def _once(wanted: Iterable[tuple[Bits, StringMatch]]) -> Iterator[tuple[Bits, Predicate]]:
+    """Each different comparison once, with the bits of all conditions that need it."""
+    bits: dict[StringMatch, Bits] = {}
+    for bit, match in wanted:
+        bits[match] = bits.get(match, 0) | bit
+    return ((asking, compile_string(match)) for match, asking in bits.items())
+
+
+def _others(matches: Matches) -> Iterator[tuple[Bits, RequestPredicate]]:
+    """The conditions that are neither for the path nor for a header, each once."""
+    bits: dict[RouteMatch, Bits] = {}
+    for bit, match in matches:
+        headers = tuple(each for each in match.headers if each.name in ELSEWHERE)
+        rest = attrs.evolve(match, path=None, headers=headers)
+        bits[rest] = bits.get(rest, 0) | bit
+    for rest, asking in bits.items():
+        holds = compile_rest(rest)
+        if holds is not None:
+            yield asking, holds
+
+
+def _reader(names: Sequence[str]) -> Callable[[Headers], Mapping[int, bytes]]:
+    """A function that reads several headers in one search. It returns the values by the position of their names, from 1."""
+    if len(names) == 1:
+        line = b"\r\n%b:" % names[0].encode()
+        return lambda headers: {} if (value := headers.find(line)) is None else {1: value}
+    groups = b"|".join(b"(%b)" % re.escape(name.encode()) for name in names)
+    lines = re.compile(rb"\r\n(?:%b):[^\r]*+" % groups)
+    return lambda headers: headers.sort(lines, ())
+
+
+@attrs.frozen(eq=False)
+class _OfHeader:
+    """All conditions for one header."""
+
+    name: bytes
+    asking: Bits
+    exact: _Exact
+    others: tuple[tuple[Bits, Callable[[Headers], object]], ...]
+
+    @classmethod
+    def of(cls, name: str, matches: Matches) -> _OfHeader:
+        """Collect all conditions for a header."""
+        wanted = [(bit, each) for bit, match in matches for each in match.headers if each.name == name]
+        plain = [(bit, each.match) for bit, each in wanted if _is_plain(each)]
+        others = tuple((bit, compile_header(each)) for bit, each in wanted if not _is_plain(each))
+        return cls(name.encode(), sum({bit for bit, _ in wanted}), _Exact.of(plain), others)
+
+    def satisfied(self, value: bytes | None, headers: Headers) -> Bits:
+        """The bits of all conditions except those that the value (None if it is missing) does not satisfy."""
+        exact = self.exact
+        left = -1
+        if exact.asking:
+            found = 0 if value is None else exact.satisfied.get(value, 0)
+            if value is not None and b"," in value:
+                # Several lines count as one value joined by commas, and each of them also counts alone.
+                for each in headers.get_all(self.name):
+                    found |= exact.satisfied.get(each, 0)
+            left = found | ~exact.asking
+        for bits, holds in self.others:
+            if not holds(headers):
+                left &= ~bits
+        return left
+
+
+def _is_plain(match: HeaderMatch) -> bool:
+    return _is_exact(match.match) and not match.invert and not match.treat_missing_as_empty
+
+
+def merge_header_operations(first: HeaderOperations, second: HeaderOperations) -> HeaderOperations:
+    """Two changes as one; the second comes after the first."""
+    gone = {name for name, _ in second.set}.union(second.remove)
+    return HeaderOperations(
+        remove=tuple(dict.fromkeys((*first.remove, *second.remove))),
+        set=(*(each for each in first.set if each[0] not in gone), *second.set),
+        add=(*(each for each in first.add if each[0] not in gone), *second.add),
+    )
+
+
+def is_independent_rule(rule: HeaderRule, before: Sequence[HeaderRule]) -> bool:
+    """Tell whether a rule reads nothing that earlier rules change, and always replaces the values that it sets."""
+    written = {name for each in before for name in _written(each.request)}
+    if written and any("%" in value for _, value in (*rule.request.set, *rule.request.add)):
+        return False
+    answered = {name for each in before for name in _written(each.response)}
+    if not answered.isdisjoint(_perhaps_set(rule.response)) or not written.isdisjoint(_perhaps_set(rule.request)):
+        return False
+    return written.isdisjoint(header.name for match in rule.matches for header in match.headers)
+
+
+def _written(operations: HeaderOperations) -> Iterable[str]:
+    yield from operations.remove
+    yield from (name for name, _ in (*operations.set, *operations.add))
+
+
+def _perhaps_set(operations: HeaderOperations) -> Iterable[str]:
+    """The headers that keep their old value if the new one is empty."""
+    return (name for name, value in operations.set if "%" in value or not value.strip())
+
+
+# The filter for HeaderPolicy: the first one for requests, and the last one for responses.
+
+OPERATOR: Final = re.compile(r"%[A-Z][A-Z0-9_]{2,}(?:\([^)]*\))?(?::[0-9]+)?%")
+"""The syntax of operators in a path. A % can also start an encoded character, so no operator's name may begin with two
+hexadecimal digits."""
+_HOST = re.compile(rb"[A-Za-z0-9\-._~\[\]:]+")
+"""The valid characters of a host from a request: a name or an address, with or without a port."""
+_DOTS = frozenset((b"", b".", b".."))
+
+Made = Callable[[Exchange], bytes | None]
+"""Creates a text for one request; None if the request lacks a value."""
+
+
+def _pieces(form: str) -> list[bytes | Value]:
+    """The literal parts and the operators of a format."""
+    found: list[bytes | Value] = []
+    end = 0
+    for match in OPERATOR.finditer(form):
+        found.append(form[end : match.start()].encode())
+        found += [part for part in parse_format(match[0], HEADER_OPERATORS) if not isinstance(part, str)]
+        end = match.end()
+    return [piece for piece in (*found, form[end:].encode()) if piece != b""]
+
+
+def _read(value: Value, exchange: Exchange) -> bytes:
+    found = value(exchange, 0.0, 0.0)
+    return b"" if found is None else str(found).encode("utf-8", "surrogateescape")
+
+
+def compile_path(form: str) -> Made:
+    """Compile a path, possibly with a query. Each operator stands for one segment or one parameter.
+
+    Raises:
+        ConfigError: an operator is unknown, or a character is not valid in a path.
+    """
+    check_path(OPERATOR.sub("", form))
+    pieces = _pieces(form)
+    if len(pieces) == 1 and isinstance(pieces[0], bytes):
+        whole = pieces[0]
+        return lambda _: whole
+
+    def made(exchange: Exchange) -> bytes | None:
+        path = b""
+        for piece in pieces:
+            if isinstance(piece, bytes):
+                path += piece
+                continue
+            value = _read(piece, exchange)
+            if value in _DOTS and b"?" not in path:
+                return None
+            path += quote_from_bytes(value, safe="").encode()
+        return path
+
+    return made
+
+
+def compile_host(form: str) -> Made:
+    """Compile a host, with or without a port.
+
+    Raises:
+        ConfigError: an operator is unknown, or a character is not valid in a host.
+    """
+    literal = OPERATOR.sub("", form)
+    if "%" in literal:
+        raise ConfigError(f"the host {form!r} has a % without an operator such as %REQ(x-tenant)%")
+    check_host(literal)
+    pieces = _pieces(form)
+
+    def made(exchange: Exchange) -> bytes | None:
+        values = [piece if isinstance(piece, bytes) else _read(piece, exchange) for piece in pieces]
+        host = b"".join(values)
+        return host if all(values) and _HOST.fullmatch(host) else None
+
+    return made
+
+
+def _compile_target(rule: HeaderRule, match: RouteMatch) -> Made | None:
+    """The new path with its query; None if it does not change."""
+    if rule.regex is not None:
+        check_path(rule.regex[1])
+        replace = substitute(*rule.regex)
+        return lambda exchange: _with_query(replace(exchange.request.path), exchange.request)
+    if not rule.path and not rule.prefix:
+        return None
+    new = compile_path(rule.path or rule.prefix)
+    rest = compile_prefix(match, "") if rule.prefix else None
+
+    def made(exchange: Exchange) -> bytes | None:
+        path = new(exchange)
+        if path is None:
+            return None
+        request = exchange.request
+        return _with_query(path if rest is None else path + rest(request.path), request)
+
+    return made
+
+
+def _with_query(path: bytes, request: RequestHead) -> bytes:
+    """Add the query of the request, unless the new path has its own."""
+    query = request.query
+    path = path if path[:1] == b"/" else b"/" + path
+    return path + b"?" + query if query and b"?" not in path else path
+
+
+@attrs.frozen(eq=False)
+class _Way:
+    """One match of a rule with its new path."""
+
+    match: RouteMatch
+    path: Predicate | None
+    """The condition for the path; None for any path."""
+    rest: RequestPredicate | None
+    """The other conditions; None if there are none."""
+    target: Made | None
+
+    @classmethod
+    def of(cls, rule: HeaderRule, match: RouteMatch) -> _Way:
+        """Compile one match."""
+        path = None if match.path is None else compile_string(match.path)
+        return cls(match, path, compile_rest(match), _compile_target(rule, match))
+
+
+class _Rule:
+    """One compiled rule."""
+
+    __slots__ = ("_edit", "_host", "_normalize", "_pages", "_redirect", "edit_answer", "said", "ways")
+
+    def __init__(self, said: HeaderRule, normalize: Callable[[bytes], bytes]) -> None:
+        self.said = said
+        self.ways = tuple(_Way.of(said, match) for match in said.matches or (RouteMatch(),))
+        self.edit_answer = compile_response(said.response)
+        self._edit = compile_request(said.request)
+        self._host = compile_host(said.host) if said.host else None
+        self._redirect = None if said.redirect is None else redirector(RouteMatch(), said.redirect)
+        self._normalize = normalize
+        page = said.error_page
+        self._pages = {} if page is None else dict.fromkeys(page.statuses, page.html.encode())
+
+    @property
+    def plain(self) -> bool:
+        """Whether the rule changes only headers."""
+        if self.said.compression is not None or self._pages:
+            return False
+        return self._host is None and self._redirect is None and all(way.target is None for way in self.ways)
+
+    def way_of(self, head: RequestHead) -> _Way | None:
+        """The first match that applies to a request."""
+        path = head.target.partition(b"?")[0]
+        for way in self.ways:
+            if (way.path is None or way.path(path)) and (way.rest is None or way.rest(head)):
+                return way
+        return None
+
+    def follow(self, way: _Way, exchange: Exchange) -> Reply | bool:
+        """Apply a rule to a request. Return False if the request lacks a value for the new path or host."""
+        head = exchange.request
+        here = b"%b://%b%b" % (head.scheme, head.authority, head.target) if self._redirect is not None else b""
+        target = head.target
+        if way.target is not None and target[:1] == b"/":
+            made = way.target(exchange)
+            if made is None:
+                return False
+            target = self._normalize(made)
+        host = head.authority
+        if self._host is not None:
+            made = self._host(exchange)
+            if made is None:
+                return False
+            host = made
+        if self.said.compression is not None:
+            exchange.compression = self.said.compression
+        if self._pages:
+            exchange.error_pages = {**getattr(exchange, "error_pages", {}), **self._pages}
+        if self._edit is not None:
+            self._edit(exchange, head)
+        if host != head.authority:
+            head.headers.set(b"x-envoy-original-host", head.authority)
+            head.authority = host
+        if target != head.target:
+            head.headers.set(b"x-envoy-original-path", head.target)
+            exchange.original_path = exchange.original_path or head.target
+            head.target = target
+        if self._redirect is None:
+            return True
+        reply = self._redirect(exchange)
+        # A redirect to the same URL would never end.
+        return True if reply.headers == ((b"location", here),) else reply
+
+
+class HeaderRules:
+    """The head filter."""
+
+    __slots__ = ("_reroutes", "_rules", "_steps", "decides_only")
+
+    def __init__(self, specification: HeaderPolicies) -> None:
+        """Raises ConfigError if a rule is invalid."""
+        normalize = normalizer(specification.path_normalization)
+        self._rules = tuple(_compiled(rule, normalize) for rule in specification.rules)
+        self._steps = tuple(_steps(self._rules))
+        self._reroutes = specification.reroute
+        self.decides_only = all(rule.edit_answer is None for rule in self._rules)
+        """``response`` does nothing, so the filter chain does not need to call it (``proxy/compiler.py``)."""
+
+    def request(self, exchange: Exchange) -> Reply | None:
+        edits: list[ResponseEdit] = []
+        exchange.answer_edits = edits
+        changed = False
+        for step in self._steps:
+            if isinstance(step, Batch):
+                edit, edit_answer = step.edits_for(exchange.request)
+                if edit is not None:
+                    edit(exchange, exchange.request)
+                    changed = True
+                if edit_answer is not None:
+                    edits.append(edit_answer)
+                continue
+            way = step.way_of(exchange.request)
+            followed = way is not None and step.follow(way, exchange)
+            if followed is False:
+                continue
+            changed = True
+            if step.edit_answer is not None:
+                edits.append(step.edit_answer)
+            if isinstance(followed, Reply):
+                return followed
+        if changed and self._reroutes:
+            exchange.reroute = True
+        return None
+
+    def response(self, exchange: Exchange, response: ResponseHead) -> None:
+        for edit in exchange.answer_edits:
+            edit(exchange, response)
+
+    def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
+        """The same as ``request``, but one rule after the other, with a report about each to a recorder."""
+        head = exchange.request
+        for rule in self._rules:
+            way = rule.way_of(head)
+            if way is None:
+                failures = [why_not(each.match, head) for each in rule.ways]
+                more = f" (and {len(failures) - 1} other matches)" if failures[1:] else ""
+                _tell(record, rule, f"{failures[0]}{more}", matched=False)
+                continue
+            number = rule.ways.index(way) if rule.said.matches else -1
+            path, host = head.target, head.authority
+            followed = rule.follow(way, exchange)
+            if followed is False:
+                _tell(record, rule, "the request lacks a value for the new path or host", matched=False, match=number)
+                continue
+            done = [*_described(rule.said), *_changes((path, head.target), (host, head.authority))]
+            because = f"{describe_route_match(way.match)}: {'; '.join(done) or 'nothing changes'}"
+            _tell(record, rule, because, matched=True, match=number)
+            if isinstance(followed, Reply):
+                return followed
+        return None
+
+
+def _steps(rules: Iterable[_Rule]) -> Iterator[Batch | _Rule]:
+    """Combine rules that change only headers into as few batches as possible; the others remain single."""
+    together: list[HeaderRule] = []
+    for rule in rules:
+        if together and not (rule.plain and is_independent_rule(rule.said, together)):
+            yield Batch(together)
+            together = []
+        if rule.plain:
+            together.append(rule.said)
+        else:
+            yield rule
+    if together:
+        yield Batch(together)
+
+
+def _tell(record: Recorder, rule: _Rule, because: str, *, matched: bool, match: int = -1) -> None:
+    record(Step("filter", rule.said.rule, matched, because, rule.said.resource, "header-policy", match))
+
+
+def _described(rule: HeaderRule) -> Iterable[str]:
+    """The header changes of a rule as text."""
+    for side, operations in (("", rule.request), (" in the response", rule.response)):
+        for verb, names in _edited(operations):
+            if names:
+                yield f"{verb} {', '.join(names)}{side}"
+    if rule.compression is not None:
+        yield "compresses the response"
+    if rule.error_page is not None:
+        yield f"has a page for the errors {', '.join(map(str, rule.error_page.statuses))}"
+
+
+def _edited(operations: HeaderOperations) -> Iterable[tuple[str, list[str]]]:
+    yield "removes", [*operations.remove]
+    yield "sets", [name for name, _ in operations.set]
+    yield "adds", [name for name, _ in operations.add]
+
+
+def _changes(*pairs: tuple[bytes, bytes]) -> Iterable[str]:
+    return (f"{text(before)} becomes {text(after)}" for before, after in pairs if before != after)
+
+
+def _compiled(rule: HeaderRule, normalize: Callable[[bytes], bytes]) -> _Rule:
+    try:
+        return _Rule(rule, normalize)
+    except ConfigError as error:
+        raise ConfigError(error.message, origin=rule.resource, path=f"spec.rules[{rule.rule}]") from error
+
+
+def make_header_policy(specification: HeaderPolicies, _: FilterContext) -> HeaderRules:
+    """Create the filter."""
+    return HeaderRules(specification)

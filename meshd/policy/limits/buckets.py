@@ -1,0 +1,70 @@
+"""The token buckets of a proxy with one process. Pure.
+
+Each value that a limit counts by has one bucket. Each request adds one, and the bucket empties at the rate of the
+limit. The buckets continue to exist when the configuration changes, so used requests remain counted.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from meshd.exchange import Exchange
+from meshd.protocol.snapshot.filters import RateLimit
+
+MOST_BUCKETS: Final = 10_000
+"""The maximum number of buckets for one limit with ``by``: 3 MB of memory. Beyond it, those with the oldest requests are
+forgotten."""
+FORGOTTEN: Final = 0.02
+"""The share of buckets that is forgotten at once, because the search for the oldest takes some milliseconds."""
+ROUNDING: Final = 1e-6
+"""The allowed rounding error in requests."""
+
+
+class Buckets:
+    """Implements ``LimitCounter`` for one process."""
+
+    __slots__ = ("_burst", "_levels", "_rate")
+
+    def __init__(self, limit: RateLimit, levels: dict[bytes, list[float]]) -> None:
+        """``levels``: the level of each bucket with its time.
+
+        It continues to exist when the configuration changes, and is the whole state.
+        """
+        self._rate = limit.requests / limit.seconds
+        self._burst = float(limit.burst)
+        self._levels = levels
+
+    def left(self, key: bytes, exchange: Exchange) -> float:
+        """See ``LimitCounter``."""
+        now = exchange.started
+        bucket = self._levels.get(key)
+        if bucket is None:
+            bucket = self._begin(key, now)
+        level, since = bucket
+        if now > since:
+            level -= self._rate * (now - since)
+            bucket[1] = now
+        if level < 0.0:
+            level = 0.0
+        elif level > self._burst:
+            # The new burst is smaller than the old one, so the bucket has more than its maximum.
+            level = self._burst
+        bucket[0] = level
+        return self._burst - level + ROUNDING
+
+    def _begin(self, key: bytes, now: float) -> list[float]:
+        levels = self._levels
+        if len(levels) >= MOST_BUCKETS:
+            oldest = sorted(levels, key=lambda each: levels[each][1])
+            for each in oldest[: max(1, int(MOST_BUCKETS * FORGOTTEN))]:
+                del levels[each]
+        bucket = levels[key] = [0.0, now]
+        return bucket
+
+    def take(self, key: bytes, exchange: Exchange) -> None:  # noqa: ARG002 - a room's
+        """See ``LimitCounter``."""
+        self._levels[key][0] += 1.0
+
+    def wait(self, left: float) -> float:
+        """See ``LimitCounter``."""
+        return max(0.0, 1.0 - left) / self._rate

@@ -1,0 +1,139 @@
+"""An index that finds the limits for a request without a test of every limit. Pure.
+
+For example, a service may have one limit for each price plan. Such limits are found by a value of the request.
+(``policy/authz/index.py`` does the same for rules of which only the first match counts.) If a value is
+ambiguous, all limits are tested.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Mapping
+from typing import Final, Generic, TypeVar
+
+import attrs
+
+from meshd.exchange import Exchange
+from meshd.policy.authz.index import Key
+from meshd.policy.authz.rules import Rule
+from meshd.protocol.snapshot.filters import AuthorizationRule, Condition
+from meshd.protocol.snapshot.matches import MatchKind
+from meshd.protocol.snapshot.matching import ELSEWHERE
+
+T = TypeVar("T")
+Found = tuple[T, Callable[[Exchange], object] | None]
+"""An item with the test that must be true; None if no test is necessary."""
+
+_HEADER: Final = "request.headers["
+_CLAIMS: Final = "request.auth.claims"
+
+
+@attrs.define
+class _Table(Generic[T]):
+    """The items that one reader of values can find. It changes only during its creation."""
+
+    by_value: dict[Hashable, list[Found[T]]] = attrs.field(factory=dict)
+    every: list[Found[T]] = attrs.field(factory=list)
+
+
+def compile_limit_selector(items: Iterable[tuple[T, AuthorizationRule, Rule]]) -> Callable[[Exchange], list[T]]:
+    """A function that returns the items whose rule matches a request.
+
+    Each rule is given in its original and its compiled form.
+    """
+    readers: dict[str, Key] = {}
+    keyed = [(item, rule.test, _is_one(written), _keys(written, rule, readers)) for item, written, rule in items]
+    values: dict[Key, set[Hashable]] = {}
+    for *_, keys in keyed:
+        for key, wanted in keys.items():
+            values.setdefault(key, set()).update(wanted)
+    tables: dict[Key, _Table[T]] = {}
+    rest: list[Found[T]] = []
+    for item, test, alone, keys in keyed:
+        if not keys:
+            rest.append((item, test))
+            continue
+        # Choose the reader that distinguishes most items.
+        best = max(keys, key=lambda each: len(values[each]))
+        table = tables.setdefault(best, _Table())
+        table.every.append((item, test))
+        for value in keys[best]:
+            # If the only condition is for the value that was just read, no further test is necessary.
+            found = (item, None if alone and best in readers.values() else test)
+            table.by_value.setdefault(value, []).append(found)
+    searched = tuple((key, table.by_value, table.every) for key, table in tables.items())
+
+    def choose(exchange: Exchange) -> list[T]:
+        chosen = [item for item, test in rest if test is None or test(exchange)]
+        for key, by_value, every in searched:
+            value = key(exchange)
+            for item, test in by_value.get(value, ()) if value is not None else every:
+                if test is None or test(exchange):
+                    chosen.append(item)
+        return chosen
+
+    return choose
+
+
+def _is_one(written: AuthorizationRule) -> bool:
+    """Tell whether the rule has only one condition and nothing else."""
+    parts = (written.sources, written.operations, written.pseudo_headers)
+    return not any(parts) and len(written.conditions) + len(written.claims) == 1
+
+
+def _keys(written: AuthorizationRule, rule: Rule, readers: dict[str, Key]) -> Mapping[Key, frozenset[Hashable]]:
+    """The exact values of which a request must have one, by their reader."""
+    keys = dict(rule.entry[2])
+    for condition in (*written.conditions, *written.claims):
+        name = condition.key
+        if not _is_exact(condition) or not name.startswith((_HEADER, _CLAIMS)):
+            continue
+        if name not in readers:
+            if name.startswith(_CLAIMS):
+                readers[name] = _claim(name.removeprefix(_CLAIMS))
+            elif name[len(_HEADER) : -1].lower() in ELSEWHERE:
+                continue
+            else:
+                readers[name] = _header(name[len(_HEADER) : -1].lower().encode())
+        keys[readers[name]] = frozenset(match.value.encode() for match in condition.values)
+    return keys
+
+
+def _is_exact(condition: Condition) -> bool:
+    exact = all(match.kind is MatchKind.EXACT and not match.ignore_case and match.value for match in condition.values)
+    return exact and bool(condition.values) and not condition.not_values
+
+
+def _header(name: bytes) -> Key:
+    """A function that reads a header.
+
+    It returns None if the value is a list, or if the header may have another name that servers treat as equal
+    (``x_user``).
+    """
+    line = b"\r\n%b:" % name
+    twins = tuple(b"_%b" % part for part in name.split(b"-")[1:])
+
+    def read(exchange: Exchange) -> bytes | None:
+        headers = exchange.request.headers
+        value = headers.find(line) or b""
+        if b"," in value:
+            return None
+        for twin in twins:
+            if headers.mentions(twin):
+                return None
+        return value
+
+    return read
+
+
+def _claim(written: str) -> Key:
+    """A function that reads a claim. It returns None if the claim has several values."""
+    # Only few proxies verify tokens.
+    from meshd.protocol.snapshot.claims import claim_path, claims_of, texts
+
+    path = claim_path(written)
+
+    def read(exchange: Exchange) -> bytes | None:
+        found = texts(claims_of(exchange.request), path)
+        return found[0] if len(found) == 1 else None if found else b""
+
+    return read

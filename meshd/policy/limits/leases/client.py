@@ -1,0 +1,277 @@
+"""Requests leases of shared limits from the control plane or Redis in the background, and returns how many requests may pass.
+
+The background task starts with the first request that counts, and ends when everything is reported. A request waits
+only if its process has nothing left for its key, and at most ``PATIENCE``. If the pool does not respond, no request
+waits any more until it responds again.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from meshd.errors import MeshdError
+from meshd.exchange import Exchange
+from meshd.policy.context import FilterContext
+from meshd.policy.limits.leases.ledger import LOOK, HeldLease, HeldLeases, LeaseStore, NoLeaseStore
+from meshd.protocol.snapshot.filters import RateLimit
+from meshd.protocol.snapshot.limits import Allowance
+from meshd.telemetry.metrics.prometheus import Registry
+
+if TYPE_CHECKING:
+    from meshd.net.clients.redis import RedisClient
+
+
+# Exchanges reports and leases with a pool in the background.
+
+log = logging.getLogger(__name__)
+
+SECONDS: Final = 1.0
+PATIENCE: Final = 0.25 * SECONDS
+"""The maximum time that a request waits."""
+ANSWER: Final = 2 * SECONDS
+"""The timeout for the response of the pool."""
+GAP: Final = 0.01 * SECONDS
+"""The pause between two requests to the pool. Reports of this time are sent together."""
+FAREWELL: Final = 0.5 * SECONDS
+"""The additional time for the last report when a proxy stops."""
+FIRST_PAUSE: Final = 0.5 * SECONDS
+LAST_PAUSE: Final = 5 * SECONDS
+"""The maximum pause after failed requests. It doubles with each failure up to this value."""
+
+StartInBackground = Callable[[Callable[[], Awaitable[None]]], None]
+"""The method ``ControlPlaneRequest.beside``."""
+
+
+class LeaseClient:
+    """The task for one allowance in one process. It continues to exist when the configuration changes."""
+
+    def __init__(self, shares: HeldLeases, pool: LeaseStore, registry: Registry) -> None:
+        self.shares = shares
+        self.pool = pool
+        name = shares.allowance.name.split(" ")[1]
+        self._waited = registry.counter(
+            "meshd_shared_limit_waits_total", "Requests that waited for their proxy's share of a limit.", ("policy",)
+        ).labels(name)
+        self._failed = registry.counter(
+            "meshd_shared_limit_failures_total", "Failed requests for shares of a limit.", ("policy",)
+        ).labels(name)
+        # The rest of the mutable state: the reason why no request waits for the pool ("" if they wait); the number of
+        # responses; whether the task runs, and how to start it; the event that ends a pause; and the event for the next
+        # response.
+        self.silent = ""
+        self._answers = 0
+        self._running = False
+        self._beside: StartInBackground | None = None
+        self._bell = trio.Event()
+        self._news = trio.Event()
+
+    def is_alone(self) -> bool:
+        """Whether the pool does not respond at present."""
+        return bool(self.silent)
+
+    def start(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Start a background task for a pool that needs it. This is possible after the first request."""
+        assert self._beside is not None
+        self._beside(work)
+
+    def take(self, share: HeldLease, now: float, beside: StartInBackground, cost: int = 1) -> None:
+        """Count a request."""
+        share.take(now, cost)
+        self.shares.reopen(share)
+        self.provide(share, now, beside)
+
+    def correct(self, share: HeldLease, more: int, beside: StartInBackground) -> None:
+        """Correct the cost of a counted request by a difference."""
+        share.correct(more)
+        self.shares.reopen(share)
+        self.provide(share, trio.current_time(), beside)
+
+    def provide(self, share: HeldLease, now: float, beside: StartInBackground) -> None:
+        """Called for each request: start the task so that the next requests find a reserve and this one is reported."""
+        hurry = self.shares.hurry(share, now)
+        self._beside = beside
+        if not self._running:
+            self._running = True
+            beside(self._run)
+        elif hurry:
+            self._bell.set()
+
+    async def wait(self, share: HeldLease, beside: StartInBackground, cost: int = 1) -> None:
+        """Wait until it is known whether this cost is allowed, or until the pool counts as unavailable."""
+        if self.is_alone():
+            return
+        self._waited.inc()
+        share.wanting += cost
+        question, answers = share.questions, self._answers
+        try:
+            with trio.move_on_after(PATIENCE) as patience:
+                while not self.is_alone() and not share.knows_since(question, trio.current_time(), cost):
+                    news = self._news
+                    self.provide(share, trio.current_time(), beside)
+                    await news.wait()
+        finally:
+            share.wanting -= cost
+        if patience.cancelled_caught and answers == self._answers:
+            self._fall_silent(f"no response within {PATIENCE:g} s")
+
+    async def _run(self) -> None:
+        pause = 0.0
+        try:
+            while not self.shares.quiet:
+                pause = await self._round(pause)
+        finally:
+            self._running = False
+            with trio.move_on_after(FAREWELL, shield=True):
+                await self._say_farewell()
+
+    async def _say_farewell(self) -> None:
+        """Return the unused leases when the proxy stops."""
+        with suppress(MeshdError):
+            while asks := self.shares.give_back():
+                await self.pool.ask(self.shares.allowance, asks)
+
+    async def _round(self, pause: float) -> float:
+        """Send one request, or wait for something to report. Return the pause after a failure."""
+        self._bell = trio.Event()
+        due = self.shares.due(trio.current_time())
+        if not due:
+            with trio.move_on_after(LOOK):
+                await self._bell.wait()
+            return pause
+        if await self._ask(due):
+            await trio.sleep(GAP)
+            return 0.0
+        pause = min(max(FIRST_PAUSE, 2 * pause), LAST_PAUSE)
+        await trio.sleep(pause)
+        return pause
+
+    async def _ask(self, due: list[HeldLease]) -> bool:
+        shares, now = self.shares, trio.current_time()
+        asks = [shares.ask(share, now) for share in due]
+        why = f"no response within {ANSWER:g} s"
+        try:
+            with trio.move_on_after(ANSWER):
+                leases = await self.pool.ask(shares.allowance, asks)
+                for share, ask, lease in zip(due, asks, leases, strict=True):
+                    shares.settle(share, ask, lease)
+                self._answered()
+                return True
+        except MeshdError as error:
+            why = str(error)
+        finally:
+            for share in due:
+                # A response has already done this.
+                share.asking = False
+        self._failed.inc()
+        self._fall_silent(why)
+        return False
+
+    def _answered(self) -> None:
+        if self.silent:
+            log.info("the proxies count a shared limit together again", extra={"limit": self.shares.allowance.name})
+        self.silent = ""
+        self._answers += 1
+        self._ring()
+
+    def _fall_silent(self, why: str) -> None:
+        if not self.silent:
+            log.warning(
+                "the proxies cannot count a shared limit together; this proxy continues with its last share",
+                extra={"limit": self.shares.allowance.name, "reason": why},
+            )
+        self.silent = why
+        self._ring()
+
+    def _ring(self) -> None:
+        self._news.set()
+        self._news = trio.Event()
+
+
+# Finds or creates the leases of a process for a shared allowance.
+
+
+def open_lease_client(allowance: Allowance, redis: str, context: FilterContext) -> LeaseClient:
+    """The leases for an allowance. All configurations with the same allowance share them.
+
+    Args:
+        allowance: The allowance.
+        redis: The URL of the Redis server that counts; "" for the control plane.
+        context: The context of the filter.
+
+    Raises:
+        ConfigError: the URL is not that of a Redis server.
+    """
+    client = _open_redis(redis, context) if redis else None
+
+    def make() -> LeaseClient:
+        holder = f"{int(context.rng.random() * 2**48):012x}"
+        pool = (None if redis else context.pool) or NoLeaseStore()
+        courier = LeaseClient(HeldLeases(allowance, holder), pool, context.registry)
+        if client is not None:
+            from meshd.policy.limits.leases.redis import RedisLeaseStore
+
+            courier.pool = RedisLeaseStore(client, courier.start, context.wall_clock)
+        return courier
+
+    return context.kept.find(("shared", allowance, redis), make)
+
+
+def _open_redis(url: str, context: FilterContext) -> RedisClient | None:
+    # Only few proxies use Redis.
+    from meshd.policy.limits.leases.redis import open_redis
+
+    return open_redis(url, context)
+
+
+# The remaining number of a RateLimit that all proxies count together.
+
+
+class SharedCounter:
+    """Implements ``LimitCounter`` for all proxies (``policy/limits/rules.py``)."""
+
+    __slots__ = ("_courier", "_rate", "_share")
+
+    def __init__(self, courier: LeaseClient) -> None:
+        self._courier = courier
+        self._rate = courier.shares.allowance.per_second
+        # The mutable state: the share of the last call.
+        self._share: HeldLease | None = None
+
+    def left(self, key: bytes, exchange: Exchange) -> float:
+        """See ``LimitCounter``."""
+        courier, now = self._courier, exchange.started
+        share = self._share = courier.shares.touch(key.decode("latin-1"), now, 0)
+        # If clients send more new values than the pool can answer in time, some shares have no response yet.
+        alone = courier.is_alone() or not share.answers
+        if not alone and (holds := share.look(now)):
+            return float(max(holds, share.left(now)))
+        courier.provide(share, now, exchange.beside)
+        return courier.shares.alone(share, now) if alone else 1.0 - max(1e-3, share.seconds_left(now)) * self._rate
+
+    def take(self, key: bytes, exchange: Exchange) -> None:  # noqa: ARG002 - a room's
+        """See ``LimitCounter``."""
+        assert self._share is not None
+        if self._courier.is_alone():
+            self._share.room -= 1.0
+        else:
+            self._courier.take(self._share, exchange.started, exchange.beside)
+
+    def wait(self, left: float) -> float:
+        """See ``LimitCounter``."""
+        return max(0.0, 1.0 - left) / self._rate
+
+    async def know(self, key: bytes, exchange: Exchange) -> None:
+        """Called for each request: wait until ``left`` is known, which is usually the case at once."""
+        share = self._courier.shares.touch(key.decode("latin-1"), exchange.started)
+        if not share.knows(exchange.started):
+            await self._courier.wait(share, exchange.beside)
+
+
+def open_shared_counter(limit: RateLimit, context: FilterContext) -> SharedCounter:
+    """Create the counter for a shared limit."""
+    return SharedCounter(open_lease_client(limit.allowance, limit.redis, context))

@@ -1,0 +1,330 @@
+"""The leases that a process holds of shared limits, and the interface of the store that grants them. Pure.
+
+A pool (``LeaseStore``) grants the leases. It can be the control plane, a database or the process itself. Proxies call
+a pool in the background, never within a request, so a call may take some time. The caller sets the deadline.
+
+The rules for a pool:
+
+- For each key, it stores the used amount and the lease of each holder. The sum of both never exceeds the allowance,
+  unless holders have used more than their leases.
+- It counts each used amount once. An ``Ask`` has the total amount of a holder, so the pool may get the same one
+  twice. For an unknown or forgotten holder, it counts the unconfirmed part: ``used - told``.
+- It forgets a lease when the lease expires. A lease of a budget ends with its period, so the lease of a stopped
+  process counts as used until then.
+
+Theory of operation. For each key, a process has a *share*: the number of requests that it may allow without a call.
+The process asks for more when half of the reserve for the next seconds is used, so that the response arrives before
+the rest is used. Only the first request for a key, or the first one after a pause, finds no reserve. If nothing is
+available, the response of the pool contains the time for the next attempt, and the process does not ask earlier.
+
+Each report contains the used amount; there is one at least every ``TOLD_AFTER``. Unused amounts return to the pool
+after ``IDLE``.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from typing import Final, Protocol
+
+import attrs
+
+from meshd.errors import MeshdError
+from meshd.protocol.snapshot.limits import MOST_ASKS, Allowance, Ask, Lease
+
+# The interface of pools, which count for all proxies and give them leases.
+
+__all__ = ["MOST_ASKS", "LeaseStore", "LeaseStoreError", "NoLeaseStore"]
+
+
+class LeaseStoreError(MeshdError):
+    """The pool cannot respond now. The caller tries again later."""
+
+
+class LeaseStore(Protocol):
+    """A pool that counts for all proxies."""
+
+    async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:
+        """Report used amounts and get new leases.
+
+        Args:
+            allowance: The allowance.
+            asks: One report for each key, at most ``MOST_ASKS``.
+
+        Returns:
+            A lease for each report in the same order.
+
+        Raises:
+            MeshdError: the pool does not respond. It may have counted the reports nevertheless.
+        """
+        ...
+
+
+class NoLeaseStore:
+    """The ``Pool`` of a proxy without one."""
+
+    async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:  # noqa: ARG002 - a pool's
+        """See ``Pool``."""
+        raise LeaseStoreError("this proxy has no control plane that counts for all proxies")
+
+
+# The leases of one process for a shared allowance, and the time to ask for more.
+
+SECONDS: Final = 1.0
+MOST_SHARES: Final = 10_000
+"""The maximum number of shares for one allowance: 3 MB, and as many as a RateLimit stores. Beyond it, the share with the
+oldest use is forgotten."""
+TOLD_AFTER: Final = 0.5 * SECONDS
+LOOK: Final = 0.1 * SECONDS
+"""The pause between two checks for shares with something to report."""
+IDLE: Final = 1 * SECONDS
+"""The idle time for a bucket, because others need the rest of it."""
+BUDGET_IDLE: Final = 10 * SECONDS
+FIRST: Final = 100
+"""The first lease is a hundredth of the allowance, at most ``MOST_AT_FIRST``, because most keys have only few requests."""
+MOST_AT_FIRST: Final = 10
+
+
+@attrs.define(eq=False)
+class HeldLease:
+    """The share of the process for one key."""
+
+    key: str
+    holds: int = 0
+    used: int = 0
+    """The total used amount."""
+    told: int = 0
+    """The part of it that the pool has confirmed."""
+    credit: int = 0
+    """The amount that was used without a lease and is not part of the last response."""
+    recent: int = 0
+    """The amount that was used since the last report."""
+    moments: float = 0.0
+    """The sum of the times at which it was used."""
+    void: float = 0.0
+    """The time at which the whole share expires."""
+    shut: float = 0.0
+    """Until this time, the pool has nothing more."""
+    calls: int = 0
+    """The amount that requests needed since ``asked``, including refused ones."""
+    rate: float = 0.0
+    """The same per second, as a recent average."""
+    asked: float = -math.inf
+    """The time of the last report."""
+    touched: float = 0.0
+    """The time of the last request."""
+    wanting: int = 0
+    """The amount that waiting requests need."""
+    asking: bool = False
+    """Whether a report is in progress."""
+    questions: int = 0
+    """The number of reports."""
+    answers: int = 0
+    """The number of the last report with a response."""
+    lease: Lease = Lease(0)
+    """The last response."""
+    room: float = 0.0
+    """The available amount while the pool does not respond."""
+    since: float = -math.inf
+    """The time of this amount."""
+
+    def look(self, now: float) -> int:
+        """The number of requests that are possible now."""
+        if now >= self.void:
+            self.holds = 0
+        return self.holds
+
+    def knows(self, now: float, cost: int = 1) -> bool:
+        """Tell whether the decision about this cost is possible without a call."""
+        return self.look(now) >= cost or now < self.shut
+
+    def knows_since(self, question: int, now: float, cost: int) -> bool:
+        """The same as ``knows``, for a request that arrived after this number of reports.
+
+        The responses to these reports were for other requests.
+        """
+        return self.knows(now, cost) or (self.answers > question and not self.lease.left)
+
+    def take(self, now: float, cost: int = 1) -> None:
+        """Count a request, if necessary without a lease."""
+        self._spend(cost)
+        self.recent += cost
+        self.moments += now * cost
+
+    def correct(self, more: int) -> None:
+        """Correct the cost of a counted request by a difference."""
+        self._spend(more)
+
+    def _spend(self, cost: int) -> None:
+        self.credit += max(0, cost - self.holds)
+        self.holds = max(0, self.holds - cost)
+        self.used = max(0, self.used + cost)
+
+    def left(self, now: float) -> int:
+        """The remaining amount here and in the pool, as far as it is known."""
+        return max(0, self.look(now) + self.lease.left - self.credit)
+
+    def need(self) -> int:
+        """The amount that lasts until the next response and the one after it."""
+        return math.ceil(2 * self.lease.pace * self.rate)
+
+    def lacks(self, now: float) -> bool:
+        """Tell whether it is time to ask for more."""
+        if self.asking or now < self.shut:
+            return False
+        holds, need = self.look(now), self.need()
+        return holds < self.wanting or (holds < need and 2 * holds <= need)
+
+    def seconds_left(self, now: float) -> float:
+        """The seconds until more may be available."""
+        return max(0.0, self.shut - now)
+
+
+class HeldLeases:
+    """All shares of one allowance in one process. They continue to exist when the configuration changes."""
+
+    def __init__(self, allowance: Allowance, holder: str) -> None:
+        """``holder``: the name of this process, which is unique and changes with each start."""
+        self.allowance = allowance
+        self._holder = holder
+        # The rest of the mutable state: the shares by key, the one with the oldest use first; the shares with something
+        # to report, those that need more, and those with an urgent report; and the time of the next check for the
+        # latter.
+        self._shares: dict[str, HeldLease] = {}
+        self._open: dict[HeldLease, None] = {}
+        self._lacking: dict[HeldLease, None] = {}
+        self._late: list[HeldLease] = []
+        self._next_look = 0.0
+        self._holders = 1
+        """The number of holders for the key of the last response."""
+
+    def __len__(self) -> int:
+        return len(self._shares)
+
+    def touch(self, key: str, now: float, cost: int = 1) -> HeldLease:
+        """The share of a key for which a request has arrived."""
+        share = self._shares.pop(key, None)
+        if share is None:
+            if len(self._shares) >= MOST_SHARES:
+                # Its lease counts as lent until the pool forgets it.
+                self._open.pop(self._shares.pop(next(iter(self._shares))), None)
+            share = HeldLease(key)
+        self._shares[key] = share
+        self._open[share] = None
+        share.calls += cost
+        share.touched = now
+        return share
+
+    def reopen(self, share: HeldLease) -> None:
+        """Mark a share that has something to report."""
+        self._open[share] = None
+
+    def hurry(self, share: HeldLease, now: float) -> bool:
+        """Check that a share has enough reserve. Return True if the pool must be called for this."""
+        if not share.lacks(now):
+            return False
+        self._lacking[share] = None
+        return True
+
+    def due(self, now: float) -> list[HeldLease]:
+        """The shares for the next report: those that need more come first, and their number fits into one request."""
+        found: list[HeldLease] = []
+        while self._lacking and len(found) < MOST_ASKS:
+            share = next(iter(self._lacking))
+            del self._lacking[share]
+            if share.lacks(now):
+                share.asking = True
+                found.append(share)
+        if not self._late and now >= self._next_look:
+            # The check of ten thousand shares takes some milliseconds.
+            self._next_look = now + LOOK
+            for share in [each for each in self._open if self._is_done(each, now)]:
+                del self._open[share]
+            self._late = [share for share in self._open if self._has_to_tell(share, now)]
+        while self._late and len(found) < MOST_ASKS:
+            share = self._late.pop()
+            if self._has_to_tell(share, now):
+                share.asking = True
+                found.append(share)
+        return found
+
+    @property
+    def idle(self) -> float:
+        """The seconds without a request after which a share returns to the pool."""
+        return BUDGET_IDLE if self.allowance.period else IDLE
+
+    def _is_done(self, share: HeldLease, now: float) -> bool:
+        busy = share.asking or share.wanting or share.used != share.told
+        return not busy and not share.look(now) and now - share.touched >= self.idle
+
+    def _has_to_tell(self, share: HeldLease, now: float) -> bool:
+        if share.asking:
+            return False
+        if share.used > share.told:
+            return now - share.asked >= TOLD_AFTER
+        return share.look(now) > 0 and now - share.touched >= self.idle
+
+    def ask(self, share: HeldLease, now: float) -> Ask:
+        """The report for a share."""
+        share.questions += 1
+        pace = share.lease.pace
+        passed = now - share.asked
+        rate = share.calls / max(passed, pace)
+        # The rate increases at once and decreases slowly.
+        share.rate = max(rate, share.rate + (rate - share.rate) * min(1.0, passed))
+        ago = round(max(0.0, now - share.moments / share.recent), 3) if share.recent else 0.0
+        share.calls, share.asked, share.recent, share.moments = 0, now, 0, 0.0
+        if now - share.touched >= self.idle and not share.wanting:
+            share.holds = 0
+            return self._say(share, ago)
+        first = 0 if share.told or share.rate else min(MOST_AT_FIRST, self.allowance.amount // FIRST)
+        if now < share.shut:
+            return self._say(share, ago)
+        holds = share.look(now)
+        needed = max(0, share.wanting - holds)
+        return self._say(share, ago, max(needed + first, share.need() - holds), needed)
+
+    def give_back(self) -> list[Ask]:
+        """The last reports for some of the shares with something to report. These shares are closed."""
+        found = [share for share, _ in zip(self._open, range(MOST_ASKS), strict=False)]
+        for share in found:
+            del self._open[share]
+            share.holds = 0
+        return [self._say(share, 0.0) for share in found]
+
+    def _say(self, share: HeldLease, ago: float, wanted: int = 0, needed: int = 0) -> Ask:
+        return Ask(share.key, self._holder, wanted, needed, share.holds, share.used, share.told, ago)
+
+    def settle(self, share: HeldLease, ask: Ask, lease: Lease) -> None:
+        """Apply the response of the pool."""
+        share.asking = False
+        share.answers, share.lease, share.since = share.questions, lease, -math.inf
+        self._holders = lease.holders
+        share.told = ask.used
+        share.holds += lease.granted
+        share.credit = 0
+        # The pool measures the time at the latest from the start of the report.
+        share.void = share.asked + lease.lasts
+        share.shut = share.asked + lease.wait if lease.wait else 0.0
+
+    def alone(self, share: HeldLease, now: float) -> float:
+        """The available amount of a bucket while the pool does not respond.
+
+        It is the last known share of this process, or else an equal part.
+        """
+        part = share.lease.part if share.answers else 1 / self._holders
+        most = max(1.0, self.allowance.amount * part)
+        if share.since < 0:
+            share.room = float(share.look(now)) if share.answers else most
+        else:
+            share.room = min(most, share.room + self.allowance.per_second * part * (now - share.since))
+        share.since = now
+        return share.room
+
+    @property
+    def quiet(self) -> bool:
+        """Whether there is nothing to report."""
+        return not self._open
+
+    def __iter__(self) -> Iterator[HeldLease]:
+        return iter(self._shares.values())

@@ -1,0 +1,215 @@
+"""Grants leases of shared limits from counters in a Redis.
+
+One script processes the report of a holder for one key, and gives it a new lease. Redis runs it as one step with its
+own clock, so the clocks of the proxies may differ.
+
+The sum of ``spent`` and ``lent`` never exceeds the allowance, except for amounts that holders used without a lease.
+The ``spent`` amount of a bucket decreases with time. Its ``lent`` amount does not; ``spare`` compensates for leases
+that were already used by then. The ``spent`` amount of a budget increases until its period ends. If a holder of a
+bucket sends no report for a long time, it loses its lease, and it knows this time (``Lease.lasts``). The lease
+of a budget's holder counts as used.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Final, cast
+
+from meshd.net.clients import ClientContext, ServiceError
+from meshd.net.clients.redis import RedisClient, Script
+from meshd.net.clients.resp import Answer, read_server
+from meshd.policy.context import FilterContext
+from meshd.policy.limits.leases.ledger import LeaseStoreError
+from meshd.protocol.messages.quota import period_at
+from meshd.protocol.snapshot.limits import Allowance, Ask, Lease
+
+if TYPE_CHECKING:
+    from random import Random
+
+
+# The Redis clients for the policies of a proxy. Policies with the same server share one connection.
+
+
+def open_redis(url: str, context: FilterContext) -> RedisClient | None:
+    """Find the client of the previous configuration, or create one; None if calls are not possible, as in explanations.
+
+    The client is closed when no configuration uses it any more. Callers must start it first with ``client.keep``.
+
+    Raises:
+        ConfigError: the URL is not that of a Redis server.
+    """
+    server = read_server(url)
+    given = context.surroundings
+    if given is None:
+        return None
+    world = ClientContext(given.network, given.resolver, given.timers, cast("Random", given.rng), given.wall_clock)
+    logins = given.redis_logins
+    return context.kept.find(("redis", server), lambda: RedisClient(server, world, logins=logins), RedisClient.close)
+
+
+# A pool in Redis, for proxies without a control plane or with several ones.
+
+SECONDS: Final = 1.0
+PATIENCE: Final = 1 * SECONDS
+"""The timeout for a response. The caller defines how long a request waits."""
+PARTS: Final = 1_000_000
+"""Redis returns only integers, so shares are returned in this fraction."""
+
+LEND: Final = Script("""
+-- KEYS: an account (spent, lent, spare, lately, seen, begun, and a field for each holder); the last reports.
+-- ARGV: amount, the decrease of a bucket per ms (0 for a budget), start and end of the period in s;
+--   holder, wanted, needed, holds, used, told, and the mean age of the unconfirmed part in ms.
+-- Times are in ms. With many holders, each sends fewer requests and has a larger reserve.
+local PACE, BUDGET_PACE, ASKS_IN_A_MS, SILENT, GONE, LATELY, ANEW = 100, 1000, 0.2, 3000, 3600000, 10000, 60000
+local account, heard, holder = KEYS[1], KEYS[2], ARGV[5]
+local amount, flow, begun, ends = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
+local wanted, needed, holds = tonumber(ARGV[6]), tonumber(ARGV[7]), tonumber(ARGV[8])
+local used, told, ago = tonumber(ARGV[9]), tonumber(ARGV[10]), tonumber(ARGV[11])
+local time = redis.call('TIME')
+local now = time[1] * 1000 + math.floor(time[2] / 1000)
+local budget = flow == 0
+
+-- The current state of the account.
+local known = redis.call('HMGET', account, 'spent', 'lent', 'spare', 'lately', 'seen', 'begun')
+local function number(at, otherwise) return tonumber(known[at] or otherwise) end
+local spent, lent, spare, lately = number(1, 0), number(2, 0), number(3, 0), number(4, 0)
+local seen, period = number(5, now), number(6, begun)
+if budget then
+  -- If the clock is set back a little, the period must not start again.
+  if period < begun or period > ends then
+    redis.call('DEL', account, heard)
+    spent, lent, lately, period = 0, 0, 0, begun
+  end
+else
+  local level = spent - flow * math.max(0, now - seen)
+  spent = math.max(0, level)
+  spare = math.min(lent, spare - math.min(0, level))
+end
+
+-- Remove the holders without recent reports.
+local function word_of(name)
+  local word = redis.call('HGET', account, ':' .. name)
+  if not word then return 0, 0, nil end
+  local has, did, said = string.match(word, '(%S+) (%S+) (%S+)')
+  return tonumber(has), tonumber(did), tonumber(said)
+end
+local function pace_of(holders) return math.max(budget and BUDGET_PACE or PACE, holders / ASKS_IN_A_MS) end
+local silent = budget and GONE or math.max(SILENT, 30 * pace_of(redis.call('ZCARD', heard)))
+for _, name in ipairs(redis.call('ZRANGEBYSCORE', heard, '-inf', now - silent)) do
+  local had, did = word_of(name)
+  lent, lately = lent - had, lately - did
+  if budget then spent = spent + had end
+  redis.call('HDEL', account, ':' .. name)
+  redis.call('ZREM', heard, name)
+end
+
+-- Apply the report of this holder.
+local had, did, said = word_of(holder)
+said = said or told
+local fresh = math.max(0, used - said)
+local does = did * math.exp(math.min(0, (redis.call('ZSCORE', heard, holder) or now) - now) / LATELY) + fresh
+lately = math.max(does, lately + does - did)
+if budget then
+  spent = spent + fresh
+else
+  local flowed = math.min(spare, fresh, flow * ago)
+  spare = spare - flowed
+  -- Requests that were allowed without counting must not block all others for the same time.
+  spent = math.min(spent + fresh - flowed, amount)
+end
+holds = math.min(holds, amount)
+lent = lent + holds - had
+redis.call('ZADD', heard, now, holder)
+
+-- The new lease. If little is left, the reserve is small, because the other holders need the rest.
+local holders = redis.call('ZCARD', heard)
+local pace, part = pace_of(holders), does > 0 and does / lately or 1 / holders
+local free = math.max(0, math.floor(amount - spent - lent + 0.000001))
+local stock = math.max(math.floor(free / (10 * holders)), math.floor(2 * pace * flow * part))
+local granted = math.min(free, math.max(needed, math.min(wanted, stock)))
+holds, lent, free = holds + granted, lent + granted, free - granted
+
+local left = math.max(1, ends * 1000 - now)
+local wait = 0
+if free == 0 and budget then
+  wait = math.min(left, lent > 0 and 5 * pace or ANEW)
+elseif free == 0 then
+  wait = math.max((1 + spent + lent - amount) / flow, math.min(pace, amount / flow / 4))
+end
+local function whole(value) return string.format('%.0f', value) end
+local function exact(value) return string.format('%.17g', value) end
+redis.call('HSET', account, ':' .. holder, whole(holds) .. ' ' .. exact(does) .. ' ' .. whole(math.max(used, said)),
+  'spent', exact(spent), 'lent', whole(lent), 'spare', exact(spare), 'lately', exact(lately),
+  'seen', whole(now), 'begun', whole(period))
+local keep = math.ceil(budget and left + 60000 or silent + amount / flow)
+redis.call('PEXPIRE', account, keep)
+redis.call('PEXPIRE', heard, keep)
+local lasts = budget and left or math.max(SILENT, 30 * pace) * 0.8
+return {granted, free, math.ceil(lasts), math.ceil(wait), math.floor(part * 1000000), holders, math.ceil(pace), now}
+""")
+
+
+class RedisLeaseStore:
+    """Implements ``Pool`` in Redis."""
+
+    def __init__(
+        self,
+        client: RedisClient,
+        start: Callable[[Callable[[], Awaitable[None]]], object],
+        wall_clock: Callable[[], float],
+    ) -> None:
+        """Create a pool with a client. The caller remains responsible for the client.
+
+        Args:
+            client: The client of the Redis server.
+            start: Starts a task for the lifetime of the process, as ``start_soon`` of a nursery.
+            wall_clock: Seconds since the epoch.
+        """
+        self._client = client
+        self._start = start
+        self._wall_clock = wall_clock
+        # The whole mutable state: the difference between the clocks of Redis and this machine; None if it is not known
+        # yet. The clock of Redis decides when a period ends. Otherwise, one proxy with a wrong clock would end the
+        # period of all.
+        self._ahead: float | None = None
+
+    async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:
+        """See ``Pool``."""
+        self._client.keep(self._start)
+        try:
+            begun, end = await self._period(allowance) if allowance.period else (0, 0)
+            common = (allowance.amount, repr(allowance.per_second / 1000), begun, end)
+            calls = [(_keys(allowance, ask), (*common, *_words(ask))) for ask in asks]
+            answers = await self._client.evaluate_all(LEND, calls, within=PATIENCE)
+        except ServiceError as error:
+            raise LeaseStoreError(str(error)) from error
+        return [self._lease(answer) for answer in answers]
+
+    async def _period(self, allowance: Allowance) -> tuple[int, int]:
+        if self._ahead is None:
+            match await self._client.ask(("TIME",), within=PATIENCE):
+                case ((bytes(seconds), bytes()),) if seconds.isdigit():
+                    self._ahead = int(seconds) - self._wall_clock()
+                case _:
+                    raise LeaseStoreError(f"{self._client.server} did not return its time")
+        return period_at(allowance.period, allowance.time_zone, self._wall_clock() + self._ahead)
+
+    def _lease(self, answer: Answer) -> Lease:
+        match answer:
+            case (int(granted), int(left), int(lasts), int(wait), int(part), int(holders), int(pace), int(now)):
+                self._ahead = now / 1000 - self._wall_clock()
+                return Lease(granted, left, lasts / 1000, wait / 1000, part / PARTS, holders, pace / 1000)
+        raise LeaseStoreError(f"{self._client.server} sent an invalid lease")
+
+
+def _keys(allowance: Allowance, ask: Ask) -> tuple[str, str]:
+    # Names and keys may contain any character, so they are hashed. The braces keep both keys on the same node of a
+    # Redis cluster.
+    digest = blake2b(ask.key.encode("utf-8", "surrogateescape"), digest_size=16).hexdigest()
+    account = f"meshd:share:{{{allowance.name}:{digest}}}"
+    return account, f"{account}:heard"
+
+
+def _words(ask: Ask) -> tuple[str | int, ...]:
+    return ask.holder, ask.wanted, ask.needed, ask.holds, ask.used, ask.told, round(ask.ago * 1000)

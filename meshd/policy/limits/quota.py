@@ -1,0 +1,172 @@
+"""Quotas: an amount for each consumer in a period, counted by all proxies together.
+
+A request waits only if its proxy has no reserve for its consumer (``policy/limits/leases/client.py``). A
+request that one quota refuses does not count for the others.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+import trio
+
+from meshd.errors import ResponseFlag
+from meshd.exchange import Exchange, Next, Reply, Response
+from meshd.policy.context import FilterContext
+from meshd.policy.limits.attributes import reader_of
+from meshd.policy.limits.filter import RESOURCE_EXHAUSTED
+from meshd.policy.limits.leases.client import LeaseClient, open_lease_client
+from meshd.policy.limits.leases.ledger import HeldLease
+from meshd.protocol.messages.quota import SEPARATOR, consumer_name
+from meshd.protocol.snapshot.filters import Quota, Quotas
+from meshd.protocol.snapshot.matches import Recorder, Step
+
+TRY_AGAIN: Final = 5
+"""The value of retry-after in seconds if the quota cannot be counted."""
+UNAVAILABLE: Final = 14
+"""The gRPC status."""
+
+Headers = tuple[tuple[bytes, bytes], ...]
+
+
+class Meter:
+    """One compiled quota."""
+
+    def __init__(self, quota: Quota, context: FilterContext) -> None:
+        """Find the existing leases of this process, or start without any.
+
+        Raises:
+            ConfigError: requests do not have one of the attributes.
+        """
+        self.quota = quota
+        self.name = quota.allowance.name
+        self._readers = tuple(reader_of(attribute) for attribute in quota.by)
+        self._cost_header = quota.cost_header.encode()
+        self._courier: LeaseClient = open_lease_client(quota.allowance, quota.redis, context)
+
+    def consumer(self, exchange: Exchange) -> str:
+        """The consumer of a request."""
+        return consumer_name(self.quota.by, [read(exchange) for read in self._readers])
+
+    async def find(self, exchange: Exchange) -> HeldLease:
+        """The share of the consumer. This waits until it is known whether the share is enough."""
+        courier, quota = self._courier, self.quota
+        share = courier.shares.touch(self.consumer(exchange), exchange.started, quota.cost)
+        if not share.knows(exchange.started, quota.cost):
+            await courier.wait(share, exchange.beside, quota.cost)
+        return share
+
+    def judge(self, share: HeldLease, now: float) -> Reply | None:
+        """Refuse the request if the quota is used up."""
+        quota = self.quota
+        if share.look(now) >= quota.cost:
+            return None
+        # A quota that was used up before the connection to the pool failed remains used up until its period ends.
+        if now < share.void and share.left(now) < quota.cost:
+            return self._refuse(share, now)
+        if self._courier.is_alone() and quota.failure_deny:
+            return Reply(
+                503,
+                b"quota_unknown",
+                headers=((b"retry-after", b"%d" % TRY_AGAIN),),
+                detail="quota_unknown",
+                reason=f"{self.name} cannot be counted: {self._courier.silent}: start the control plane, or remove"
+                " failureModeDeny",
+                grpc_status=UNAVAILABLE,
+            )
+        return None
+
+    def _refuse(self, share: HeldLease, now: float) -> Reply:
+        quota = self.quota
+        after = max(1, math.ceil(share.void - now))
+        who = share.key.replace(SEPARATOR, ", ")
+        whose = f" for {who!r}" if quota.by else ""
+        return Reply(
+            429,
+            b"quota_exceeded",
+            # The second header prevents a retry by the caller's proxy.
+            headers=((b"retry-after", b"%d" % after), (b"x-envoy-ratelimited", b"true"), *self.headers(share, now)),
+            flags=(ResponseFlag.RATE_LIMITED,),
+            detail="quota_exceeded",
+            reason=f"{self.name} allows {quota.allowance.amount} per {quota.allowance.period}{whose}, and all are used; "
+            f"the next are available in {after} s",
+            grpc_status=RESOURCE_EXHAUSTED,
+        )
+
+    def headers(self, share: HeldLease, now: float) -> Headers:
+        """The headers with the total amount, the remaining amount, and the seconds until the next period."""
+        return (
+            (b"x-quota-limit", b"%d" % self.quota.allowance.amount),
+            (b"x-quota-remaining", b"%d" % share.left(now)),
+            (b"x-quota-reset", b"%d" % max(0, math.ceil(share.void - now))),
+        )
+
+    def take(self, share: HeldLease, now: float, exchange: Exchange) -> None:
+        """Count the request."""
+        self._courier.take(share, now, exchange.beside, self.quota.cost)
+
+    def settle(self, share: HeldLease, exchange: Exchange, response: Response) -> None:
+        """Correct the cost of the request with the value in the response."""
+        said = response.head.headers.get(self._cost_header) if self._cost_header else None
+        if said is not None and said.isdigit() and len(said) < 10:
+            self._courier.correct(share, int(said) - self.quota.cost, exchange.beside)
+
+    def __str__(self) -> str:
+        allowance = self.quota.allowance
+        each = f" for each {' and '.join(self.quota.by)}" if self.quota.by else ""
+        zone = f" ({allowance.time_zone})" if allowance.time_zone else ""
+        return f"{allowance.amount} per {allowance.period}{zone}{each} for all proxies together"
+
+
+class QuotaFilter:
+    """The filter with all quotas of a proxy."""
+
+    __slots__ = ("_meters", "_refused", "_tried")
+
+    def __init__(self, specification: Quotas, context: FilterContext) -> None:
+        """See ``CompiledLimit``."""
+        self._meters = tuple(Meter(quota, context) for quota in specification.quotas)
+        self._refused = context.registry.counter(
+            "meshd_quota_refused_requests_total", "Requests refused because a quota was used up (429).", ("policy",)
+        )
+        self._tried = context.registry.counter(
+            "meshd_quota_dry_run_refused_requests_total",
+            "Requests that a quota in dry run would have refused.",
+            ("policy",),
+        )
+
+    async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
+        found = [(meter, await meter.find(exchange)) for meter in self._meters]
+        now = trio.current_time()
+        for meter, share in found:
+            reply = meter.judge(share, now)
+            if reply is None:
+                continue
+            name = meter.name.partition(" ")[2]
+            if not meter.quota.dry_run:
+                self._refused.labels(name).inc()
+                return reply
+            self._tried.labels(name).inc()
+        for meter, share in found:
+            meter.take(share, now, exchange)
+        response = await next(exchange)
+        for meter, share in found:
+            meter.settle(share, exchange, response)
+            if meter.quota.told:
+                for header, value in meter.headers(share, trio.current_time()):
+                    response.head.headers.set(header, value)
+        return response
+
+    def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
+        """Report every quota that applies to the request. It is unknown whether a quota is used up."""
+        for meter in self._meters:
+            who = meter.consumer(exchange).replace(SEPARATOR, ", ") if meter.quota.by else ""
+            said = f"{'in dry run, ' if meter.quota.dry_run else ''}{meter}{f' (here {who!r})' if who else ''}"
+            record(Step("filter", -1, matched=True, because=said, resource=meter.name, name="quota"))
+        return None
+
+
+def make_quota(specification: Quotas, context: FilterContext) -> QuotaFilter:
+    """Create the filter."""
+    return QuotaFilter(specification, context)

@@ -1,0 +1,228 @@
+"""Compiled rate limits: which requests each limit applies to, the key it counts by, and how many requests may still pass. Pure.
+
+A limit uses only the interface ``LimitCounter``; ``counter_for`` chooses the implementation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from hashlib import blake2b
+from typing import Final, Protocol
+
+from meshd.exchange import Exchange
+from meshd.policy.authz.rules import Rule, compile_rule
+from meshd.policy.context import FilterContext
+from meshd.policy.limits.attributes import Reader, reader_of
+from meshd.policy.limits.buckets import Buckets
+from meshd.protocol.snapshot.filters import AuthorizationRule, RateLimit
+from meshd.protocol.snapshot.matches import Recorder, Step
+from meshd.telemetry.metrics.prometheus import Counter, Family, Registry
+
+# The metrics of rate limits, for all methods of counting.
+
+RESULT: Final = "dry_run_result"
+POLICY: Final = "dry_run_policy"
+"""The name for results of a dry run in the access log, below Envoy's name for the filter."""
+
+
+def rate_limited_requests_counter(registry: Registry) -> Family[Counter]:
+    """The counter of refused requests by policy."""
+    return registry.counter(
+        "meshd_rate_limited_requests_total", "Requests refused because a rate limit was reached (429).", ("policy",)
+    )
+
+
+def dry_run_requests_counter(registry: Registry) -> Family[Counter]:
+    """The counter for limits in dry run, by policy and result."""
+    return registry.counter(
+        "meshd_rate_limit_dry_run_requests_total",
+        "Requests that a RateLimit in dry run would have allowed or denied.",
+        ("policy", "result"),
+    )
+
+
+def dry_run_log_metadata(refusing: Collection[str]) -> Mapping[str, str]:
+    """The data for the access log if these policies would have refused the request."""
+    return {RESULT: "denied", POLICY: ",".join(refusing)} if refusing else {RESULT: "allowed"}
+
+
+def policy_name(resource: str) -> str:
+    """The name ``default/reviews`` in ``RateLimit default/reviews``."""
+    return resource.partition(" ")[2]
+
+
+# The interface for the counters of a rate limit.
+
+
+class LimitCounter(Protocol):
+    """Counts the requests of one limit. A request calls it, so it must return at once and never wait.
+
+    ``key`` is the value that selects the counter, b"" if there is only one; its length is limited.
+    ``exchange.started`` is the current time. An implementation that needs other services calls them in the background
+    with ``exchange.beside``, and decides with the known values.
+    """
+
+    def left(self, key: bytes, exchange: Exchange) -> float:
+        """The number of further requests that are possible now; less than 1.0 means none. This changes nothing."""
+        ...
+
+    def take(self, key: bytes, exchange: Exchange) -> None:
+        """Count a request.
+
+        The caller does this directly after ``left`` for the same key, and only if a request was possible.
+        """
+        ...
+
+    def wait(self, left: float) -> float:
+        """The seconds until the next request is possible, for this remaining number."""
+        ...
+
+
+def counter_for(limit: RateLimit, owner: tuple[object, ...], context: FilterContext) -> LimitCounter:
+    """Choose the counters for a limit. ``owner`` identifies them in every configuration."""
+    if limit.shared:
+        # Most proxies have no shared limits.
+        from meshd.policy.limits.leases.client import open_shared_counter
+
+        return open_shared_counter(limit, context)
+    notes = context.processes.notes
+    if notes is not None:
+        # Most proxies have one process.
+        from meshd.policy.limits.shared_buckets import WorkerBuckets
+
+        return WorkerBuckets(limit, owner, notes)
+    return Buckets(limit, context.kept.find(owner, dict))
+
+
+# Compiled rate limits: the requests to which each applies, its counters, and the decision of all together.
+
+LONGEST_KEY: Final = 64
+"""The maximum length in bytes of a value in a key, because clients can choose it. A longer one is replaced by its hash."""
+UNITS: Final[Mapping[float, str]] = {1.0: "second", 60.0: "minute", 3600.0: "hour"}
+
+
+KeyAndCounters = tuple[Reader, tuple[LimitCounter, ...]]
+"""The function that reads the value of a request, and the counters for this value."""
+
+
+class CompiledLimit:
+    """One limit with its conditions and its counter."""
+
+    __slots__ = ("key", "limit", "room", "rule")
+
+    def __init__(self, limit: RateLimit, room: LimitCounter) -> None:
+        """Compile the limit.
+
+        Raises:
+            ConfigError: requests do not have one of the attributes.
+        """
+        self.limit = limit
+        self.room = room
+        self.key = _bounded(tuple(map(reader_of, limit.by)))
+        """Reads the value that selects the counter of a request."""
+        self.rule: Rule | None = None
+        """The requests to which the limit applies; None for all."""
+        if limit.only is not None:
+            self.rule = compile_rule(limit.only, limit.resource, limit.rule, http=True, denies=True)
+
+    def explain(self, exchange: Exchange, record: Recorder) -> None:
+        """Report the limit to a recorder. It is unknown whether it is reached."""
+        limit, rule = self.limit, self.rule
+        why_not = rule.why_not(exchange) if rule is not None else ""
+        value = self.key(exchange).decode("utf-8", "replace").replace("\n", ", ") if limit.by else ""
+        said = f"{'in dry run, ' if limit.dry_run else ''}at most {self}{f' (here {value!r})' if value else ''}"
+        record(Step("filter", limit.rule, not why_not, why_not or said, limit.resource, name="rate-limit"))
+
+    def __str__(self) -> str:
+        limit = self.limit
+        each = f" for each {' and '.join(limit.by)}" if limit.by else ""
+        burst = f", {limit.burst} at once" if limit.burst != limit.requests else ""
+        where = " for all proxies together" if limit.shared else ""
+        return f"{limit.requests} requests per {UNITS.get(limit.seconds, f'{limit.seconds:g} s')}{each}{burst}{where}"
+
+
+def _bounded(readers: tuple[Reader, ...]) -> Reader:
+    """Combine all values of a request into one with a limited length."""
+    if not readers:
+        return lambda _exchange: b""
+    first = readers[0]
+
+    def one(exchange: Exchange) -> bytes:
+        key = first(exchange)
+        return key if len(key) <= LONGEST_KEY else blake2b(key, digest_size=16).digest()
+
+    def several(exchange: Exchange) -> bytes:
+        key = b"\n".join([read(exchange) for read in readers])
+        return key if len(key) <= LONGEST_KEY else blake2b(key, digest_size=16).digest()
+
+    return one if len(readers) == 1 else several
+
+
+class Limits:
+    """Limits that apply together: a request that one of them refuses does not count for the others."""
+
+    __slots__ = ("_always", "_choose", "meters")
+
+    def __init__(self, meters: Iterable[CompiledLimit]) -> None:
+        self.meters = tuple(meters)
+        self._always = _by_key(each for each in self.meters if each.rule is None)
+        self._choose: Callable[[Exchange], list[KeyAndCounters]] | None = None
+        some: list[tuple[KeyAndCounters, AuthorizationRule, Rule]] = [
+            ((each.key, (each.room,)), each.limit.only, each.rule)
+            for each in self.meters
+            if each.limit.only is not None and each.rule is not None
+        ]
+        if some:
+            from meshd.policy.limits.index import compile_limit_selector
+
+            self._choose = compile_limit_selector(some)
+
+    def admit(self, exchange: Exchange) -> tuple[CompiledLimit, float] | None:
+        """Count a request.
+
+        Returns:
+            None if the request is allowed; else the reached limit with the longest wait, and its remaining number.
+        """
+        found: list[tuple[bytes, tuple[LimitCounter, ...]]] = []
+        for key_of, rooms in self._always if self._choose is None else (*self._always, *self._choose(exchange)):
+            key = key_of(exchange)
+            for room in rooms:
+                if room.left(key, exchange) < 1.0:
+                    return max(self.concerning(exchange), key=lambda each: each[0].room.wait(each[1]))
+            found.append((key, rooms))
+        for key, rooms in found:
+            for room in rooms:
+                room.take(key, exchange)
+        return None
+
+    def concerning(self, exchange: Exchange) -> list[tuple[CompiledLimit, float]]:
+        """The limits that apply to a request, each with its remaining number."""
+        return [
+            (meter, meter.room.left(meter.key(exchange), exchange))
+            for meter in self.meters
+            if meter.rule is None or meter.rule.test(exchange)
+        ]
+
+
+def _by_key(meters: Iterable[CompiledLimit]) -> tuple[KeyAndCounters, ...]:
+    """Combine limits with the same attributes."""
+    alike: dict[tuple[str, ...], list[CompiledLimit]] = {}
+    for meter in meters:
+        alike.setdefault(meter.limit.by, []).append(meter)
+    return tuple((found[0].key, tuple(each.room for each in found)) for found in alike.values())
+
+
+def compile_limits(limits: Iterable[RateLimit], context: FilterContext) -> list[CompiledLimit]:
+    """Compile limits with their existing counters from any earlier configuration.
+
+    Raises:
+        ConfigError: as ``CompiledLimit``.
+    """
+    counted: dict[tuple[object, ...], int] = {}
+    meters: list[CompiledLimit] = []
+    for limit in limits:
+        # The index in the list is not part of the key. Otherwise, a new limit would get the counter of the next one.
+        alike = ("rate limit", limit.resource, limit.by)
+        counted[alike] = counted.get(alike, 0) + 1
+        meters.append(CompiledLimit(limit, counter_for(limit, (*alike, counted[alike]), context)))
+    return meters

@@ -1,0 +1,321 @@
+"""The filter for an external rate limit service with Envoy's gRPC API, and the messages of that API.
+
+gRPC clients get RESOURCE_EXHAUSTED, as for the limits that a proxy counts itself. Flags, details and counters are
+Envoy's.
+
+Sources: ``envoy/service/ratelimit/v3/rls.proto``, ``envoy/extensions/common/ratelimit/v3/ratelimit.proto``, and
+Envoy's ``source/extensions/filters/{http,common}/ratelimit``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final
+
+import attrs
+
+from meshd.callout import Answer, Question
+from meshd.errors import ResponseFlag
+from meshd.exchange import Exchange, Next, Reply, Response
+from meshd.net.grpc.messages import declare, decode, plain
+from meshd.net.grpc.wire import CallFailed, frame, only_message, raise_for_grpc_status
+from meshd.net.http.headers import Headers, RequestHead
+from meshd.policy.authz.rules import Rule, compile_rule
+from meshd.policy.context import FilterContext
+from meshd.policy.ext_authz.result import AuthorizerHeaderEdit, HeaderAppendMode, edit_headers
+from meshd.policy.limits.attributes import Reader, reader_of
+from meshd.policy.limits.filter import RESOURCE_EXHAUSTED
+from meshd.policy.limits.rules import (
+    dry_run_log_metadata,
+    dry_run_requests_counter,
+    policy_name,
+    rate_limited_requests_counter,
+)
+from meshd.protocol.snapshot.filters import RateLimitDescriptor, RateLimitService
+from meshd.protocol.snapshot.matches import Recorder, Step
+from meshd.protocol.snapshot.route import Forward
+
+# The messages of Envoy's rate limit service, limited to the fields that meshd uses.
+
+METHOD: Final = "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit"
+
+OK: Final = 1
+OVER_LIMIT: Final = 2
+"""The codes of a response."""
+UNITS: Final[Mapping[int, int]] = {1: 1, 2: 60, 3: 3600, 4: 86400, 5: 2592000, 6: 31536000, 7: 604800}
+"""The seconds of each ``RateLimit.Unit``: SECOND, MINUTE, HOUR, DAY, MONTH, YEAR, WEEK."""
+
+MESSAGES: Final = declare(
+    "envoy.service.ratelimit.v3",
+    {
+        "RateLimitRequest": {"domain": (1, "string"), "descriptors": (2, "repeated RateLimitDescriptor")},
+        "RateLimitDescriptor": {"entries": (1, "repeated Entry")},
+        "Entry": {"key": (1, "string"), "value": (2, "string")},
+        "RateLimitResponse": {
+            "overall_code": (1, "int32"),
+            "statuses": (2, "repeated DescriptorStatus"),
+            "response_headers_to_add": (3, "repeated HeaderValue"),
+            "request_headers_to_add": (4, "repeated HeaderValue"),
+            "raw_body": (5, "bytes"),
+            "dynamic_metadata": (6, "google.protobuf.Struct"),
+        },
+        "DescriptorStatus": {
+            "code": (1, "int32"),
+            "current_limit": (2, "RateLimit"),
+            "limit_remaining": (3, "uint32"),
+            "duration_until_reset": (4, "google.protobuf.Duration"),
+        },
+        "RateLimit": {"requests_per_unit": (1, "uint32"), "unit": (2, "int32"), "name": (3, "string")},
+        "HeaderValue": {"key": (1, "string"), "value": (2, "string")},
+    },
+)
+"""The classes of the messages."""
+
+
+# The requests to a rate limit service, and the meaning of its responses.
+
+Entries = list[tuple[str, str]]
+"""Keys with their values, in the order that the configuration of the service expects."""
+
+
+@attrs.frozen(eq=False)
+class Descriptor:
+    """One compiled descriptor."""
+
+    keys: tuple[tuple[str, str, Reader | None], ...]
+    rule: Rule | None
+
+    @classmethod
+    def of(cls, said: RateLimitDescriptor, resource: str, index: int) -> Descriptor:
+        """Compile one descriptor.
+
+        Raises:
+            ConfigError: requests do not have one of the attributes.
+        """
+        keys = tuple((each.key, each.value, reader_of(each.by) if each.by else None) for each in said.entries)
+        rule = None if said.only is None else compile_rule(said.only, resource, index, http=True, denies=True)
+        return cls(keys, rule)
+
+    def read(self, exchange: Exchange) -> Entries:
+        """The entries for a request; empty if one of the values is missing."""
+        found = [
+            (key, value if read is None else read(exchange).decode("utf-8", "replace"))
+            for key, value, read in self.keys
+        ]
+        return found if all(value for _, value in found) else []
+
+
+@attrs.frozen
+class Verdict:
+    """The decision in a response."""
+
+    over: bool = False
+    """Whether the limit is reached."""
+    failure: str = ""
+    """The reason if there is no valid response."""
+    body: bytes = b""
+    request: tuple[AuthorizerHeaderEdit, ...] = ()
+    """Headers for the application."""
+    response: tuple[AuthorizerHeaderEdit, ...] = ()
+    """Headers for the client."""
+    metadata: Mapping[str, Any] = {}
+    """Data for the access log."""
+
+
+def make_rate_limit_request(specification: RateLimitService, asked: Iterable[Entries]) -> Question:
+    """Create the request to the service for one request of a client."""
+    message = MESSAGES.RateLimitRequest(domain=specification.domain)
+    for entries in asked:
+        descriptor = message.descriptors.add()
+        for key, value in entries:
+            descriptor.entries.add(key=key, value=value)
+    body = frame(message.SerializeToString())
+    headers = Headers.of(((b"content-type", b"application/grpc"), (b"te", b"trailers")))
+    # The version makes the proxy use HTTP/2 for a port without a declared protocol.
+    head = RequestHead(
+        b"POST", METHOD.encode(), specification.host.encode(), headers, length=len(body), version="HTTP/2"
+    )
+    return Question(specification.cluster, head, body, specification.timeout, grpc=True)
+
+
+def parse_rate_limit_response(answer: Answer, *, told: bool) -> Verdict:
+    """Convert a response; ``told``: the client gets headers with the remaining number."""
+    if answer.head is None:
+        return Verdict(failure=answer.failure)
+    try:
+        raise_for_grpc_status(answer.head.status, answer.trailers, answer.head.headers)
+        made = _understood(decode(MESSAGES.RateLimitResponse, only_message(answer.body)), told=told)
+        for edits in (made.request, made.response):
+            # Check the headers now, before they have any effect.
+            edit_headers(Headers(), edits)
+    except (CallFailed, ValueError) as error:
+        return Verdict(failure=str(error))
+    return made
+
+
+def _understood(said: Any, *, told: bool) -> Verdict:
+    over = said.overall_code == OVER_LIMIT
+    response = [*_edits(said.response_headers_to_add), *(_left(said.statuses) if told else ())]
+    if over:
+        waits = (each.duration_until_reset.seconds for each in said.statuses if each.code == OVER_LIMIT)
+        wait = max(waits, default=0)
+        response += [AuthorizerHeaderEdit(b"retry-after", b"%d" % wait)] if wait > 0 else []
+        # This header prevents a retry by the caller's proxy.
+        response.append(AuthorizerHeaderEdit(b"x-envoy-ratelimited", b"true"))
+    metadata = plain(said.dynamic_metadata) if said.HasField("dynamic_metadata") else {}
+    return Verdict(over, "", said.raw_body, tuple(_edits(said.request_headers_to_add)), tuple(response), metadata)
+
+
+def _edits(headers: Iterable[Any]) -> Iterator[AuthorizerHeaderEdit]:
+    return (
+        AuthorizerHeaderEdit(each.key.lower().encode(), each.value.encode(), HeaderAppendMode.ADD) for each in headers
+    )
+
+
+def _left(statuses: Iterable[Any]) -> Iterator[AuthorizerHeaderEdit]:
+    """The headers ``x-ratelimit-*`` for the limit with the smallest remaining number.
+
+    The first one also has the quotas of all limits: ``10, 10;w=1, 1000;w=3600``.
+    """
+    known = [each for each in statuses if each.HasField("current_limit")]
+    if not known:
+        return
+    least = min(known, key=lambda each: each.limit_remaining)
+    quotas = [str(least.current_limit.requests_per_unit)]
+    for limit in (each.current_limit for each in known):
+        name = f';name="{limit.name}"' if limit.name else ""
+        if limit.unit in UNITS:
+            quotas.append(f"{limit.requests_per_unit};w={UNITS[limit.unit]}{name}")
+    yield AuthorizerHeaderEdit(b"x-ratelimit-limit", ", ".join(quotas).encode())
+    yield AuthorizerHeaderEdit(b"x-ratelimit-remaining", b"%d" % least.limit_remaining)
+    yield AuthorizerHeaderEdit(b"x-ratelimit-reset", b"%d" % least.duration_until_reset.seconds)
+
+
+# The filter that waits for the decision of a rate limit service.
+
+ENVOY_NAME: Final = "envoy.filters.http.ratelimit"
+
+
+class ServiceLimiter:
+    """Calls the service and applies its decision.
+
+    Raises (when created):
+        ConfigError: a descriptor uses an attribute that requests do not have.
+    """
+
+    __slots__ = ("_counted", "_descriptors", "_name", "_refused", "_specification", "_tried")
+
+    def __init__(self, specification: RateLimitService, context: FilterContext) -> None:
+        self._specification = specification
+        self._name = policy_name(specification.resource)
+        self._descriptors = tuple(
+            Descriptor.of(each, specification.resource, index) for index, each in enumerate(specification.descriptors)
+        )
+        self._refused = rate_limited_requests_counter(context.registry)
+        self._tried = dry_run_requests_counter(context.registry) if specification.dry_run else None
+        self._counted = {
+            outcome: context.registry.counter(f"envoy_cluster_ratelimit_{outcome}", text, ("cluster_name",))
+            for outcome, text in (
+                ("ok", "Requests that a rate limit service allowed."),
+                ("over_limit", "Requests for which a rate limit service reported a reached limit."),
+                ("error", "Requests for which a rate limit service failed."),
+                ("failure_mode_allowed", "Requests that were allowed because a rate limit service failed."),
+            )
+        }
+
+    async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
+        specification = self._specification
+        asked = self._asked(exchange)
+        if not asked or exchange.route is None:
+            return await next(exchange)
+        if specification.trouble:
+            said = Verdict(failure=specification.trouble)
+        else:
+            said = parse_rate_limit_response(
+                await exchange.ask(make_rate_limit_request(specification, asked)), told=specification.told
+            )
+        if said.metadata:
+            exchange.note({ENVOY_NAME: said.metadata})
+        reply = self._settle(exchange, said)
+        if reply is not None:
+            return reply
+        if specification.dry_run:
+            return await next(exchange)
+        edit_headers(exchange.request.headers, said.request)
+        response = await next(exchange)
+        edit_headers(response.head.headers, said.response)
+        return response
+
+    def _asked(self, exchange: Exchange) -> list[Entries]:
+        if exchange.connection.destination_port in self._specification.own_ports:
+            return []
+        matching = (each for each in self._descriptors if each.rule is None or each.rule.test(exchange))
+        return [found for each in matching if (found := each.read(exchange))]
+
+    def _settle(self, exchange: Exchange, said: Verdict) -> Reply | None:
+        """Count the decision, and refuse the request if necessary."""
+        specification = self._specification
+        if said.failure:
+            self._count("error", exchange)
+            if specification.failure_deny and not specification.dry_run:
+                return Reply(
+                    500,
+                    flags=(ResponseFlag.RATE_LIMIT_SERVICE_ERROR,),
+                    detail="rate_limiter_error",
+                    reason=f"{specification.resource}: the rate limit service failed: {said.failure}: start it, or remove"
+                    " failureModeDeny",
+                )
+            self._count("failure_mode_allowed", exchange)
+            return None
+        self._count("over_limit" if said.over else "ok", exchange)
+        if self._tried is not None:
+            self._tried.labels(self._name, "denied" if said.over else "allowed").inc()
+            exchange.note({ENVOY_NAME: dry_run_log_metadata([self._name] if said.over else [])})
+            return None
+        return self._refuse(said) if said.over else None
+
+    def _refuse(self, said: Verdict) -> Reply:
+        self._refused.labels(self._name).inc()
+        headers = Headers()
+        edit_headers(headers, said.response)
+        return Reply(
+            429,
+            said.body,
+            tuple(headers.items()),
+            flags=(ResponseFlag.RATE_LIMITED,),
+            detail="request_rate_limited",
+            reason=f"{self._specification.resource}: the rate limit service at {self._specification.host} reported a reached limit",
+            grpc_status=RESOURCE_EXHAUSTED,
+        )
+
+    def _count(self, outcome: str, exchange: Exchange) -> None:
+        action = exchange.route.action if exchange.route is not None else None
+        cluster = action.clusters[0].cluster if isinstance(action, Forward) else ""
+        self._counted[outcome].labels(cluster).inc()
+
+    def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
+        """Report to a recorder which data the service would get, without a call."""
+        own = exchange.connection.destination_port in self._specification.own_ports
+        for each in self._descriptors:
+            found = each.read(exchange)
+            if own:
+                why_not = "this workload is the rate limit service itself, so its own requests are not checked"
+            elif each.rule is not None and (failed := each.rule.why_not(exchange)):
+                why_not = failed
+            else:
+                why_not = "" if found else "the request lacks one of its values"
+            because = why_not or self._told(found)
+            record(Step("filter", -1, not why_not, because, self._specification.resource, "rate-limit-service"))
+        return None
+
+    def _told(self, entries: Entries) -> str:
+        specification = self._specification
+        tried = "in dry run, " if specification.dry_run else ""
+        if specification.trouble:
+            return f"{tried}the rate limit service cannot be called: {specification.trouble}"
+        told = ", ".join(f"{key} {value!r}" for key, value in entries)
+        otherwise = "the request is refused" if specification.failure_deny else "the request is allowed"
+        return (
+            f"{tried}{specification.host} decides about {told}; "
+            f"if it does not respond within {specification.timeout:g} s, {otherwise}"
+        )

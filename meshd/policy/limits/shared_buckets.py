@@ -1,0 +1,76 @@
+"""Token buckets that all worker processes of a proxy share. Pure.
+
+Each process writes a note for each value: the total number of requests that it has allowed. With each allowed
+request, it also notes the level of the bucket and the total of all processes at that time. The latest note has the
+current level, except for requests that other processes allowed at the same moment. Their number is the current total
+of all processes minus the total in that note.
+"""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from typing import Final
+
+from meshd.exchange import Exchange
+from meshd.filter_state import Notes
+from meshd.policy.limits.buckets import ROUNDING
+from meshd.protocol.snapshot.filters import RateLimit
+
+REMEMBERED: Final = 10_000
+"""The number of cached numbers of values, because a lookup is faster than the computation."""
+
+
+class WorkerBuckets:
+    """Implements ``LimitCounter`` for several processes."""
+
+    __slots__ = ("_burst", "_name", "_next", "_notes", "_rate", "_things")
+
+    def __init__(self, limit: RateLimit, owner: tuple[object, ...], notes: Notes) -> None:
+        """``owner`` identifies the counters in every process and configuration."""
+        self._rate = limit.requests / limit.seconds
+        self._burst = float(limit.burst)
+        self._name = repr(owner).encode()
+        self._notes = notes
+        # The mutable state of this process: the note for the current request, which is written if it is allowed, and
+        # the numbers of values.
+        self._next = (0, (0.0, 0.0, 0.0, 0.0))
+        self._things: dict[bytes, int] = {}
+
+    def left(self, key: bytes, exchange: Exchange) -> float:
+        """See ``LimitCounter``."""
+        thing = self._things.get(key) or self._number(key)
+        notes = self._notes.read(thing)
+        now = exchange.started + self._notes.ahead
+        everybody = level = counted = since = 0.0
+        for passed, noted_level, noted_count, moment in notes:
+            everybody += passed
+            if moment > since:
+                level, counted, since = noted_level, noted_count, moment
+        if everybody > counted:
+            level += everybody - counted
+        if now > since:
+            level -= self._rate * (now - since)
+        else:
+            now = since
+        if level < 0.0:
+            level = 0.0
+        elif level > self._burst:
+            level = self._burst
+        self._next = (thing, (notes[0][0] + 1.0, level + 1.0, everybody + 1.0, now))
+        return self._burst - level + ROUNDING
+
+    def _number(self, key: bytes) -> int:
+        """The number of a value in the notes. It is a hash, so equal numbers for two values are very unlikely."""
+        if len(self._things) >= REMEMBERED:
+            self._things.clear()
+        digest = blake2b(key, digest_size=6, key=blake2b(self._name, digest_size=32).digest()).digest()
+        number = self._things[key] = int.from_bytes(digest) + 1
+        return number
+
+    def take(self, key: bytes, exchange: Exchange) -> None:  # noqa: ARG002 - a room's
+        """See ``LimitCounter``."""
+        self._notes.write(*self._next)
+
+    def wait(self, left: float) -> float:
+        """See ``LimitCounter``."""
+        return max(0.0, 1.0 - left) / self._rate

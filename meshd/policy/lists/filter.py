@@ -1,0 +1,311 @@
+"""The filter for access lists: it refuses callers that are on a DENY list, or on no ALLOW list. Pure but for waiting.
+
+A caller on any DENY list is refused. If there are ALLOW lists, a caller must be on one of them. A lookup takes as
+long in a list of ten entries as in one of a hundred thousand.
+
+The lists apply to requests and to TCP connections. TCP connections have no headers, so no list of header values
+contains them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.exchange import Ask, ConnectionInfo, Denial, Exchange, Next, Reply, Response
+from meshd.net.http.headers import ResponseHead
+from meshd.policy.authz import attributes as of
+from meshd.policy.authz.attributes import Subject
+from meshd.policy.authz.filter import ConnectionSubject
+from meshd.policy.context import FilterContext
+from meshd.policy.lists.parser import Kind, SearchableList, read_entries, read_list, run_all_steps
+from meshd.protocol.snapshot.filters import AccessList, AccessLists
+from meshd.protocol.snapshot.matches import Recorder, Step
+from meshd.protocol.snapshot.matching import ELSEWHERE, text
+
+if TYPE_CHECKING:
+    from meshd.policy.lists.loader import Content
+
+DENIED_BODY: Final = b"access denied"
+HEADER: Final = re.compile(r"request\.headers\[([!#$%&'*+\-.^_`|~0-9A-Za-z]+)\]")
+ATTRIBUTES: Final = ("remote.ip", "source.ip", "source.principal")
+"""The attributes that lists can use in addition to ``request.headers[name]``."""
+
+_ABSENT: Final = "the request has no %s"
+
+Find = Callable[[SearchableList, Subject], int]
+"""Returns the line of a list that contains the caller; 0 if none does."""
+DescribeCaller = Callable[[Subject], str]
+"""The known attribute of a caller as text; "" if it is unknown. Header values can be keys, so they are not shown."""
+
+
+def kind_of(by: str) -> Kind:
+    """The type of the entries for a list with this attribute.
+
+    Raises:
+        ConfigError: callers have no such attribute.
+    """
+    if by.endswith(".ip") and by in ATTRIBUTES:
+        return Kind.ADDRESSES
+    if by == "source.principal":
+        return Kind.PRINCIPALS
+    header = HEADER.fullmatch(by)
+    if header is not None and header[1].lower() not in ELSEWHERE:
+        return Kind.VALUES
+    raise ConfigError(f"access lists cannot use the attribute {by!r:.80}")
+
+
+def _looking(by: str, *, allows: bool) -> tuple[Find, DescribeCaller]:
+    if by == "source.principal":
+        return (
+            lambda members, subject: members.find(found) if (found := of.principal(subject)) else 0,
+            lambda subject: f"{by} {text(found)}" if (found := of.principal(subject)) else "",
+        )
+    if by in ATTRIBUTES:
+        read = of.remote_ip if by == "remote.ip" else of.source_ip
+        return (
+            lambda members, subject: members.find(read(subject)),
+            lambda subject: f"{by} {found}" if (found := read(subject)) else "",
+        )
+    header = HEADER.fullmatch(by)
+    assert header is not None
+    name = header[1].lower().encode()
+
+    def allowed(members: SearchableList, subject: Subject) -> int:
+        """Every value of the header must be on the list, because the application may use any of them."""
+        lines = [members.find(value) for value in subject.request.headers.get_all(name)]
+        return min(lines, default=0)
+
+    def denied(members: SearchableList, subject: Subject) -> int:
+        return next((line for value in _said(subject, name) if (line := members.find(value))), 0)
+
+    def say(subject: Subject) -> str:
+        return by if name in subject.request.headers else ""
+
+    return allowed if allows else denied, say
+
+
+def _said(subject: Subject, name: bytes) -> Iterator[bytes]:
+    """All values that an application could read for a header.
+
+    These are also the members of comma-separated lists, and the values of names that CGI treats as equal.
+    """
+    headers = subject.request.headers
+    found = headers.get_all(name)
+    if headers.mentions(b"_") or b"_" in name:
+        meant = name.replace(b"_", b"-")
+        found = [value for other, value in headers.items() if other.replace(b"_", b"-") == meant]
+    for value in found:
+        yield value
+        if b"," in value:
+            yield from (member.strip(b" \t") for member in value.split(b","))
+
+
+@attrs.frozen(eq=False)
+class CompiledList:
+    """One compiled list."""
+
+    specification: AccessList
+    own: SearchableList | None
+    """The entries in the resource."""
+    contents: tuple[Content, ...]
+    """The entries that the proxy loads."""
+    find: Find
+    say: DescribeCaller
+
+    def holds(self, subject: Subject) -> bool:
+        """Tell whether a caller is on the list, or counts as such because the list was never loaded."""
+        if self.own is not None and self.find(self.own, subject):
+            return True
+        for content in self.contents:
+            if content.members is None:
+                if self.specification.fail_open is self.specification.allows:
+                    return True
+            elif self.find(content.members, subject):
+                return True
+        return False
+
+    def place(self, subject: Subject) -> tuple[int, str]:
+        """The number of the matching entry in the resource (0 for none), and the matching entry as text."""
+        line = self.find(self.own, subject) if self.own is not None else 0
+        if line:
+            return line, f"entry {line}"
+        for content in self.contents:
+            line = self.find(content.members, subject) if content.members is not None else 0
+            if line:
+                return 0, f"line {line} of {content.name}"
+        return 0, ""
+
+    def unloaded(self) -> str:
+        """The parts of the list that were never loaded, with the reasons; "" if there are none."""
+        return "; ".join(
+            f"{each.name} was never loaded: {each.problem}" for each in self.contents if each.members is None
+        )
+
+
+class CompiledLists:
+    """All lists of a proxy. It decides about requests and connections."""
+
+    def __init__(self, specification: AccessLists, context: FilterContext) -> None:
+        """Start to load the lists from files and URLs.
+
+        Raises:
+            ConfigError: a list is invalid.
+        """
+        self.gates = tuple(_gate(each, context) for each in specification.lists)
+        self._denying = tuple(each for each in self.gates if not each.specification.allows)
+        self._allowing = tuple(each for each in self.gates if each.specification.allows)
+        self._contents = tuple(content for each in self.gates for content in each.contents)
+        self.waits = bool(self._contents) and context.surroundings is not None
+        """Whether the proxy loads lists that may not be available yet."""
+        self._refused = context.registry.counter(
+            "meshd_access_list_refusals_total", "Requests and connections that an AccessList refused.", ("policy",)
+        )
+
+    async def settle(self) -> None:
+        """Wait for the first attempt to load each list, up to a limit."""
+        for content in self._contents:
+            if not content.tried.is_set():
+                await content.settle()
+
+    def decide(self, subject: Subject) -> Denial | None:
+        """The reason why a caller is refused; None if it is allowed."""
+        for gate in self._denying:
+            if gate.holds(subject):
+                return self._refuse(gate, _why_denied(gate, subject))
+        if not self._allowing:
+            return None
+        for gate in self._allowing:
+            if gate.holds(subject):
+                return None
+        return self._refuse(self._allowing[0], _why_not_allowed(self._allowing, subject))
+
+    def _refuse(self, gate: CompiledList, reason: str) -> Denial:
+        name = gate.specification.resource.partition(" ")[2]
+        self._refused.labels(name).inc()
+        return Denial(f"access_list_denied[{name}]", reason)
+
+    def explain(self, subject: Subject, record: Recorder) -> Denial | None:
+        """Decide with the entries in the resources, and name the other sources that the proxy would use."""
+        for gate in (*self._denying, *self._allowing):
+            said = gate.specification
+            entry, place = gate.place(subject)
+            elsewhere = " and ".join(filter(None, (said.file if not said.content else "", said.url.partition("?")[0])))
+            shown = gate.say(subject)
+            because = (
+                f"{shown} is {f'on the list ({place})' if place else 'not on the list'}" if shown else _ABSENT % said.by
+            )
+            if elsewhere and not place:
+                because += f"; the proxy also uses {elsewhere}, which this explanation does not load"
+            record(Step("filter", entry - 1, bool(place), because, said.resource, said.resource))
+            if place:
+                break
+            if elsewhere and said.allows:
+                return None
+        return self.decide(subject)
+
+
+def _why_denied(gate: CompiledList, subject: Subject) -> str:
+    said = gate.specification
+    _, place = gate.place(subject)
+    if not place:
+        return f"{said.resource} refuses all callers: {gate.unloaded()}"
+    return f"denied by {said.resource}: {gate.say(subject) or said.by} is on the list ({place})"
+
+
+def _why_not_allowed(gates: tuple[CompiledList, ...], subject: Subject) -> str:
+    who = ", ".join(dict.fromkeys(each.say(subject) or f"no {each.specification.by}" for each in gates))
+    names = ", ".join(each.specification.resource for each in gates[:3])
+    more = f" and {len(gates) - 3} more" if len(gates) > 3 else ""
+    missing = "; ".join(filter(None, (each.unloaded() for each in gates)))
+    return f"not on any list of allowed callers ({names}{more}): {who}{'; ' if missing else ''}{missing}"
+
+
+def _gate(specification: AccessList, context: FilterContext) -> CompiledList:
+    kind = kind_of(specification.by)
+    own = None
+    if specification.entries:
+        # Every filter chain of a proxy has the same lists.
+        key = ("entries of a list", specification.resource, kind, specification.entries)
+        own = context.kept.find(key, lambda: read_entries(specification.entries, kind))
+    contents: tuple[Content, ...] = ()
+    if context.surroundings is None and specification.content:
+        from meshd.policy.lists.loader import Content
+
+        members = run_all_steps(read_list(specification.content.encode("utf-8", "surrogateescape"), kind))
+        contents = (Content(specification.file, members),)
+    if context.surroundings is not None and (specification.file or specification.url):
+        # Most lists are part of their resource.
+        from meshd.policy.lists.loader import ListReader, keep_list
+
+        def reading(place: str) -> ListReader:
+            return ListReader(kind, partial(read_list, kind=kind, repeats=place == specification.file))
+
+        contents = tuple(
+            keep_list(specification.resource, place, specification.refresh, reading(place), context)
+            for place in (specification.file, specification.url)
+            if place
+        )
+    return CompiledList(specification, own, contents, *_looking(specification.by, allows=specification.allows))
+
+
+class AccessCheck:
+    """The head filter, which decides without waiting."""
+
+    decides_only = True
+
+    def __init__(self, gates: CompiledLists) -> None:
+        self._gates = gates
+
+    def request(self, exchange: Exchange) -> Reply | None:
+        """Refuse the request with 403."""
+        return _reply(self._gates.decide(exchange))
+
+    def response(self, exchange: Exchange, response: ResponseHead) -> None:
+        """See ``HeadFilter``."""
+
+    def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
+        """See ``CompiledLists``."""
+        return _reply(self._gates.explain(exchange, record))
+
+
+def _reply(denial: Denial | None) -> Reply | None:
+    return None if denial is None else Reply(403, DENIED_BODY, detail=denial.detail, reason=denial.reason)
+
+
+class WaitingAccessCheck:
+    """The filter for loaded lists. The first requests wait until the lists are available."""
+
+    def __init__(self, gates: CompiledLists) -> None:
+        self._gates = gates
+
+    async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
+        await self._gates.settle()
+        reply = _reply(self._gates.decide(exchange))
+        return reply if reply is not None else await next(exchange)
+
+
+class ConnectionAccessCheck:
+    """The filter for TCP connections. It may wait."""
+
+    def __init__(self, gates: CompiledLists) -> None:
+        self._gates = gates
+
+    async def __call__(self, connection: ConnectionInfo, _: Ask) -> Denial | None:
+        await self._gates.settle()
+        return self._gates.decide(ConnectionSubject(connection))
+
+    def explain(self, connection: ConnectionInfo, record: Recorder) -> Denial | None:
+        """See ``CompiledLists``."""
+        return self._gates.explain(ConnectionSubject(connection), record)
+
+
+def make_access_list(specification: AccessLists, context: FilterContext) -> AccessCheck | WaitingAccessCheck:
+    """Create the filter for requests. It waits only if the proxy loads a list."""
+    gates = CompiledLists(specification, context)
+    return WaitingAccessCheck(gates) if gates.waits else AccessCheck(gates)

@@ -1,0 +1,113 @@
+"""Parses lists in the formats that the providerUrl of Istio 1.4's listchecker supports. Pure.
+
+Strings and regular expressions are plain lines. Addresses are a YAML document with the member ``whitelist``, also for
+a blacklist; this module accepts plain lines, too. ``overrides`` are additional entries in the handler.
+
+Source: ``mixer/adapter/list`` of Istio 1.4. There, an IPv6 address stood for its whole /32 network; here it stands
+only for itself.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Final
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.policy.lists.parser import (
+    LARGEST,
+    MIB,
+    MOST,
+    SLICE,
+    Kind,
+    Reader,
+    SearchableList,
+    Steps,
+    numbered,
+    read_list,
+)
+from meshd.protocol.snapshot.regex import search
+from meshd.text import NotText, read_text
+
+_FLOW: Final = re.compile(r"""^\s*\{?\s*["']?whitelist["']?\s*:\s*\[([^\]]*)\]\s*\}?\s*$""")
+"""JSON, or YAML in one line."""
+
+
+@attrs.frozen(eq=False)
+class _Strings:
+    """Compares exact strings, with or without regard to case."""
+
+    known: dict[str, int]
+    fold: bool
+
+    def find(self, text: str) -> int:
+        return self.known.get(text.upper() if self.fold else text, 0)
+
+
+@attrs.frozen(eq=False)
+class _Expressions:
+    """Regular expressions, tested one after the other as in Istio."""
+
+    known: list[tuple[Callable[[bytes], object], int]]
+
+    def find(self, text: str) -> int:
+        value = text.encode("utf-8", "surrogateescape")
+        return next((line for holds, line in self.known if holds(value)), 0)
+
+
+def reader_of(entry_type: str, overrides: tuple[str, ...]) -> Reader:
+    """The reader for a type of list (``STRINGS``, ``REGEX``...)."""
+    if entry_type == "IP_ADDRESSES":
+        return partial(_read_addresses, overrides=overrides)
+    return partial(_read_lines, entry_type=entry_type, overrides=overrides)
+
+
+def _text(data: bytes) -> str:
+    if len(data) > LARGEST:
+        raise ConfigError(f"has more than {LARGEST // MIB} MiB")
+    try:
+        return read_text(data)
+    except NotText as error:
+        raise ConfigError(f"line {error.place[0]}: {error}") from error
+
+
+def _read_addresses(data: bytes, overrides: tuple[str, ...]) -> Steps[SearchableList]:
+    text = _text(data)
+    flow = _FLOW.match(text)
+    if flow is not None:
+        text = flow[1].replace(",", "\n")
+    # The overrides come after the other lines, so that line numbers remain correct.
+    own = "".join(f"\n{each}" for each in overrides)
+    return (yield from read_list(f"{text}{own}\n# overrides".encode(), Kind.ADDRESSES, repeats=False))
+
+
+def _read_lines(data: bytes, entry_type: str, overrides: tuple[str, ...]) -> Steps[SearchableList]:
+    fold = entry_type == "CASE_INSENSITIVE_STRINGS"
+    strings: dict[str, int] = {}
+    expressions: list[tuple[Callable[[bytes], object], int]] = []
+    number = 0
+    for number, line in _entries(_text(data), overrides):
+        if not number % SLICE:
+            yield
+        if entry_type == "REGEX":
+            try:
+                expressions.append((search(line), number))
+            except ConfigError as error:
+                raise ConfigError(f"line {number} is not a valid RE2 regular expression") from error
+        else:
+            strings.setdefault(line.upper() if fold else line, number)
+        if number > MOST:
+            raise ConfigError(f"has more than {MOST} lines")
+    found = _Expressions(expressions) if entry_type == "REGEX" else _Strings(strings, fold)
+    return SearchableList(found, len(expressions) or len(strings))
+
+
+def _entries(text: str, overrides: tuple[str, ...]) -> Iterator[tuple[int, str]]:
+    number = 0
+    for number, line in numbered(text):
+        if line:
+            yield number, line
+    yield from enumerate(filter(None, overrides), number + 1)

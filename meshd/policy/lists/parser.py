@@ -1,0 +1,488 @@
+"""Parses the text of a list of callers to an index of addresses, principals and other values. Pure.
+
+People write lists in editors and spreadsheets, and copy them from other files. Therefore comments, quotes, further
+columns, and the dashes and commas of YAML and JSON are not part of an entry. If a line has two possible meanings, it
+is an error that explains the correct form.
+
+*Addresses* (``Blocks``). Two blocks never overlap partly: one contains the other, or they are separate. Blocks within
+others are removed. Then only the last block that starts before an address can contain it, and a binary search in
+arrays of integers finds it.
+
+*Principals and other values* (``Values``). The entries have the forms of an AuthorizationPolicy: ``value``,
+``begin*``, ``*end``, and ``*`` for any text. Two prefixes never overlap partly: one contains the other, or they are
+separate. If the longer ones are removed, a text can match only one of them.
+
+If one entry is invalid, the whole list is rejected. Otherwise, the proxy would admit or refuse the wrong callers. The
+reader is a generator, because a hundred thousand entries take a tenth of a second: other tasks can run whenever it
+yields.
+"""
+
+from __future__ import annotations
+
+import re
+from array import array
+from bisect import bisect_right
+from collections.abc import Callable, Generator, Iterable, Iterator, MutableSequence, Sequence
+from enum import Enum
+from heapq import merge
+from ipaddress import IPv4Address, IPv6Address, IPv6Network, ip_address, ip_network
+from typing import Any, Final, Protocol, TypeVar
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.text import NotText, read_text
+
+# Reads one line of a list in the formats of different programs.
+
+
+class InvalidListEntry(ConfigError):
+    """A text is not a valid entry.
+
+    ``problem`` does not repeat the text, because it may come from the server of somebody else.
+    """
+
+    def __init__(self, text: str, problem: str) -> None:
+        super().__init__(f"{text!r:.80} {problem}")
+        self.problem = problem
+
+
+class Kind(Enum):
+    """The type of the entries in a list."""
+
+    ADDRESSES = "addresses"
+    PRINCIPALS = "principals"
+    VALUES = "values"
+    """Any text, so only few entries can be recognized as invalid."""
+
+
+_QUOTED: Final = re.compile(r'"((?:[^"]|"")*)"\s*,?\s*(?:#.*)?')
+"""A value in quotes (RFC 4180), possibly followed by a comment."""
+_MARKS: Final = re.compile("[#,;\t\"'\\- ]")
+"""The characters that occur only in lines with more than an entry."""
+_SEPARATOR: Final = re.compile(r"\"?sep=.\"?")
+"""The line in a CSV file that defines the separator for Excel."""
+_COMMENT: Final = re.compile(r"(?:^|\s)#.*")
+_ADDRESS: Final = re.compile(r"\d+\.\d+\.\d+\.\d+(?:/\d+)?|[\da-fA-F]*:[\da-fA-F:.]*:[\da-fA-F:.]*(?:/\d+)?")
+_HEADING: Final = re.compile(
+    r"(?i)[a-z _-]*(?:\b|_)(?:ips?|ipv?[46]|addr|address(?:es)?|cidrs?|networks?|range|prefix(?:es)?|subnets?|"
+    r"whitelist|principals?|identity)(?:\b|_)[a-z _-]*:?"
+)
+"""The heading of a column with addresses or principals."""
+_PRINCIPAL: Final = re.compile(r"\*?[A-Za-z0-9._/-]*\*?")
+
+
+def parse_line_entry(line: str, kind: Kind) -> str:
+    """The entry of a line; "" if it has none.
+
+    Raises:
+        NoEntry: the line has two possible meanings.
+    """
+    line = line.strip()
+    if not line or line[0] in "#;" or _SEPARATOR.fullmatch(line):
+        return ""
+    return _value(line) if kind is Kind.VALUES else _first(line, kind)
+
+
+def is_heading(entry: str, kind: Kind) -> bool:
+    """Tell whether the first entry of a list is a heading."""
+    return kind in (Kind.ADDRESSES, Kind.PRINCIPALS) and _HEADING.fullmatch(entry) is not None
+
+
+def read_principal(entry: str) -> str:
+    """The form of a principal for comparisons.
+
+    Raises:
+        NoEntry: the text is not a principal.
+    """
+    name = entry.removeprefix("spiffe://")
+    if not name or not _PRINCIPAL.fullmatch(name):
+        raise InvalidListEntry(entry, "is not a principal; expected cluster.local/ns/default/sa/frontend")
+    return name
+
+
+def _first(line: str, kind: Kind) -> str:
+    """The first column of a line whose entry cannot contain a comma."""
+    if not _MARKS.search(line):
+        return line
+    line = line.removeprefix("- ").partition("#")[0]
+    first, *others = (_bare(each) for each in re.split("[,;\t]", line))
+    if kind is Kind.ADDRESSES and others and _ADDRESS.fullmatch(others[0]):
+        raise InvalidListEntry(line, "has several addresses; write each on its own line, and a range as blocks")
+    return first
+
+
+def _bare(text: str) -> str:
+    text = text.strip()
+    return text[1:-1].strip() if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'" else text
+
+
+def _value(line: str) -> str:
+    quoted = _QUOTED.fullmatch(line)
+    if quoted is not None:
+        return quoted[1].replace('""', '"')
+    line = _COMMENT.sub("", line).rstrip(" \t,")
+    if "," in line or "\t" in line or re.search(r";\S", line):
+        # Taking the first column would be dangerous: the heading would become an entry, and a caller could use it as
+        # its name.
+        raise InvalidListEntry(
+            line, 'may have several columns; keep only one, or write a value with commas in quotes, such as "a, b"'
+        )
+    return _bare(line)
+
+
+# Finds the address block that contains an address, among hundreds of thousands.
+
+SLICE: Final = 200
+"""The number of entries for one step of work: less than a millisecond, also for IPv6."""
+REMEMBERED: Final = 1024
+"""The number of addresses whose result is cached, because every request of a connection needs it again."""
+LONGEST_ADDRESS: Final = 64
+"""The maximum number of characters in an address, including the zone."""
+
+_PLAIN: Final = re.compile(
+    r"(0|[1-9]\d{0,2})\.(0|[1-9]\d{0,2})\.(0|[1-9]\d{0,2})\.(0|[1-9]\d{0,2})(?:/(\d\d?))?", re.ASCII
+)
+"""The form of almost all entries. The library for the others takes ten times as long."""
+_PREFIX, _LINE = 8, 32
+"""The number of bits after the address in a packed entry: the prefix length and the line."""
+
+Block = tuple[bool, int, int]
+"""Whether the block is IPv6, its first address, and its prefix length."""
+
+
+def read_block(text: str) -> Block:
+    """Read a block of addresses or a single address; bits after the prefix are ignored.
+
+    Raises:
+        NoEntry: the text is not an address or a block.
+    """
+    plain = _PLAIN.fullmatch(text)
+    if plain is not None:
+        a, b, c, d, prefix = plain.groups("32")
+        one, two, three, four, bits = int(a), int(b), int(c), int(d), int(prefix)
+        if one < 256 and two < 256 and three < 256 and four < 256 and bits <= 32:
+            behind = 32 - bits
+            return False, (one << 24 | two << 16 | three << 8 | four) >> behind << behind, bits
+    try:
+        network = ip_network(text.partition("%")[0] if "/" not in text else text, strict=False)
+    except ValueError:
+        raise InvalidListEntry(text, f"is not an IP address{_remedy(text)}") from None
+    first, bits = int(network.network_address), network.prefixlen
+    if isinstance(network, IPv6Network):
+        mapped = network.network_address.ipv4_mapped
+        return (True, first, bits) if mapped is None or bits < 96 else (False, int(mapped), bits - 96)
+    return False, first, bits
+
+
+def _remedy(text: str) -> str:
+    if re.fullmatch(r"[\d.]+/\d+", text):
+        return "; an IPv4 prefix has at most 32 bits, and each part of an address is at most 255"
+    if re.fullmatch(r"\s*[\da-fA-F.:]+\s*-\s*[\da-fA-F.:]+\s*", text):
+        return "; write a range as blocks, such as 192.0.2.0/25"
+    if re.fullmatch(r"[\d.]+", text):
+        return "; expected four numbers from 0 to 255 without leading zeros"
+    return "; expected 192.0.2.7, 192.0.2.0/24 or 2001:db8::/32, and # before a comment"
+
+
+class _Family:
+    """The sorted blocks of IPv4 or of IPv6."""
+
+    __slots__ = ("_firsts", "_lines", "_prefixes", "_width")
+
+    def __init__(self, width: int) -> None:
+        self._width = width
+        # An IPv4 entry takes 9 bytes, an IPv6 entry about 60, because arrays cannot contain such long numbers.
+        self._firsts: MutableSequence[int] = array("I") if width == 32 else []
+        self._prefixes = array("B")
+        self._lines = array("I")
+
+    def fill(self, packed: Sequence[list[int]]) -> Iterator[None]:
+        """Merge sorted lists step by step."""
+        end = -1
+        for done, entry in enumerate(merge(*packed)):
+            if not done % SLICE:
+                yield
+            first, prefix = entry >> _PREFIX + _LINE, entry >> _LINE & 0xFF
+            if first > end:
+                end = first + (1 << self._width - prefix) - 1
+                self._firsts.append(first)
+                self._prefixes.append(prefix)
+                self._lines.append(entry & 0xFFFFFFFF)
+
+    def find(self, number: int) -> int:
+        at = bisect_right(self._firsts, number) - 1
+        if at < 0 or number - self._firsts[at] >> self._width - self._prefixes[at]:
+            return 0
+        return self._lines[at]
+
+
+class Blocks:
+    """The searchable blocks, created by ``BlocksMaker``. They never change, except for the cached results."""
+
+    __slots__ = ("_four", "_remembered", "_six")
+
+    def __init__(self, four: _Family, six: _Family) -> None:
+        self._four = four
+        self._six = six
+        self._remembered: dict[str, int] = {}
+
+    def find(self, host: str) -> int:
+        """The line of the block that contains an address (an IP literal); 0 if none does."""
+        known = self._remembered.get(host)
+        if known is not None:
+            return known
+        if len(self._remembered) >= REMEMBERED:
+            self._remembered.clear()
+        found = self._find(host)
+        if len(host) <= LONGEST_ADDRESS:
+            self._remembered[host] = found
+        return found
+
+    def _find(self, host: str) -> int:
+        plain = _PLAIN.fullmatch(host)
+        if plain is not None and plain[5] is None:
+            one, two, three, four = map(int, plain.groups()[:4])
+            return self._four.find(one << 24 | two << 16 | three << 8 | four) if max(one, two, three, four) < 256 else 0
+        try:
+            address: IPv4Address | IPv6Address = ip_address(host.partition("%")[0])
+        except ValueError:
+            return 0
+        if isinstance(address, IPv6Address):
+            if address.ipv4_mapped is None:
+                return self._six.find(int(address))
+            address = address.ipv4_mapped
+        return self._four.find(int(address))
+
+
+class BlocksMaker:
+    """Collects entries, and then creates ``Blocks`` from them."""
+
+    def __init__(self) -> None:
+        self._runs: tuple[list[list[int]], list[list[int]]] = ([[]], [[]])
+
+    def add(self, text: str, line: int) -> None:
+        """Add one entry.
+
+        Raises:
+            NoEntry: the text is not a block.
+        """
+        six, first, prefix = read_block(text)
+        runs = self._runs[six]
+        runs[-1].append(first << _PREFIX + _LINE | prefix << _LINE | line)
+        if len(runs[-1]) >= SLICE:
+            runs[-1].sort()
+            runs.append([])
+
+    def made(self) -> Iterator[Blocks | None]:
+        """Yield None after each step of work, and at the end the blocks."""
+        families = _Family(32), _Family(128)
+        for family, runs in zip(families, self._runs, strict=True):
+            runs[-1].sort()
+            yield from family.fill(runs)
+        yield Blocks(*families)
+
+
+# Finds the list entry that matches a text, among hundreds of thousands.
+
+LONGEST_VALUE = 4096
+"""The maximum size of an entry in bytes. Only few servers accept longer headers."""
+
+
+class _Beginnings:
+    """A sorted list of prefixes."""
+
+    __slots__ = ("_lines", "_texts")
+
+    def __init__(self, found: dict[bytes, int]) -> None:
+        self._texts: list[bytes] = []
+        self._lines: list[int] = []
+        for text, line in sorted(found.items()):
+            if not self._texts or not text.startswith(self._texts[-1]):
+                self._texts.append(text)
+                self._lines.append(line)
+
+    def find(self, text: bytes) -> int:
+        at = bisect_right(self._texts, text) - 1
+        return self._lines[at] if at >= 0 and text.startswith(self._texts[at]) else 0
+
+
+class Values:
+    """The searchable values, created by ``ValuesMaker``. They never change."""
+
+    __slots__ = ("_begin", "_end", "_exact")
+
+    def __init__(self, exact: dict[bytes, int], begin: dict[bytes, int], end: dict[bytes, int]) -> None:
+        self._exact = exact
+        self._begin = _Beginnings(begin) if begin else None
+        self._end = _Beginnings(end) if end else None
+
+    def find(self, value: bytes) -> int:
+        """The line of the entry that matches a value; 0 if none does."""
+        found = self._exact.get(value, 0)
+        if not found and self._begin is not None:
+            found = self._begin.find(value)
+        if not found and self._end is not None:
+            found = self._end.find(value[::-1])
+        return found
+
+
+class ValuesMaker:
+    """Collects entries, and then creates ``Values`` from them."""
+
+    def __init__(self) -> None:
+        self._exact: dict[bytes, int] = {}
+        self._begin: dict[bytes, int] = {}
+        self._end: dict[bytes, int] = {}
+
+    def add(self, text: str, line: int) -> None:
+        """Add one entry.
+
+        Raises:
+            NoEntry: no value can match the text.
+        """
+        value = text.encode("utf-8", "surrogateescape")
+        if len(value) > LONGEST_VALUE:
+            raise InvalidListEntry(text, f"has {len(value)} bytes, more than {LONGEST_VALUE}")
+        if not text.isprintable():
+            raise InvalidListEntry(text, "has characters that are not printable")
+        if value.endswith(b"*"):
+            self._begin.setdefault(value[:-1], line)
+        elif value.startswith(b"*"):
+            self._end.setdefault(value[:0:-1], line)
+        else:
+            self._exact.setdefault(value, line)
+
+    def made(self) -> Iterator[Values | None]:
+        """See ``BlocksMaker``."""
+        yield Values(self._exact, self._begin, self._end)
+
+
+# Reads a whole list and makes it searchable.
+
+MIB: Final = 1024 * 1024
+LARGEST: Final = 16 * MIB
+"""The maximum size of a list in bytes. It is enough for half a million entries with comments."""
+MOST: Final = 500_000
+"""The maximum number of entries. The longest published lists of addresses have about 200,000."""
+TOLD: Final = 3
+"""The maximum number of invalid lines in an error."""
+
+T = TypeVar("T")
+Steps = Generator[None, None, T]
+"""Work that yields regularly and returns its result."""
+
+
+class ListSearcher(Protocol):
+    """Searches in a list."""
+
+    def find(self, who: Any, /) -> int:
+        """See ``SearchableList``."""
+        ...
+
+
+@attrs.frozen(eq=False)
+class SearchableList:
+    """A searchable list. ``entries``: the number of its entries."""
+
+    found: ListSearcher
+    entries: int
+
+    def find(self, who: Any) -> int:
+        """The line that contains a caller (an IP literal, or bytes); 0 if none does."""
+        return self.found.find(who)
+
+
+Reader = Callable[[bytes], Steps[SearchableList]]
+"""Converts the content of a list to a searchable one. May raise ``ConfigError`` if the content is invalid."""
+
+
+def read_list(data: bytes, kind: Kind, *, repeats: bool = True) -> Steps[SearchableList]:
+    """Read the content of a list.
+
+    Args:
+        data: The whole content.
+        kind: The type of the entries.
+        repeats: Whether errors may repeat invalid text. This must be False for lists from a URL: a person who can
+            write
+            a URL must not be able to read its content. Values can be keys, so errors never repeat them.
+
+    Raises:
+        ConfigError: the list is invalid. The error names the first invalid lines.
+    """
+    if len(data) > LARGEST:
+        raise ConfigError(f"has more than {LARGEST // MIB} MiB")
+    try:
+        text = read_text(data)
+    except NotText as error:
+        raise ConfigError(f"line {error.place[0]}: {error}") from error
+    if not text.strip():
+        # A failed export can create an empty file. It must not change who is admitted.
+        raise ConfigError("is empty; a list without entries must contain a comment")
+    if text[:1024].lstrip().startswith("<"):
+        raise ConfigError("is a web page or XML, not a list")
+    if text[:1024].lstrip().startswith(("{", "[")) and kind is Kind.VALUES:
+        raise ConfigError("is JSON; write one entry on each line instead")
+    return (yield from _read(numbered(text), kind, repeats=repeats))
+
+
+def read_entries(entries: Iterable[str], kind: Kind) -> SearchableList:
+    """Read the entries of a resource; their numbers from 1 are their lines.
+
+    Raises:
+        ConfigError: an entry is invalid.
+    """
+    return run_all_steps(_read(enumerate(entries, 1), kind, written=True))
+
+
+def run_all_steps(steps: Steps[T]) -> T:
+    """Run all steps without a pause and return the result."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as done:
+            made: T = done.value
+            return made
+
+
+def numbered(text: str) -> Iterator[tuple[int, str]]:
+    """The lines with their numbers, one at a time, because a complete list would block the proxy too long."""
+    number, start = 0, 0
+    while start < len(text):
+        end = text.find("\n", start)
+        end = len(text) if end < 0 else end
+        number += 1
+        yield number, text[start:end]
+        start = end + 1
+
+
+def _read(
+    lines: Iterable[tuple[int, str]], kind: Kind, *, written: bool = False, repeats: bool = True
+) -> Steps[SearchableList]:
+    maker = BlocksMaker() if kind is Kind.ADDRESSES else ValuesMaker()
+    wrong: list[str] = []
+    repeats = repeats and kind is not Kind.VALUES
+    entries = 0
+    for number, line in lines:
+        if not number % SLICE:
+            yield
+        try:
+            entry = line.strip() if written else parse_line_entry(line, kind)
+            if not entry or (not entries and not written and is_heading(entry, kind)):
+                continue
+            maker.add(read_principal(entry) if kind is Kind.PRINCIPALS else entry, number)
+        except InvalidListEntry as error:
+            wrong.append(f"line {number}: {error.message}" if repeats else f"line {number} {error.problem}")
+            if len(wrong) > TOLD:
+                break
+        entries += 1
+        if entries > MOST:
+            raise ConfigError(f"has more than {MOST} entries")
+    if wrong:
+        more = "; and more" if len(wrong) > TOLD else ""
+        raise ConfigError(f"{'; '.join(wrong[:TOLD])}{more}")
+    for made in maker.made():
+        if made is not None:
+            return SearchableList(made, entries)
+        yield
+    raise AssertionError("the generator must end with a result")

@@ -1,0 +1,87 @@
+"""The interface of Mixer adapters: their arguments, calls and results. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
+
+import attrs
+
+from meshd.exchange import Exchange, Reply
+from meshd.policy.context import FilterContext
+from meshd.policy.mixer.language.values import EvaluationError, to_text
+from meshd.protocol.snapshot.mixer_rules import MixerAction, MixerLimit
+
+
+@attrs.frozen
+class Refusal:
+    """A refusal with a gRPC code and a message."""
+
+    code: int
+    message: str
+    reply: Reply | None = None
+    """Another reply for the client; the status 0 stands for the default status of the code."""
+
+
+@attrs.frozen(eq=False)
+class Instance:
+    """The data of one request for an adapter."""
+
+    exchange: Exchange
+    values: Mapping[str, Any]
+    """The values of the instance's expressions by name."""
+    amount: int = 0
+    """The amount that the request uses of a quota."""
+    now: float = 0.0
+    """The current time in seconds since the epoch."""
+
+
+@attrs.frozen(eq=False)
+class AdapterContext:
+    """The rule to which an adapter belongs, with its dependencies."""
+
+    rule: str
+    """The resource, such as ``rule default/checkversion``."""
+    context: FilterContext
+
+
+Ask = Callable[[Instance], Refusal | None]
+AskAndWait = Callable[[Instance], Awaitable[Refusal | None]]
+"""May raise ``EvaluationError`` if there is no decision; the request is then refused with 503."""
+
+
+@attrs.frozen
+class Adapter:
+    """The properties of one type of adapter."""
+
+    make: Callable[[MixerAction, AdapterContext], Ask | AskAndWait]
+    """May raise ``ConfigError``."""
+    counts: bool = False
+    """Whether it counts a quota. Quotas are used only if no check refuses, and only for requests with an amount."""
+    waits: bool = False
+    """Whether ``make`` returns an ``AskAndWait``."""
+
+
+def limit_for(action: MixerAction, values: Mapping[str, str]) -> MixerLimit:
+    """The limit for an instance: the first one whose dimensions match.
+
+    Raises:
+        EvaluationError: no limit matches.
+    """
+    for limit in action.limits:
+        if all(values.get(name) == value for name, value in limit.dimensions):
+            return limit
+    raise EvaluationError(f"{action.handler} has no limit for {action.instance}")
+
+
+def describe_quota_usage(action: MixerAction, instance: Instance) -> str:
+    """The amount that a request uses of a quota, and its limit, as text. Raises as ``limit_for``."""
+    values = {name: to_text(value) for name, value in instance.values.items()}
+    whose = ", ".join(f"{name}={value}" for name, value in values.items())
+    said = f"uses {instance.amount} of {action.instance.partition('.')[0]}{f' for {whose}' if whose else ''}"
+    if not action.limits:
+        return f"{said}; the limit is in {action.handler}"
+    limit = limit_for(action, values)
+    period = f" in {limit.seconds:g} s" if limit.seconds else ""
+    where = f", counted in Redis at {action.redis}" if action.redis else ""
+    return f"{said}: there are {limit.amount}{period}{where}"

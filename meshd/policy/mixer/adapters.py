@@ -1,0 +1,160 @@
+"""The table of Mixer adapters, with the adapters denier, listchecker and memquota. Pure.
+
+A new adapter needs a function that creates it from an action, and a line in ``ADAPTERS``.
+
+Source: ``mixer/adapter`` of Istio 1.4.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from meshd.errors import ConfigError
+from meshd.net.grpc.wire import Code
+from meshd.policy.cidr import compile_blocks
+from meshd.policy.mixer.abc import Adapter, AdapterContext, Ask, AskAndWait, Instance, Refusal, limit_for
+from meshd.policy.mixer.language.values import to_text
+from meshd.protocol.snapshot.mixer_rules import MixerAction, MixerLimit
+from meshd.protocol.snapshot.regex import search
+
+TICK = 0.1
+"""Seconds. A used amount of a quota returns after a multiple of this time."""
+MOST_CELLS: Final = 10_000
+"""The maximum number of combinations of dimensions in one quota, because clients can choose the dimensions. Beyond it,
+the combination with the oldest use is forgotten."""
+
+
+Check = Callable[[Mapping[str, Any]], Refusal | None]
+"""Checks the values of an instance; returns a refusal or None."""
+
+
+def make_check(action: MixerAction) -> Check:
+    """Create the adapter of a check.
+
+    Raises:
+        ConfigError: its settings are invalid.
+    """
+    if action.adapter == "denier":
+        refusal = Refusal(action.code, action.message)
+        return lambda _: refusal if refusal.code else None
+    listed = _listed(action)
+
+    def check(values: Mapping[str, Any]) -> Refusal | None:
+        text = to_text(values["value"])
+        if listed(text) is not action.refuses_listed:
+            return None
+        said = "blacklisted" if action.refuses_listed else "not whitelisted"
+        return Refusal(Code.PERMISSION_DENIED, f"{text} is {said}")
+
+    return check
+
+
+def _listed(action: MixerAction) -> Callable[[str], bool]:
+    entries = action.entries
+    match action.entry_type:
+        case "IP_ADDRESSES":
+            return compile_blocks(entries)
+        case "REGEX":
+            found = [search(entry) for entry in entries]
+            return lambda text: any(each(text.encode("utf-8", "surrogateescape")) for each in found)
+        case "CASE_INSENSITIVE_STRINGS":
+            lower = frozenset(entry.lower() for entry in entries)
+            return lambda text: text.lower() in lower
+    known = frozenset(entries)
+    return lambda text: text in known
+
+
+class QuotaWindows:
+    """The used amounts of one quota by dimensions. They continue to exist when the configuration changes."""
+
+    def __init__(self) -> None:
+        # The whole mutable state: the amounts with the tick at which they return; the most recently used dimensions are
+        # last.
+        self._taken: dict[str, dict[float, int]] = {}
+
+    def take(self, key: str, limit: MixerLimit, amount: int, now: float) -> bool:
+        """Use an amount, if enough is left."""
+        taken = self._taken.pop(key, {})
+        tick = now // TICK
+        taken = {back: each for back, each in taken.items() if back > tick}
+        fits = sum(taken.values()) + amount <= limit.amount
+        if fits:
+            back = tick + -(-limit.seconds // 1) / TICK if limit.seconds else float("inf")
+            taken[back] = taken.get(back, 0) + amount
+        if len(self._taken) >= MOST_CELLS:
+            del self._taken[next(iter(self._taken))]
+        self._taken[key] = taken
+        return fits
+
+
+def _check(action: MixerAction, _place: AdapterContext) -> Ask:
+    check = make_check(action)
+    return lambda instance: check(instance.values)
+
+
+def _memquota(action: MixerAction, place: AdapterContext) -> Ask:
+    windows = place.context.kept.find(("memquota", place.rule, action.handler, action.instance), QuotaWindows)
+
+    def ask(instance: Instance) -> Refusal | None:
+        values = {name: to_text(value) for name, value in instance.values.items()}
+        limit = limit_for(action, values)
+        key = "\n".join(f"{name}={value}" for name, value in values.items())
+        if windows.take(key, limit, instance.amount, instance.now):
+            return None
+        return Refusal(Code.RESOURCE_EXHAUSTED, f"Quota is exhausted for: {action.instance.partition('.')[0]}")
+
+    return ask
+
+
+def _redisquota(action: MixerAction, place: AdapterContext) -> AskAndWait:
+    # Only few proxies count in Redis.
+    from meshd.policy.mixer.redisquota import make_redis_quota
+
+    return make_redis_quota(action, place)
+
+
+def _program(action: MixerAction, place: AdapterContext) -> AskAndWait:
+    # Only few rules use external adapters.
+    from meshd.policy.mixer.grpc import make_check
+
+    return make_check(action, place)
+
+
+def _counting_program(action: MixerAction, place: AdapterContext) -> AskAndWait:
+    from meshd.policy.mixer.grpc import make_quota
+
+    return make_quota(action, place)
+
+
+def _provided_list(action: MixerAction, place: AdapterContext) -> AskAndWait:
+    # Most lists are part of their handler.
+    from meshd.policy.mixer.listchecker import make_provided_list
+
+    return make_provided_list(action, place)
+
+
+ADAPTERS: Final[Mapping[str, Adapter]] = {
+    "denier": Adapter(_check),
+    "listchecker": Adapter(_check),
+    "listchecker by URL": Adapter(_provided_list, waits=True),
+    "memquota": Adapter(_memquota, counts=True),
+    "redisquota": Adapter(_redisquota, counts=True, waits=True),
+    "program": Adapter(_program, waits=True),
+    "counting program": Adapter(_counting_program, counts=True, waits=True),
+}
+"""The adapters by the name in ``MixerAction.adapter``."""
+
+
+def action_error(action: MixerAction) -> str:
+    """The reason why an action is invalid; "" if it is valid."""
+    try:
+        if action.adapter == "redisquota":
+            from meshd.net.clients.resp import read_server
+
+            read_server(action.redis)
+        else:
+            make_check(action)
+    except ConfigError as error:
+        return error.message
+    return ""

@@ -1,0 +1,313 @@
+"""Calls Mixer adapters that run as separate programs with a gRPC API.
+
+An adapter defines how long its response is valid. The proxy caches it for equal instances, because the adapter gets
+nothing else of a request.
+
+Source: ``mixer/pkg/protobuf/yaml/dynamic/handler.go`` and ``mixer/pkg/runtime/dispatcher`` of Istio 1.4.
+"""
+
+from __future__ import annotations
+
+import logging
+from base64 import b64decode
+from collections.abc import Awaitable, Callable, Iterator
+from hashlib import sha256
+from itertools import count
+from typing import Any, Final
+
+import attrs
+import trio
+
+from meshd.callout import Answer, Question
+from meshd.exchange import Exchange, Reply
+from meshd.net.grpc.wire import CallFailed, Code, Unframer, frame, raise_for_grpc_status
+from meshd.net.http.headers import Headers, RequestHead
+from meshd.net.log_limit import LogLimit
+from meshd.net.protobuf import BrokenMessage, field, integer_field, read
+from meshd.policy.mixer.abc import AdapterContext, Instance, Refusal
+from meshd.policy.mixer.attributes import OUTPUTS
+from meshd.policy.mixer.language.protobuf import (
+    fields_of,
+    inner,
+    read_map,
+    read_outputs,
+    read_seconds,
+    signed,
+    write_message,
+)
+from meshd.policy.mixer.language.values import EvaluationError
+from meshd.protocol.snapshot.mixer_reports import MixerRemote
+from meshd.protocol.snapshot.mixer_rules import MixerAction
+from meshd.telemetry.metrics.prometheus import Counter, Registry
+
+KIB: Final = 1024
+MOST_KEPT: Final = 10_000
+"""The maximum number of cached responses for one action; the one with the oldest use is removed first. Source: the cache
+of Istio 1.4's proxies."""
+LARGEST_KEPT: Final = 2 * KIB
+"""The maximum size of a cached response in bytes. A full cache needs 30 MB."""
+INSTANCE, CONFIG, DEDUPLICATION, AMOUNTS = 1, 2, 3, 4
+"""The field numbers in the request message of a template's service. ``mixgen`` uses the same numbers for every template."""
+DIRECT_RESPONSE: Final = "istio.policy.v1beta1.DirectHttpResponse"
+SILENT: Final = "an external Mixer adapter did not respond correctly"
+_COOKIES: Final = b"set-cookie"
+
+_log = logging.getLogger(__name__)
+
+
+@attrs.frozen
+class Verdict:
+    """The decision of an adapter."""
+
+    refusal: Refusal | None = None
+    outputs: tuple[tuple[str, Any], ...] = ()
+    valid_duration: float = 0.0
+    valid_uses: int = 0
+    """The number of requests for which the decision is valid; 0 for no limit."""
+
+
+@attrs.define
+class _Kept:
+    verdict: Verdict
+    until: float
+    uses: int
+
+
+class ResultCache:
+    """The cached responses by their instance. They continue to exist when the configuration changes."""
+
+    def __init__(self) -> None:
+        # The whole mutable state: the responses; the one with the oldest use is first.
+        self._answers: dict[bytes, _Kept] = {}
+
+    def find(self, key: bytes, now: float) -> Verdict | None:
+        """Use a cached response once more; None if there is no valid one."""
+        kept = self._answers.pop(key, None)
+        if kept is None or now >= kept.until:
+            return None
+        if kept.uses != 1:
+            kept.uses -= bool(kept.uses)
+            self._answers[key] = kept
+        return kept.verdict
+
+    def keep(self, key: bytes, verdict: Verdict, now: float) -> None:
+        """Cache a response for as long as it is valid."""
+        # The request that caused the response was its first use.
+        if verdict.valid_duration <= 0 or verdict.valid_uses == 1:
+            return
+        if len(self._answers) >= MOST_KEPT:
+            del self._answers[next(iter(self._answers))]
+        self._answers[key] = _Kept(verdict, now + verdict.valid_duration, max(verdict.valid_uses - 1, 0))
+
+
+@attrs.frozen(eq=False)
+class AdapterClient:
+    """Calls one adapter for one action."""
+
+    remote: MixerRemote
+    rule: str
+    handler: str
+    tell: Callable[[str], None]
+    """Logs a failure."""
+    answered: Counter
+    failed: Counter
+    numbers: Iterator[int]
+    """Numbers that let the adapter recognize a repeated request."""
+    config: bytes = attrs.field(init=False, repr=False)
+
+    @config.default
+    def _read_config(self) -> bytes:
+        return field(CONFIG, b64decode(self.remote.config)) if self.remote.config else b""
+
+    async def ask(self, exchange: Exchange, message: bytes) -> bytes:
+        """Call the adapter and return its response message.
+
+        Args:
+            exchange: The exchange that sends the call.
+            message: The instance, without the fields that are the same in all requests.
+
+        Raises:
+            EvaluationError: there is no response. The failure is logged and counted.
+        """
+        message += self.config + field(DEDUPLICATION, b"%d" % next(self.numbers))
+        try:
+            return message_of(await exchange.ask(make_adapter_request(self.remote, message)))
+        except CallFailed as error:
+            raise self.fail(str(error)) from error
+
+    def fail(self, why: str) -> EvaluationError:
+        """Log and count a failed call."""
+        self.failed.inc()
+        self.tell(why)
+        return EvaluationError(f"{self.handler} of {self.rule} at {self.remote.host} did not respond correctly: {why}")
+
+
+def make_adapter_request(remote: MixerRemote, message: bytes) -> Question:
+    """The request for a method of the adapter."""
+    body = frame(message)
+    headers = Headers.of(((b"content-type", b"application/grpc"), (b"te", b"trailers")))
+    head = RequestHead(
+        b"POST", remote.method.encode(), remote.host.encode(), headers, length=len(body), version="HTTP/2"
+    )
+    return Question(remote.cluster, head, body, remote.timeout, grpc=True)
+
+
+def message_of(answer: Answer) -> bytes:
+    """The message in a gRPC response.
+
+    Raises:
+        CallFailed: there is none.
+    """
+    if answer.head is None:
+        raise CallFailed(Code.UNAVAILABLE, answer.failure)
+    raise_for_grpc_status(answer.head.status, answer.trailers, answer.head.headers)
+    unframer = Unframer()
+    unframer.feed(answer.body)
+    message = unframer.next()
+    if message is None:
+        raise CallFailed(Code.INTERNAL, "the response has no message")
+    return message
+
+
+def counters_of(registry: Registry, rule: str, handler: str) -> tuple[Counter, Counter]:
+    """The counters for responses and for failures."""
+    counted = registry.counter(
+        "meshd_mixer_adapter_calls_total",
+        "Calls of external Mixer adapters by their outcome.",
+        ("rule", "handler", "outcome"),
+    )
+    name = rule.removeprefix("rule ")
+    return counted.labels(name, handler, "answered"), counted.labels(name, handler, "failed")
+
+
+def make_adapter_client(action: MixerAction, place: AdapterContext) -> AdapterClient:
+    """Create the client for an action of a rule."""
+    remote, context = action.remote, place.context
+    assert remote is not None
+    timers = context.surroundings.timers if context.surroundings is not None else None
+    limit = context.kept.find("mixer adapters' log", lambda: LogLimit(timers)) if timers is not None else None
+
+    def tell(why: str) -> None:
+        if limit is not None:
+            kind = {"rule": place.rule.removeprefix("rule "), "handler": action.handler}
+            limit.log(_log, logging.WARNING, SILENT, kind=kind, extra={"address": remote.host, "error": why})
+
+    counters = counters_of(context.registry, place.rule, action.handler)
+    return AdapterClient(remote, place.rule, action.handler, tell, *counters, count(int(context.rng.random() * 2**63)))
+
+
+def make_check(action: MixerAction, place: AdapterContext) -> Callable[[Instance], Awaitable[Refusal | None]]:
+    """Create the adapter of a check."""
+    remote = action.remote
+    assert remote is not None
+    asker = make_adapter_client(action, place)
+    # With another configuration, the adapter may decide differently.
+    memory = place.context.kept.find(
+        ("mixer answers", place.rule, action.handler, action.instance, remote), ResultCache
+    )
+
+    async def ask(instance: Instance) -> Refusal | None:
+        asked = write_message(remote.parts, instance.values)
+        key = sha256(asked).digest()
+        verdict = memory.find(key, trio.current_time())
+        if verdict is None:
+            data = await asker.ask(instance.exchange, field(INSTANCE, asked))
+            try:
+                verdict = read_verdict(remote, data)
+            except (BrokenMessage, ValueError) as error:
+                raise asker.fail(f"its response does not match its template: {error}") from error
+            asker.answered.inc()
+            if len(data) <= LARGEST_KEPT:
+                memory.keep(key, verdict, trio.current_time())
+        if verdict.outputs:
+            instance.exchange.note({OUTPUTS: dict(verdict.outputs)})
+        return verdict.refusal
+
+    return ask
+
+
+def make_quota(action: MixerAction, place: AdapterContext) -> Callable[[Instance], Awaitable[Refusal | None]]:
+    """Create the adapter of a quota."""
+    remote = action.remote
+    assert remote is not None
+    asker = make_adapter_client(action, place)
+    name = action.instance.encode()
+
+    async def ask(instance: Instance) -> Refusal | None:
+        amounts = field(1, field(1, name) + field(2, integer_field(1, instance.amount)))
+        asked = field(INSTANCE, write_message(remote.parts, instance.values))
+        data = await asker.ask(instance.exchange, asked + field(AMOUNTS, amounts))
+        try:
+            granted = read_granted(data, name)
+        except BrokenMessage as error:
+            raise asker.fail(f"its response is not a valid quota result: {error}") from error
+        if granted is None:
+            raise asker.fail(f"its response does not contain the quota {action.instance}")
+        asker.answered.inc()
+        if granted > 0:
+            # Istio 1.4's proxies also accept a part of the requested amount.
+            return None
+        return Refusal(Code.RESOURCE_EXHAUSTED, f"Quota is exhausted for: {action.instance.partition('.')[0]}")
+
+    return ask
+
+
+def read_granted(data: bytes, name: bytes) -> int | None:
+    """The amount that a ``QuotaResult`` grants; None if it does not contain the quota.
+
+    Raises:
+        BrokenMessage: the data is not such a message.
+    """
+    entries = [fields_of(value) for number, _, value in read(data) if number == 1 and isinstance(value, bytes)]
+    return next((signed(fields_of(inner(each, 2)), 3) for each in entries if inner(each, 1) == name), None)
+
+
+def read_verdict(remote: MixerRemote, data: bytes) -> Verdict:
+    """The decision in a response to a check.
+
+    Raises:
+        BrokenMessage: the data is not such a message.
+        ValueError: it defines an invalid reply for the client.
+    """
+    found = fields_of(data) if remote.gives else {1: data}
+    result = fields_of(inner(found, 1))
+    given = read_outputs(inner(found, 2), remote.outputs) if remote.outputs else {}
+    return Verdict(
+        _refusal(inner(result, 1)),
+        tuple((f"{remote.name}.output.{name}", value) for name, value in given.items()),
+        read_seconds(inner(result, 2)),
+        signed(result, 3),
+    )
+
+
+def _refusal(data: bytes) -> Refusal | None:
+    """The refusal in a ``google.rpc.Status``; None if the status is OK."""
+    status = fields_of(data)
+    code = signed(status, 1)
+    if code == Code.OK:
+        return None
+    code = code if code in set(Code) else Code.UNKNOWN
+    message = inner(status, 2).decode("utf-8", "replace")
+    for number, _, value in read(data):
+        if number == 3 and isinstance(value, bytes):
+            detail = fields_of(value)
+            if inner(detail, 1).decode("ascii", "replace").rpartition("/")[2] == DIRECT_RESPONSE:
+                return Refusal(code, message, _reply(inner(detail, 2)))
+    return Refusal(code, message)
+
+
+def _reply(data: bytes) -> Reply:
+    """The reply in a ``DirectHttpResponse``; the status 0 stands for the default status of the code."""
+    found = fields_of(data)
+    entries = [value for number, _, value in read(data) if number == 3 and isinstance(value, bytes)]
+    status = signed(found, 1)
+    if status and not 200 <= status <= 599:
+        raise ValueError(f"the status {status} is not valid for a reply")
+    headers = []
+    for name, text in read_map(entries).items():
+        key, value = name.lower().encode("ascii"), text.encode()
+        if not key or any(byte in key + value for byte in (b"\r", b"\n", b"\0")):
+            raise ValueError(f"the header {name!r:.80} is not valid for a reply")
+        # As in Mixer, several cookies are one text with commas.
+        headers += [(key, each) for each in value.split(b",")] if key == _COOKIES else [(key, value)]
+    return Reply(status, inner(found, 2), tuple(headers))

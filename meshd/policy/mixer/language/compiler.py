@@ -1,0 +1,292 @@
+"""Compiles a Mixer expression to a Python function, checks its types, and holds the functions that expressions can call. Pure.
+
+The type ``None`` stands for any type; all values with the type ``None`` must have the same type.
+
+The compiler has two forms for each part of an expression: one that must have a value, and one that may lack it. The
+second form is for the left side of ``|``. Only attributes and members of maps can lack a value; a calculation either
+has a value or fails.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable, Mapping
+from functools import lru_cache
+from typing import Any, Final
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.policy.mixer.language import values
+from meshd.policy.mixer.language.parser import Attribute, Call, Constant, ExpressionError, Node, parse
+from meshd.policy.mixer.language.values import EvaluationError, ValueType, read_ip, read_timestamp
+from meshd.protocol.snapshot.regex import search
+
+# The functions of Mixer expressions and their types.
+
+_STRING, _BOOL = ValueType.STRING, ValueType.BOOL
+_TEXTS = frozenset({_STRING, ValueType.DNS_NAME, ValueType.EMAIL_ADDRESS, ValueType.URI})
+_NUMBERS = frozenset({ValueType.INT64, ValueType.DOUBLE})
+_ORDERED = _TEXTS | _NUMBERS | {ValueType.TIMESTAMP}
+_COMPARED = _ORDERED | {_BOOL, ValueType.IP_ADDRESS}
+_WRAP = 2**64
+
+
+@attrs.frozen
+class Function:
+    """A function or an operator.
+
+    ``run``: the implementation; None if the compiler itself implements the function, because the function does not
+    evaluate all arguments. ``on``: the types that the function supports if its arguments may have any type.
+    """
+
+    arguments: tuple[ValueType | None, ...]
+    returns: ValueType | None
+    run: Callable[..., Any] | None = None
+    target: ValueType | None = None
+    on: frozenset[ValueType] = frozenset(ValueType)
+
+
+def match(text: str, pattern: str) -> bool:
+    """Compare a text with a pattern that has a star at its beginning or end."""
+    if pattern.endswith("*"):
+        return text.startswith(pattern[:-1])
+    return text.endswith(pattern[1:]) if pattern.startswith("*") else text == pattern
+
+
+def matches(pattern: str, text: str) -> bool:
+    """Tell whether an RE2 pattern matches a part of the text."""
+    return bool(_compiled(pattern)(text.encode("utf-8", "surrogateescape")))
+
+
+@lru_cache(maxsize=256)
+def _compiled(pattern: str) -> Callable[[bytes], object]:
+    try:
+        return search(pattern)
+    except ConfigError as error:
+        raise EvaluationError(error.message) from error
+
+
+def _plus(one: Any, other: Any) -> Any:
+    found = one + other
+    # Integers of 64 bits overflow as in Go.
+    return (found + _WRAP // 2) % _WRAP - _WRAP // 2 if type(found) is int else found
+
+
+_ANY_TWO = (None, None)
+FUNCTIONS: Final[Mapping[str, Function]] = {
+    "==": Function(_ANY_TWO, _BOOL, operator.eq, on=_COMPARED),
+    "!=": Function(_ANY_TWO, _BOOL, operator.ne, on=_COMPARED),
+    "<": Function(_ANY_TWO, _BOOL, operator.lt, on=_ORDERED),
+    "<=": Function(_ANY_TWO, _BOOL, operator.le, on=_ORDERED),
+    ">": Function(_ANY_TWO, _BOOL, operator.gt, on=_ORDERED),
+    ">=": Function(_ANY_TWO, _BOOL, operator.ge, on=_ORDERED),
+    "+": Function(_ANY_TWO, None, _plus, on=_TEXTS | _NUMBERS),
+    "|": Function(_ANY_TWO, None),
+    "||": Function((_BOOL, _BOOL), _BOOL),
+    "&&": Function((_BOOL, _BOOL), _BOOL),
+    "[]": Function((ValueType.STRING_MAP, _STRING), _STRING),
+    "conditional": Function((_BOOL, None, None), None),
+    "conditionalString": Function((_BOOL, _STRING, _STRING), _STRING, lambda which, yes, no: yes if which else no),
+    "size": Function((_STRING,), ValueType.INT64, lambda text: len(text.encode("utf-8", "surrogateescape"))),
+    "ip": Function((_STRING,), ValueType.IP_ADDRESS, read_ip),
+    "timestamp": Function((_STRING,), ValueType.TIMESTAMP, read_timestamp),
+    "dnsName": Function((_STRING,), ValueType.DNS_NAME, values.read_host),
+    "email": Function((_STRING,), ValueType.EMAIL_ADDRESS, values.read_email),
+    "uri": Function((_STRING,), ValueType.URI, values.read_uri),
+    "match": Function((_STRING, _STRING), _BOOL, match),
+    "matches": Function((_STRING,), _BOOL, matches, target=_STRING),
+    "startsWith": Function((_STRING,), _BOOL, str.startswith, target=_STRING),
+    "endsWith": Function((_STRING,), _BOOL, str.endswith, target=_STRING),
+    "emptyStringMap": Function((), ValueType.STRING_MAP, dict),
+    "toLower": Function((_STRING,), _STRING, str.lower),
+}
+
+SAME: Final[Mapping[ValueType, Callable[[Any, Any], bool]]] = {
+    ValueType.DNS_NAME: values.same_host,
+    ValueType.EMAIL_ADDRESS: values.same_email,
+    ValueType.URI: values.same_uri,
+}
+"""Comparisons for types in which two different texts can mean the same value."""
+
+
+# The compiler that checks the types of a Mixer expression and turns it into a Python function.
+
+Attributes = Mapping[str, Any]
+"""The attributes of a request by their names, as values of their types."""
+Run = Callable[[Attributes], Any]
+
+MISSING: Final = object()
+
+
+@attrs.frozen
+class Expression:
+    """A compiled expression.
+
+    ``evaluate`` raises EvaluationError if the expression has no value.
+    """
+
+    text: str
+    type: ValueType
+    evaluate: Run = attrs.field(eq=False, repr=False)
+
+
+def compile_expression(text: str, vocabulary: Mapping[str, ValueType]) -> Expression:
+    """Check and compile an expression.
+
+    Args:
+        text: The expression.
+        vocabulary: The known attributes and their types.
+
+    Raises:
+        ExpressionError: the text is not a valid expression, or its types do not match.
+    """
+    node = parse(text)
+    compiler = _Compiler(vocabulary)
+    return Expression(text, compiler.type_of(node), compiler.needed(node))
+
+
+class _Compiler:
+    """Compiles expressions for one vocabulary."""
+
+    def __init__(self, vocabulary: Mapping[str, ValueType]) -> None:
+        self._vocabulary = vocabulary
+
+    def type_of(self, node: Node) -> ValueType:
+        """The type of the node's value.
+
+        Raises:
+            ExpressionError: the types of its parts do not match.
+        """
+        if isinstance(node, Constant):
+            return node.type
+        if isinstance(node, Attribute):
+            found = self._vocabulary.get(node.name)
+            if found is None:
+                raise ExpressionError(f"there is no attribute {node.name}", node.at)
+            return found
+        function = _function(node)
+        common = None
+        if node.target is not None:
+            self._expect(node.target, function.target, f"{node.name} is a method of")
+        for expected, argument in zip(function.arguments, node.arguments, strict=True):
+            found = self._expect(argument, expected or common, f"{node.name} needs")
+            common = common or (found if expected is None else None)
+        if common is not None and common not in function.on:
+            raise ExpressionError(f"{node.name} does not support values of type {common}", node.at)
+        returned = function.returns or common
+        assert returned is not None
+        return returned
+
+    def _expect(self, node: Node, expected: ValueType | None, what: str) -> ValueType:
+        found = self.type_of(node)
+        if expected not in (None, found):
+            raise ExpressionError(
+                f"{what} {expected}, but this value has the type {found}{_hint(node, found)}", node.at
+            )
+        return found
+
+    def needed(self, node: Node) -> Run:
+        """A function that returns the value, or raises EvaluationError."""
+        if isinstance(node, Constant):
+            value = node.value
+            return lambda _: value
+        if isinstance(node, Attribute):
+            return _needed_attribute(node.name)
+        arguments = node.arguments
+        match node.name:
+            case "|":
+                return _first(self.possible(arguments[0]), self.needed(arguments[1]))
+            case "||":
+                left, right = map(self.needed, arguments)
+                return lambda attributes: left(attributes) or right(attributes)
+            case "&&":
+                left, right = map(self.needed, arguments)
+                return lambda attributes: left(attributes) and right(attributes)
+            case "[]":
+                members, key = map(self.needed, arguments)
+                # Without ``|``, a missing member of a map has the value "".
+                return lambda attributes: members(attributes).get(key(attributes), "")
+            case "conditional":
+                which, yes, no = map(self.needed, arguments)
+                return lambda attributes: yes(attributes) if which(attributes) else no(attributes)
+        return self._called(node)
+
+    def _called(self, node: Call) -> Run:
+        run = _function(node).run
+        same = SAME.get(self.type_of(node.arguments[0])) if node.name in {"==", "!="} else None
+        if same is not None:
+            run = same if node.name == "==" else lambda one, other: not same(one, other)
+        assert run is not None
+        given = [self.needed(each) for each in (*((node.target,) if node.target else ()), *node.arguments)]
+        if len(given) == 1:
+            (only,) = given
+            return lambda attributes: run(only(attributes))
+        if len(given) == 2:
+            one, other = given
+            return lambda attributes: run(one(attributes), other(attributes))
+        return lambda attributes: run(*[each(attributes) for each in given])
+
+    def possible(self, node: Node) -> Run:
+        """A function that returns the value, or ``MISSING`` if there is none."""
+        if isinstance(node, Attribute):
+            name = node.name
+            return lambda attributes: attributes.get(name, MISSING)
+        if isinstance(node, Call) and node.name == "|":
+            return _first(self.possible(node.arguments[0]), self.possible(node.arguments[1]))
+        if isinstance(node, Call) and node.name == "[]":
+            return _member(self.possible(node.arguments[0]), self.possible(node.arguments[1]))
+        return self.needed(node)
+
+
+def _function(node: Call) -> Function:
+    """The function of a call.
+
+    Raises:
+        ExpressionError: the function does not exist, or the call has the wrong form.
+    """
+    function = FUNCTIONS.get(node.name)
+    if function is None:
+        raise ExpressionError(f"there is no function {node.name}", node.at)
+    if (function.target is None) != (node.target is None):
+        way = f"{node.name}(value)" if function.target is None else f"value.{node.name}(...)"
+        raise ExpressionError(f"call {node.name} as {way}", node.at)
+    if len(node.arguments) != len(function.arguments):
+        wanted, got = len(function.arguments), len(node.arguments)
+        raise ExpressionError(f"{node.name} takes {wanted} argument{'s' * (wanted != 1)}, not {got}", node.at)
+    return function
+
+
+def _hint(node: Node, found: ValueType) -> str:
+    if isinstance(node, Constant) and found is ValueType.DURATION:
+        return "; a string that has the form of a duration is a duration"
+    return ""
+
+
+def _needed_attribute(name: str) -> Run:
+    def run(attributes: Attributes) -> Any:
+        value = attributes.get(name, MISSING)
+        if value is MISSING:
+            raise EvaluationError(f"{name} has no value; write `{name} | DEFAULT` for requests without it")
+        return value
+
+    return run
+
+
+def _first(left: Run, right: Run) -> Run:
+    def run(attributes: Attributes) -> Any:
+        value = left(attributes)
+        return right(attributes) if value is MISSING else value
+
+    return run
+
+
+def _member(members: Run, key: Run) -> Run:
+    def run(attributes: Attributes) -> Any:
+        found = members(attributes)
+        if found is MISSING:
+            return MISSING
+        name = key(attributes)
+        return MISSING if name is MISSING else found.get(name, MISSING)
+
+    return run

@@ -1,0 +1,250 @@
+"""Parses expressions of Istio 1.4's Mixer, which have the syntax of Go, to a tree. Pure.
+
+``|`` has the precedence of ``+``, which is higher than that of comparisons. Operators of the same precedence are
+evaluated from left to right.
+"""
+
+from __future__ import annotations
+
+import ast
+import re
+from typing import Any
+
+import attrs
+
+from meshd.durations import parse_duration
+from meshd.errors import ConfigError
+from meshd.policy.mixer.language.values import ValueType
+
+MOST = 16 * 1024
+"""The maximum number of characters in an expression."""
+DEEPEST = 64
+"""The maximum depth of nested parentheses and calls."""
+MOST_OPERATORS = 300
+"""The maximum number of operators. Each one can be nested in the next, and Python allows about a thousand nested calls."""
+
+
+class ExpressionError(ConfigError):
+    """An expression is invalid. ``at``: the position of the wrong character, from 0."""
+
+    def __init__(self, message: str, at: int) -> None:
+        super().__init__(message, path=f"character {at + 1}")
+        self.at = at
+
+
+@attrs.frozen
+class Constant:
+    """A literal."""
+
+    type: ValueType
+    value: Any
+    at: int
+
+
+@attrs.frozen
+class Attribute:
+    """The name of an attribute."""
+
+    name: str
+    at: int
+
+
+@attrs.frozen
+class Call:
+    """A function or an operator. ``target``: the value that has the method."""
+
+    name: str
+    arguments: tuple[Node, ...]
+    at: int
+    target: Node | None = None
+
+
+Node = Constant | Attribute | Call
+
+STRENGTHS = {"||": 1, "&&": 2, "==": 3, "!=": 3, "<": 3, "<=": 3, ">": 3, ">=": 3, "+": 4, "|": 4}
+_TOKEN = re.compile(
+    r"""(?P<space>\s+|//[^\n]*|/\*.*?\*/)
+    |(?P<float>\d+\.\d*(?:[eE][-+]?\d+)?|\.\d+(?:[eE][-+]?\d+)?|\d+[eE][-+]?\d+)
+    |(?P<int>\d+)
+    |(?P<name>[^\W\d]\w*)
+    |(?P<string>"(?:[^"\\\n]|\\.)*"|`[^`]*`|'(?:[^'\\\n]|\\[^\n]{1,9}?)')
+    |(?P<mark>\|\||&&|==|!=|<=|>=|[-<>+|!=().,\[\]*/%&^])""",
+    re.VERBOSE | re.DOTALL,
+)
+_OTHER_ESCAPE = re.compile(r"\\[^abfnrtvxuU0-7\\\"']")
+_BIGGEST = 2**63 - 1
+
+
+@attrs.frozen
+class Token:
+    """A token of an expression."""
+
+    kind: str
+    text: str
+    at: int
+
+
+def parse(text: str) -> Node:
+    """Parse an expression.
+
+    Raises:
+        ExpressionError: the text is not a valid expression.
+    """
+    if len(text) > MOST:
+        raise ExpressionError(f"an expression can have at most {MOST} characters, but this one has {len(text)}", MOST)
+    reader = _Reader(_tokens(text))
+    found = reader.expression(0)
+    rest = reader.take()
+    if rest.kind != "end":
+        hint = "; use == to compare values" if rest.text == "=" else ""
+        raise ExpressionError(f"unexpected {rest.text!r}{hint}", rest.at)
+    return found
+
+
+def _tokens(text: str) -> list[Token]:
+    found, at = [], 0
+    while at < len(text):
+        match = _TOKEN.match(text, at)
+        if match is None:
+            what = "the string has no closing quote" if text[at] in "\"'`" else f"unexpected {text[at]!r}"
+            raise ExpressionError(what, at)
+        if match.lastgroup != "space":
+            found.append(Token(str(match.lastgroup), match[0], at))
+        at = match.end()
+    return [*found, Token("end", "the end", len(text))]
+
+
+class _Reader:
+    """Parses the tokens in one pass."""
+
+    def __init__(self, tokens: list[Token]) -> None:
+        self._tokens = tokens
+        self._next = 0
+        self._depth = 0
+        self._operators = 0
+
+    def take(self) -> Token:
+        token = self._tokens[self._next]
+        self._next = min(self._next + 1, len(self._tokens) - 1)
+        return token
+
+    def _sees(self, text: str) -> bool:
+        token = self._tokens[self._next]
+        return token.kind == "mark" and token.text == text
+
+    def _expect(self, text: str) -> None:
+        token = self.take()
+        if token.kind != "mark" or token.text != text:
+            raise ExpressionError(f"expected {text!r}, found {token.text!r}", token.at)
+
+    def expression(self, weakest: int) -> Node:
+        """Parse an expression whose operators have a higher precedence than ``weakest``."""
+        self._depth += 1
+        if self._depth > DEEPEST:
+            raise ExpressionError(f"more than {DEEPEST} nested levels", self._tokens[self._next].at)
+        left = self._operand()
+        while True:
+            token = self._tokens[self._next]
+            strength = STRENGTHS.get(token.text, 0) if token.kind == "mark" else 0
+            if strength <= weakest:
+                break
+            self.take()
+            self._operators += 1
+            if self._operators > MOST_OPERATORS:
+                raise ExpressionError(f"more than {MOST_OPERATORS} operators", token.at)
+            left = Call(token.text, (left, self.expression(strength)), token.at)
+        self._depth -= 1
+        return left
+
+    def _operand(self) -> Node:
+        token = self.take()
+        if token.kind == "name":
+            return self._followed(self._name(token), grouped=False)
+        if token.kind in {"int", "float", "string"}:
+            return self._followed(_constant(token), grouped=True)
+        if token.kind == "mark" and token.text == "(":
+            found = self.expression(0)
+            self._expect(")")
+            return self._followed(found, grouped=True)
+        if token.text in {"!", "-"}:
+            other = "write == false instead" if token.text == "!" else "negative literals are not supported"
+            raise ExpressionError(f"{token.text!r} before a value is not supported; {other}", token.at)
+        raise ExpressionError(f"expected a value, found {token.text!r}", token.at)
+
+    def _name(self, first: Token) -> Node:
+        """Parse an attribute, a function call or a method call on an attribute."""
+        names = [first.text]
+        while self._sees("."):
+            self.take()
+            names.append(self._member().text)
+        if self._sees("("):
+            target = Attribute(".".join(names[:-1]), first.at) if names[1:] else None
+            return Call(names[-1], self._arguments(), first.at, target)
+        if names[1:] or first.text.lower() not in {"true", "false"}:
+            return Attribute(".".join(names), first.at)
+        return Constant(ValueType.BOOL, first.text.lower() == "true", first.at)
+
+    def _followed(self, found: Node, *, grouped: bool) -> Node:
+        """Parse ``["key"]`` and ``.method(...)`` after an operand."""
+        grouped = grouped or isinstance(found, Call)
+        while True:
+            at = self._tokens[self._next].at
+            if self._sees("["):
+                self.take()
+                key = self.expression(0)
+                self._expect("]")
+                found, grouped = Call("[]", (found, key), at), False
+            elif self._sees("."):
+                if not grouped:
+                    raise ExpressionError("put the value before the method into parentheses", at)
+                self.take()
+                name = self._member()
+                found = Call(name.text, self._arguments(), name.at, found)
+            else:
+                return found
+
+    def _member(self) -> Token:
+        token = self.take()
+        if token.kind != "name":
+            raise ExpressionError(f"expected a name, found {token.text!r}", token.at)
+        return token
+
+    def _arguments(self) -> tuple[Node, ...]:
+        self._expect("(")
+        found: list[Node] = []
+        while not self._sees(")"):
+            found.append(self.expression(0))
+            if not self._sees(")"):
+                self._expect(",")
+        self.take()
+        return tuple(found)
+
+
+def _constant(token: Token) -> Constant:
+    if token.kind == "float":
+        return Constant(ValueType.DOUBLE, float(token.text), token.at)
+    if token.kind == "int":
+        number = int(token.text[:20])
+        if number > _BIGGEST or len(token.text) > len(str(_BIGGEST)):
+            raise ExpressionError("the number does not fit into 64 bits", token.at)
+        return Constant(ValueType.INT64, number, token.at)
+    text = _unquoted(token)
+    try:
+        # As in Mixer, every string that Go accepts as a duration is a duration: "10s", and also "0".
+        return Constant(ValueType.DURATION, parse_duration(text), token.at)
+    except ValueError:
+        return Constant(ValueType.STRING, text, token.at)
+
+
+def _unquoted(token: Token) -> str:
+    if token.text.startswith("`"):
+        return token.text[1:-1].replace("\r", "")
+    # Go has the same escape sequences as Python, except \N{...}. Python keeps unknown ones unchanged.
+    known = not _OTHER_ESCAPE.search(token.text.replace("\\\\", ""))
+    try:
+        found = ast.literal_eval(token.text) if known else None
+    except (ValueError, SyntaxError):
+        found = None
+    if not isinstance(found, str):
+        raise ExpressionError("the string contains an unknown escape sequence", token.at)
+    return found

@@ -1,0 +1,280 @@
+"""Encodes and decodes the protocol buffer messages that proxies exchange with external Mixer adapters. Pure.
+
+The control plane plans each message as a list of steps (``MixerPart``), because the ``protobuf`` library would cost a
+proxy 7 MB. The decoder ignores unknown fields.
+
+Source: protocol buffers' encoding; ``istio/policy/v1beta1/type.proto``.
+"""
+
+from __future__ import annotations
+
+import datetime
+import ipaddress
+import struct
+from base64 import b64decode
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final
+
+from meshd.net.protobuf import (
+    BYTES,
+    FIXED32,
+    FIXED64,
+    LOW_BITS,
+    VARINT,
+    BrokenMessage,
+    field,
+    integer_field,
+    read,
+    tag,
+    varint,
+)
+from meshd.policy.mixer.language.values import EvaluationError, ValueType
+from meshd.protocol.snapshot.mixer_reports import MixerOutput, MixerPart
+
+# An encoder for protocol buffer messages to external programs.
+
+EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
+NANOSECONDS: Final = 1_000_000_000
+
+
+def _text(value: str) -> bytes:
+    # Headers can contain bytes that are not valid UTF-8; a message cannot.
+    return value.encode("utf-8", "replace")
+
+
+def _counted(value: str) -> bytes:
+    data = _text(value)
+    return varint(len(data)) + data
+
+
+def _zigzag(value: int) -> bytes:
+    return varint(value << 1 ^ value >> 63)
+
+
+def _seconds(total: int) -> bytes:
+    """Encode nanoseconds as a ``google.protobuf.Duration`` or ``Timestamp``."""
+    seconds, nanoseconds = divmod(abs(total), NANOSECONDS)
+    sign = -1 if total < 0 else 1
+    return integer_field(1, sign * seconds) + integer_field(2, sign * nanoseconds)
+
+
+def _duration(value: float) -> bytes:
+    return field(1, _seconds(round(value * NANOSECONDS)))
+
+
+def _time(value: datetime.datetime) -> bytes:
+    seconds, microseconds = divmod((value - EPOCH) // datetime.timedelta(microseconds=1), 1_000_000)
+    return field(1, integer_field(1, seconds) + integer_field(2, microseconds * 1000))
+
+
+def _address(value: ipaddress.IPv4Address | ipaddress.IPv6Address) -> bytes:
+    return field(1, value.packed)
+
+
+def _name(value: str) -> bytes:
+    return field(1, _text(value))
+
+
+def _map(value: Mapping[str, str]) -> bytes:
+    return b"".join(field(1, field(1, _text(key)) + field(2, _text(each))) for key, each in sorted(value.items()))
+
+
+_MESSAGES: Final[Mapping[str, Callable[[Any], bytes]]] = {
+    "IPAddress": _address,
+    "TimeStamp": _time,
+    "Duration": _duration,
+    "DNSName": _name,
+    "EmailAddress": _name,
+    "Uri": _name,
+    "StringMap": _map,
+}
+"""The types of ``istio.policy.v1beta1`` that contain a single value."""
+
+_SCALARS: Final[Mapping[str, tuple[int, Callable[[Any], bytes]]]] = {
+    "string": (BYTES, _counted),
+    "bool": (VARINT, varint),
+    **dict.fromkeys(("int32", "int64", "uint32", "uint64", "enum"), (VARINT, varint)),
+    **dict.fromkeys(("sint32", "sint64"), (VARINT, _zigzag)),
+    **dict.fromkeys(("fixed64", "sfixed64"), (FIXED64, lambda value: struct.pack("<Q", value & LOW_BITS))),
+    **dict.fromkeys(("fixed32", "sfixed32"), (FIXED32, lambda value: struct.pack("<I", value & 0xFFFFFFFF))),
+    "double": (FIXED64, lambda value: struct.pack("<d", value)),
+    "float": (FIXED32, lambda value: struct.pack("<f", value)),
+}
+
+VALUE: Final[Mapping[ValueType, tuple[int, str]]] = {
+    ValueType.STRING: (1, "string"),
+    ValueType.INT64: (2, "int64"),
+    ValueType.DOUBLE: (3, "double"),
+    ValueType.BOOL: (4, "bool"),
+    ValueType.IP_ADDRESS: (5, "IPAddress"),
+    ValueType.TIMESTAMP: (6, "TimeStamp"),
+    ValueType.DURATION: (7, "Duration"),
+    ValueType.EMAIL_ADDRESS: (8, "EmailAddress"),
+    ValueType.DNS_NAME: (9, "DNSName"),
+    ValueType.URI: (10, "Uri"),
+    ValueType.STRING_MAP: (11, "StringMap"),
+}
+"""The field number and the message type in ``Value`` for each type."""
+
+
+def write(kind: str, number: int, value: Any) -> bytes:
+    """Encode a field with this value; without a tag if ``number`` is 0."""
+    if kind in _MESSAGES:
+        return field(number, _MESSAGES[kind](value))
+    form, encode = _SCALARS[kind]
+    return (tag(number, form) if number else b"") + encode(value)
+
+
+def write_value(number: int, kind: ValueType, value: Any) -> bytes:
+    """Encode a field of type ``istio.policy.v1beta1.Value``."""
+    place, name = VALUE[kind]
+    return field(number, write(name, place, value))
+
+
+def write_message(parts: Iterable[MixerPart], values: Mapping[str, Any]) -> bytes:
+    """Encode an instance as a message.
+
+    Args:
+        parts: The steps.
+        values: The values of the instance, by the names in the steps.
+
+    Raises:
+        EvaluationError: a value does not fit its field.
+    """
+    open_ones: list[tuple[int, bytearray]] = []
+    written = bytearray()
+    for part in parts:
+        if part.kind == "raw":
+            written += b64decode(part.text)
+        elif part.kind == "open":
+            open_ones.append((part.number, written))
+            written = bytearray()
+        elif part.kind == "close":
+            number, around = open_ones.pop()
+            around += field(number, bytes(written))
+            written = around
+        else:
+            written += _part(part, values[part.text])
+    return bytes(written)
+
+
+def _part(part: MixerPart, value: Any) -> bytes:
+    if part.kind == "Value":
+        return write_value(part.number, ValueType(part.type), value)
+    if part.kind == "enum":
+        known = dict(part.names)
+        found = known.get(value) if isinstance(value, str) else value
+        if found not in known.values():
+            raise EvaluationError(f"{value!r:.80} is not one of {', '.join(known)}")
+        value = found
+    return write(part.kind, part.number, value)
+
+
+# A decoder for protocol buffer messages from external programs.
+
+
+def fields_of(data: bytes) -> dict[int, int | bytes]:
+    """The last value of each field.
+
+    Raises:
+        BrokenMessage: the data is not a valid message.
+    """
+    return {number: value for number, _, value in read(data)}
+
+
+def inner(found: Mapping[int, int | bytes], number: int) -> bytes:
+    """The bytes of a string or message field; b"" if the field is missing or has another type."""
+    value = found.get(number, b"")
+    return value if isinstance(value, bytes) else b""
+
+
+def signed(found: Mapping[int, int | bytes], number: int) -> int:
+    """The value of an integer field; 0 if the field is missing or has another type."""
+    value = found.get(number, 0)
+    if not isinstance(value, int):
+        return 0
+    return value - 2**64 if value >= 2**63 else value
+
+
+def read_seconds(data: bytes) -> float:
+    """The seconds of a ``google.protobuf.Duration``, or of a ``Timestamp`` since the epoch.
+
+    Raises:
+        BrokenMessage: the data is neither.
+    """
+    found = fields_of(data)
+    return signed(found, 1) + signed(found, 2) / NANOSECONDS
+
+
+def read_map(entries: Iterable[bytes]) -> dict[str, str]:
+    """Decode a ``map<string, string>`` from its entries.
+
+    Raises:
+        BrokenMessage: an entry is invalid.
+    """
+    found = (fields_of(entry) for entry in entries)
+    return {_read_text(inner(each, 1)): _read_text(inner(each, 2)) for each in found}
+
+
+def _read_text(data: bytes) -> str:
+    return data.decode("utf-8", "replace")
+
+
+def read_outputs(data: bytes, outputs: Iterable[MixerOutput]) -> dict[str, Any]:
+    """The fields of an adapter's response by name. A field that the adapter leaves out has no value, as in Mixer.
+
+    Raises:
+        BrokenMessage: the data is not such a message.
+    """
+    every: dict[int, list[int | bytes]] = {}
+    for number, _, value in read(data):
+        every.setdefault(number, []).append(value)
+    return {each.name: _read_output(each, every[each.number]) for each in outputs if each.number in every}
+
+
+def _read_output(output: MixerOutput, values: list[int | bytes]) -> Any:
+    entries = [value for value in values if isinstance(value, bytes)]
+    if output.kind == "map":
+        return read_map(entries)
+    value = values[-1]
+    reader = _READERS.get(output.kind, _read_message)
+    try:
+        return reader(output.kind, value)
+    except (TypeError, AttributeError, struct.error, ValueError, OverflowError) as error:
+        raise BrokenMessage(f"{output.name} is no {output.kind}") from error
+
+
+def _read_message(kind: str, value: Any) -> Any:
+    held = inner(fields_of(value), 1)
+    if kind == "IPAddress":
+        return ipaddress.ip_address(held)
+    if kind == "Duration":
+        return read_seconds(held)
+    if kind == "TimeStamp":
+        return _moment(held)
+    return _read_text(held)
+
+
+def _moment(data: bytes) -> datetime.datetime:
+    return EPOCH + datetime.timedelta(seconds=read_seconds(data))
+
+
+def _whole_of(kind: str, value: Any) -> int:
+    if kind.startswith("sint"):
+        return int(value >> 1 ^ -(value & 1))
+    return int(value - 2**64 if value >= 2**63 else value)
+
+
+_READERS: Final[Mapping[str, Callable[[str, Any], Any]]] = {
+    "string": lambda _, value: _read_text(value),
+    "bool": lambda _, value: bool(value + 0),
+    **dict.fromkeys(("int32", "int64", "uint32", "uint64", "enum", "sint32", "sint64"), _whole_of),
+    "fixed64": lambda _, value: struct.unpack("<Q", value)[0],
+    "sfixed64": lambda _, value: struct.unpack("<q", value)[0],
+    "fixed32": lambda _, value: struct.unpack("<I", value)[0],
+    "sfixed32": lambda _, value: struct.unpack("<i", value)[0],
+    "double": lambda _, value: struct.unpack("<d", value)[0],
+    "float": lambda _, value: struct.unpack("<f", value)[0],
+    "google.protobuf.Duration": lambda _, value: read_seconds(value),
+    "google.protobuf.Timestamp": lambda _, value: _moment(value),
+}

@@ -1,0 +1,54 @@
+"""The Mixer adapter listchecker with a providerUrl, whose list is refreshed in the background.
+
+As in Istio, a loaded list remains valid for at most ``ttl`` if its server does not respond. Without a list, the proxy
+cannot decide about a whitelist or a blacklist, also not with ``overrides`` alone: it refuses the request with 503.
+
+Source: ``mixer/adapter/list/list.go`` of Istio 1.4.
+"""
+
+from __future__ import annotations
+
+import trio
+
+from meshd.net.address import is_ip_literal
+from meshd.net.grpc.wire import Code
+from meshd.policy.lists.loader import ListReader, keep_list
+from meshd.policy.lists.mixer import reader_of
+from meshd.policy.mixer.abc import AdapterContext, AskAndWait, Instance, Refusal
+from meshd.policy.mixer.language.values import EvaluationError, to_text
+from meshd.protocol.snapshot.mixer_rules import MixerAction
+
+
+async def _unasked(_: Instance) -> Refusal | None:
+    """The function for explanations, which load no list."""
+    return None
+
+
+def make_provided_list(action: MixerAction, place: AdapterContext) -> AskAndWait:
+    """Create the adapter."""
+    if place.context.surroundings is None:
+        return _unasked
+    key = (action.entry_type, action.entries)
+    content = keep_list(
+        f"listchecker {action.handler}",
+        action.provider,
+        action.refresh,
+        ListReader(key, reader_of(*key)),
+        place.context,
+    )
+
+    async def ask(instance: Instance) -> Refusal | None:
+        if not content.tried.is_set():
+            await content.settle()
+        members = content.members
+        if members is None or trio.current_time() - content.confirmed > action.ttl:
+            raise EvaluationError(f"{action.handler} has no valid list: {content.problem}")
+        text = to_text(instance.values["value"])
+        if action.entry_type == "IP_ADDRESSES" and not is_ip_literal(text):
+            return Refusal(Code.INVALID_ARGUMENT, f"{text} is not a valid IP address")
+        if bool(members.find(text)) is not action.refuses_listed:
+            return None
+        said = "blacklisted" if action.refuses_listed else "not whitelisted"
+        return Refusal(Code.PERMISSION_DENIED, f"{text} is {said}")
+
+    return ask

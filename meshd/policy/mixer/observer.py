@@ -1,0 +1,197 @@
+"""The observer that creates the metrics and log entries of Istio 1.4's rules from finished requests.
+
+Metrics appear on the metrics page of the proxy, and log lines in its access log. Instances for external adapters are
+sent in batches.
+
+Source: ``mixer/adapter/prometheus`` and ``mixer/adapter/stdio`` of Istio 1.4.
+"""
+
+from __future__ import annotations
+
+import datetime
+import json
+import logging
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, Final
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.exchange import Exchange
+from meshd.policy.mixer.attributes import FinishedRequestAttributes
+from meshd.policy.mixer.language.compiler import Expression, compile_expression
+from meshd.policy.mixer.language.values import VOCABULARY, EvaluationError, as_json, as_number, as_text
+from meshd.protocol.snapshot.mixer_reports import MixerLine, MixerMetric, MixerReport, MixerReports
+from meshd.protocol.snapshot.mixer_rules import MixerRules
+from meshd.telemetry.metrics.prometheus import Counter, Gauge, Histogram, Registry
+from meshd.telemetry.observers import Observe, Observer, ObserverContext
+
+KINDS: Final[Mapping[str, str]] = {"COUNTER": "counter", "GAUGE": "gauge", "DISTRIBUTION": "histogram"}
+LEVELS: Final = ("info", "warn", "error")
+_log = logging.getLogger(__name__)
+
+Report = Callable[[FinishedRequestAttributes], None]
+"""Raises ``EvaluationError`` if an expression has no value."""
+
+
+def observer_of(reports: MixerReports) -> Observer:
+    """The function for ``telemetry/registry.py``, for proxies with such rules."""
+    return Observer("mixer", partial(_make, reports))
+
+
+def _make(reports: MixerReports, context: ObserverContext) -> Observe:
+    node = context.telemetry.node
+    own = MixerRules((), node.labels, node.namespace, node.workload, node.principal, reports.service)
+    own = attrs.evolve(own, adapter_ports=reports.adapter_ports)
+    failures = context.registry.counter(
+        "meshd_mixer_report_failures_total",
+        "Reports of Mixer rules that failed because an expression had no value.",
+        ("rule",),
+    )
+    rules = tuple(
+        _rule(each, context, failures.labels(each.resource.removeprefix("rule "))) for each in reports.reports
+    )
+
+    def observe(exchange: Exchange, now: float) -> None:
+        ended = FinishedRequestAttributes(exchange, own, context.wall_clock, now - exchange.started)
+        for rule in rules:
+            rule.tell(ended)
+
+    return observe
+
+
+@attrs.frozen(eq=False)
+class Rule:
+    """One compiled rule."""
+
+    match: Callable[[Mapping[str, Any]], Any] | None
+    tells: tuple[Report, ...]
+    failures: Counter
+
+    def tell(self, ended: FinishedRequestAttributes) -> None:
+        """Create the reports if the rule matches the request."""
+        try:
+            if self.match is not None and not self.match(ended):
+                return
+        except EvaluationError:
+            # As in Istio, a rule whose condition cannot be evaluated does not match.
+            return
+        for each in self.tells:
+            try:
+                each(ended)
+            except EvaluationError:
+                self.failures.inc()
+
+
+def _rule(report: MixerReport, context: ObserverContext, failures: Counter) -> Rule:
+    try:
+        tells: list[Report] = [_metric(each, context) for each in report.metrics]
+        for each in report.told:
+            # Only few rules use external adapters.
+            from meshd.policy.mixer.sender import make_batches
+
+            tells.append(make_batches(each, report.resource, context))
+        for record in report.records:
+            # Only few rules use Fluentd.
+            from meshd.policy.mixer.sender import make_records
+
+            tells.append(make_records(record, report.resource, context))
+        if context.log_writer is not None:
+            tells += [_line(each, context) for each in report.lines]
+        match = _compiled(report.match).evaluate if report.match else None
+    except ConfigError as error:
+        raise ConfigError(error.message, origin=report.resource) from error
+    return Rule(match, tuple(tells), failures)
+
+
+def _compiled(text: str) -> Expression:
+    return compile_expression(text, VOCABULARY)
+
+
+class ReportedMetric:
+    """A metric on the proxy's metrics page.
+
+    It continues to exist when the configuration changes, and appears with its first value.
+    """
+
+    def __init__(self, registry: Registry, metric: MixerMetric) -> None:
+        self._registry = registry
+        self._help = metric.help or metric.name
+        self._shape = (KINDS[metric.kind], metric.name, tuple(name for name, _ in metric.labels), metric.buckets)
+        # The whole mutable state: the metric, and whether another metric already has its name.
+        self._family: Any = None
+        self._taken = False
+
+    def find(self, labels: tuple[str, ...]) -> Counter | Gauge | Histogram | None:
+        """The metric with these labels; None if its name is not available."""
+        if self._family is None and not self._taken:
+            kind, name, names, buckets = self._shape
+            try:
+                self._family = self._registry.lend(kind, name, self._help, names, buckets)
+            except ValueError as error:
+                self._taken = True
+                _log.warning(
+                    "a Mixer metric is not counted because its name is already used; give it another name",
+                    extra={"error": str(error)},
+                )
+        found: Counter | Gauge | Histogram | None = self._family.labels(*labels) if self._family is not None else None
+        return found
+
+    def end(self) -> None:
+        """No configuration uses the metric any more."""
+        self._registry.withdraw(*self._shape)
+
+
+def _metric(metric: MixerMetric, context: ObserverContext) -> Report:
+    value = _compiled(metric.value)
+    labels = tuple(_compiled(text) for _, text in metric.labels)
+    key = ("mixer metric", attrs.evolve(metric, value="", labels=tuple((name, "") for name, _ in metric.labels)))
+    page = context.kept.find(key, partial(ReportedMetric, context.registry, metric), ReportedMetric.end, stays=True)
+
+    def tell(ended: FinishedRequestAttributes) -> None:
+        amount = as_number(value.type, value.evaluate(ended))
+        child = page.find(tuple(as_text(each.type, each.evaluate(ended)) for each in labels))
+        if isinstance(child, Histogram):
+            child.observe(amount)
+        elif isinstance(child, Gauge):
+            child.set(amount)
+        elif child is not None:
+            if amount < 0:
+                raise EvaluationError(f"{metric.name} only grows")
+            child.inc(amount)
+
+    return tell
+
+
+def _line(line: MixerLine, context: ObserverContext) -> Report:
+    writer = context.log_writer
+    assert writer is not None
+    severity = _compiled(line.severity) if line.severity else None
+    timestamp = _compiled(line.timestamp) if line.timestamp else None
+    variables = tuple((name, _compiled(text)) for name, text in line.variables)
+    levels, least = dict(line.levels), LEVELS.index(line.least)
+    now = _compiled("context.time")
+
+    def tell(ended: FinishedRequestAttributes) -> None:
+        level = line.level if severity is None else levels.get(severity.evaluate(ended), LEVELS[0])
+        if LEVELS.index(level) < least:
+            return
+        moment = (timestamp or now).evaluate(ended)
+        found = {name: as_json(each.type, each.evaluate(ended)) for name, each in variables}
+        writer.append_later(write_line, line, level, moment, found)
+
+    return tell
+
+
+def write_line(line: MixerLine, level: str, moment: datetime.datetime, found: Mapping[str, Any]) -> bytes:
+    """A log line with its line feed in Mixer's format: JSON, optionally after three columns."""
+    time = f"{moment.astimezone(datetime.UTC):%Y-%m-%dT%H:%M:%S.%fZ}"
+    if line.json:
+        return _json({"level": level, "time": time, "instance": line.instance, **found})
+    return f"{time}\t{level}\t{line.instance}\t".encode() + _json(found)
+
+
+def _json(found: Mapping[str, Any]) -> bytes:
+    # All characters outside ASCII are escaped, including invalid text in headers.
+    return json.dumps(found, separators=(",", ":")).encode() + b"\n"

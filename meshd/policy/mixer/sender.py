@@ -1,0 +1,214 @@
+"""Sends reports about finished requests in batches to external Mixer adapters and to Fluentd.
+
+No request waits for a report. Reports that cannot be sent in time are dropped and counted.
+
+Sources: ``src/istio/mixerclient/report_batch.cc`` of Istio 1.4's proxy, and ``mixer/adapter/fluentd`` of Istio 1.4.
+"""
+
+from __future__ import annotations
+
+import logging
+from base64 import b64decode
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from itertools import count
+from typing import Any, Final
+
+import attrs
+import trio
+
+from meshd.callout import Question
+from meshd.exchange import Exchange
+from meshd.net.grpc.wire import CallFailed
+from meshd.net.http.headers import RequestHead
+from meshd.net.protobuf import field
+from meshd.policy.mixer.attributes import FinishedRequestAttributes
+from meshd.policy.mixer.grpc import (
+    CONFIG,
+    DEDUPLICATION,
+    INSTANCE,
+    SILENT,
+    counters_of,
+    make_adapter_request,
+    message_of,
+)
+from meshd.policy.mixer.language.compiler import Expression, compile_expression
+from meshd.policy.mixer.language.msgpack import pack
+from meshd.policy.mixer.language.protobuf import write_message
+from meshd.policy.mixer.language.values import VOCABULARY, ValueType, as_json
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.mixer_reports import MixerRecord, MixerTold
+from meshd.telemetry.observers import ObserverContext
+
+# Sends reports to external adapters in batches.
+
+SECONDS: Final = 1.0
+MIB: Final = 1024 * 1024
+QUIET: Final = 60 * SECONDS
+"""The minimum time between two log lines about one adapter."""
+
+_log = logging.getLogger(__name__)
+
+Deliver = Callable[[Exchange, Sequence[bytes]], Awaitable[str]]
+"""Sends instances through an exchange; returns the reason of a failure, or ""."""
+
+
+@attrs.frozen
+class ReportBatchLimits:
+    """The limits for waiting reports. The size and time of a batch are those of Istio 1.4."""
+
+    patience: float = 1 * SECONDS
+    together: int = 100
+    """The number of instances that are sent without waiting; also the maximum in one batch."""
+    held: int = 1000
+    """The maximum number of waiting instances."""
+    size: int = 1 * MIB
+    """The maximum size of the waiting instances in bytes."""
+
+
+class Batches:
+    """The waiting reports of one rule for one adapter. They continue to exist when the configuration changes."""
+
+    def __init__(
+        self, names: tuple[str, str, str], terms: ReportBatchLimits, deliver: Deliver, context: ObserverContext
+    ) -> None:
+        """``names``: the rule, the handler, and the address of the adapter."""
+        rule, handler, _ = self._names = names
+        self._terms = terms
+        self._deliver = deliver
+        self._answered, self._failed = counters_of(context.registry, rule, handler)
+        self._dropped = context.registry.counter(
+            "meshd_mixer_reports_dropped_total",
+            "Reports that were dropped because an external Mixer adapter did not accept them in time.",
+            ("rule", "handler"),
+        ).labels(rule.removeprefix("rule "), handler)
+        # The whole mutable state: the instances with their size, the exchange that sends them, and the time of the next
+        # possible log line.
+        self._last: Exchange | None = None
+        self._held: list[bytes] = []
+        self._bytes = 0
+        self._sending = False
+        self._enough = trio.Event()
+        self._quiet_until = 0.0
+
+    def add(self, instance: bytes, exchange: Exchange) -> None:
+        """Add an instance; ``exchange`` can be used to send it."""
+        if len(self._held) >= self._terms.held or self._bytes + len(instance) > self._terms.size:
+            self._dropped.inc()
+            return
+        # The latest exchange knows the clusters of the latest configuration.
+        self._last = exchange
+        self._held.append(instance)
+        self._bytes += len(instance)
+        if len(self._held) >= self._terms.together:
+            self._enough.set()
+        if not self._sending:
+            self._sending = True
+            exchange.beside(self._send)
+
+    async def _send(self) -> None:
+        """Send all waiting instances."""
+        together = self._terms.together
+        try:
+            while self._held:
+                with trio.move_on_after(self._terms.patience):
+                    await self._enough.wait()
+                held, self._held, self._bytes, self._enough = self._held, [], 0, trio.Event()
+                for first in range(0, len(held), together):
+                    await self._tell(held[first : first + together])
+        finally:
+            self._sending, self._last = False, None
+
+    async def _tell(self, instances: Sequence[bytes]) -> None:
+        assert self._last is not None
+        failure = await self._deliver(self._last, instances)
+        if not failure:
+            self._answered.inc()
+            return
+        self._failed.inc()
+        self._dropped.inc(len(instances))
+        now = trio.current_time()
+        if now >= self._quiet_until:
+            self._quiet_until = now + QUIET
+            rule, handler, address = self._names
+            told = {"rule": rule.removeprefix("rule "), "handler": handler, "address": address, "error": failure}
+            _log.warning(SILENT, extra=told)
+
+
+def is_report(ended: FinishedRequestAttributes) -> bool:
+    """Tell whether this exchange was itself a report to an adapter on this workload. Such exchanges are not reported."""
+    connection = ended.exchange.connection
+    return connection.direction is Direction.INBOUND and connection.destination_port in ended.own.adapter_ports
+
+
+def make_batches(told: MixerTold, rule: str, context: ObserverContext) -> Callable[[FinishedRequestAttributes], None]:
+    """Create the function that reports exchanges to an external adapter."""
+    remote = told.remote
+    config = field(CONFIG, b64decode(remote.config)) if remote.config else b""
+    numbers = count(int(context.wall_clock() * 1_000_000))
+
+    async def deliver(exchange: Exchange, instances: Sequence[bytes]) -> str:
+        asked = b"".join(field(INSTANCE, each) for each in instances)
+        number = field(DEDUPLICATION, b"%d" % next(numbers))
+        try:
+            message_of(await exchange.ask(make_adapter_request(remote, asked + config + number)))
+        except CallFailed as error:
+            return str(error)
+        return ""
+
+    make = partial(Batches, (rule, told.handler, remote.host), ReportBatchLimits(), deliver, context)
+    batches = context.kept.find(("mixer reports", rule, told), make)
+    values = tuple((name, compile_expression(text, VOCABULARY)) for name, text in told.values)
+
+    def tell(ended: FinishedRequestAttributes) -> None:
+        if not is_report(ended):
+            found = {name: each.evaluate(ended) for name, each in values}
+            batches.add(write_message(remote.parts, found), ended.exchange)
+
+    return tell
+
+
+# The adapter ``fluentd``: log entries as records of Fluentd's forward protocol.
+
+MILLISECONDS: Final = 1000
+
+
+def make_records(
+    record: MixerRecord, rule: str, context: ObserverContext
+) -> Callable[[FinishedRequestAttributes], None]:
+    """Create the function that sends records of exchanges to Fluentd."""
+
+    async def deliver(exchange: Exchange, records: Sequence[bytes]) -> str:
+        # Several messages after each other are a valid stream.
+        head = RequestHead(b"", b"")
+        answer = await exchange.ask(Question(record.cluster, head, b"".join(records), record.timeout, opaque=True))
+        return answer.failure
+
+    terms = ReportBatchLimits(record.interval, record.held, record.held, record.batch)
+    make = partial(Batches, (rule, record.handler, record.cluster.partition("||")[2]), terms, deliver, context)
+    batches = context.kept.find(("mixer records", rule, record), make)
+    severity, moment = (
+        compile_expression(text or otherwise, VOCABULARY)
+        for text, otherwise in ((record.severity, '""'), (record.timestamp, "context.time"))
+    )
+    variables = tuple((name, compile_expression(text, VOCABULARY)) for name, text in record.variables)
+
+    def tell(ended: FinishedRequestAttributes) -> None:
+        if is_report(ended):
+            return
+        found = {name: _plain(each, ended, record) for name, each in variables}
+        found["severity"] = severity.evaluate(ended)
+        tag = found.pop("tag", None)
+        if tag is not None:
+            found["name"] = record.instance
+        seconds = int(moment.evaluate(ended).timestamp())
+        batches.add(pack([record.instance if tag is None else str(tag), seconds, found]), ended.exchange)
+
+    return tell
+
+
+def _plain(expression: Expression, ended: FinishedRequestAttributes, record: MixerRecord) -> Any:
+    value = expression.evaluate(ended)
+    if expression.type is ValueType.DURATION and record.milliseconds:
+        return int(value * MILLISECONDS)
+    return as_json(expression.type, value)

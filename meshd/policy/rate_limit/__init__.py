@@ -1,1 +1,0 @@
-"""Rate limits, counted in the proxy or by an external rate limit service."""

@@ -1,0 +1,1 @@
+"""The values that control plane, proxies and operators exchange."""

@@ -1,0 +1,149 @@
+"""The reports from which the control plane makes the service graph: the calls that each proxy has counted. Pure values.
+
+The control plane computes the service graph (``operator.py``) from these reports.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable
+from typing import Any, Final
+
+import attrs
+
+from meshd.errors import ConfigError
+
+SIGNALS_HEADER = b"meshd-signals"
+"""The seconds between two reports, on every response to a registration. Without the header, the control plane accepts no
+reports."""
+
+CALLS_HEADER = b"meshd-calls"
+"""The names that reports about kinds of calls must contain (``calls.py``), on every response to a registration.
+Without the header, the control plane accepts no such reports. Proxies that can send them have it on their registrations."""
+
+TIMES: Final = (
+    0.5,
+    1.0, 1.25, 1.6, 2.0, 2.5, 3.15, 4.0, 5.0, 6.3, 8.0,
+    10.0, 12.5, 16.0, 20.0, 25.0, 31.5, 40.0, 50.0, 63.0, 80.0,
+    100.0, 125.0, 160.0, 200.0, 250.0, 315.0, 400.0, 500.0, 630.0, 800.0,
+    1_000.0, 1_250.0, 1_600.0, 2_000.0, 2_500.0, 3_150.0, 4_000.0, 5_000.0, 6_300.0, 8_000.0,
+    10_000.0, 16_000.0, 30_000.0, 60_000.0, 300_000.0, 600_000.0, 1_800_000.0, 3_600_000.0,
+)  # fmt: skip
+"""The upper bounds in milliseconds for the durations: those of Istio's metrics, with more values between them. From 1 ms
+to 10 s, the error of a quantile is at most a quarter. Source: ISO 3, series R 10."""
+BOUNDS: Final = (*TIMES, 2 * TIMES[-1])
+"""The same, with a last value that stands for all longer durations."""
+
+SERVER = "server"
+"""The reporter received the request."""
+CLIENT = "client"
+"""The reporter sent the request, and it reached the other side."""
+LOST = "lost"
+"""The request did not leave the reporter: no healthy endpoint, a refused connection, a limit, or an injected fault."""
+HELD = "held"
+"""The same as ``CLIENT``, but the reporter's proxy injected a delay, which the other side cannot see."""
+NOT_SENT: Final = frozenset(("UH", "UF", "UO", "NR", "NC", "RL", "RLSE", "UAEX", "FI", "OM", "DF"))
+"""The response flags of requests that the caller's proxy did not send."""
+REFUSALS: Final = frozenset((401, 403, 429))
+"""Statuses for a missing token, a missing permission, or too many requests, from a policy or the application."""
+WAYS: Final = (SERVER, CLIENT, LOST, HELD)
+PROTOCOLS: Final = ("http", "grpc", "tcp")
+
+MOST_SEEN = 512
+"""The maximum number of rows in one report; a proxy with more rows sends several reports."""
+LONGEST = 253
+"""The maximum number of characters in a name."""
+
+
+def upper_bound(milliseconds: float) -> float:
+    """The value of ``BOUNDS`` for a duration."""
+    return BOUNDS[bisect_left(TIMES, milliseconds)]
+
+
+def printable(longest: int) -> Callable[[Any, attrs.Attribute[Any], str], None]:
+    """A validator for texts with at most this number of characters."""
+
+    def check(_: Any, attribute: attrs.Attribute[Any], value: str) -> None:
+        if len(value) > longest or not value.isprintable():
+            raise ConfigError(
+                f"expected at most {longest} printable characters, found {value[:80]!r}", path=attribute.name
+            )
+
+    return check
+
+
+def _one_of(*members: str) -> Any:
+    def check(_: Any, attribute: attrs.Attribute[Any], value: str) -> None:
+        if value not in members:
+            raise ConfigError(f"expected {' or '.join(members)}, found {value[:80]!r}", path=attribute.name)
+
+    return check
+
+
+def check_count(_: Any, attribute: attrs.Attribute[Any], value: int) -> None:
+    """A validator for numbers of requests."""
+    if not 0 <= value < 2**53:
+        raise ConfigError(f"expected a number that is not negative, found {value}", path=attribute.name)
+
+
+def check_durations(times: tuple[float, ...], counts: tuple[int, ...]) -> None:
+    """Check the upper bounds of durations, and the number of requests for each of them.
+
+    Raises:
+        ConfigError: They do not fit together, or there are too many.
+    """
+    if len(times) != len(counts) or len(counts) > len(BOUNDS):
+        raise ConfigError(f"expected one number for each of times, at most {len(BOUNDS)}", path="counts")
+    if counts and not 0 <= min(counts) <= max(counts) < 2**53:
+        raise ConfigError("expected counts", path="counts")
+
+
+_name = printable(LONGEST)
+
+
+@attrs.frozen
+class Seen:
+    """The requests between the reporter and one other workload since the last report.
+
+    The certificate identifies the reporter. "" stands for unknown properties of the other workload.
+    """
+
+    way: str = attrs.field(validator=_one_of(*WAYS))
+    protocol: str = attrs.field(validator=_one_of(*PROTOCOLS))
+    workload: str = attrs.field(default="", validator=_name)
+    namespace: str = attrs.field(default="", validator=_name)
+    version: str = attrs.field(default="", validator=_name)
+    service: str = attrs.field(default="", validator=_name)
+    """The host of the called service."""
+    secure: bool = False
+    """Whether the connection used mutual TLS."""
+    requests: int = attrs.field(default=0, validator=check_count)
+    """The number of requests; for ``tcp``, the number of new connections."""
+    errors: int = attrs.field(default=0, validator=check_count)
+    """The number of failed ones."""
+    bytes: int = attrs.field(default=0, validator=check_count)
+    """The size of all bodies in both directions."""
+    times: tuple[float, ...] = ()
+    """The upper bounds of the durations in milliseconds; empty for ``tcp``."""
+    counts: tuple[int, ...] = ()
+    """The number of requests for each of ``times``."""
+    refused: int = attrs.field(default=0, validator=check_count)
+    """The number of refused requests: no permission, no valid token, or a limit. They are not part of ``errors``."""
+
+    def __attrs_post_init__(self) -> None:
+        check_durations(self.times, self.counts)
+
+
+@attrs.frozen
+class Signals:
+    """``POST /v1/signals``: all requests of a proxy since its last report, or a part of them."""
+
+    seconds: float
+    """The seconds since the last report."""
+    seen: tuple[Seen, ...]
+
+    def __attrs_post_init__(self) -> None:
+        if not 0 <= self.seconds < 1e9:
+            raise ConfigError("expected the length of the period in seconds", path="seconds")
+        if len(self.seen) > MOST_SEEN:
+            raise ConfigError(f"{len(self.seen)} rows; the limit is {MOST_SEEN}", path="seen")

@@ -1,0 +1,400 @@
+"""The messages between an operator's commands and the control plane: configuration changes, join tokens, bans and the service graph. Pure values.
+
+The service graph shows which workloads call each other, and with which result. ``meshd graph``, ``meshd top`` and the
+console display it.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import attrs
+
+# The messages between operators and the control plane about permissions; rules as in ``proxy.py``.
+
+
+@attrs.frozen
+class OperatorResponse:
+    """The operator who sent the request."""
+
+    name: str
+    role: str
+
+
+@attrs.frozen
+class TokenRequest:
+    """A request to create a join token; the fields are the flags of ``meshd token create``."""
+
+    service_account: str = ""
+    namespace: str = "default"
+    ttl: int = 0
+    """Seconds; 0 for the default lifetime."""
+    node: str = ""
+    """The node for whose agent the token is, instead of a service account."""
+
+
+@attrs.frozen
+class TokenRow:
+    """A join token without its secret; ``expires`` in seconds since the epoch."""
+
+    id: str
+    identity: str
+    expires: float
+    state: str
+
+
+@attrs.frozen
+class TokenResponse:
+    """A new token, and the hash of the CA that belongs to it."""
+
+    token: str = attrs.field(repr=False)
+    made: TokenRow
+    ca_hash: str
+
+
+@attrs.frozen
+class TokensResponse:
+    """All known tokens."""
+
+    tokens: tuple[TokenRow, ...]
+
+
+@attrs.frozen
+class RevokeRequest:
+    """A request to revoke a token."""
+
+    id: str
+
+
+@attrs.frozen
+class BanRequest:
+    """An identity to ban, or to allow again; the fields are the arguments of ``meshd cert ban``."""
+
+    what: str = ""
+    node: str = ""
+    reason: str = ""
+
+
+@attrs.frozen
+class BanRow:
+    """One ban; ``since`` in seconds since the epoch."""
+
+    kind: str
+    """``identity``, ``node`` or ``serial``."""
+    name: str
+    since: float
+    certificates: int = 0
+    """The number of valid certificates that this ban refuses, as far as the control plane has counted them."""
+    reason: str = ""
+    known: bool = True
+    """False if the node or identity has never had a certificate."""
+    similar: tuple[str, ...] = ()
+    """Similar names for an unknown one, as arguments of ``meshd cert ban``."""
+
+
+@attrs.frozen
+class BansResponse:
+    """The active bans, or the ban that was created or removed."""
+
+    bans: tuple[BanRow, ...]
+
+
+@attrs.frozen
+class ConfigurationRequest:
+    """A proxy by its name in ``meshd proxy-status``: ``reviews-v1.default``."""
+
+    proxy: str
+
+
+@attrs.frozen
+class ConfigurationResponse:
+    """The last snapshot of the proxy as JSON."""
+
+    snapshot: str
+
+
+# The messages between operators and the control plane about the configuration; rules as in
+# ``proxy.py``.
+
+MIB: Final = 1024 * 1024
+MOST_SENT: Final = 129 * MIB
+"""The maximum size of a request with resources in bytes: a file of 64 MiB, in which JSON doubles line breaks and quotes."""
+SEND_TIMEOUT: Final = 120.0
+"""Seconds in which the body of such a request must arrive."""
+
+
+@attrs.frozen
+class ObjectsRequest:
+    """Selects resources; "" matches all. ``kind`` may be a short form or the plural, such as ``vs``."""
+
+    kind: str = ""
+    name: str = ""
+    namespace: str = ""
+    texts: bool = False
+    """Whether the response has the texts of the resources."""
+
+
+@attrs.frozen
+class ObjectRow:
+    """One applied resource. ``origin``: the place of its definition. ``value``: its JSON; empty for Secrets."""
+
+    kind: str
+    api_version: str
+    namespace: str
+    name: str
+    origin: str
+    text: str = ""
+    value: str = ""
+    note: str = ""
+    """A remark about the text."""
+
+    @property
+    def full_kind(self) -> str:
+        """The kind with its API group, which makes it unique: ``Gateway.networking.istio.io``."""
+        group = self.api_version.rpartition("/")[0]
+        return f"{self.kind}.{group}" if group else self.kind
+
+
+@attrs.frozen
+class ObjectsResponse:
+    """Resources, and the version of the configuration to which they belong."""
+
+    version: str
+    objects: tuple[ObjectRow, ...] = ()
+
+
+@attrs.frozen
+class SentText:
+    """A file of the sender. ``named``: the sender named the file itself, not a directory that contains it."""
+
+    name: str
+    text: str = attrs.field(repr=False)
+    named: bool = True
+
+
+@attrs.frozen
+class ObjectName:
+    """A resource by its kind (as in ``ObjectsRequest``) and its name."""
+
+    kind: str
+    name: str
+    namespace: str = "default"
+
+
+@attrs.frozen
+class ChangeRequest:
+    """Create, change or delete resources."""
+
+    texts: tuple[SentText, ...] = ()
+    objects: tuple[ObjectName, ...] = ()
+    """Resources to delete, in addition to those in the texts."""
+    namespace: str = "default"
+    """The namespace of resources that name none."""
+    dry_run: bool = False
+    """Only report the changes."""
+    force: bool = False
+    """Apply the change even if ``meshd analyze`` finds errors between resources."""
+    since: str = ""
+    """The version that the sender knows. If another version is applied, the request changes nothing."""
+    missing: bool = False
+    """Missing resources are no error for a deletion."""
+
+
+@attrs.frozen
+class RollbackRequest:
+    """The version to return to; "" for the previous one. The other fields are the same as in ``ChangeRequest``."""
+
+    version: str = ""
+    dry_run: bool = False
+    force: bool = False
+
+
+@attrs.frozen
+class ObjectChange:
+    """The change of one resource. ``origin``: its place in the store. The texts have a form that can be compared."""
+
+    action: str
+    object: str
+    origin: str = ""
+    before: str = ""
+    after: str = ""
+    problem: str = ""
+    """In a dry run: the reason why the control plane would reject the resource."""
+
+
+@attrs.frozen
+class Remark:
+    """A finding, as in ``GET /v1/findings``."""
+
+    code: str
+    level: str
+    message: str
+    origin: str = ""
+    reference: str = ""
+    documentationUrl: str = ""  # noqa: N815  as findings have it everywhere
+
+
+@attrs.frozen
+class ChangeResponse:
+    """The changes, or in a dry run the planned ones. ``version``: the version of the configuration that is now applied."""
+
+    version: str
+    changes: tuple[ObjectChange, ...] = ()
+    findings: tuple[Remark, ...] = ()
+
+
+@attrs.frozen
+class HistoryRequest:
+    """Ask for the change that created a version; the first digits of the version are enough."""
+
+    version: str
+
+
+@attrs.frozen
+class PastChange:
+    """One change of the configuration; ``time`` in seconds since the epoch."""
+
+    version: str
+    time: float
+    by: str
+    """The operator; "" if files were edited."""
+    how: str
+    files: tuple[str, ...] = ()
+    """The edited files."""
+    objects: tuple[ObjectChange, ...] = ()
+    count: int = 0
+    """The number of resources; ``names`` has only the first ones."""
+
+
+@attrs.frozen
+class HistoryResponse:
+    """Changes, the newest first."""
+
+    version: str
+    changes: tuple[PastChange, ...] = ()
+
+
+@attrs.frozen
+class WaitRequest:
+    """Wait until all proxies run a version ("" for the current one), for a maximum number of seconds."""
+
+    version: str = ""
+    seconds: int = 0
+
+
+FOR_GOOD: Final = frozenset({"REFUSED", "HELD_BACK"})
+"""The states of proxies that have finally decided against a version."""
+
+
+@attrs.frozen
+class Waiting:
+    """A proxy that does not run the version, with the reason."""
+
+    name: str
+    status: str
+    reason: str = ""
+
+
+@attrs.frozen
+class WaitResponse:
+    """The progress. ``version``: the applied version. ``more``: the number of waiting proxies that are not listed."""
+
+    version: str
+    done: bool
+    proxies: int = 0
+    waiting: tuple[Waiting, ...] = ()
+    more: int = 0
+
+    @property
+    def in_vain(self) -> bool:
+        """Tell whether every proxy without the version has finally decided against it.
+
+        Then it is useless to wait longer.
+        """
+        return bool(self.waiting) and not self.more and all(each.status in FOR_GOOD for each in self.waiting)
+
+
+# The service graph in the form that the control plane sends to operators.
+
+
+@attrs.frozen
+class GraphNode:
+    """A workload, or a host outside the mesh that a workload calls."""
+
+    id: str
+    """``<namespace>/<workload>``, unique in a response."""
+    name: str
+    namespace: str
+    kind: str
+    """One of ``sidecar``, ``gateway``, ``outside`` (a host that is not a workload of the mesh), ``unknown`` (callers
+    that could not be identified) or ``service`` (a service with several workloads, for calls that reached none of
+    them)."""
+    service: str = ""
+    """The host of the service, ``reviews.default.svc.cluster.local``; "" for workloads without a service."""
+    version: str = ""
+
+
+@attrs.frozen
+class Minute:
+    """The requests of an edge in one minute."""
+
+    at: int
+    """The start of the minute in seconds since the epoch."""
+    requests: int = 0
+    """The number of requests; for an edge with the protocol ``tcp``, the number of connections."""
+    errors: int = 0
+    """The number of failed ones: 5xx, no response, or a gRPC status that the server caused."""
+    p50_ms: float = 0.0
+    p99_ms: float = 0.0
+    bytes: int = 0
+    refused: int = 0
+    """The number of requests with the status 401, 403 or 429, or the equivalent gRPC status. They do not count as
+    errors."""
+
+
+@attrs.frozen
+class GraphEdge:
+    """A caller, a called workload, and the requests between them."""
+
+    source: str
+    target: str
+    protocol: str
+    """``http``, ``grpc`` or ``tcp``."""
+    rate: float
+    """Requests per second; for ``tcp``, new connections."""
+    errors: float
+    """The share of failed ones, from 0 to 1."""
+    p50_ms: float
+    p90_ms: float
+    p99_ms: float
+    bytes_rate: float
+    """Bytes per second in both directions."""
+    mutual_tls: float
+    """The share with mutual TLS, from 0 to 1."""
+    minutes: tuple[Minute, ...] = ()
+    """The last hour, oldest first, without empty minutes. Only if the request asks for it."""
+    mean_ms: float = 0.0
+    """The approximate mean duration of a request. With the value of the callers, operators can find out where the time
+    is spent."""
+    refused: float = 0.0
+    """The share of refused requests, see ``Minute``."""
+
+
+@attrs.frozen
+class GraphResponse:
+    """``GET /v1/graph?seconds=60&history=1`` and ``GET /debug/graph`` with the same parameters."""
+
+    at: float
+    """Seconds since the epoch."""
+    seconds: float
+    """The period for rates and latencies in seconds: 60 without the parameter ``seconds``, at most 3600."""
+    nodes: tuple[GraphNode, ...] = ()
+    edges: tuple[GraphEdge, ...] = ()
+    silent: int = 0
+    """The number of proxies without a report in this period."""
+    left_out: int = 0
+    """The number of missing edges, because there are more than the control plane stores."""
+    connected: int = -1
+    """The number of workloads with a connected proxy; -1 if the control plane is older and does not report it."""
+    absent: tuple[str, ...] = ()
+    """The IDs of the workloads whose proxies are all not connected now. Their data is old."""

@@ -1,0 +1,506 @@
+"""The messages between the control plane and the agent of a proxy, with the validators of their fields. Pure.
+
+Every message is a JSON object (``docs/reference/control-api.md``). Rules:
+
+- The reader of a request refuses an unknown member, so that no setting is silently ignored. Members whose name ends
+  with ``?`` are an exception: the sender allows the reader to ignore them. The first release refuses these, too.
+  Therefore a registration is written for the format that the control plane has named (``protocol/snapshot/formats.py``). The other
+  requests get no new members, but headers.
+- The reader of a response ignores unknown members, so a control plane can be upgraded before its proxies. The first
+  release ignores them only at the top level.
+- This module defines the limits of every text, list and number for both sides.
+- No message contains the identity of its sender, because the certificate has it.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Hashable
+from functools import cache
+from typing import Any, Protocol, TypeVar, cast
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.codec import Codec, Codecs
+from meshd.protocol.snapshot.formats import FIRST, FORMAT
+
+# Validators for the fields of messages. Their errors name the expected value.
+
+Check = Callable[[Any, "attrs.Attribute[Any]", Any], None]
+"""A validator of attrs; raises ConfigError."""
+
+
+def matching(pattern: re.Pattern[str], expected: str, *, empty: bool = False) -> Check:
+    """The whole text must match a pattern; with ``empty``, an empty text is also valid."""
+
+    def check(_: Any, attribute: attrs.Attribute[Any], value: str) -> None:
+        if not (pattern.fullmatch(value) or (empty and not value)):
+            raise ConfigError(f"expected {expected}, found {value[:80]!r}", path=attribute.name)
+
+    return check
+
+
+def at_most(limit: int) -> Check:
+    """The maximum number of characters or members."""
+
+    def check(_: Any, attribute: attrs.Attribute[Any], value: str | tuple[Any, ...]) -> None:
+        if len(value) > limit:
+            raise ConfigError(f"has a size of {len(value)}; the limit is {limit}", path=attribute.name)
+
+    return check
+
+
+def one_line(_: Any, attribute: attrs.Attribute[Any], value: str) -> None:
+    """One line of printable text, because others write it into their logs."""
+    if not value.isprintable():
+        raise ConfigError("expected one line of printable text", path=attribute.name)
+
+
+def between(low: int, high: int) -> Check:
+    """A number between two others, inclusive."""
+
+    def check(_: Any, attribute: attrs.Attribute[Any], value: int) -> None:
+        if not low <= value <= high:
+            raise ConfigError(f"expected a number from {low} to {high}, found {value}", path=attribute.name)
+
+    return check
+
+
+def one_of(*members: str) -> Check:
+    """One of these texts."""
+    return matching(re.compile("|".join(re.escape(member) for member in members)), " or ".join(members))
+
+
+# The messages between the control plane and an agent, except manifests and parts.
+
+KIB = 1024
+
+MAX_MESSAGE = 64 * KIB
+"""The maximum size in bytes of all messages except those with certificates for many names."""
+MAX_LABELS = 64
+MAX_REASON = 512
+"""The maximum number of characters of a reason in a status header. Most servers accept at most 8 KiB of headers."""
+MAX_BATCH = 512
+"""The maximum number of parts in one request."""
+MAX_PEM = 256 * KIB
+
+NODE_HEADER = b"meshd-node"
+"""The name of the node, on every request of an agent. It distinguishes the proxies of one identity and is unique among
+them."""
+FORMAT_HEADER = b"meshd-format"
+"""The format that the sender reads (``protocol/snapshot/formats.py``), on every poll and every response to a registration. Without the
+header, it is the first format."""
+BUNDLE_HEADER = b"meshd-bundle"
+"""On every response to a poll: the version of the trust bundle. If the agent has another version, it must fetch the new
+one. Readers of the first format get a version of the root certificates only, because they do not know revocation
+lists. On every poll: the version that the agent has. So the control plane uses a new root certificate only when all
+proxies trust it."""
+ASKED_HEADER = b"meshd-asked"
+"""On some responses to polls: a number, a space, and the beginning of a request ID (``recorder.py``)."""
+WANTED_HEADER = b"meshd-wanted"
+"""On some responses to polls, once for each waiting operator: a ``TapQuestion`` (``recorder.py``) as JSON."""
+TELLS_HEADER = b"meshd-tells"
+"""On polls of proxies that support ``WANTED_HEADER``: ``requests``."""
+STATUS_HEADER = b"meshd-status"
+"""On every poll: a ``PollStatus`` as JSON in ASCII."""
+GENERATION_HEADER = b"meshd-generation"
+"""On every response to a poll: ``<epoch>.<count>``. The epoch changes with each start of the control plane; within one
+epoch, the count never decreases."""
+
+CONTROL_NAMESPACE = "meshd-system"
+CONTROL_ACCOUNT = "control"
+CONTROL_PATH = f"/ns/{CONTROL_NAMESPACE}/sa/{CONTROL_ACCOUNT}"
+"""The SPIFFE ID of the control plane without ``spiffe://<trust domain>``."""
+
+_NAME = re.compile(r"[A-Za-z0-9](?:[-A-Za-z0-9_.]{0,251}[A-Za-z0-9])?")
+_DIGEST = re.compile(r"[0-9a-f]{64}")
+_LABEL_NAME = re.compile(r"(?:[A-Za-z0-9][-A-Za-z0-9.]{0,252}/)?[A-Za-z0-9](?:[-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?")
+_LABEL_VALUE = re.compile(r"(?:[A-Za-z0-9](?:[-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?)?")
+_HOST = re.compile(r"[0-9A-Za-z:._-]{0,253}")
+
+
+class Headers(Protocol):
+    """The method of a message's headers that this module needs."""
+
+    def get(self, name: bytes, /) -> bytes | None:
+        """The value of a header; None if it does not exist."""
+        ...
+
+
+T = TypeVar("T")
+
+
+def is_name(text: str) -> bool:
+    """Tell whether a text is a valid name of a node, a namespace or a service account.
+
+    Valid are letters, digits and ``-_.``; at most 253 characters.
+    """
+    return _NAME.fullmatch(text) is not None
+
+
+def _labels(_: Any, attribute: attrs.Attribute[Any], value: tuple[tuple[str, str], ...]) -> None:
+    if len(value) > MAX_LABELS:
+        raise ConfigError(f"{len(value)} labels; the limit is {MAX_LABELS}", path=attribute.name)
+    for name, text in value:
+        if not _LABEL_NAME.fullmatch(name):
+            raise ConfigError(f"{name[:80]!r} is not a valid label name (rules of Kubernetes)", path=attribute.name)
+        if not _LABEL_VALUE.fullmatch(text):
+            raise ConfigError(
+                f"{text[:80]!r} is not a valid label value (rules of Kubernetes)", path=f"{attribute.name}[{name}]"
+            )
+
+
+_name_or_none = matching(_NAME, "a name of letters, digits, '-', '_', '.', or nothing", empty=True)
+_version_or_none = matching(_DIGEST, "a version (64 hexadecimal digits), or nothing", empty=True)
+
+
+@attrs.frozen
+class Registration:
+    """A running proxy. Its certificate has the namespace and the service account."""
+
+    kind: str = attrs.field(default="sidecar", validator=one_of("sidecar", "gateway"))
+    service: str = attrs.field(default="", validator=_name_or_none)
+    """The service of the sidecar's application; "" if it serves none."""
+    labels: tuple[tuple[str, str], ...] = attrs.field(default=(), validator=_labels)
+    address: str = attrs.field(default="", validator=matching(_HOST, "an IP address or host name"))
+    inbound_port: int = attrs.field(default=0, validator=between(0, 65535))
+    """The port for requests of the mesh."""
+    app_port: int = attrs.field(default=0, validator=between(0, 65535))
+    """The port of the application itself, which policies and Services use."""
+    app_host: str = attrs.field(default="127.0.0.1", validator=matching(_HOST, "an IP address or host name"))
+    """The address of the application, seen from the proxy."""
+    service_port: int = attrs.field(default=0, validator=between(0, 65535))
+    """The port of the service if no resource declares it; 0 for ``app_port``."""
+    protocol: str = attrs.field(default="", validator=_name_or_none)
+    """The protocol, as in the port name of a Service (``http``, ``grpc``, ``tcp``...); "" for automatic detection."""
+    healthy: bool = True
+    """Whether the health check succeeds, if there is one. An unhealthy workload gets no requests."""
+    release: str = attrs.field(default="", validator=at_most(64))
+    anywhere: bool = False
+    """Whether the proxy listens on all addresses of its machine; ``address`` is the one that it knows."""
+    group: str = attrs.field(default="", validator=_name_or_none)
+    """The WorkloadGroup of the same namespace with further settings."""
+    trouble: str = attrs.field(default="", validator=[at_most(MAX_REASON), one_line])
+    """A problem of the application as text. If a healthy workload has one, it gets requests only if there is no other."""
+
+
+@attrs.frozen
+class RegistrationReply:
+    """The confirmation of a registration. The proxy must renew it within ``ttl`` seconds."""
+
+    ttl: int = attrs.field(validator=between(1, 86400))
+    spiffe_id: str = attrs.field(validator=at_most(2048))
+    refused: str = attrs.field(default="", validator=at_most(4096))
+    """The reason why callers of certain services cannot use this workload, with the fix; "" if there is none."""
+
+
+@attrs.frozen
+class CertificateRequest:
+    """A request to sign a certificate.
+
+    The namespace and the service account are only the sender's expectation and grant nothing. The credential of a
+    local control plane is an exception: its owner can have any identity.
+    """
+
+    csr: str = attrs.field(validator=at_most(MAX_PEM))
+    ttl: int = attrs.field(default=0, validator=between(0, 10 * 365 * 86400))
+    """Seconds; 0 for the default of the control plane."""
+    namespace: str = attrs.field(default="", validator=_name_or_none)
+    service_account: str = attrs.field(default="", validator=_name_or_none)
+
+
+@attrs.frozen
+class CertificateResponse:
+    """A certificate chain (leaf first, without the root), and the content of a ``BundleResponse``."""
+
+    chain: str = attrs.field(validator=at_most(MAX_PEM))
+    bundle: str = attrs.field(validator=at_most(MAX_PEM))
+    trust_domain: str = attrs.field(validator=at_most(255))
+    spiffe_id: str = attrs.field(validator=at_most(2048))
+    revocations: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM))
+    foreign: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM))
+    banned: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM))
+
+
+@attrs.frozen
+class BundleResponse:
+    """Every root certificate of the mesh, and the revocation lists of the certificate authorities below them.
+
+    ``foreign``: the root certificates of other trust domains, those of each domain after a line ``#
+    spiffe://DOMAIN``. ``banned``: the refused identities, one on each line: a SPIFFE ID, or ``serial`` and the number
+    of a certificate.
+    """
+
+    trust_domain: str = attrs.field(validator=at_most(255))
+    bundle: str = attrs.field(validator=at_most(MAX_PEM))
+    revocations: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM))
+    foreign: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM))
+    banned: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM))
+
+
+@attrs.frozen
+class PollStatus:
+    """The state of a node, sent with every poll.
+
+    ``refused`` and ``reason`` describe a version that the node could not apply.
+    """
+
+    applied: str = attrs.field(default="", validator=_version_or_none)
+    refused: str = attrs.field(default="", validator=_version_or_none)
+    reason: str = attrs.field(default="", validator=at_most(MAX_REASON))
+
+
+@attrs.frozen
+class PartsRequest:
+    """A request for several parts."""
+
+    digests: tuple[str, ...] = attrs.field(validator=at_most(MAX_BATCH))
+
+
+@attrs.frozen
+class SecretResponse:
+    """The certificate of a gateway as PEM texts.
+
+    ``ca`` and ``crl`` (revocation lists) verify other certificates; each may be "".
+    """
+
+    name: str = attrs.field(validator=at_most(512))
+    version: str = attrs.field(validator=at_most(128))
+    certificate: str = attrs.field(default="", validator=at_most(MAX_PEM))
+    key: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM))
+    ca: str = attrs.field(default="", validator=at_most(MAX_PEM))
+    crl: str = attrs.field(default="", validator=at_most(MAX_PEM))
+
+
+@attrs.frozen
+class NodeStatus:
+    """One line of ``proxy-status``. Times are seconds since the epoch; 0 means never."""
+
+    name: str
+    namespace: str
+    service_account: str
+    kind: str
+    service: str
+    address: str
+    status: str
+    """``SYNCED``, ``STALE`` (another version is published), ``REFUSED`` or ``NEVER`` (no version is applied yet)."""
+    applied: str
+    published: str
+    reason: str
+    last_seen: float
+    certificate_expiry: float
+    healthy: bool
+    release: str
+
+
+@attrs.frozen
+class Behind:
+    """A node that does not have its complete configuration."""
+
+    name: str
+    namespace: str
+    service_account: str
+    left_out: tuple[str, ...] = ()
+    """The features that its release does not know."""
+    held_back: str = ""
+    """The reason why the node keeps an older configuration, or has none."""
+
+
+@attrs.frozen
+class Unwell:
+    """A node whose application has a problem, with the reason."""
+
+    name: str
+    namespace: str
+    service_account: str
+    trouble: str
+
+
+@attrs.frozen
+class Ejecting:
+    """A node that has ejected endpoints, and their number."""
+
+    name: str
+    namespace: str
+    service_account: str
+    hosts: int
+
+
+@attrs.frozen
+class Placed:
+    """A node that names its cluster, which is usually another one than that of the control plane."""
+
+    name: str
+    namespace: str
+    service_account: str
+    cluster: str
+
+
+@attrs.frozen
+class Silent:
+    """The last state of a node that stopped without a message; ``since`` is the time of its last request."""
+
+    node: NodeStatus
+    since: float
+
+
+@attrs.frozen
+class Absent:
+    """A registered node that is not connected now. If it does not return within seconds, it becomes ``Silent``."""
+
+    name: str
+    namespace: str
+    service_account: str
+    reason: str
+    """What the control plane knows about it, as text."""
+
+
+START_PERIOD = 30.0
+"""Seconds in which a new proxy may still wait for its first configuration, or for its application."""
+
+
+@attrs.frozen
+class Starting:
+    """A node in its start period."""
+
+    name: str
+    namespace: str
+    service_account: str
+
+
+@attrs.frozen
+class CertificateStatus:
+    """A certificate that proxies serve to clients, other than their certificate of the mesh.
+
+    The time is in seconds since the epoch; 0 if the certificate cannot be read.
+    """
+
+    name: str
+    """``Secret NAMESPACE/NAME``, or ``file PATH of PROXY``."""
+    state: str
+    """``ok``, ``error`` (every client refuses it), or ``warning`` (some clients do, or will soon)."""
+    proxies: tuple[str, ...] = ()
+    """The first of the proxies that serve it."""
+    hosts: tuple[str, ...] = ()
+    expiry: float = 0.0
+    problem: str = ""
+    """The most important problem; "it" is the certificate."""
+    fix: str = ""
+
+
+@attrs.frozen
+class NodesResponse:
+    """All nodes that a control plane knows.
+
+    ``NodeStatus`` gets no new members, because the first release reads it strictly. New data has its own fields here.
+    """
+
+    nodes: tuple[NodeStatus, ...]
+    behind: tuple[Behind, ...] = ()
+    gone: tuple[str, ...] = ()
+    """The hosts of services whose workloads are all gone. Requests to them get the status 503 until an operator removes
+    them."""
+    unwell: tuple[Unwell, ...] = ()
+    ejecting: tuple[Ejecting, ...] = ()
+    silent: tuple[Silent, ...] = ()
+    """Nodes that no longer take part in the mesh; ``nodes`` does not contain them."""
+    placed: tuple[Placed, ...] = ()
+    absent: tuple[Absent, ...] = ()
+    """Nodes of ``nodes`` that are not connected now. Their other values are the last known ones."""
+    certificates: tuple[CertificateStatus, ...] = ()
+    """The certificates that connected proxies serve to clients, the worst first."""
+    starting: tuple[Starting, ...] = ()
+
+
+@attrs.frozen
+class Registered:
+    """A registration with its identity; ``home`` as in the ``Workload`` of the control plane."""
+
+    namespace: str
+    service_account: str
+    node: str
+    registration: Registration
+    home: str = ""
+
+
+@attrs.frozen
+class RegistrationsResponse:
+    """All registered workloads, in addition to the resources of ``store`` (a directory, or "")."""
+
+    store: str = ""
+    workloads: tuple[Registered, ...] = ()
+
+
+@attrs.frozen
+class ForgetRequest:
+    """Remove a service without workloads, by a name that callers in a namespace use, or remove silent proxies."""
+
+    service: str = attrs.field(validator=at_most(512))
+    namespace: str = attrs.field(default="default", validator=at_most(253))
+
+
+@attrs.frozen
+class ForgetResponse:
+    """The removed host ("" if the request named only proxies), and the removed proxies."""
+
+    host: str
+    proxies: tuple[str, ...] = ()
+
+
+@attrs.frozen
+class ErrorBody:
+    """The reason for a refused request: ``code`` for programs, ``message`` and ``mend`` (the fix) for people."""
+
+    code: str = attrs.field(validator=at_most(64))
+    message: str = attrs.field(validator=at_most(2048))
+    mend: str = attrs.field(default="", validator=at_most(2048))
+
+
+@cache
+def _codec(kind: Hashable, reader: int | None = None, *, lenient: bool = False) -> Codec:
+    """The codec of a message. It is cached, because creating it takes as long as ten messages."""
+    return Codecs(reader, lenient=lenient).of(kind)
+
+
+def format_of(headers: Headers) -> int:
+    """The format that the other side reads.
+
+    If it reads a newer format than this release, the result is the format of this release.
+    """
+    value = headers.get(FORMAT_HEADER) or b""
+    return min(max(int(value), FIRST), FORMAT) if value.isdigit() and len(value) < 6 else FIRST
+
+
+def write(message: object, reader: int | None = None) -> bytes:
+    """A message as JSON: ASCII, one line, with sorted members.
+
+    ``reader`` is the format that its reader knows; newer parts are left out. None is for responses, which have
+    everything.
+    """
+    plain = _codec(cast("Hashable", type(message)), reader).write(message)
+    return json.dumps(plain, sort_keys=True, separators=(",", ":"), allow_nan=False).encode("ascii")
+
+
+def read(kind: type[T], data: bytes, *, limit: int = MAX_MESSAGE, lenient: bool = False) -> T:
+    """Read a message from JSON.
+
+    Args:
+        kind: The expected class of the message.
+        data: The received bytes.
+        limit: The maximum number of bytes.
+        lenient: Ignore unknown members at any depth (for responses).
+
+    Raises:
+        ConfigError: the data is not such a message. The error has the reason and the path.
+    """
+    if len(data) > limit:
+        raise ConfigError(f"a message of {len(data)} bytes; the limit is {limit}")
+    try:
+        plain = json.loads(data)
+    except (ValueError, RecursionError) as error:
+        raise ConfigError("expected JSON") from error
+    message = _codec(cast("Hashable", kind), lenient=lenient).read(plain, "")
+    assert isinstance(message, kind)
+    return message

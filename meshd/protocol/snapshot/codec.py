@@ -1,0 +1,375 @@
+"""Converts snapshot values to plain JSON values and back, and checks every type strictly. Pure.
+
+The types decide about the form, not the values: a float field is written as a float even if its value is ``0``. So
+equal values have equal bytes. Fields with their default value are left out. A member of a union has the name of its
+class in ``type``. The reader accepts only what the writer produces: an unknown field, an unknown ``type``, a number
+instead of a string, or a missing field is a ``ConfigError`` with the path.
+
+Releases know different features (``protocol/snapshot/formats.py``). A writer uses the format of the reading process and
+leaves out what this process does not know. Names of optional parts end with ``?``: a reader that does not know such a
+part ignores it and can report its name. An unknown name without this mark is an error.
+
+This module exists because a general converter would cost a sidecar 6 MB and 60 ms: more than a tenth of its budget.
+"""
+
+from __future__ import annotations
+
+import math
+import types
+import typing
+from collections.abc import Callable
+from enum import Enum
+from functools import cache
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.formats import FEATURES, Feature, by_part
+
+Json: typing.TypeAlias = "bool | int | float | str | list[Json] | dict[str, Json] | None"
+"""The types that ``json`` reads and writes."""
+
+Write = Callable[[typing.Any], Json]
+Read = Callable[[Json, str], typing.Any]
+
+TAG = "type"
+MARK = "?"
+"""The end of a name that unknown readers may ignore."""
+
+
+MOST_TOLD = 64
+MOST_OF_A_NAME = 80
+
+
+class UnknownPart(ConfigError):
+    """A newer release wrote a part that this release does not know and must not ignore."""
+
+
+class DoWithout(ConfigError):
+    """The reader does not know this value. The optional field or the list that contains it continues without it."""
+
+
+@attrs.frozen
+class Codec:
+    """The writer and the reader for one type, created by ``Codecs.of``."""
+
+    write: Write
+    read: Read
+    """Converts a plain value; the second argument is its path for errors."""
+
+
+class Codecs:
+    """The codecs of all types that were used so far; each encoder or decoder has one ``Codecs``."""
+
+    def __init__(
+        self, reader: int | None = None, *, lenient: bool = False, features: tuple[Feature, ...] = FEATURES
+    ) -> None:
+        """Create an empty collection.
+
+        Args:
+            reader: The format that the reading process knows. None for data that this release reads itself,
+                and for people: everything, without marks.
+            lenient: Ignore all unknown fields, marked or not.
+            features: The features that were added after the first format.
+        """
+        self.reader = reader
+        self.lenient = lenient
+        self._features = by_part(features)
+        # The whole mutable state: the codec of each type, and the parts that were left out or ignored since the last
+        # report.
+        self._known: dict[typing.Any, Codec] = {}
+        self._without: set[str] = set()
+
+    def take_without(self) -> tuple[str, ...]:
+        """The features that were left out and the unknown names that were ignored since the last call."""
+        without, self._without = self._without, set()
+        return tuple(sorted(without))
+
+    def note(self, name: str) -> None:
+        """Remember a part that was left out or ignored. Unknown names come from another process, so only a few are kept."""
+        if len(self._without) < MOST_TOLD:
+            self._without.add(name[:MOST_OF_A_NAME])
+
+    def spell(self, part: str) -> str:
+        """The name of a part in the written data."""
+        feature = self._features.get(part)
+        name = part.rpartition(".")[2]
+        return name if feature is None or feature.protects or self.reader is None else name + MARK
+
+    def beyond(self, part: str) -> Feature | None:
+        """The feature to which a part belongs, if the reader does not know it."""
+        feature = self._features.get(part)
+        return feature if feature is not None and self.reader is not None and feature.since > self.reader else None
+
+    def leave_out(self, feature: Feature) -> None:
+        """Continue without a feature that the configuration uses.
+
+        Raises:
+            ConfigError: the feature protects something, so it must not be left out.
+        """
+        if feature.protects:
+            raise ConfigError(
+                f"the new configuration needs {feature.name}, which this release of the proxy does not support; upgrade the proxy"
+            )
+        if feature.name:
+            self.note(feature.name)
+
+    def of(self, kind: typing.Any) -> Codec:
+        """The codec of ``kind``: a primitive, an enum, an attrs class, a tuple, an optional or a union of classes.
+
+        Raises:
+            TypeError: for any other type; this is a mistake in the classes of the snapshot.
+        """
+        found = self._known.get(kind)
+        if found is None:
+            found = self._known[kind] = self._make(kind)
+        return found
+
+    def _make(self, kind: typing.Any) -> Codec:
+        if kind in _PRIMITIVES:
+            return _PRIMITIVES[kind]
+        if isinstance(kind, type) and issubclass(kind, Enum):
+            return _enum(kind, self)
+        if isinstance(kind, type) and attrs.has(kind):
+            return _record(kind, self)
+        origin, arguments = typing.get_origin(kind), typing.get_args(kind)
+        if origin is tuple:
+            return _sequence(arguments, self)
+        if origin in (typing.Union, types.UnionType):
+            return _union(arguments, self)
+        raise TypeError(f"a snapshot cannot contain {kind!r}")
+
+
+def _wrong(path: str, expected: str, value: Json) -> ConfigError:
+    return ConfigError(f"expected {expected}, found {_describe(value)}", path=path)
+
+
+def _describe(value: Json) -> str:
+    names = {type(None): "nothing", bool: "a boolean", int: "a number", float: "a number", str: "a string"}
+    return names.get(type(value), "a list" if isinstance(value, list) else "an object")
+
+
+def _read_str(value: Json, path: str) -> str:
+    if type(value) is not str:
+        raise _wrong(path, "a string", value)
+    return value
+
+
+def _read_bool(value: Json, path: str) -> bool:
+    if type(value) is not bool:
+        raise _wrong(path, "true or false", value)
+    return value
+
+
+def _read_int(value: Json, path: str) -> int:
+    if type(value) is not int:
+        raise _wrong(path, "an integer", value)
+    return value
+
+
+def _read_float(value: Json, path: str) -> float:
+    if type(value) is not float or not math.isfinite(value):
+        raise _wrong(path, "a finite number", value)
+    return value
+
+
+_PRIMITIVES: typing.Final = {
+    str: Codec(str, _read_str),
+    bool: Codec(bool, _read_bool),
+    int: Codec(int, _read_int),
+    float: Codec(
+        lambda value: float(value) + 0.0, _read_float
+    ),  # + 0.0 turns minus zero into zero: the two are equal, so their bytes must be equal.
+}
+
+
+def _enum(kind: type[Enum], codecs: Codecs) -> Codec:
+    members = {member.value: member for member in kind}
+    parts = {member: f"{kind.__name__}.{member.name}" for member in kind}
+    beyond = {member: feature for member, part in parts.items() if (feature := codecs.beyond(part)) is not None}
+    marked = {member for member, part in parts.items() if codecs.spell(part).endswith(MARK)}
+
+    def write(value: typing.Any) -> Json:
+        member = kind(value)
+        if member in beyond:
+            codecs.leave_out(beyond[member])
+            raise DoWithout(member.name)
+        return f"{member.value}{MARK}" if member in marked else typing.cast("Json", member.value)
+
+    def read(value: Json, path: str) -> Enum:
+        member = members.get(value) if type(value) is str else None
+        if member is None and type(value) is str and value.endswith(MARK):
+            member = members.get(value.removesuffix(MARK))
+            if member is None:
+                codecs.note(f"{kind.__name__}.{value.removesuffix(MARK)}")
+                raise DoWithout(value)
+        if member is None:
+            raise UnknownPart(f"{value!r:.80} is not one of {', '.join(map(str, members))}", path=path)
+        return member
+
+    return Codec(write, read)
+
+
+def _those_known(convert: Callable[[typing.Any], typing.Any], values: typing.Iterable[typing.Any]) -> list[typing.Any]:
+    """The converted values, without those that the reader does not know."""
+    made = []
+    for value in values:
+        try:
+            made.append(convert(value))
+        except DoWithout:
+            continue
+    return made
+
+
+def _sequence(arguments: tuple[typing.Any, ...], codecs: Codecs) -> Codec:
+    if len(arguments) == 2 and arguments[1] is Ellipsis:
+        item = codecs.of(arguments[0])
+
+        def read_many(value: Json, path: str) -> tuple[typing.Any, ...]:
+            if type(value) is not list:
+                raise _wrong(path, "a list", value)
+            try:
+                return tuple([item.read(each, f"{path}[{index}]") for index, each in enumerate(value)])
+            except DoWithout:
+                return tuple(_those_known(lambda at: item.read(value[at], f"{path}[{at}]"), range(len(value))))
+
+        def write_many(values: typing.Any) -> Json:
+            try:
+                return [item.write(each) for each in values]
+            except DoWithout:
+                return _those_known(item.write, values)
+
+        return Codec(write_many, read_many)
+
+    items = [codecs.of(argument) for argument in arguments]
+
+    def read_fixed(value: Json, path: str) -> tuple[typing.Any, ...]:
+        if type(value) is not list or len(value) != len(items):
+            raise _wrong(path, f"a list of {len(items)}", value)
+        return tuple([codec.read(each, path) for codec, each in zip(items, value, strict=True)])
+
+    return Codec(
+        lambda values: [codec.write(each) for codec, each in zip(items, values, strict=True)],
+        read_fixed,
+    )
+
+
+def _union(arguments: tuple[typing.Any, ...], codecs: Codecs) -> Codec:
+    members = [argument for argument in arguments if argument is not types.NoneType]
+    inner = codecs.of(members[0]) if len(members) == 1 else _tagged(members, codecs)
+    if len(members) == len(arguments):
+        return inner
+    return Codec(
+        lambda value: None if value is None else inner.write(value),
+        lambda value, path: None if value is None else inner.read(value, path),
+    )
+
+
+def _tagged(members: list[type], codecs: Codecs) -> Codec:
+    # The codec of a member is created with its first value, because most snapshots have few kinds of filters.
+    by_name = {member.__name__: member for member in members}
+    spelled = {name: codecs.spell(name) for name in by_name}
+    beyond = {name: feature for name in by_name if (feature := codecs.beyond(name)) is not None}
+
+    def write(value: typing.Any) -> Json:
+        name = type(value).__name__
+        if name in beyond:
+            codecs.leave_out(beyond[name])
+            raise DoWithout(name)
+        plain = codecs.of(by_name[name]).write(value)
+        assert isinstance(plain, dict)
+        plain[TAG] = spelled[name]
+        return plain
+
+    def read(value: Json, path: str) -> typing.Any:
+        if type(value) is not dict:
+            raise _wrong(path, "an object", value)
+        name = value.get(TAG)
+        member = by_name.get(name.removesuffix(MARK)) if isinstance(name, str) else None
+        if member is None and isinstance(name, str) and name.endswith(MARK):
+            codecs.note(name.removesuffix(MARK))
+            raise DoWithout(name)
+        if member is None:
+            raise UnknownPart(f"unknown {TAG} {name!r:.80}, expected {', '.join(sorted(by_name))}", path=path)
+        return codecs.of(member).read({key: each for key, each in value.items() if key != TAG}, path)
+
+    return Codec(write, read)
+
+
+@cache
+def hints_of(kind: type) -> dict[str, typing.Any]:
+    """The types of a class's fields. This takes most of the time to create a codec."""
+    # The modules that use these names do not import them at runtime.
+    from meshd.protocol.snapshot.filters import FilterSpec
+    from meshd.protocol.snapshot.mixer_reports import MixerReports
+
+    return typing.get_type_hints(kind, localns={"FilterSpec": FilterSpec, "MixerReports": MixerReports})
+
+
+def _record(kind: type, codecs: Codecs) -> Codec:
+    hints = hints_of(kind)
+    fields = [(field.name, codecs.of(hints[field.name]), _default(field)) for field in attrs.fields(kind)]
+    return Codec(_record_writer(kind, fields, codecs), _record_reader(kind, fields, codecs))
+
+
+Fields = list[tuple[str, Codec, typing.Any]]
+"""The fields of a class: name, codec, default value."""
+
+
+def _record_writer(kind: type, fields: Fields, codecs: Codecs) -> Write:
+    parts = [f"{kind.__name__}.{name}" for name, _, _ in fields]
+    planned = [(*field, codecs.spell(part), codecs.beyond(part)) for field, part in zip(fields, parts, strict=True)]
+
+    def write(value: typing.Any) -> Json:
+        plain: dict[str, Json] = {}
+        for name, codec, default, spelled, beyond in planned:
+            each = getattr(value, name)
+            if each is default or each == default:
+                continue
+            if beyond is not None:
+                codecs.leave_out(beyond)
+                continue
+            try:
+                plain[spelled] = codec.write(each)
+            except DoWithout:
+                if default is attrs.NOTHING:
+                    raise
+        return plain
+
+    return write
+
+
+def _record_reader(kind: type, fields: Fields, codecs: Codecs) -> Read:
+    readers = {name: codec.read for name, codec, _ in fields}
+    needed = {name for name, _, default in fields if default is attrs.NOTHING}
+
+    def read(value: Json, path: str) -> typing.Any:
+        if type(value) is not dict:
+            raise _wrong(path, "an object", value)
+        arguments = {}
+        for written, each in value.items():
+            name = written if written in readers else written.removesuffix(MARK)
+            reader = readers.get(name)
+            if reader is None:
+                if name == written and not codecs.lenient:
+                    raise UnknownPart(f"unknown field {name!r:.80} in {kind.__name__}", path=path)
+                codecs.note(f"{kind.__name__}.{name}")
+                continue
+            try:
+                arguments[name] = reader(each, f"{path}.{name}")
+            except DoWithout:
+                if name in needed:
+                    raise
+        try:
+            return kind(**arguments)
+        except TypeError as error:
+            raise ConfigError(f"{kind.__name__} is incomplete: {error}", path=path) from error
+
+    return read
+
+
+def _default(field: attrs.Attribute[typing.Any]) -> typing.Any:
+    """The default value of a field. For a field without one: an object that equals no value."""
+    default: typing.Any = field.default
+    factory = getattr(default, "factory", None)
+    return default if factory is None else factory()

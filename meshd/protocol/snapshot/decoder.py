@@ -1,0 +1,310 @@
+"""Decodes a snapshot that a proxy has received: a manifest, and JSON parts that are named by their SHA-256 digest. Pure.
+
+The format:
+
+* A *leaf* has one listener, one virtual host, one cluster, or one group of endpoints. A *branch* is the top of the
+  tree of one kind (``merkle.py``).
+* The *manifest* lists the branches. Its own SHA-256 is the version of the snapshot.
+
+If one group of endpoints changes, only its leaf, the nodes above it and the manifest are sent. Equal snapshots have
+equal bytes everywhere; nothing here depends on the order of a set or a dict.
+
+This module reads snapshots; ``encoder.py`` writes them.
+
+A response can contain new parts together with the manifest: the manifest is the first line of the response's body,
+and each further line is a new part.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import Any, Final
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
+from meshd.protocol.snapshot.codec import MARK, Codecs, DoWithout, Json, UnknownPart
+from meshd.protocol.snapshot.listener import Listener
+from meshd.protocol.snapshot.merkle import Limits, TreeReader, digest, parse, read_names
+from meshd.protocol.snapshot.root import Probe, SecretRef, Snapshot, Telemetry
+from meshd.protocol.snapshot.route import RouteTable, VirtualHost
+
+# The transport format of a snapshot: canonical JSON parts with their SHA-256 as names, listed in a manifest.
+
+MANIFEST: Final = 1
+"""The format of the manifest and its tree. No existing reader accepts another number, so additions to the snapshot never
+change it: they belong to ``formats.py``."""
+
+
+@attrs.frozen
+class Encoded:
+    """The bytes of a snapshot. ``version`` is the digest of the manifest; ``parts`` has the bytes by digest."""
+
+    version: str
+    manifest: bytes
+    parts: Mapping[str, bytes]
+    left_out: tuple[str, ...] = ()
+    """The configured features that the reader does not know."""
+
+
+@attrs.frozen
+class _HostOfTable:
+    """A virtual host with the name of its table.
+
+    It is a separate leaf, because tables can be large and often only one host changes.
+    """
+
+    table: str
+    host: VirtualHost
+
+
+BRANCHES: Final[dict[str, Any]] = {
+    "clusters": Cluster,
+    "concurrency": int,
+    "endpoints": EndpointGroup,
+    "listeners": Listener,
+    "probe": Probe,
+    "routes": RouteTable,
+    "secrets": SecretRef,
+    "telemetry": Telemetry,
+    "virtual_hosts": _HostOfTable,
+}
+
+
+class DecodeMemo:
+    """Caches the values of the last call by digest, and forgets those that the call did not use."""
+
+    # The whole mutable state: the codecs; the values of the last call with the names that were ignored in each; the
+    # leaves below each node; the branches of the last call; and all ignored names.
+    def __init__(self) -> None:
+        self.codecs = Codecs()
+        self.listed: Mapping[str, tuple[tuple[str, str], ...]] = {}
+        self.branches: dict[str, Branch] = {}
+        self.tables: tuple[tuple[str, str], tuple[RouteTable, ...]] = (("", ""), ())
+        """The route tables, which are built from two branches."""
+        self.left_aside: tuple[str, ...] = ()
+        """The parts of the last configuration that this release does not know and may ignore."""
+
+
+def decode(
+    manifest: bytes,
+    get_part: Callable[[str], bytes],
+    memo: DecodeMemo | None = None,
+    limits: Limits = Limits(),
+) -> Snapshot:
+    """Read a snapshot. Only the digests are trusted.
+
+    Args:
+        manifest: The bytes of the manifest.
+        get_part: Returns the bytes of a digest; raises ``KeyError`` if there are none.
+        memo: Values of an earlier call to use again.
+        limits: The limits of the snapshot.
+
+    Raises:
+        ConfigError: a part is missing, has the wrong digest, is too large, or contains an invalid value.
+    """
+    memo = memo or DecodeMemo()
+    top = _read_manifest(manifest, limits)
+    reader = TreeReader(get_part, limits, listed=memo.listed)
+    found = {branch: _read_branch(branch, root, reader, memo) for branch, root in top.branches.items()}
+    snapshot = _assemble(top, digest(manifest), found, memo)
+    memo.listed, memo.branches = reader.listed, found
+    memo.left_aside = tuple(sorted({*top.left_aside, *(name for each in found.values() for name in each.left_aside)}))
+    return snapshot
+
+
+@attrs.frozen(eq=False)
+class Branch:
+    """All values of one kind in a snapshot that was read."""
+
+    root: str
+    leaves: dict[str, tuple[object, tuple[str, ...]]]
+    """The values by digest, each with the names that were ignored in it."""
+    values: dict[str, Any]
+    """The values by name."""
+    ordered: tuple[Any, ...]
+    left_aside: frozenset[str]
+
+
+def _read_branch(branch: str, root: str, reader: TreeReader, memo: DecodeMemo) -> Branch:
+    before = memo.branches.get(branch)
+    listed = reader.leaves(root)
+    if before is not None and before.root == root:
+        return before
+    known = before.leaves if before is not None else {}
+    leaves: dict[str, tuple[object, tuple[str, ...]]] = {}
+    values: dict[str, Any] = {}
+    for name, leaf in listed:
+        held = known.get(leaf)
+        if held is None:
+            held = _read_leaf(memo.codecs, branch, reader.plain(leaf), f"{branch}[{name}]")
+        leaves[leaf] = held
+        values[name] = held[0]
+    ordered = tuple(value for _, value in sorted(values.items()))
+    return Branch(root, leaves, values, ordered, frozenset(name for _, names in leaves.values() for name in names))
+
+
+def _read_leaf(codecs: Codecs, branch: str, plain: Json, path: str) -> tuple[object, tuple[str, ...]]:
+    codecs.take_without()
+    try:
+        value = codecs.of(BRANCHES[branch]).read(plain, path)
+    except DoWithout as error:
+        raise UnknownPart(
+            f"this release does not know {error}, which it must not ignore; upgrade it", path=path
+        ) from error
+    return value, codecs.take_without()
+
+
+def wanted(
+    manifest: bytes,
+    held: Callable[[str], bytes | None],
+    limits: Limits = Limits(),
+    *,
+    whole: Collection[str] = (),
+) -> tuple[str, ...]:
+    """The digests of the missing parts that are known so far. The caller must call again when it has them.
+
+    An empty result means that ``decode`` has everything. A part whose bytes do not match its digest counts as
+    missing.
+
+    Args:
+        manifest: The bytes of the manifest.
+        held: Returns an existing part.
+        limits: The limits of the snapshot.
+        whole: Digests of parts that exist with everything below them, so they are not checked again.
+
+    Raises:
+        ConfigError: the manifest or an existing node is invalid.
+    """
+    missing: dict[str, None] = {}
+
+    def get_part(name: str) -> bytes:
+        content = held(name)
+        if content is None or digest(content) != name:
+            missing[name] = None
+            return b""
+        return content
+
+    reader = TreeReader(get_part, limits, partial=True, listed=_Whole(whole))
+    for root in _read_manifest(manifest, limits).branches.values():
+        for _, leaf in reader.leaves(root):
+            if leaf not in whole:
+                get_part(leaf)
+    return tuple(missing)
+
+
+class _Whole(Mapping[str, tuple[tuple[str, str], ...]]):
+    """Returns an empty list of leaves for complete nodes, so that the reader skips them."""
+
+    def __init__(self, names: Collection[str]) -> None:
+        self._names = names
+
+    def __getitem__(self, name: str) -> tuple[tuple[str, str], ...]:
+        if name in self._names:
+            return ()
+        raise KeyError(name)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._names)
+
+    def __len__(self) -> int:
+        return len(self._names)
+
+
+@attrs.frozen
+class _Manifest:
+    branches: dict[str, str]
+    trust_domain: str
+    left_aside: tuple[str, ...]
+    """The branches that this release does not know and may ignore."""
+
+
+def _read_manifest(manifest: bytes, limits: Limits) -> _Manifest:
+    if len(manifest) > limits.manifest_size:
+        raise ConfigError(f"the manifest has {len(manifest)} bytes, more than {limits.manifest_size}")
+    plain = parse(manifest, "manifest")
+    if not isinstance(plain, dict) or set(plain) != {"branches", "format", "trust_domain"}:
+        raise ConfigError("not a manifest: expected branches, format and trust_domain", path="manifest")
+    if plain["format"] != MANIFEST:
+        raise UnknownPart(
+            f"the manifest has the format {plain['format']!r:.40} instead of {MANIFEST}; use the same release for proxy and control plane",
+            path="manifest",
+        )
+    trust_domain = plain["trust_domain"]
+    if not isinstance(trust_domain, str):
+        raise ConfigError("trust_domain is not a string", path="manifest")
+    written = read_names(plain["branches"], "manifest")
+    unknown = sorted(branch for branch in written if branch.removesuffix(MARK) not in BRANCHES)
+    if refused := [branch for branch in unknown if not branch.endswith(MARK)]:
+        raise UnknownPart(f"unknown branch {refused[0]!r:.80}", path="manifest")
+    branches = {branch.removesuffix(MARK): root for branch, root in written.items() if branch not in unknown}
+    return _Manifest(branches, trust_domain, tuple(f"Snapshot.{branch.removesuffix(MARK)}" for branch in unknown))
+
+
+_NONE: Final = Branch("", {}, {}, (), frozenset())
+
+
+def _assemble(top: _Manifest, version: str, found: Mapping[str, Branch], memo: DecodeMemo) -> Snapshot:
+    def every(branch: str) -> tuple[Any, ...]:
+        return found.get(branch, _NONE).ordered
+
+    if len(every("telemetry")) > 1:
+        raise ConfigError("the snapshot has more than one telemetry")
+    routes, hosts = found.get("routes", _NONE), found.get("virtual_hosts", _NONE)
+    if memo.tables[0] != (routes.root, hosts.root):
+        memo.tables = ((routes.root, hosts.root), _tables(routes, hosts))
+    return Snapshot(
+        version=version,
+        listeners=every("listeners"),
+        route_tables=memo.tables[1],
+        clusters=every("clusters"),
+        endpoints=every("endpoints"),
+        telemetry=next(iter(every("telemetry")), Telemetry()),
+        secrets=every("secrets"),
+        trust_domain=top.trust_domain,
+        probe=next(iter(every("probe")), None),
+        concurrency=next(iter(every("concurrency")), 0),
+    )
+
+
+def _tables(routes: Branch, hosts: Branch) -> tuple[RouteTable, ...]:
+    """The route tables with their virtual hosts."""
+    own: dict[str, list[VirtualHost]] = {name: [] for name in routes.values}
+    # The leaves are sorted by the names of the virtual hosts, which follow the name of the table.
+    for leaf in hosts.ordered:
+        if leaf.table not in own:
+            raise ConfigError(f"virtual host {leaf.host.name!r:.80} belongs to no route table")
+        own[leaf.table].append(leaf.host)
+    found = []
+    for name, table in sorted(routes.values.items()):
+        made = attrs.evolve(table, virtual_hosts=tuple(sorted(own[name], key=lambda host: host.name)))
+        found.append(made)
+    return tuple(found)
+
+
+# New parts of a snapshot in the same response as its manifest. This saves one request for each level of the tree.
+
+NEWS_HEADER: Final = b"meshd-news"
+"""On a poll: the maximum size in bytes of new parts that the proxy accepts with a manifest. On its response: the number
+of parts."""
+MOST_BYTES: Final = 256 * 1024
+"""The proxy fetches larger parts separately, so that the response of a poll remains small."""
+
+
+def apart(body: bytes, count: bytes | None) -> tuple[bytes, dict[str, bytes]]:
+    """Split a response into the manifest and its parts by their digests.
+
+    Args:
+        body: The body of the response.
+        count: The value of the header, if there was one.
+
+    Raises:
+        ConfigError: the number of parts differs from the header.
+    """
+    if not count:
+        return body, {}
+    manifest, *lines = body.split(b"\n")
+    if count != str(len(lines)).encode():
+        raise ConfigError(f"the manifest has {len(lines)} parts, but the header says {count[:20]!r}")
+    return manifest, {digest(line): line for line in lines}

@@ -1,0 +1,420 @@
+"""Encodes snapshots for proxies. The part that many proxies have in common is encoded only once. Pure.
+
+A snapshot is written for a certain format of the reader (``formats.py``). Features that the reader does not
+know are left out. If such a feature protects something, the whole snapshot is refused. A proxy only reads snapshots,
+so it does not import this module.
+
+A snapshot has two halves: one that many proxies share, and a small one for each proxy. Each half is written only
+once. The joined result is shared as far down the tree as it is equal for several proxies, and so are the differences
+to earlier versions. The result has exactly the same bytes as ``encode`` produces for the whole snapshot.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
+from functools import lru_cache, partial
+from operator import attrgetter
+from typing import Any, Final, TypeVar
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.codec import Codecs, DoWithout
+from meshd.protocol.snapshot.decoder import BRANCHES, MANIFEST, Encoded
+from meshd.protocol.snapshot.diff import replaced
+from meshd.protocol.snapshot.filters import Quotas, RateLimits
+from meshd.protocol.snapshot.formats import FEATURES, FORMAT, Feature
+from meshd.protocol.snapshot.limits import Allowance
+from meshd.protocol.snapshot.merkle import Names, Node, canonical, digest, write_digests, write_node
+from meshd.protocol.snapshot.root import Snapshot
+
+# Writes a snapshot in the format of ``decoder.py``.
+
+
+@attrs.frozen
+class Leaf:
+    """A written value. It keeps the value itself, so that Python does not use its id for another object."""
+
+    key: object
+    digest: str
+    content: bytes
+    left_out: tuple[str, ...]
+
+
+@attrs.define(eq=False)
+class Written:
+    """A written collection. It does not change after its creation."""
+
+    branch: str
+    """The name of the branch in a manifest."""
+    names: dict[str, str] = attrs.field(factory=dict)
+    """The digest of each leaf by name."""
+    parts: dict[str, bytes] = attrs.field(factory=dict)
+    left_out: set[str] = attrs.field(factory=set)
+    leaves: dict[str, Leaf] = attrs.field(factory=dict, repr=False)
+
+
+_CURRENT_CODECS: Final = Codecs(FORMAT)
+"""All caches share them, because to create codecs takes longer than to write a small snapshot.
+
+They leave nothing out, so they have no state that belongs to one snapshot.
+"""
+
+
+class EncodeMemo:
+    """Caches the bytes of values, so that unchanged values are not encoded again.
+
+    The cache recognizes an object that was encoded before; an equal copy is encoded again. One cache can serve the
+    snapshots of many proxies, which have most parts in common. Its owner calls ``turn`` regularly.
+    """
+
+    # The whole mutable state: the codecs by the format of the reader; the written leaves by format, branch, name and id
+    # of the object (the entry keeps the object, so the id stays unique), in one mapping for those used since the last
+    # turn and one for those before it; and in the same way the last written halves of shared configuration.
+    def __init__(self, features: tuple[Feature, ...] = FEATURES) -> None:
+        self._features = features
+        self._codecs: dict[int, Codecs] = {FORMAT: _CURRENT_CODECS} if features is FEATURES else {}
+        self._now: dict[tuple[int, str, str, int], Leaf] = {}
+        self._before: dict[tuple[int, str, str, int], Leaf] = {}
+        self._last_now: dict[Hashable, Any] = {}
+        self._last_before: dict[Hashable, Any] = {}
+
+    def turn(self) -> None:
+        """Forget everything that was not used since the last turn."""
+        self._before, self._now = self._now, {}
+        self._last_before, self._last_now = self._last_now, {}
+
+    def last(self, place: Hashable) -> Any:
+        """The last written data for a place; None if it is too old."""
+        return self._last_now.get(place) or self._last_before.get(place)
+
+    def note(self, place: Hashable, written: object) -> None:
+        """Remember the written data for a place."""
+        self._last_now[place] = written
+
+    def codecs(self, reader: int) -> Codecs:
+        """The codecs for readers of a format."""
+        if reader not in self._codecs:
+            self._codecs[reader] = Codecs(reader, features=self._features)
+        return self._codecs[reader]
+
+    def leaf(self, place: tuple[int, str, str], key: object, make: Callable[[], Leaf]) -> Leaf:
+        """The written form of ``key`` for the format of a reader, in a branch, under a name."""
+        at = (*place, id(key))
+        found = self._now.get(at) or self._before.get(at)
+        if found is None:
+            found = make()
+        self._now[at] = found
+        return found
+
+
+def encode(snapshot: Snapshot, memo: EncodeMemo | None = None, reader: int = FORMAT) -> Encoded:
+    """Write a snapshot. Its ``version`` is ignored, and its collections are sorted by name.
+
+    Args:
+        snapshot: The snapshot to write.
+        memo: The cache of earlier calls.
+        reader: The format that the reader knows.
+
+    Raises:
+        ConfigError: two values of one kind have the same name, or the reader does not know a feature that protects
+            something.
+    """
+    memo = memo or EncodeMemo()
+    parts: dict[str, bytes] = {}
+    tops: dict[str, str] = {}
+    left_out: set[str] = set()
+    for branch, collection in collections_of(snapshot).items():
+        written = write_leaves(memo, reader, branch, collection)
+        parts.update(written.parts)
+        left_out |= written.left_out
+        if written.names:
+            tops[written.branch] = write_node(written.names, parts)
+    manifest = write_manifest(tops, snapshot.trust_domain)
+    return Encoded(digest(manifest), manifest, parts, tuple(sorted(left_out)))
+
+
+def write_manifest(tops: Mapping[str, str], trust_domain: str) -> bytes:
+    """The manifest of these branches."""
+    return b'{"branches":%b,"format":%d,"trust_domain":%b}' % (write_digests(tops), MANIFEST, _quoted(trust_domain))
+
+
+@lru_cache(maxsize=16)
+def _quoted(text: str) -> bytes:
+    return canonical(text)
+
+
+def write_leaves(
+    memo: EncodeMemo, reader: int, branch: str, collection: tuple[Any, ...], before: Written | None = None
+) -> Written:
+    """Write a collection. ``before``: its last written form, however old it is. Raises as ``encode``."""
+    codecs = memo.codecs(reader)
+    beyond = codecs.beyond(f"Snapshot.{branch}")
+    if beyond is not None:
+        if collection:
+            codecs.leave_out(beyond)
+        return Written(branch, left_out={beyond.name} - {""} if collection else set())
+    found = Written(codecs.spell(f"Snapshot.{branch}"))
+    for name, key, value in _LEAVES[branch](collection):
+        if name in found.names:
+            raise ConfigError(f"a snapshot cannot contain two {branch} with the name {name!r}")
+        known = before.leaves.get(name) if before is not None else None
+        if known is not None and known.key is key:
+            leaf = known
+        else:
+            leaf = memo.leaf((reader, branch, name), key, partial(_write_leaf, codecs, branch, key, value))
+        found.leaves[name] = leaf
+        found.names[name] = leaf.digest
+        found.parts[leaf.digest] = leaf.content
+        found.left_out.update(leaf.left_out)
+    return found
+
+
+def _write_leaf(codecs: Codecs, branch: str, key: object, value: object) -> Leaf:
+    codecs.take_without()
+    try:
+        content = canonical(codecs.of(BRANCHES[branch]).write(value))
+    except DoWithout as error:
+        message = (
+            f"the new configuration needs {error} in its {branch}, which this release of the proxy does not support"
+        )
+        raise ConfigError(f"{message}; upgrade the proxy") from error
+    return Leaf(key, digest(content), content, codecs.take_without())
+
+
+def collections_of(snapshot: Snapshot) -> dict[str, tuple[Any, ...]]:
+    """The collection for each branch."""
+    return {
+        "clusters": snapshot.clusters,
+        "concurrency": (snapshot.concurrency,) if snapshot.concurrency else (),
+        "endpoints": snapshot.endpoints,
+        "listeners": snapshot.listeners,
+        "probe": () if snapshot.probe is None else (snapshot.probe,),
+        "routes": snapshot.route_tables,
+        "secrets": snapshot.secrets,
+        "telemetry": (snapshot.telemetry,),
+        "virtual_hosts": snapshot.route_tables,
+    }
+
+
+Leaves = Iterable[tuple[str, object, object]]
+"""For each leaf: its name, the object that identifies it in the cache, and the value to write."""
+
+
+def _named(values: Iterable[Any]) -> Leaves:
+    return ((each.name, each, each) for each in values)
+
+
+_LEAVES: Final[Mapping[str, Callable[[tuple[Any, ...]], Leaves]]] = {
+    "clusters": _named,
+    "concurrency": lambda values: (("concurrency", each, each) for each in values),
+    "endpoints": lambda values: ((each.cluster, each, each) for each in values),
+    "listeners": _named,
+    "probe": lambda values: (("probe", each, each) for each in values),
+    "routes": lambda values: ((each.name, each, attrs.evolve(each, virtual_hosts=())) for each in values),
+    "secrets": _named,
+    "telemetry": lambda values: (("telemetry", each, each) for each in values),
+    "virtual_hosts": lambda values: (
+        (f"{table.name} {host.name}", host, BRANCHES["virtual_hosts"](table.name, host))
+        for table in values
+        for host in table.virtual_hosts
+    ),
+}
+
+
+# The shared limits in a snapshot. A proxy may ask only for leases of these.
+
+
+def allowances_of(snapshot: Snapshot) -> Mapping[str, Allowance]:
+    """The shared limits by name."""
+    found: dict[str, Allowance] = {}
+    for listener in snapshot.listeners:
+        for chain in listener.every_chain:
+            for each in chain.http.filters if chain.http is not None else ():
+                if isinstance(each, RateLimits):
+                    shared = (limit.allowance for limit in each.limits if limit.shared and not limit.redis)
+                    found.update((allowance.name, allowance) for allowance in shared)
+                elif isinstance(each, Quotas):
+                    found.update((quota.allowance.name, quota.allowance) for quota in each.quotas if not quota.redis)
+    return found
+
+
+# Snapshots in two halves: one that many proxies share, and a small one for each proxy.
+
+T = TypeVar("T")
+
+OVERLAPPING: Final = frozenset({"clusters", "endpoints", "secrets"})
+"""Both halves may contain the same names only in these collections; the shared value is used."""
+OF_ONE: Final = frozenset({"concurrency", "probe", "telemetry"})
+"""Collections that are never in the shared half."""
+
+
+@attrs.frozen(eq=False)
+class _Branch:
+    """One kind of value in a half, in its written form."""
+
+    of: tuple[Any, ...]
+    written: Written
+    """The written leaves; ``parts`` also has the nodes of their tree."""
+    top: Node | None
+    names: Names
+    _met: list[tuple[_Branch, Node | None, dict[str, bytes]]] = attrs.field(factory=list, init=False, repr=False)
+    """The shared branch of the last join, the top of the joined tree, and its new parts."""
+
+    def joined(self, base: _Branch | None, kind: str) -> tuple[Node | None, dict[str, bytes]]:
+        """The top of this branch joined with the shared one, and its new parts."""
+        if base is None or base.top is None:
+            return self.top, {}
+        if not self._met or self._met[0][0] is not base:
+            self._met[:] = [(base, *base.top.joined(_beside(base.written.names, self, kind)))]
+        return self._met[0][1:]
+
+    @classmethod
+    def write(cls, collection: tuple[Any, ...], written: Written, before: _Branch | None) -> _Branch:
+        was = before.top if before is not None else None
+        top = Node(written.names, written.parts, before=was) if written.names else None
+        return cls(collection, written, top, tuple(written.names.items()))
+
+
+@attrs.frozen(eq=False)
+class WrittenHalf:
+    """A half, written for readers of one format."""
+
+    branches: Mapping[str, _Branch]
+    """The branches by the name of their collection."""
+    parts: dict[str, bytes]
+    """The parts of all branches. Nobody changes this mapping."""
+    left_out: frozenset[str]
+
+
+@attrs.define
+class Half:
+    """A part of a snapshot with cached results. Two halves with the same content are equal."""
+
+    snapshot: Snapshot
+    place: Hashable = None
+    """The proxies that share this half. The next half for the same proxies is usually almost equal. None for the half of
+    a single proxy."""
+    secrets: Mapping[str, str] = attrs.field(init=False, eq=False, repr=False)
+    """The names of the secrets that the proxy may use, with their versions."""
+    allowances: Mapping[str, Allowance] = attrs.field(init=False, eq=False, repr=False)
+    """The limits that the proxy counts together with others, by name."""
+    _written: dict[int, WrittenHalf] = attrs.field(factory=dict, init=False, eq=False, repr=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.secrets = {secret.name: secret.version for secret in self.snapshot.secrets}
+        self.allowances = allowances_of(self.snapshot)
+
+    def written(self, memo: EncodeMemo, reader: int) -> WrittenHalf:
+        """The written form of this half. Raises as ``encode``."""
+        found = self._written.get(reader)
+        if found is None:
+            before = None if self.place is None else memo.last((reader, self.place))
+            found = self._written[reader] = self._write(memo, reader, before.branches if before is not None else {})
+        if self.place is not None:
+            memo.note((reader, self.place), found)
+        return found
+
+    def _write(self, memo: EncodeMemo, reader: int, before: Mapping[str, _Branch]) -> WrittenHalf:
+        branches: dict[str, _Branch] = {}
+        for kind, collection in collections_of(self.snapshot).items():
+            if self.place is not None and kind in OF_ONE:
+                continue
+            was = before.get(kind)
+            if was is None or replaced(was.of, collection) != []:
+                written = write_leaves(memo, reader, kind, collection, was.written if was is not None else None)
+                was = _Branch.write(collection, written, was)
+            branches[kind] = was
+        parts: dict[str, bytes] = {}
+        for each in branches.values():
+            parts.update(each.written.parts)
+        return WrittenHalf(
+            branches, parts, frozenset(name for each in branches.values() for name in each.written.left_out)
+        )
+
+
+class Parts(Mapping[str, bytes]):
+    """Several immutable mappings as one. It avoids a copy, because a starting proxy asks for thousands of parts."""
+
+    __slots__ = ("_maps",)
+
+    def __init__(self, *maps: dict[str, bytes]) -> None:
+        self._maps = maps
+
+    def get(self, name: str, default: Any = None) -> Any:
+        """A part, or the default if it does not exist."""
+        for each in self._maps:
+            part = each.get(name)
+            if part is not None:
+                return part
+        return default
+
+    def __getitem__(self, name: str) -> bytes:
+        part: bytes | None = self.get(name)
+        if part is None:
+            raise KeyError(name)
+        return part
+
+    def __iter__(self) -> Iterator[str]:
+        return iter({name for each in self._maps for name in each})
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
+
+
+@attrs.frozen(eq=False)
+class Joined(Encoded):
+    """Both halves in the form that is sent."""
+
+    tops: Mapping[str, Node] = attrs.field(factory=dict, kw_only=True, repr=False)
+    """The top of each branch."""
+
+    def since(self, before: Joined) -> tuple[bytes, ...]:
+        """The parts that an earlier version does not have."""
+        names = {name: None for kind, top in self.tops.items() for name in top.since(before.tops.get(kind))}
+        return tuple(map(self.parts.__getitem__, names))
+
+
+def join(own: Half, shared: Half | None, memo: EncodeMemo, reader: int) -> Joined:
+    """Write a snapshot from two halves. Raises as ``encode``."""
+    mine = own.written(memo, reader)
+    theirs = shared.written(memo, reader) if shared is not None else WrittenHalf({}, {}, frozenset())
+    maps = [theirs.parts, mine.parts]
+    tops: dict[str, Node] = {}
+    for kind, branch in mine.branches.items():
+        top, new = branch.joined(theirs.branches.get(kind), kind)
+        if new:
+            maps.append(new)
+        if top is not None:
+            tops[branch.written.branch] = top
+    manifest = write_manifest({name: top.name for name, top in tops.items()}, own.snapshot.trust_domain)
+    left_out = tuple(sorted(mine.left_out | theirs.left_out))
+    return Joined(digest(manifest), manifest, Parts(*maps), left_out, tops=tops)
+
+
+def _beside(names: Collection[str], own: _Branch, kind: str) -> Names:
+    """The leaves of the proxy's own half that the shared half does not have."""
+    if not any(name in names for name in own.written.names):
+        return own.names
+    if kind not in OVERLAPPING:
+        raise ConfigError(f"a snapshot cannot contain two {kind} with the same name")
+    return tuple(each for each in own.names if each[0] not in names)
+
+
+def united(own: Snapshot, shared: Snapshot) -> Snapshot:
+    """Both halves as one snapshot."""
+    name, cluster = attrgetter("name"), attrgetter("cluster")
+    return attrs.evolve(
+        own,
+        listeners=_merged(shared.listeners, own.listeners, name),
+        route_tables=_merged(shared.route_tables, own.route_tables, name),
+        clusters=_merged(shared.clusters, own.clusters, name),
+        endpoints=_merged(shared.endpoints, own.endpoints, cluster),
+        secrets=_merged(shared.secrets, own.secrets, name),
+    )
+
+
+def _merged(shared: tuple[T, ...], own: tuple[T, ...], name_of: partial[str] | attrgetter[str]) -> tuple[T, ...]:
+    """The values of both halves, sorted by name."""
+    names = {name_of(each) for each in shared}
+    return tuple(sorted((*shared, *(each for each in own if name_of(each) not in names)), key=name_of))

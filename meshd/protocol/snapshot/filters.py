@@ -1,0 +1,517 @@
+"""The configuration of each policy filter: authorization, rate limits, quotas, JWT, CORS, fault injection, access lists and header policies. Pure.
+
+The filters themselves are in ``policy/``. ``FilterSpec`` is the complete list of specifications in a snapshot;
+``policy/chain.py`` has one line for each.
+"""
+
+from __future__ import annotations
+
+import attrs
+
+from meshd.protocol.snapshot.limits import Allowance
+from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, Percent, Redirect, RouteMatch, StringMatch
+from meshd.protocol.snapshot.mixer_rules import MixerRules
+from meshd.protocol.snapshot.tracing import Tracing
+
+# Access lists in the configuration of a proxy.
+
+
+@attrs.frozen
+class AccessList:
+    """An access list that admits only the callers on it (``allows``), or all callers that are not on it.
+
+    ``by`` is an attribute of the caller: ``remote.ip``, ``source.ip``, ``source.principal`` or
+    ``request.headers[name]``. The list consists of ``entries``, of a ``file`` in the proxy's directory and of the
+    response of a ``url``, which the proxy requests every ``refresh`` seconds. Until the first successful load,
+    ``fail_open`` decides whether all callers are admitted.
+    """
+
+    resource: str
+    """The resource, such as ``AccessList default/blocked``."""
+    allows: bool = False
+    by: str = "remote.ip"
+    entries: tuple[str, ...] = ()
+    file: str = ""
+    url: str = ""
+    refresh: float = 60.0
+    fail_open: bool = False
+    content: str = ""
+    """The content of ``file``, for explanations only; proxies read the file themselves."""
+
+
+@attrs.frozen
+class AccessLists:
+    """All access lists of a proxy."""
+
+    lists: tuple[AccessList, ...]
+
+
+# HeaderPolicy rules in the configuration of a proxy.
+
+
+@attrs.frozen
+class Compression:
+    """The responses that are compressed."""
+
+    algorithms: tuple[str, ...] = ()
+    """``zstd`` and ``gzip`` in the order of preference; empty for all that the proxy has."""
+    content_types: tuple[str, ...] = ()
+    """Content types in lower case, such as ``text/*``; empty for text, JSON, JavaScript and XML."""
+    min_length: int = 512
+
+
+@attrs.frozen
+class ErrorPage:
+    """A page for browsers, for errors of the proxies."""
+
+    html: str
+    statuses: tuple[int, ...] = (502, 503, 504)
+
+
+@attrs.frozen
+class HeaderRule:
+    """Changes for requests that match one of ``matches``, and for their responses.
+
+    At most one of ``prefix``, ``path`` and ``regex`` is set. ``prefix``, ``path`` and ``host`` may contain operators
+    (``%REQ(x)%``).
+    """
+
+    resource: str
+    """The resource, such as ``HeaderPolicy default/reviews``."""
+    rule: int
+    """The index of the rule in the resource."""
+    matches: tuple[RouteMatch, ...] = ()
+    """Empty for every request."""
+    request: HeaderOperations = HeaderOperations()
+    response: HeaderOperations = HeaderOperations()
+    prefix: str = ""
+    """Replaces the part of the path that matched."""
+    path: str = ""
+    """Replaces the whole path."""
+    regex: tuple[str, str] | None = None
+    """An RE2 pattern and its replacement."""
+    host: str = ""
+    redirect: Redirect | None = None
+    """A redirect to the changed path and host."""
+    compression: Compression | None = None
+    error_page: ErrorPage | None = None
+
+
+@attrs.frozen
+class HeaderPolicies:
+    """The rules of a proxy in their order."""
+
+    rules: tuple[HeaderRule, ...]
+    path_normalization: str = "BASE"
+    """The path normalization of the proxy's listeners, because a changed path is normalized again."""
+    reroute: bool = False
+    """Whether the proxy must choose the route again after a change."""
+
+
+# Quotas in the configuration of a proxy.
+
+
+@attrs.frozen
+class Quota:
+    """An amount for each consumer in a period. The allowance has the name of the resource: ``Quota default/plans``."""
+
+    allowance: Allowance
+    by: tuple[str, ...] = ()
+    """Attributes of requests, as in ``RateLimit``."""
+    cost: int = 1
+    cost_header: str = ""
+    """A response header (in lower case) with the real cost of the request."""
+    failure_deny: bool = False
+    """Refuse requests while the control plane or Redis cannot count them."""
+    told: bool = False
+    """Every response has the remaining amount."""
+    redis: str = ""
+    """The Redis server that counts; "" for the control plane."""
+    dry_run: bool = False
+    """Count and report, but refuse no request."""
+
+
+@attrs.frozen
+class Quotas:
+    """All quotas of a proxy. The proxy refuses a request if one of them is used up."""
+
+    quotas: tuple[Quota, ...]
+
+
+# The specifications of all policy filters.
+
+
+@attrs.frozen
+class Source:
+    """Conditions for the caller.
+
+    One value of every non-empty field must match, and no value of any ``not_`` field may match.
+
+    Principals have no ``spiffe://``: ``cluster.local/ns/default/sa/reviews``.
+    """
+
+    principals: tuple[StringMatch, ...] = ()
+    not_principals: tuple[StringMatch, ...] = ()
+    namespaces: tuple[StringMatch, ...] = ()
+    not_namespaces: tuple[StringMatch, ...] = ()
+    ip_blocks: tuple[str, ...] = ()
+    not_ip_blocks: tuple[str, ...] = ()
+    remote_ip_blocks: tuple[str, ...] = ()
+    not_remote_ip_blocks: tuple[str, ...] = ()
+    service_accounts: tuple[StringMatch, ...] = ()
+    """Compared with the principal, as the next fields. They are separate fields, because all fields of a source must
+    match."""
+    not_service_accounts: tuple[StringMatch, ...] = ()
+    trust_domains: tuple[StringMatch, ...] = ()
+    not_trust_domains: tuple[StringMatch, ...] = ()
+    request_principals: tuple[StringMatch, ...] = ()
+    """The principals of verified tokens, compared with ``jwt_claim_lookup.principal``."""
+    not_request_principals: tuple[StringMatch, ...] = ()
+
+
+@attrs.frozen
+class Operation:
+    """Conditions for the request; rules as in ``Source``."""
+
+    hosts: tuple[StringMatch, ...] = ()
+    not_hosts: tuple[StringMatch, ...] = ()
+    ports: tuple[int, ...] = ()
+    not_ports: tuple[int, ...] = ()
+    methods: tuple[StringMatch, ...] = ()
+    not_methods: tuple[StringMatch, ...] = ()
+    paths: tuple[StringMatch, ...] = ()
+    not_paths: tuple[StringMatch, ...] = ()
+
+
+@attrs.frozen
+class Condition:
+    """A ``when`` entry on one of Istio's keys (``request.headers[x]``, ``source.ip``, ...)."""
+
+    key: str
+    values: tuple[StringMatch, ...] = ()
+    not_values: tuple[StringMatch, ...] = ()
+
+
+@attrs.frozen
+class AuthorizationRule:
+    """One source and one operation (an empty list matches everything), and all conditions."""
+
+    sources: tuple[Source, ...] = ()
+    operations: tuple[Operation, ...] = ()
+    conditions: tuple[Condition, ...] = ()
+    claims: tuple[Condition, ...] = ()
+    """Conditions for a verified token: ``request.auth.principal`` or ``request.auth.claims[a][b]``."""
+    pseudo_headers: tuple[Condition, ...] = ()
+    """Conditions for ``:method``, ``:path`` (with its query), ``:authority`` and ``:scheme``, which are the keys."""
+
+
+@attrs.frozen
+class AuthorizationPolicy:
+    """A policy. ``name`` is ``ns[default]-policy[reviews]``, as in Istio's response-code details."""
+
+    name: str
+    rules: tuple[AuthorizationRule, ...]
+    stands_in: bool = False
+    """Replaces an invalid policy: it denies more than the policy would, and its rules are not the configured ones."""
+    reason: str = ""
+    """The reason of all denials, for a policy that no AuthorizationPolicy defines."""
+
+
+@attrs.frozen
+class WatchedPolicy:
+    """A policy that denies no request: ``action`` AUDIT, or ALLOW or DENY in a dry run."""
+
+    action: str
+    policy: AuthorizationPolicy
+
+
+@attrs.frozen
+class Authorization:
+    """Istio's order: a matching DENY policy denies the request. If there are ALLOW policies, one must match.
+
+    If ``allow`` is None, no ALLOW policy selects this workload. ``()`` denies all requests.
+    """
+
+    deny: tuple[AuthorizationPolicy, ...] = ()
+    allow: tuple[AuthorizationPolicy, ...] | None = None
+    watched: tuple[WatchedPolicy, ...] = ()
+    """Only explanations show these; requests do not evaluate them."""
+
+
+@attrs.frozen
+class FaultDelay:
+    """Wait before the request is forwarded."""
+
+    seconds: float
+    percent: Percent
+    exponential: bool = False
+    """``seconds`` is the mean of an exponential distribution."""
+
+
+@attrs.frozen
+class FaultAbort:
+    """Respond with an error, or reset the stream; exactly one of the three numbers is not -1."""
+
+    percent: Percent
+    http_status: int = -1
+    grpc_status: int = -1
+    http2_error: int = -1
+
+
+@attrs.frozen
+class Fault:
+    """Fault injection: first the delay, then the abort, each with its own probability."""
+
+    delay: FaultDelay | None = None
+    abort: FaultAbort | None = None
+
+
+@attrs.frozen
+class Cors:
+    """The allowed origins of cross-origin requests, and the response headers for their browsers.
+
+    ``origins``: one must match; an exact ``*`` allows every origin. The lists have the form of the headers; "" leaves
+    a header out.
+    """
+
+    origins: tuple[StringMatch, ...] = ()
+    allow_methods: str = ""
+    allow_headers: str = ""
+    expose_headers: str = ""
+    max_age: str = ""
+    allow_credentials: bool = False
+    forward_unmatched_preflights: bool = True
+    """Forward a preflight request of another origin to the service; otherwise the proxy responds without permission."""
+
+
+@attrs.frozen
+class HeaderEdit:
+    """Changes of headers for all requests of a filter chain."""
+
+    request: HeaderOperations = HeaderOperations()
+    response: HeaderOperations = HeaderOperations()
+    when: tuple[HeaderMatch, ...] = ()
+
+
+@attrs.frozen
+class RateLimit:
+    """A number of requests in a period, on average; ``burst`` of them may come at once.
+
+    ``by`` are attributes of requests (``source.principal``, ``request.headers[x]``). Each combination of their values
+    has its own counter. Without attributes, all requests have one counter.
+    """
+
+    resource: str
+    """The resource, such as ``RateLimit default/reviews``."""
+    rule: int
+    """The index of the rule in the resource."""
+    requests: int
+    seconds: float
+    burst: int
+    by: tuple[str, ...] = ()
+    only: AuthorizationRule | None = None
+    """The requests that the limit applies to; None for all."""
+    dry_run: bool = False
+    """Count and report, but refuse no request."""
+    told: bool = False
+    """Responses have the remaining number (``x-ratelimit-*``)."""
+    shared: bool = False
+    """All proxies of the mesh count together."""
+    redis: str = ""
+    """The Redis server that counts for a shared limit; "" for the control plane."""
+
+    @property
+    def allowance(self) -> Allowance:
+        """The shared limit that the proxies count together."""
+        return Allowance(f"{self.resource} {self.rule}", self.burst, self.requests / self.seconds)
+
+
+@attrs.frozen
+class RateLimits:
+    """All rate limits of a proxy. The proxy refuses a request if one of them is reached."""
+
+    limits: tuple[RateLimit, ...]
+
+
+@attrs.frozen
+class DescriptorEntry:
+    """A key with its value, or with the attribute that has the value."""
+
+    key: str
+    value: str = ""
+    by: str = ""
+
+
+@attrs.frozen
+class RateLimitDescriptor:
+    """The data for a rate limit service about the requests that match; ``only`` as in ``RateLimit``."""
+
+    entries: tuple[DescriptorEntry, ...]
+    only: AuthorizationRule | None = None
+
+
+@attrs.frozen
+class RateLimitService:
+    """A rate limit service of the mesh, which the proxy calls for requests (``envoy.service.ratelimit.v3``)."""
+
+    resource: str
+    domain: str
+    descriptors: tuple[RateLimitDescriptor, ...]
+    trouble: str = ""
+    """The reason why the proxy cannot call the service."""
+    cluster: str = ""
+    host: str = ""
+    own_ports: tuple[int, ...] = ()
+    """The ports on which the workload itself is this service. Requests to them are not checked, because this would never
+    end."""
+    timeout: float = 0.02
+    failure_deny: bool = False
+    """Refuse requests if the service does not respond."""
+    dry_run: bool = False
+    told: bool = False
+    """The same as in ``RateLimit``, both fields."""
+
+
+@attrs.frozen
+class ChallengeResponses:
+    """Responses to a certificate authority that verifies a host (HTTP-01, RFC 8555, section 8.3).
+
+    The authority has no credentials, so no policy applies to its requests.
+    """
+
+    responses: tuple[tuple[str, str], ...]
+    """For each path the text of the response."""
+
+
+@attrs.frozen
+class GrpcWeb:
+    """Converts gRPC-Web calls of browsers to gRPC."""
+
+    most_text: int = 8 * 1024 * 1024
+    """The maximum size in bytes of a base64 call, which the proxy must keep to decode it. It is twice the default limit
+    of gRPC servers (4 MiB)."""
+
+
+@attrs.frozen
+class TokenRule:
+    """The rules for tokens (JWT) of one issuer: their place in requests, their keys, and the data for the application."""
+
+    issuer: str = ""
+    """"" accepts any issuer."""
+    audiences: tuple[str, ...] = ()
+    """The token must have one of these, if there are any."""
+    keys: str = ""
+    """A JSON Web Key Set with public keys only."""
+    keys_url: str = ""
+    """The URL of the key set if ``keys`` is "". If both are "", the issuer's OpenID discovery has the URL."""
+    timeout: float = 5.0
+    """The timeout in seconds to load the keys."""
+    headers: tuple[tuple[str, str], ...] = ()
+    """Header names in lower case, each with the text before the token."""
+    parameters: tuple[str, ...] = ()
+    cookies: tuple[str, ...] = ()
+    keep: bool = False
+    """Forward the token to the application."""
+    payload_header: str = ""
+    """The header with the payload of the token for the application, in its encoded form."""
+    claim_headers: tuple[tuple[str, str], ...] = ()
+    """Headers for the application, each with its claim (``a.b``)."""
+    lists: tuple[str, ...] = ()
+    """Claims that are lists separated by spaces, such as ``scope``."""
+    required: bool = False
+    """Every request must have a token for this rule, and its places may contain no token of an optional rule."""
+
+
+@attrs.frozen
+class TokenRules:
+    """The tokens of a request must be valid; a request without a token is allowed if no rule is required."""
+
+    rules: tuple[TokenRule, ...]
+    reroute: bool = False
+    """Routes have conditions for claims."""
+
+
+@attrs.frozen
+class Adapter:
+    """A program on the proxy's own machine that decides about each request.
+
+    ``settings`` is a JSON object for this program.
+    """
+
+    resource: str
+    """The resource, such as ``Adapter default/hours``."""
+    file: str
+    name: str
+    settings: str = "{}"
+    timeout: float = 0.1
+    fail_open: bool = False
+
+
+@attrs.frozen
+class ExternalAuthorization:
+    """Istio's action CUSTOM: an external authorizer decides about the requests that match a rule.
+
+    Header names are compared in lower case.
+    """
+
+    provider: str
+    """The name of the provider in MeshConfig."""
+    policies: tuple[AuthorizationPolicy, ...]
+    trouble: str = ""
+    """The reason why the proxy cannot call the service. It then denies all requests that match a rule."""
+    cluster: str = ""
+    host: str = ""
+    """The host of the service."""
+    identity: str = ""
+    """The identity of this workload, which the service gets for connections with mutual TLS (gRPC)."""
+    grpc: bool = False
+    """Whether the service has Envoy's gRPC interface; otherwise it uses plain HTTP."""
+    own_ports: tuple[int, ...] = ()
+    """The ports on which the workload itself is the provider. Requests to them are not checked, because this would never
+    end."""
+    timeout: float = 600.0
+    fail_open: bool = False
+    """Allow requests if the service does not respond."""
+    error_status: int = 403
+    """The status of the response if the service does not respond and the request is denied."""
+    reroute: bool = False
+    """Routes may depend on headers that the service has changed."""
+    unrouted: bool = False
+    """Also check requests without a route, because a token that is verified later may give them one."""
+    most_body: int = 0
+    """The maximum number of body bytes that the service gets; 0 for none."""
+    partial_body: bool = False
+    """Send only the beginning of a longer body; otherwise the proxy refuses such a request."""
+    raw_body: bool = False
+    """Send the body as bytes, not as text (gRPC)."""
+    path_prefix: str = ""
+    request_headers: tuple[StringMatch, ...] = ()
+    """The request headers that the service gets, in addition to method, path, host and ``authorization`` (HTTP)."""
+    added_headers: tuple[tuple[str, str], ...] = ()
+    """Headers that the proxy adds to each request to the service (HTTP)."""
+    upstream_headers: tuple[StringMatch, ...] = ()
+    """The headers of a positive response that the application gets (HTTP)."""
+    allowed_headers: tuple[StringMatch, ...] = ()
+    """The headers of a positive response that the client gets with the application's response (HTTP)."""
+    denied_headers: tuple[StringMatch, ...] = ()
+    """The headers of a negative response that the client gets; empty for all (HTTP)."""
+
+
+FilterSpec = (
+    Authorization
+    | Fault
+    | HeaderEdit
+    | Cors
+    | RateLimits
+    | RateLimitService
+    | ChallengeResponses
+    | GrpcWeb
+    | TokenRules
+    | Adapter
+    | ExternalAuthorization
+    | MixerRules
+    | AccessLists
+    | HeaderPolicies
+    | Quotas
+    | Tracing
+)

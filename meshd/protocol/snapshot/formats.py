@@ -1,0 +1,137 @@
+"""The versions of the snapshot format, and the features that each version added. Pure values.
+
+Proxies and control planes of different releases work together: a proxy names the format that it reads, and gets only
+what this format has. Each addition to the snapshot needs one line in ``FEATURES``, such as::
+
+    Feature("quotas", 3, "Quota", protects=True),
+
+* The first text is the name for people: "this proxy does not know consistent hashing". With an empty name, nothing is
+  reported; this is for data that every proxy gets without a setting.
+* The number is ``FORMAT`` of the release under development.
+* The next arguments are the new parts: a field (``Cluster.hashing``), a new class of a union (``RateLimits``, of
+  ``FilterSpec``), a member of an enumeration (``Balancing.MAGLEV``), or a whole collection of the snapshot by the
+  name of its branch (``Snapshot.quotas``). Parts of something new need no line of their own.
+* ``protects`` is True if more requests would pass without the feature, or if a request would be treated differently
+  than configured: authorization, mutual TLS, limits, and every condition of a match. A proxy that does not know such
+  a feature keeps its old configuration, and the reason is shown. All other features are left out for such a proxy.
+
+A new field needs a default value, and no field of an older format may change its type or default.
+``tests/protocol/snapshot/test_formats.py`` compares the snapshot with the format of each release and reports missing
+lines. It cannot find a new value in a text field such as ``Condition.key``, so new values need their own field or
+class.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+import attrs
+
+FIRST: Final = 1
+"""The format of the first release. Proxies that name no format read this one."""
+FORMAT: Final = 4
+"""The format that this release reads. The first addition in a release increases it."""
+
+
+@attrs.frozen(init=False)
+class Feature:
+    """A new feature. ``covers``: its parts, named as in the docstring of this module."""
+
+    name: str
+    since: int
+    covers: tuple[str, ...]
+    protects: bool
+
+    def __init__(self, name: str, since: int, *covers: str, protects: bool) -> None:
+        self.__attrs_init__(name, since, covers, protects)
+
+
+FEATURES: Final[tuple[Feature, ...]] = (
+    Feature("consistent hashing", 2, "Cluster.hashing", protects=False),
+    Feature("adapters", 2, "Adapter", protects=True),
+    Feature("access lists", 2, "AccessLists", protects=True),
+    Feature("header policies", 2, "HeaderPolicies", protects=True),
+    Feature("quotas", 2, "Quotas", protects=True),
+    Feature("rules of Istio 1.4 (Mixer)", 2, "MixerRules", protects=True),
+    Feature("reports of Mixer rules (metrics, log lines, external adapters)", 2, "Telemetry.mixer", protects=False),
+    Feature("labels of callers for Mixer rules", 2, "Peer.labels", protects=False),
+    Feature("rate limits", 2, "RateLimits", protects=True),
+    Feature("rate limit services", 2, "RateLimitService", protects=True),
+    Feature("proxies that listen on all addresses of their machine", 2, "Registration.anywhere", protects=False),
+    Feature("gRPC-Web", 2, "GrpcWeb", protects=False),
+    Feature("automatic certificates (ACME)", 3, "ChallengeResponses", protects=False),
+    Feature("traces", 2, "Tracing", protects=False),
+    Feature("outlier detection", 2, "Cluster.outlier_detection", protects=False),
+    Feature("keep-alive of connections", 2, "Cluster.keepalive", "Cluster.pings", protects=False),
+    Feature("maxConcurrentStreams", 2, "ConnectionLimits.max_concurrent_streams", protects=True),
+    Feature(
+        "retry budgets",
+        2,
+        "ConnectionLimits.retry_percent",
+        "ConnectionLimits.least_retries",
+        "ConnectionLimits.retry_interval",
+        protects=True,
+    ),
+    Feature("localities", 2, "Endpoint.priority", "Endpoint.locality_weight", "Cluster.zones", protects=False),
+    Feature("load balancing by backendUtilization", 3, "Cluster.utilization", protects=False),
+    Feature("warm-up", 2, "Cluster.warmup", protects=False),
+    Feature("several certificates for one server", 2, "DownstreamTls.certificates", protects=False),
+    Feature("revocation lists for clients", 2, "DownstreamTls.revocations", protects=True),
+    Feature(
+        "client certificates selected by their hash",
+        2,
+        "DownstreamTls.certificate_hashes",
+        "DownstreamTls.key_hashes",
+        protects=True,
+    ),
+    Feature("client certificates without verification", 2, "DownstreamTls.trust_anyone", protects=False),
+    Feature("root certificates from ConfigMaps", 2, "UpstreamTls.validation", protects=True),
+    Feature("one address per connection (DNS_ROUND_ROBIN)", 2, "Cluster.logical_dns", protects=False),
+    Feature("DNS lookups of the requested host (DYNAMIC_DNS)", 2, "Cluster.dynamic_dns", protects=False),
+    Feature("the interval of DNS lookups (dnsRefreshRate)", 2, "Cluster.dns_refresh", protects=False),
+    Feature("revocation lists for external servers (caCrl)", 2, "UpstreamTls.revocations", protects=True),
+    Feature("cipher suites for external servers (tlsDefaults)", 2, "UpstreamTls.cipher_suites", protects=True),
+    Feature("elliptic curves (ecdhCurves)", 3, "DownstreamTls.ecdh_curves", "UpstreamTls.ecdh_curves", protects=True),
+    Feature("metrics of single routes", 2, "Route.stat_prefix", protects=False),
+    Feature("sticky sessions", 2, "Forward.session", protects=False),
+    Feature("names of workloads in headless services", 2, "Endpoint.hostname", protects=False),
+    Feature("the HTTP version of the client", 2, "Cluster.client_protocol", protects=False),
+    Feature("health probes", 2, "Snapshot.probe", "Registration.trouble", "Cluster.unwell", protects=False),
+    Feature("the number of workers from the configuration (concurrency)", 2, "Snapshot.concurrency", protects=False),
+    # A group defines labels, and policies select workloads by their labels.
+    Feature("workload groups", 2, "Registration.group", protects=True),
+    Feature(
+        "user tokens (RequestAuthentication)",
+        2,
+        "TokenRules",
+        "Source.request_principals",
+        "Source.not_request_principals",
+        "AuthorizationRule.claims",
+        "RouteMatch.claims",
+        protects=True,
+    ),
+    Feature(
+        "conditions on pseudo-headers (request.headers[:path])", 2, "AuthorizationRule.pseudo_headers", protects=True
+    ),
+    Feature("custom formats of access logs (accessLogFormat)", 2, "AccessLog.layout", protects=False),
+    Feature("reasons that name invalid policies", 2, "AuthorizationPolicy.stands_in", protects=False),
+    Feature("external authorization (CUSTOM)", 2, "ExternalAuthorization", protects=True),
+    Feature("custom metrics (Telemetry)", 2, "Telemetry.measures", protects=False),
+    Feature("custom access logs (Telemetry)", 2, "Telemetry.access_logs", protects=False),
+    Feature("", 2, "Telemetry.served", protects=False),
+    # These only explain errors.
+    Feature("", 3, "Forward.missing", "TcpProxy.missing", "FilterChain.strict", protects=False),
+    Feature("", 4, "AuthorizationPolicy.reason", "DirectResponse.reason", protects=False),
+    Feature("http2Error and exponentialDelay", 2, "FaultAbort.http2_error", "FaultDelay.exponential", protects=False),
+    Feature("compression of responses", 3, "HeaderRule.compression", protects=False),
+    Feature("error pages", 3, "HeaderRule.error_page", protects=False),
+    Feature("required user tokens (presence: REQUIRED)", 3, "TokenRule.required", protects=True),
+    # A sidecar sets this itself, from its flags.
+    Feature("", 4, "Cluster.source_address", protects=False),
+)
+
+
+def by_part(features: Iterable[Feature] = FEATURES) -> Mapping[str, Feature]:
+    """The feature of each new part."""
+    return {part: feature for feature in features for part in feature.covers}

@@ -1,0 +1,92 @@
+"""Limits that several proxies count together, and the leases that each proxy gets of them. Pure values.
+
+An ``Allowance`` is an amount for each *key* (a consumer). A *pool* (``policy/limits/leases/ledger.py``) counts
+for all proxies; for example, the control plane has one. Each process that counts requests is a *holder*: it gets a
+part of the amount from the pool in advance, and decides about requests with this part alone.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Any, Final
+
+import attrs
+
+from meshd.errors import ConfigError
+
+MOST: Final = 2**53
+"""The largest amount: JSON numbers are exact up to here."""
+MOST_ASKS: Final = 48
+"""The maximum number of keys in one request to a pool: 52 KB at most."""
+LONGEST_KEY: Final = 256
+LONGEST_HOLDER: Final = 64
+
+
+def _count(_: Any, attribute: attrs.Attribute[Any], value: float) -> None:
+    if not 0 <= value <= MOST or math.isnan(value):
+        raise ConfigError(f"expected a number from 0 to {MOST}, found {value}", path=attribute.name)
+
+
+def _short(_: Any, attribute: attrs.Attribute[Any], value: str) -> None:
+    most = LONGEST_KEY if attribute.name == "key" else LONGEST_HOLDER
+    if len(value) > most:
+        raise ConfigError(f"has {len(value)} characters; the limit is {most}", path=attribute.name)
+
+
+@attrs.frozen
+class Allowance:
+    """An amount for each key.
+
+    With ``per_second`` it is a bucket: ``amount`` at once, and so much more each second. With ``period`` it is a
+    budget: ``amount`` for each hour, day, week or month.
+    """
+
+    name: str
+    """The name, unique in the mesh: ``Quota default/plans``."""
+    amount: int
+    per_second: float = 0.0
+    period: str = ""
+    """``hour``, ``day``, ``week`` or ``month``."""
+    time_zone: str = ""
+    """The time zone whose midnight counts, such as ``Europe/Berlin``; "" is UTC."""
+
+
+@attrs.frozen
+class Ask:
+    """The state of one key at one holder, and its request for more. It describes a state, so the pool may get it twice."""
+
+    key: str = attrs.field(validator=_short)
+    holder: str = attrs.field(validator=_short)
+    """The process. After a restart it is another holder."""
+    wanted: int = attrs.field(default=0, validator=_count)
+    """The additional amount that the holder wants."""
+    needed: int = attrs.field(default=0, validator=_count)
+    """The part of ``wanted`` for which requests already wait; the rest is a reserve."""
+    holds: int = attrs.field(default=0, validator=_count)
+    """The unused rest of the leased amount."""
+    used: int = attrs.field(default=0, validator=_count)
+    """All that the holder has ever admitted for this key, including requests admitted without a lease."""
+    told: int = attrs.field(default=0, validator=_count)
+    """The part of ``used`` that the pool has already confirmed."""
+    ago: float = attrs.field(default=0.0, validator=_count)
+    """The mean age in seconds of the unconfirmed part."""
+
+
+@attrs.frozen
+class Lease:
+    """The response of the pool."""
+
+    granted: int
+    """The additional amount that the holder may now admit."""
+    left: int = 0
+    """The amount that remains in the pool."""
+    lasts: float = 0.0
+    """Seconds until the leased amount expires: the period of the budget ends, or the pool has no news from the holder."""
+    wait: float = 0.0
+    """Seconds until more is available; 0.0 if it is available now."""
+    part: float = 1.0
+    """The holder's share of the recent use by all. The holder continues with this share while the pool does not respond."""
+    holders: int = 1
+    """The number of holders that have recently asked for this key."""
+    pace: float = 0.1
+    """The pool's preferred interval in seconds. A holder with enough reserve for this time sends no earlier request."""

@@ -1,0 +1,192 @@
+"""Listeners and filter chains: the addresses of a proxy, and the treatment of their connections. Pure.
+
+The names follow Istio: ``virtualInbound`` (15006), ``virtualOutbound`` (15001), ``0.0.0.0_9080`` for an outbound port,
+``0.0.0.0_8080`` for a port of a gateway.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import attrs
+
+from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD, Direction
+from meshd.protocol.snapshot.route import Origin
+
+if TYPE_CHECKING:
+    # Only proxies with filters import the classes of their specifications.
+    from meshd.protocol.snapshot.filters import FilterSpec
+
+
+@attrs.frozen
+class FilterChainMatch:
+    """The conditions of a filter chain. Empty fields match everything.
+
+    The most specific filter chain wins, in Envoy's order: destination port, destination address (longest prefix),
+    server name (exact, then longest ``*.suffix``), transport protocol, application protocols.
+    """
+
+    destination_port: int = 0
+    """For inbound connections: the port of the application. 0 for any."""
+    prefix_ranges: tuple[str, ...] = ()
+    """Destination addresses as CIDR ranges; an address without a prefix length stands for itself."""
+    server_names: tuple[str, ...] = ()
+    transport_protocol: str = ""
+    """``tls``, ``raw_buffer`` or "" for both."""
+    application_protocols: tuple[str, ...] = ()
+    """With TLS: the ALPN protocols of the client. Without TLS: the detected protocol, ``http/1.1`` or ``h2c``."""
+
+
+@attrs.frozen
+class DownstreamTls:
+    """The settings to terminate TLS.
+
+    ``certificate`` is the name of a secret: ``default`` is the certificate of the workload, all others are
+    credentials of a gateway (``kubernetes://name`` in Istio). ``validation`` is the name of the secret with the root
+    certificates for client certificates: ``ROOTCA`` is the trust bundle of the mesh; with "", the proxy does not
+    request a client certificate. Several names are separated by commas.
+    """
+
+    certificate: str = WORKLOAD
+    validation: str = MESH_ROOTS
+    require_client_certificate: bool = True
+    alpn: tuple[str, ...] = ("h2", "http/1.1")
+    minimum_version: str = "TLSv1_2"
+    maximum_version: str = "TLSv1_3"
+    cipher_suites: tuple[str, ...] = ()
+    trust_domains: tuple[str, ...] = ()
+    """For mutual TLS of the mesh: the trust domains whose SPIFFE IDs are accepted."""
+    subject_alt_names: tuple[str, ...] = ()
+    """For MUTUAL at a gateway: the accepted SANs; empty for every valid certificate."""
+    certificates: tuple[str, ...] = ()
+    """Further secrets such as ``certificate``: certificates for other names, or with another type of key."""
+    revocations: str = ""
+    """The secret with the revocation lists for client certificates."""
+    certificate_hashes: tuple[str, ...] = ()
+    key_hashes: tuple[str, ...] = ()
+    """The SHA-256 hashes (hexadecimal) of client certificates, and of public keys. If there are any, the client must
+    match one of either list."""
+    trust_anyone: bool = False
+    """Request a client certificate, but accept any certificate and also none."""
+    ecdh_curves: tuple[str, ...] = ()
+    """The allowed elliptic curves, such as P-256; () for the default ones."""
+
+    @property
+    def of_the_mesh(self) -> bool:
+        """Whether both sides use certificates of the mesh.
+
+        A gateway may also show its mesh certificate to other clients.
+        """
+        return (self.certificate, self.validation) == (WORKLOAD, MESH_ROOTS)
+
+
+@attrs.frozen
+class HttpManager:
+    """The treatment of HTTP requests on a filter chain (Envoy's HTTP connection manager).
+
+    ``route_table`` is the name of a ``RouteTable``. For an explicit outbound proxy, it is "" and ``route_by_port`` is
+    set: the port of the authority selects the table (``9080``). Without a port, the proxy uses the table ``80`` if it
+    exists, or else the only table that knows the host. ``virtual_host`` selects one virtual host for all requests,
+    whatever their Host header is (``--bind SERVICE:PORT=ADDR``).
+    """
+
+    route_table: str = ""
+    route_by_port: bool = False
+    virtual_host: str = ""
+    filters: tuple[FilterSpec, ...] = ()
+    use_remote_address: bool = False
+    """For a gateway: append the client's address to x-forwarded-for, set x-forwarded-proto, and ignore identity headers
+    of the client."""
+    trusted_hops: int = 0
+    forward_client_cert: str = "append_forward"
+    """The treatment of x-forwarded-client-cert: ``append_forward`` (inbound), ``sanitize_set`` (gateway), ``sanitize``,
+    ``always_forward``, or ``forward_only`` (only if the client has a certificate)."""
+    path_normalization: str = "BASE"
+    """``NONE``, ``BASE``, ``MERGE_SLASHES`` or ``DECODE_AND_MERGE_SLASHES``."""
+    idle_timeout: float = 3600.0
+    stream_idle_timeout: float = 0.0
+    """The timeout in seconds for an exchange without any data; 0 disables it (Istio)."""
+    request_headers_timeout: float = 0.0
+    """0 uses the proxy's own limit."""
+    accept_http_10: bool = False
+    upgrades: tuple[str, ...] = ("websocket",)
+
+
+@attrs.frozen
+class TcpProxy:
+    """Forwards TCP connections to a cluster (weights as in routes). ``idle_timeout`` 0 uses the limits of the cluster."""
+
+    clusters: tuple[tuple[str, int], ...]
+    idle_timeout: float = 0.0
+    origin: Origin = Origin()
+    """The rule with this destination; empty for the original destination."""
+    missing: tuple[tuple[str, str], ...] = ()
+    """As in ``Forward``."""
+
+    @property
+    def leads_to_services(self) -> bool:
+        """Whether all clusters are the application or a service, and none is the client's original destination."""
+        return all(name.startswith(_SERVICES) for name, _ in self.clusters)
+
+
+_SERVICES = ("inbound|", "outbound|", "InboundPassthroughCluster")
+
+
+@attrs.frozen
+class FilterChain:
+    """One treatment of connections: with or without TLS, and then either HTTP or TCP."""
+
+    name: str
+    match: FilterChainMatch = FilterChainMatch()
+    tls: DownstreamTls | None = None
+    filters: tuple[FilterSpec, ...] = ()
+    """Filters for connections (TCP authorization)."""
+    http: HttpManager | None = None
+    tcp: TcpProxy | None = None
+    strict: str = ""
+    """The resource that makes mutual TLS mandatory for the port, such as ``PeerAuthentication default/reviews``. With it,
+    the proxy explains why it refuses a plaintext connection."""
+
+    @property
+    def kind(self) -> str:
+        """The name, the protocol, and whether the proxy terminates TLS.
+
+        With these, a connection finds its filter chain in a new version.
+
+        The filter chains of a port have the same name. This value distinguishes those that treat connections
+        differently.
+        """
+        return f"{self.name} {'http' if self.http is not None else 'tcp'}{'+tls' if self.tls is not None else ''}"
+
+
+@attrs.frozen
+class Listener:
+    """An address and the treatment of its connections.
+
+    ``port`` is the port in the mesh (15006, 15001, 9080, or the port of a gateway server). The process decides on
+    which port it really listens (``proxy.bindings``). If ``bound`` is False, connections arrive only by transparent
+    capture through ``virtualOutbound``.
+    """
+
+    name: str
+    port: int
+    direction: Direction
+    chains: tuple[FilterChain, ...]
+    host: str = ""
+    bound: bool = True
+    detection_timeout: float = 0.0
+    """Seconds to wait for the first bytes if they decide about the filter chain. After that, the filter chain without
+    conditions applies. 0 (Istio) uses the proxy's own limit."""
+    default_chain: FilterChain | None = None
+    """For connections that match none of ``chains``."""
+    server_ports: tuple[int, ...] = ()
+    """For a gateway: the ports of its servers that the Kubernetes Service translates to this port."""
+    proxy_protocol: bool = False
+    """Every connection starts with a PROXY protocol header (version 1 or 2) that has the address of the client."""
+    default_destination_port: int = 0
+    """For inbound connections without capture: the assumed port of the application."""
+
+    @property
+    def every_chain(self) -> tuple[FilterChain, ...]:
+        """All filter chains, the default one last."""
+        return self.chains if self.default_chain is None else (*self.chains, self.default_chain)

@@ -1,0 +1,295 @@
+"""A Merkle tree of snapshot parts: each part is named by its SHA-256 digest and found by name from the root. Pure.
+
+* A *part* is a sequence of bytes; its name is their SHA-256 in lower-case hexadecimal.
+* A *leaf* is a part with one value. A *node* is a part that lists leaves by name. If there are more than ``FANOUT``
+  leaves, it lists further nodes by the next digit of the hashes of the names.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache
+from typing import Final
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.codec import Json
+
+KIB = 1024
+MIB = 1024 * KIB
+
+FANOUT: Final = 16
+"""The maximum number of leaves in one node: about 2 KiB of names and digests. The whole node is sent if one leaf
+changes."""
+MOST_JOINED: Final = 1 << 14
+"""The maximum number of joins with leaves of single proxies that a node caches."""
+DIGEST_LENGTH: Final = 64
+
+
+_NOTHING: Final[Mapping[str, tuple[tuple[str, str], ...]]] = {}
+
+
+@attrs.frozen
+class Limits:
+    """The limits of a reader. The defaults are far above a mesh with 10,000 services."""
+
+    manifest_size: int = 64 * KIB
+    part_size: int = 16 * MIB
+    total_size: int = 256 * MIB
+    parts: int = 250_000
+
+
+def digest(content: bytes) -> str:
+    """The name of a part."""
+    return hashlib.sha256(content).hexdigest()
+
+
+_write_plain = json.JSONEncoder(sort_keys=True, separators=(",", ":"), allow_nan=False).encode
+
+
+def canonical(value: Json) -> bytes:
+    """The canonical form of a plain value: sorted keys, no spaces, ASCII."""
+    return _write_plain(value).encode("ascii")
+
+
+def write_digests(names: Mapping[str, str]) -> bytes:
+    """The same result as ``canonical`` for digests whose names have only letters, digits and ``_``.
+
+    It is faster, because each proxy needs some.
+    """
+    pairs = ",".join([f'"{name}":"{names[name]}"' for name in sorted(names)])
+    return f"{{{pairs}}}".encode("ascii")
+
+
+def write_node(names: dict[str, str], parts: dict[str, bytes], depth: int = 0) -> str:
+    """Add the node for these leaves, and those below it, to ``parts``. Return the name of the node."""
+    return Node(names, parts, depth).name
+
+
+class Node:
+    """A written node with those below it. It makes it cheap to add a few leaves. Never changes.
+
+    The results are cached in the node, because a thousand proxies need the same ones.
+    """
+
+    __slots__ = ("__weakref__", "_depth", "_joined", "_leaves", "_since", "content", "inside", "name")
+    name: str
+    content: bytes
+    inside: dict[str, Node]
+    """The nodes below it, by the next digit; empty if the node lists leaves."""
+
+    def __init__(
+        self, leaves: dict[str, str], parts: dict[str, bytes], depth: int = 0, before: Node | None = None
+    ) -> None:
+        """Add the nodes for these leaves to ``parts``; reuse unchanged nodes of ``before``."""
+        inside: dict[str, Node] = {}
+        if len(leaves) > FANOUT and depth < DIGEST_LENGTH:
+            for shard, some in _sharded(leaves, depth).items():
+                was = before.inside.get(shard) if before is not None else None
+                if was is not None and was._leaves == some:
+                    was._enter(parts)
+                    inside[shard] = was
+                else:
+                    inside[shard] = Node(some, parts, depth + 1, was)
+        self._write(leaves, inside, depth)
+        parts[self.name] = self.content
+
+    def _write(self, leaves: dict[str, str], inside: dict[str, Node], depth: int) -> None:
+        if inside:
+            self.content = b'{"shards":%b}' % write_digests({shard: each.name for shard, each in inside.items()})
+        else:
+            self.content = canonical({"leaves": {**leaves}})
+        self.name = digest(self.content)
+        self.inside, self._leaves, self._depth = inside, leaves, depth
+        self._joined: dict[Names, tuple[Node, dict[str, bytes]]] = {}
+        self._since: dict[str, tuple[str, ...]] = {}
+
+    def _enter(self, parts: dict[str, bytes]) -> None:
+        parts[self.name] = self.content
+        for each in self.inside.values():
+            each._enter(parts)
+
+    def joined(self, more: Names) -> tuple[Node, dict[str, bytes]]:
+        """The node with these additional leaves, and its new parts. The node must not contain any of them yet."""
+        found = self._joined.get(more)
+        if found is None:
+            if len(self._joined) >= MOST_JOINED:
+                # A node may exist for a long time, while proxies start and stop.
+                self._joined.clear()
+            found = self._joined[more] = self._join(dict(more)) if more else (self, {})
+        return found
+
+    def _join(self, more: dict[str, str]) -> tuple[Node, dict[str, bytes]]:
+        parts: dict[str, bytes] = {}
+        if not self.inside:
+            return Node(self._leaves | more, parts, self._depth), parts
+        inside = dict(self.inside)
+        for shard, leaves in _sharded(more, self._depth).items():
+            if shard in inside:
+                inside[shard], found = inside[shard].joined(tuple(leaves.items()))
+                parts.update(found)
+            else:
+                inside[shard] = Node(leaves, parts, self._depth + 1)
+        node = Node.__new__(Node)
+        node._write({}, inside, self._depth)
+        parts[node.name] = node.content
+        return node, parts
+
+    def since(self, before: Node | None) -> tuple[str, ...]:
+        """The names of this part and all below it that an earlier node at the same place does not have."""
+        earlier = before.name if before is not None else ""
+        if earlier == self.name:
+            return ()
+        found = self._since.get(earlier)
+        if found is None:
+            found = self._since[earlier] = (self.name, *self._below_since(before))
+        return found
+
+    def _below_since(self, before: Node | None) -> Iterator[str]:
+        for shard, each in self.inside.items():
+            # A node that lists leaves had those of every digit.
+            was = before.inside.get(shard) if before is not None and before.inside else before
+            yield from each.since(was)
+        if not self.inside:
+            had = frozenset(before.leaves()) if before is not None else ()
+            yield from (leaf for leaf in self._leaves.values() if leaf not in had)
+
+    def leaves(self) -> Iterator[str]:
+        """The names of all leaves below it."""
+        for each in self.inside.values():
+            yield from each.leaves()
+        if not self.inside:
+            yield from self._leaves.values()
+
+
+Names = tuple[tuple[str, str], ...]
+"""Leaves with their digests."""
+
+
+def _sharded(leaves: dict[str, str], depth: int) -> dict[str, dict[str, str]]:
+    shards: dict[str, dict[str, str]] = {}
+    for name, leaf in leaves.items():
+        shards.setdefault(_place(name)[depth], {})[name] = leaf
+    return shards
+
+
+@lru_cache(maxsize=1 << 16)
+def _place(name: str) -> str:
+    """The place of a leaf in the tree."""
+    return digest(name.encode("utf-8", "surrogatepass"))
+
+
+def read_names(plain: Json, path: str) -> dict[str, str]:
+    """Read the names and digests of a node or a manifest.
+
+    Raises:
+        ConfigError: the value has another form.
+    """
+    if not isinstance(plain, dict):
+        raise ConfigError("expected names and digests", path=path)
+    names = {}
+    for name, value in plain.items():
+        if not (isinstance(value, str) and len(value) == DIGEST_LENGTH and set(value) <= set("0123456789abcdef")):
+            raise ConfigError(f"{name!r:.80} has no SHA-256 digest", path=path)
+        names[name] = value
+    return names
+
+
+def parse(content: bytes, path: str) -> Json:
+    """Read the plain value of a part.
+
+    Raises:
+        ConfigError: the part is not valid JSON.
+    """
+    try:
+        plain: Json = json.loads(content)
+    except (ValueError, RecursionError) as error:
+        raise ConfigError(f"not JSON: {error!s:.200}", path=path) from error
+    return plain
+
+
+class TreeReader:
+    """Reads the tree of one manifest within limits. Each call creates a new one."""
+
+    # The whole mutable state: these two counters and the lists that were read.
+    def __init__(
+        self,
+        get_part: Callable[[str], bytes],
+        limits: Limits,
+        *,
+        partial: bool = False,
+        listed: Mapping[str, tuple[tuple[str, str], ...]] = _NOTHING,
+    ) -> None:
+        """Create a reader.
+
+        Args:
+            get_part: Returns the bytes of a part.
+            limits: The limits of the tree.
+            partial: Ignore missing nodes, for which ``get_part`` returns nothing.
+            listed: The leaves below nodes that were read before.
+        """
+        self._get_part = get_part
+        self._limits = limits
+        self._partial = partial
+        self._before = listed
+        self.listed: dict[str, tuple[tuple[str, str], ...]] = {}
+        """The leaves below each node that was read."""
+        self._parts = 0
+        self._size = 0
+
+    def leaves(self, root: str, depth: int = 0) -> tuple[tuple[str, str], ...]:
+        """The names and digests of all leaves below ``root``; missing nodes are ignored if ``partial`` is set."""
+        found = self._before.get(root)
+        if found is None:
+            found = tuple(self._read(root, depth))
+        else:
+            self._count(len(found))
+        self.listed[root] = found
+        return found
+
+    def _read(self, root: str, depth: int) -> Iterator[tuple[str, str]]:
+        content = self._content(root)
+        if not content and self._partial:
+            return
+        path = f"part {root[:12]}"
+        node = parse(content, path)
+        if not isinstance(node, dict) or len(node) != 1 or not node.keys() <= {"leaves", "shards"}:
+            raise ConfigError("not a node: expected leaves or shards", path=path)
+        if "leaves" in node:
+            leaves = read_names(node["leaves"], path)
+            self._count(len(leaves))
+            yield from leaves.items()
+            return
+        if depth == DIGEST_LENGTH:
+            raise ConfigError("nodes are nested too deeply", path=path)
+        for shard in read_names(node["shards"], path).values():
+            yield from self.leaves(shard, depth + 1)
+
+    def plain(self, leaf: str) -> Json:
+        """The plain value of a leaf."""
+        return parse(self._content(leaf), f"part {leaf[:12]}")
+
+    def _count(self, leaves: int) -> None:
+        self._parts += leaves
+        if self._parts > self._limits.parts:
+            raise ConfigError(f"the snapshot has more than {self._limits.parts} parts")
+
+    def _content(self, name: str) -> bytes:
+        try:
+            content = self._get_part(name)
+        except KeyError as error:
+            raise ConfigError("this part is missing", path=f"part {name[:12]}") from error
+        if not content and self._partial:
+            return content
+        if len(content) > self._limits.part_size:
+            raise ConfigError(f"the part has more than {self._limits.part_size} bytes", path=f"part {name[:12]}")
+        self._size += len(content)
+        if self._size > self._limits.total_size:
+            raise ConfigError(f"the snapshot has more than {self._limits.total_size} bytes")
+        if digest(content) != name:
+            raise ConfigError("the digest of the part is wrong", path=f"part {name[:12]}")
+        self._count(1)
+        return content

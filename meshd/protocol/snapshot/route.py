@@ -1,0 +1,184 @@
+"""Route tables: virtual hosts, routes and the actions of routes. Pure values."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import attrs
+
+from meshd.protocol.snapshot.matches import HeaderOperations, Percent, QueryMatch, Redirect, RouteMatch
+
+if TYPE_CHECKING:
+    # Only proxies with filters import the classes of their specifications.
+    from meshd.protocol.snapshot.filters import FilterSpec
+
+
+__all__ = [
+    "DirectResponse",
+    "Forward",
+    "Mirror",
+    "Origin",
+    "QueryMatch",
+    "Redirect",
+    "RetryPolicy",
+    "Rewrite",
+    "Route",
+    "RouteMatch",
+    "RouteTable",
+    "Session",
+    "VirtualHost",
+    "WeightedCluster",
+]
+
+
+@attrs.frozen
+class WeightedCluster:
+    """One destination of a route."""
+
+    cluster: str
+    weight: int = 1
+    request_headers: HeaderOperations = HeaderOperations()
+    response_headers: HeaderOperations = HeaderOperations()
+    host_rewrite: str = ""
+
+
+@attrs.frozen
+class RetryPolicy:
+    """The conditions for retries, with Envoy's names.
+
+    ``on``: ``connect-failure``, ``refused-stream``, ``unavailable``, ``cancelled``, ``reset``,
+    ``reset-before-request``, ``5xx``, ``gateway-error``, ``retriable-4xx``, ``retriable-status-codes``,
+    ``deadline-exceeded``, ``internal``, ``resource-exhausted``.
+    """
+
+    attempts: int = 2
+    on: tuple[str, ...] = ("connect-failure", "refused-stream", "unavailable", "cancelled", "retriable-status-codes")
+    status_codes: tuple[int, ...] = ()
+    per_try_timeout: float = 0.0
+    base_interval: float = 0.025
+    max_interval: float = 0.250
+    ignore_previous_hosts: bool = True
+    host_selection_attempts: int = 5
+    remote_localities: bool = False
+    """A retry prefers priorities that were not used yet (Envoy's previous_priorities)."""
+
+
+@attrs.frozen
+class Rewrite:
+    r"""Changes of the path and the host before the request is forwarded.
+
+    At most one form for the path is set: ``prefix`` replaces the matched prefix, ``full`` the whole path, and
+    ``regex`` (an RE2 pattern, and a replacement with ``\1``) every match. The query always remains.
+    """
+
+    prefix: str | None = None
+    full: str | None = None
+    regex: tuple[str, str] | None = None
+    host: str = ""
+
+
+@attrs.frozen
+class Mirror:
+    """Send a copy of some requests to another cluster and ignore the responses."""
+
+    cluster: str
+    percent: Percent
+
+
+@attrs.frozen
+class Session:
+    """All requests of one session go to one endpoint while it exists. The client sends the endpoint with each request.
+
+    The client gets the endpoint in a response, either as a cookie or as a header (Envoy's ``proxy/http/sessions.py``).
+    """
+
+    cookie: str = ""
+    header: str = ""
+    path: str = "/"
+    """The path of the cookie; requests for other paths belong to no session."""
+    lifetime: float = 0.0
+    """Seconds until a session ends; 0 for no limit."""
+    permanent: bool = False
+    """The client keeps the cookie for its ``lifetime``, not only until the browser closes."""
+    guarded: bool = False
+    """Browsers send the cookie only with requests of the same site, and only over TLS if they got it over TLS."""
+
+
+@attrs.frozen
+class Forward:
+    """Forward the request to a cluster."""
+
+    clusters: tuple[WeightedCluster, ...]
+    rewrite: Rewrite = Rewrite()
+    timeout: float = 0.0
+    """The timeout in seconds from the end of the request, including all retries; 0 for none."""
+    retry: RetryPolicy | None = None
+    mirrors: tuple[Mirror, ...] = ()
+    missing_cluster_status: int = 503
+    session: Session | None = None
+    missing: tuple[tuple[str, str], ...] = ()
+    """The clusters that do not exist although their hosts do, each with the reason (a wrong port or subset)."""
+
+
+@attrs.frozen
+class DirectResponse:
+    """Respond with this text (``body`` is sent as UTF-8)."""
+
+    status: int
+    body: str = ""
+    reason: str = ""
+    """Why the route refuses requests that its rule would serve; "" if the rule itself has this response."""
+
+
+@attrs.frozen
+class Origin:
+    """The resource and the index of the rule from which a part was compiled.
+
+    An example of ``resource`` is ``VirtualService default/reviews``. The file and the line are missing on purpose:
+    they depend on the place of the store, and equal configuration must have equal bytes everywhere. ``explain`` finds
+    them when it needs them.
+    """
+
+    resource: str = ""
+    rule: int = -1
+    match: int = -1
+    """The index of the match block in the rule; -1 if the rule has none."""
+    section: str = "http"
+    """The list of the rule: ``http``, ``tls`` or ``tcp``."""
+
+
+@attrs.frozen(cache_hash=True)
+class Route:
+    """A route. The first one that matches applies. Its hash is cached, because many tables contain the same routes."""
+
+    name: str
+    match: RouteMatch
+    action: Forward | Redirect | DirectResponse
+    filters: tuple[FilterSpec, ...] = ()
+    """The filters of this route, which run after those of the filter chain: fault, cors."""
+    request_headers: HeaderOperations = HeaderOperations()
+    response_headers: HeaderOperations = HeaderOperations()
+    origin: Origin = Origin()
+    stat_prefix: str = ""
+    """An additional name for the metrics of this route."""
+
+
+@attrs.frozen
+class VirtualHost:
+    """Hosts with the same routes. ``domains``: exact, ``*.suffix``, ``prefix.*`` or ``*``; without ports, in lower case."""
+
+    name: str
+    domains: tuple[str, ...]
+    routes: tuple[Route, ...]
+    require_tls: bool = False
+    """Redirect every plaintext request to https with the status 301 (``httpsRedirect``)."""
+    service: str = ""
+    """The host name of the service; "" at gateways."""
+
+
+@attrs.frozen
+class RouteTable:
+    """A set of virtual hosts with a name. The names follow Istio (``9080``, ``http.8080``, ``inbound|8080||``)."""
+
+    name: str
+    virtual_hosts: tuple[VirtualHost, ...]

@@ -1,0 +1,49 @@
+"""Calculates which share of the requests each zone gets, so that most requests stay in the zone of their caller. Pure.
+
+Source: Envoy's ``load_balancer_impl.cc`` (``regenerateLocalityRoutingStructures``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from meshd.protocol.snapshot.cluster import Zones
+
+WHOLE: Final = 10_000
+"""The total of all shares; one unit is a hundredth of a percent."""
+
+
+def zone_shares(zones: Zones, hosts: Mapping[str, int]) -> Mapping[str, int] | None:
+    """The share of requests for each locality.
+
+    The caller's own gets as much as possible, but all endpoints get the same load.
+
+    All callers use the same rule. So the endpoints of each locality get the requests of their own locality, and the
+    surplus of other localities.
+
+    Args:
+        zones: The localities of the callers.
+        hosts: The number of healthy endpoints in each locality, including localities without any.
+
+    Returns:
+        Shares by locality; None if localities must be ignored.
+    """
+    callers = dict(zones.callers)
+    every, healthy = sum(callers.values()), sum(hosts.values())
+    if len(hosts) < 2 or len(callers) < 2 or not callers.get(zones.here) or healthy < max(1, zones.least):
+        return None
+    calling = {place: WHOLE * callers.get(place, 0) // every for place in hosts}
+    serving = {place: WHOLE * count // healthy for place, count in hosts.items()}
+    own, needed = serving.get(zones.here, 0), calling.get(zones.here, 0)
+    if own and own >= needed:
+        return {zones.here: 1}
+    stay = WHOLE * own // needed if needed else 0
+    room = {place: max(0, serving[place] - calling[place]) for place in hosts if place != zones.here}
+    if not any(room.values()):
+        # After rounding, no locality may have free capacity.
+        room = dict.fromkeys(hosts, 1)
+    spare = sum(room.values())
+    shares = {place: (WHOLE - stay) * share for place, share in room.items()}
+    shares[zones.here] = shares.get(zones.here, 0) + stay * spare
+    return {place: share for place, share in shares.items() if share}

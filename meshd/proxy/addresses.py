@@ -1,0 +1,167 @@
+"""The local addresses of the proxy: those that its listeners bind, and those of its own connections, which it must not capture.
+
+A snapshot contains the ports of the mesh (15006, or port 80 of a gateway server). The options of the process choose
+the address on this machine: ``--inbound``, ``--outbound``, ``--bind SERVICE:PORT=ADDR``, ``--port 80=:8080``.
+
+A proxy whose user is not excluded from the capture would connect to itself in an endless loop if it did not know the
+addresses of its own connections.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+
+import attrs
+import trio
+
+from meshd.errors import ConfigError
+from meshd.net import abc as net
+from meshd.net.address import Address, is_everywhere
+from meshd.protocol.snapshot.listener import Listener
+
+# The addresses to which a process binds the listeners of its snapshot.
+
+
+@attrs.frozen
+class Binding:
+    """An address to bind. With ``movable``, the next free port is used when this one is taken."""
+
+    address: Address
+    movable: bool = False
+
+    def candidates(self, tries: int) -> tuple[Address, ...]:
+        """The addresses to try, in order."""
+        port = self.address.port
+        if not self.movable or port == 0:
+            return (self.address,)
+        return tuple(Address(self.address.host, at) for at in range(port, min(port + tries, 65536)))
+
+
+@attrs.frozen
+class Bindings:
+    """The addresses that the options of the process choose.
+
+    ``names`` (by listener) override ``ports`` (by port of the mesh). All other listeners use the address in the
+    snapshot. They use ``default_host`` when the snapshot has no host, and the next free port when ``movable`` is set.
+    """
+
+    names: tuple[tuple[str, Binding], ...] = ()
+    ports: tuple[tuple[int, Binding], ...] = ()
+    default_host: str = ""
+    movable: bool = False
+    tries: int = 100
+    """Number of ports to try for a movable binding."""
+
+    def of(self, listener: Listener) -> Binding | None:
+        """The address for a listener. None when only captured connections reach it."""
+        for name, binding in self.names:
+            if name == listener.name:
+                return binding
+        if not listener.bound:
+            return None
+        for port, binding in self.ports:
+            if port == listener.port or port in listener.server_ports:
+                return binding
+        return Binding(Address(listener.host or self.default_host, listener.port), self.movable)
+
+    def plan(self, listeners: Iterable[Listener]) -> dict[str, Binding]:
+        """The address for each listener, by name, without listeners that only captured connections reach.
+
+        One listener may bind a port on a single address while another binds the same port on all addresses. The first
+        one gets the connections to its address, the second one all others.
+
+        Raises:
+            ConfigError: two listeners need the same address.
+        """
+        found: dict[str, Binding] = {}
+        taken: dict[Address, str] = {}
+        for listener in listeners:
+            binding = self.of(listener)
+            if binding is None:
+                continue
+            host, port = binding.address.host, binding.address.port
+            place = Address("" if is_everywhere(host) else host, port)
+            other = taken.setdefault(place, listener.name) if port else listener.name
+            if other != listener.name:
+                raise ConfigError(
+                    f"listener {other} uses {binding.address} too: give one of them another address",
+                    origin=f"listener {listener.name}",
+                )
+            found[listener.name] = binding
+        return found
+
+
+# Recognises connections of the proxy itself when the kernel captures them.
+
+SECONDS = 1.0
+REMEMBERED = 1024
+REMEMBERED_FOR = 5 * SECONDS
+"""Seconds. A connection of the proxy that is captured arrives immediately."""
+
+
+class OwnConnections:
+    """The most recent connections of this proxy.
+
+    Both addresses are compared, because the kernel may use one local port for several destinations.
+    """
+
+    def __init__(self) -> None:
+        # The whole mutable state: both addresses with the time, oldest first, and how often each pair is in the list.
+        self._made: deque[tuple[float, Address, Address]] = deque()
+        self._known: dict[tuple[Address, Address], int] = {}
+
+    def note(self, local: Address, remote: Address, now: float) -> None:
+        """The proxy made a connection (``now`` is the time of trio's clock)."""
+        self._forget(now)
+        self._made.append((now, local, remote))
+        self._known[local, remote] = self._known.get((local, remote), 0) + 1
+
+    def made(self, local: Address, remote: Address, now: float) -> bool:
+        """Whether the proxy made this connection a moment ago."""
+        self._forget(now)
+        return (local, remote) in self._known
+
+    def _forget(self, now: float) -> None:
+        made = self._made
+        while made and (len(made) >= REMEMBERED or made[0][0] < now - REMEMBERED_FOR):
+            _, local, remote = made.popleft()
+            left = self._known[local, remote] - 1
+            if left:
+                self._known[local, remote] = left
+            else:
+                del self._known[local, remote]
+
+
+# The network of a proxy: it notes new connections, and uses listeners that are already bound.
+
+
+@attrs.define(eq=False)
+class ReservedNetwork:
+    """A network that uses listeners which are already bound (``Network``)."""
+
+    network: net.Network
+    reserved: dict[Address, net.Listener]
+    own_connections: OwnConnections
+    """Called for every new outgoing connection."""
+
+    async def connect(self, address: Address, *, source: str = "") -> net.Connection:
+        """See ``Network``."""
+        connection = await self.network.connect(address, source=source)
+        self.own_connections.note(connection.local, address, trio.current_time())
+        return connection
+
+    def listen(self, address: Address, *, backlog: int = 1024) -> net.Listener:
+        """See ``Network``."""
+        found = self.reserved.pop(address, None) or self.network.listen(address, backlog=backlog)
+        if is_everywhere(address.host):
+            # This port was reserved on loopback. Nothing would accept connections there any more.
+            local = self.reserved.pop(Address("127.0.0.1", address.port), None)
+            if local is not None:
+                local.close()
+        return found
+
+    def open(self, address: Address) -> None:
+        """Listen at an address that the next configuration will use. Until then, clients wait."""
+        if address not in self.reserved:
+            self.reserved[address] = self.listen(address)

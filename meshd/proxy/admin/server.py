@@ -1,0 +1,490 @@
+"""The HTTP servers for administration (port 15000), health (15021) and metrics (15090), and their pages.
+
+With ``names``, a server accepts only requests for these host names, and no requests from pages of other sites. This
+protects against DNS rebinding, where a browser uses another name. Only POST requests can change anything.
+
+No page shows a secret: the snapshot contains only names of secrets, and ``/certs`` shows what any TLS client can see.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import zlib
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from typing import Any
+from urllib.parse import parse_qs
+
+import attrs
+import trio
+
+from meshd.certs.spiffe.svid import IdentitySource, utc_text
+from meshd.errors import ConfigError, ConnectionLost, MeshdError
+from meshd.net import abc as net
+from meshd.net.address import Address, is_ip_literal, is_loopback
+from meshd.net.http.abc import ServerStream
+from meshd.net.http.handler import Drain
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.http.limits import HttpLimits
+from meshd.net.http.server import serve_connection
+from meshd.net.timers import Timers
+from meshd.policy.compression.rules import choose_coding
+from meshd.protocol.snapshot.listener import DownstreamTls
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.engine import Engine
+from meshd.proxy.upstream.cluster import Upstream
+from meshd.proxy.upstream.endpoint import Host
+from meshd.telemetry.metrics.prometheus import Registry
+
+# A small HTTP server with a fixed table of paths, for the admin, health and metrics ports.
+
+_log = logging.getLogger(__name__)
+
+SECONDS = 1.0
+
+LOOPBACK_NAMES = frozenset(("localhost", "127.0.0.1", "::1"))
+ADMIN_LIMITS = HttpLimits(idle_timeout=60 * SECONDS, header_timeout=10 * SECONDS, stream_idle_timeout=30 * SECONDS)
+GZIP = 31
+"""zlib's number for the gzip format with the largest window."""
+CONNECTIONS = 100
+"""Maximum number of connections of one server."""
+
+
+@attrs.frozen
+class Page:
+    """A response: a short text, or pieces that are created while they are sent."""
+
+    body: bytes | Iterable[bytes] = b""
+    status: int = 200
+    content_type: str = "text/plain; charset=utf-8"
+    allow: str = ""
+    """The allowed methods, for a 405 (RFC 9110 section 15.5.6)."""
+
+
+Query = Mapping[str, str]
+Handler = Callable[[Query], Page | Awaitable[Page]]
+
+
+@attrs.frozen
+class Action:
+    """A handler, and whether it changes something (POST) or only reads (GET)."""
+
+    handler: Handler
+    changes: bool = False
+
+
+@attrs.frozen
+class Names:
+    """The accepted host names.
+
+    With ``addresses``, all IP addresses are accepted too, because DNS cannot redirect them.
+    """
+
+    hosts: frozenset[str] = LOOPBACK_NAMES
+    addresses: bool = False
+
+    def take(self, host: str) -> bool:
+        """Whether this host name is accepted."""
+        return host in self.hosts or (self.addresses and is_ip_literal(host))
+
+
+class SmallServer:
+    """Serves a fixed table of paths. Created by ``modes``; ``serve`` belongs in the nursery of the process."""
+
+    def __init__(self, routes: Mapping[str, Action], timers: Timers, *, names: Names | None = None) -> None:
+        """``names``: the accepted host names; None: all."""
+        self._routes = routes
+        self._timers = timers
+        self._names = names
+        # The whole mutable state.
+        self._open = 0
+
+    async def serve(
+        self,
+        listener: net.Listener,
+        task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+    ) -> None:
+        """Serve the connections of a listener until cancelled, then close it."""
+        drain = Drain()
+        # The task of a connection logs its failures, so they end only this connection.
+        async with trio.open_nursery() as connections:
+            task_status.started()
+            try:
+                while True:
+                    connection = await listener.accept()
+                    if self._open >= CONNECTIONS:
+                        connection.close()
+                        continue
+                    self._open += 1
+                    connections.start_soon(self._connection, connection, drain)
+            except trio.ClosedResourceError:
+                return
+            finally:
+                drain.begin()
+                listener.close()
+
+    async def _connection(self, connection: net.Connection, drain: Drain) -> None:
+        try:
+            await serve_connection(connection, self.handle, timers=self._timers, limits=ADMIN_LIMITS, drain=drain)
+        except (MeshdError, OSError) as error:
+            _log.debug("connection ended", extra={"reason": str(error)})
+        finally:
+            connection.close()
+            self._open -= 1
+
+    async def handle(self, stream: ServerStream) -> None:
+        """Respond to one request."""
+        page = await self._page(stream.request)
+        if stream.request.method == b"HEAD":
+            page = attrs.evolve(page, body=b"")
+        headers = Headers.of(
+            [
+                (b"content-type", page.content_type.encode()),
+                (b"cache-control", b"no-cache, max-age=0"),
+                (b"x-content-type-options", b"nosniff"),
+            ],
+        )
+        if page.allow:
+            headers.add(b"allow", page.allow.encode())
+        if isinstance(page.body, bytes):
+            await stream.respond(ResponseHead(page.status, headers, length=len(page.body)), page.body, end=True)
+            return
+        pieces = page.body
+        headers.add(b"vary", b"accept-encoding")
+        if choose_coding(stream.request.headers.get(b"accept-encoding") or b"", ("gzip",)):
+            headers.add(b"content-encoding", b"gzip")
+            pieces = _compressed(pieces)
+        await stream.respond(ResponseHead(page.status, headers, length=None), end=False)
+        try:
+            for piece in pieces:
+                if piece:
+                    await stream.send(piece)
+                # Long pages are created in slices, so that other tasks can run in between.
+                await trio.lowlevel.checkpoint()
+        except MeshdError:
+            stream.abort(ConnectionLost("the page could not be completed"))
+            return
+        await stream.send(b"", end=True)
+
+    async def _page(self, head: RequestHead) -> Page:
+        refusal = self._refusal(head)
+        if refusal:
+            return Page(refusal.encode() + b"\n", 403)
+        path = head.path.decode("ascii", "replace")
+        action = self._routes.get(path)
+        if action is None:
+            return Page(self._help(), 200 if path in ("/", "/help") else 404)
+        allowed = ("POST",) if action.changes else ("GET", "HEAD")
+        if head.method.decode("ascii", "replace") not in allowed:
+            return Page(f"{path} needs the method {allowed[0]}\n".encode(), 405, allow=", ".join(allowed))
+        query = {name: values[0] for name, values in parse_qs(head.query.decode("ascii", "replace")).items()}
+        page = action.handler(query)
+        return page if isinstance(page, Page) else await page
+
+    def _refusal(self, head: RequestHead) -> str:
+        names = self._names
+        if names is None:
+            return ""
+        host = _host_of(head.authority)
+        if not names.take(host):
+            own = ", ".join(sorted(names.hosts)) + (" or an IP address" if names.addresses else "")
+            return f"this admin interface accepts only these host names: {own}"
+        origin = head.headers.get(b"origin")
+        if origin is not None and not names.take(_host_of(origin.partition(b"://")[2])):
+            return "pages of other origins may not use this admin interface"
+        return ""
+
+    def _help(self) -> bytes:
+        lines = [f"{'POST' if action.changes else 'GET '} {path}" for path, action in sorted(self._routes.items())]
+        return ("\n".join(lines) + "\n").encode()
+
+
+def _compressed(pieces: Iterable[bytes]) -> Iterator[bytes]:
+    """The same content with gzip. A metrics page becomes 50 times smaller and needs 3 ms per megabyte."""
+    gzip = zlib.compressobj(1, wbits=GZIP)
+    for piece in pieces:
+        yield gzip.compress(piece)
+    yield gzip.flush()
+
+
+def _host_of(authority: bytes) -> str:
+    text = authority.decode("ascii", "replace").lower()
+    if text.startswith("["):
+        return text[1:].partition("]")[0]
+    return text.partition(":")[0].removesuffix(".")
+
+
+# The pages of the admin port (15000), the health port (15021) and the metrics port (15090): CONTRACT section 2.
+
+LEVELS = ("debug", "info", "warning", "error", "critical")
+STATS = "/stats/prometheus"
+READY_WAIT = 2 * SECONDS
+"""Shorter than the time limit of the startup probe that injection adds."""
+_JSON = "application/json"
+
+
+def names_of(address: Address | None, hostname: str) -> Names:
+    """The host names under which clients may call the admin interface. On loopback only, these are the loopback names."""
+    if address is None or is_loopback(address.host):
+        return Names()
+    _log.warning(
+        "--admin %s can be reached from other machines: everyone who can connect to it can stop this proxy", address
+    )
+    return Names(LOOPBACK_NAMES | {hostname.lower(), address.host.lower()}, addresses=True)
+
+
+@attrs.frozen(eq=False)
+class Admin:
+    """The admin interface of one engine."""
+
+    engine: Engine
+    identity: IdentitySource | None
+    wall_clock: Callable[[], float]
+    quit: Callable[[], None]
+    """Asks the process to drain and stop."""
+    set_level: Callable[[str], None]
+    """Sets the log level."""
+    ready: Callable[[], str]
+    """Returns why the process is not ready, or "" when it is ready (reasons of the engine, of the agent and others)."""
+
+    def server(
+        self, timers: Timers, *, names: Names = Names(), instead: Mapping[str, Action] | None = None
+    ) -> SmallServer:
+        """The server for these pages. It accepts only requests for ``names``; pages in ``instead`` replace its own."""
+        registry = self.engine.world.registry
+        return SmallServer(
+            {
+                "/ready": Action(lambda _query: ready_page(self.ready())),
+                STATS: Action(lambda _query: metrics_page(registry)),
+                "/config_dump": Action(self.config_dump),
+                "/clusters": Action(self.clusters),
+                "/listeners": Action(self.listeners),
+                "/certs": Action(self.certs),
+                "/requests": Action(self.requests),
+                "/drain": Action(self.drain, changes=True),
+                "/quitquitquit": Action(self.quitquitquit, changes=True),
+                "/logging": Action(self.logging, changes=True),
+                **(instead or {}),
+            },
+            timers,
+            names=names,
+        )
+
+    def config_dump(self, _query: Query) -> Page:
+        """The compiled snapshot with its version."""
+        live = self.engine.live
+        if live is None:
+            return Page(b"no configuration yet\n", 503)
+        from meshd.protocol.snapshot.codec import Codecs
+
+        plain: Any = Codecs().of(Snapshot).write(live.snapshot)
+        return _json({"version": live.snapshot.version, "snapshot": plain})
+
+    def clusters(self, query: Query) -> Page:
+        """The hosts with health and load: text in Envoy's format, or JSON with ``?format=json``."""
+        upstreams = self.engine.upstreams
+        if query.get("format") == "json":
+            return _json({"clusters": [_cluster(upstream, self._out) for upstream in upstreams.values()]})
+        return Page(_cluster_text(upstreams, self._out))
+
+    def _out(self, host: Host) -> dict[str, str]:
+        """Why a host is ejected, and until when. Empty for hosts that are not ejected."""
+        if host.ejection is None:
+            return {}
+        until = self.wall_clock() + host.ejection.until - trio.current_time()
+        return {"ejected_for": host.ejection.why, "ejected_until": utc_text(until)}
+
+    def listeners(self, query: Query) -> Page:
+        """The listeners with their addresses."""
+        addresses = self.engine.addresses
+        if query.get("format") == "json":
+            rows = [
+                {"name": acceptor.name, "address": str(acceptor.address), "connections": acceptor.open}
+                for acceptor in self.engine.acceptors
+            ]
+            return _json({"listeners": rows})
+        return Page("".join(f"{name}::{address}\n" for name, address in addresses.items()).encode())
+
+    def certs(self, _query: Query) -> Page:
+        """The certificate of the workload and those that a gateway shows to its clients, with names and expiry times."""
+        from meshd.proxy.admin.certs import shown_certificates
+
+        world, live = self.engine.world, self.engine.live
+        others: Iterable[dict[str, object]] = ()
+        if live is not None:
+            others = shown_certificates(live.snapshot, world.tls.chain, self.wall_clock(), self._certificate_problem)
+        current = self.identity.current if self.identity is not None else None
+        if current is None:
+            return _json({"certificates": [*others]})
+        left = current.not_after - self.wall_clock()
+        row = {
+            "spiffe_id": current.spiffe_id,
+            "serial": current.serial,
+            "not_before": utc_text(current.not_before),
+            "not_after": utc_text(current.not_after),
+            "seconds_left": round(left),
+            "chain_pem": current.chain_pem,
+            "bundle_pem": current.bundle_pem,
+            "crl_pem": current.crl_pem,
+            "lent_by": current.lent_by,
+        }
+        if current.foreign_pem or current.banned:
+            from meshd.certs.spiffe.federation import read_federated_roots
+
+            row["other_domains"] = dict(read_federated_roots(current.foreign_pem))
+            row["banned"] = current.banned.splitlines()
+        return _json({"certificates": [row, *others]})
+
+    def _certificate_problem(self, name: str) -> str:
+        return self.engine.world.tls.examine(DownstreamTls(certificate=name, validation=""))
+
+    def requests(self, query: Query) -> Page:
+        """The last requests and connections, newest first.
+
+        The query may have ``id``, ``status``, ``path``, ``since`` and ``limit``.
+        """
+        # Loaded here because few processes need it.
+        from meshd.telemetry.recorder.json import Wanted, render_records
+
+        recorder, wall = self.engine.world.recorder, self.wall_clock()
+        try:
+            wanted = Wanted.read(query, wall)
+        except ConfigError as error:
+            return Page(f"?{error}\n".encode(), 400)
+        return Page(render_records(recorder, wanted, now=trio.current_time(), wall=wall), content_type=_JSON)
+
+    async def drain(self, _query: Query) -> Page:
+        """Drain the engine. The response is sent when the drain has finished."""
+        await self.engine.drain()
+        return Page(b"OK\n")
+
+    def quitquitquit(self, _query: Query) -> Page:
+        """Ask the process to stop."""
+        self.quit()
+        return Page(b"OK\n")
+
+    def logging(self, query: Query) -> Page:
+        """Set the log level."""
+        level = query.get("level", "").lower()
+        if level not in LEVELS:
+            return Page(f"?level= must be one of {', '.join(LEVELS)}\n".encode(), 400)
+        self.set_level(level)
+        return Page(f"level {level}\n".encode())
+
+
+def health_server(ready: Callable[[], str], timers: Timers, *, more: Mapping[str, Action] | None = None) -> SmallServer:
+    """The server of the health port (15021): ``/healthz/ready`` and the pages in ``more``.
+
+    With ``?wait=true``, a proxy that is not ready delays its answer. The kubelet repeats a probe only after a second.
+    """
+
+    async def wait_ready() -> Page:
+        with trio.move_on_after(READY_WAIT):
+            while ready():  # noqa: ASYNC110 - readiness has several sources, and no event
+                await trio.sleep(READY_WAIT / 100)
+        return ready_page(ready())
+
+    action = Action(lambda query: wait_ready() if query.get("wait") == "true" else ready_page(ready()))
+    return SmallServer({**(more or {}), "/healthz/ready": action}, timers)
+
+
+def metrics_server(registry: Registry, timers: Timers, *, instead: Mapping[str, Action] | None = None) -> SmallServer:
+    """The server of the metrics port (15090): ``/stats/prometheus``; ``instead`` as for ``Admin.server``."""
+    own = Action(lambda _query: metrics_page(registry))
+    return SmallServer({STATS: (instead or {}).get(STATS, own)}, timers)
+
+
+def ready_page(reason: str) -> Page:
+    """Status 200 with LIVE, or 503 with the reason."""
+    return Page(b"LIVE\n") if not reason else Page(f"not ready: {reason}\n".encode(), 503)
+
+
+def metrics_page(registry: Registry) -> Page:
+    """The metrics in Prometheus' text format, rendered in slices."""
+    return Page(registry.render(), content_type="text/plain; version=0.0.4; charset=utf-8")
+
+
+def _json(value: object) -> Page:
+    return Page(json.dumps(value, indent=1).encode() + b"\n", content_type=_JSON)
+
+
+def _cluster(upstream: Upstream, out: Callable[[Host], dict[str, str]]) -> dict[str, object]:
+    cluster, usage, connections = upstream.cluster, upstream.usage, _connections(upstream)
+    return {
+        "name": cluster.name,
+        "connections": usage.connections,
+        "active": usage.active,
+        "pending": usage.pending,
+        "retries": usage.retries,
+        "overflows": usage.overflows,
+        "circuit_breakers": _breakers(upstream),
+        "hosts": [
+            {
+                "address": host.name,
+                "healthy": host.healthy,
+                "ejected": host.ejection is not None,
+                **out(host),
+                "weight": host.weight,
+                "priority": host.endpoint.priority,
+                "active": host.active,
+                "requests": host.outcomes.requests,
+                "successes": host.outcomes.successes,
+                "failures": host.outcomes.failures,
+                "timeouts": host.outcomes.timeouts,
+                "connections": connections[host],
+                "connect_failures": host.outcomes.connect_failures,
+                "identity": host.endpoint.identity,
+                "mtls": host.endpoint.mtls,
+                "locality": host.endpoint.locality,
+            }
+            for host in upstream.hosts.values()
+            if host.base is None
+        ],
+    }
+
+
+def _connections(upstream: Upstream) -> Counter[Host]:
+    """The connections of a host and of its views."""
+    found = Counter[Host]()
+    for host in upstream.hosts.values():
+        found[host.base or host] += host.pool.open
+    return found
+
+
+def _breakers(upstream: Upstream) -> dict[str, int]:
+    """The limits of a cluster, and which of them are reached (1)."""
+    # Loaded here because few processes need it.
+    from meshd.proxy.metrics import thresholds
+
+    return thresholds(upstream)
+
+
+def _cluster_text(upstreams: Mapping[str, Upstream], out: Callable[[Host], dict[str, str]]) -> Iterator[bytes]:
+    for name, upstream in upstreams.items():
+        breakers = _breakers(upstream).items()
+        yield "".join(f"{name}::default_priority::{key}::{value}\n" for key, value in breakers).encode()
+        rows: list[str] = []
+        connections = _connections(upstream)
+        for host in upstream.hosts.values():
+            if host.base is not None:
+                # This host is a view of a host that is already listed.
+                continue
+            outcomes = host.outcomes
+            values = {
+                "cx_active": connections[host],
+                "cx_connect_fail": outcomes.connect_failures,
+                "cx_total": outcomes.connections,
+                "rq_active": host.active,
+                "rq_error": outcomes.failures,
+                "rq_success": outcomes.successes,
+                "rq_timeout": outcomes.timeouts,
+                "rq_total": outcomes.requests,
+                "health_flags": "healthy" if host.ejection is None else "/failed_outlier_check",
+                **out(host),
+                "weight": host.weight,
+                "priority": host.endpoint.priority,
+                "locality": host.endpoint.locality,
+            }
+            rows.extend(f"{name}::{host.name}::{key}::{value}\n" for key, value in values.items())
+        yield "".join(rows).encode() or f"{name}::no hosts\n".encode()

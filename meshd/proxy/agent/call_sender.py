@@ -1,0 +1,38 @@
+"""Sends the kinds of a proxy's calls to its control planes. Loaded when one of them wants them."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+from meshd.protocol.messages.calls import MOST_REPORTED, CallReport, RecordedCalls
+from meshd.proxy.agent.client import Channel, ControlPlaneRequest, fill_message, request_all
+
+TIMEOUT: Final = 5.0
+MOST_KEPT: Final = 4_000
+"""The maximum number of rows that are kept while no control plane responds. The latest ones are kept."""
+
+
+class CallKindSender:
+    """Created by the component that counts the calls.
+
+    Args:
+        take: Returns the calls since the last time.
+    """
+
+    def __init__(self, take: Callable[[], Awaitable[Sequence[RecordedCalls]]]) -> None:
+        self._take = take
+        # The whole mutable state: the calls that no control plane has yet.
+        self._kept: list[RecordedCalls] = []
+
+    async def send(self, channels: Sequence[Channel], node: tuple[bytes, bytes]) -> None:
+        """Send all calls to several control planes. One successful control plane is sufficient.
+
+        Raises:
+            Unreachable, ControlError: None of them responds. The calls are sent later.
+        """
+        self._kept = [*self._kept, *await self._take()][-MOST_KEPT:]
+        while self._kept:
+            count, body = fill_message(tuple(self._kept[:MOST_REPORTED]), CallReport)
+            await request_all(channels, ControlPlaneRequest(b"POST", "/v1/calls", body, (node,), timeout=TIMEOUT))
+            del self._kept[:count]

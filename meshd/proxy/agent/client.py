@@ -1,0 +1,453 @@
+"""The HTTPS client for the control plane's API, with failover between several control planes.
+
+Theory of operation. A channel has at most one connection and sends one request at a time. The poll loop and the other
+loops have their own channels. A connection belongs to the identity that it was opened with: after a change of the
+identity, the next request opens a new connection. A failed or cancelled request closes the connection. If a request
+fails on a *reused* connection before any response, it is repeated once on a new one, because every request of the
+protocol may be repeated.
+
+Redirects and compressed responses are rejected. They are not part of the protocol, and a faulty server could use them
+to redirect the agent or exhaust its memory.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import ssl
+import zlib
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, TypeVar
+
+import attrs
+import trio
+
+from meshd.certs.spiffe.id import peer_spiffe_id
+from meshd.certs.tls.contexts import TlsContexts
+from meshd.errors import (
+    ConfigError,
+    ConnectionLost,
+    DeadlineExceeded,
+    IdentityError,
+    MeshdError,
+    ProtocolError,
+    TlsAlert,
+    UpstreamError,
+)
+from meshd.net.abc import Connection
+from meshd.net.address import Address, is_loopback
+from meshd.net.http.h1.client import H1ClientConnection
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.http.retry_after import retry_after
+from meshd.net.tls.connection import Verify, wrap_client
+from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_MESSAGE, ErrorBody, read, write
+from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, AgentLimits
+
+T = TypeVar("T")
+
+# The addresses of a mesh's control planes, and the choice between them.
+
+log = logging.getLogger(__name__)
+
+MOST_PAUSE: Final = 300.0
+"""The longest pause in seconds that a control plane can ask for."""
+BACK_AFTER: Final = 600.0
+"""Seconds until a failed control plane is tried again. Otherwise a restarted control plane would have no proxies."""
+
+
+class ControlPlaneFailover:
+    """All control planes are equivalent.
+
+    If one fails, all channels of the agent use the next one together, and return later.
+    """
+
+    def __init__(self, addresses: Sequence[Address], node: str = "", *, back_after: float = BACK_AFTER) -> None:
+        """Choose the first control plane from ``node``, so that the proxies of a mesh are distributed."""
+        assert addresses, "an agent needs a control plane"
+        self.addresses = tuple(dict.fromkeys(addresses))
+        self._home = zlib.crc32(node.encode()) % len(self.addresses)
+        self._back_after = back_after
+        # All mutable state: the present control plane, and when the first one is tried again.
+        self._at = self._home
+        self._back_at = math.inf
+
+    @property
+    def current(self) -> Address:
+        """The present control plane."""
+        if self._at != self._home and trio.current_time() >= self._back_at:
+            self._at = self._home
+        return self.addresses[self._at]
+
+    def leave(self, address: Address) -> None:
+        """Change to the next control plane, unless another channel has already done so."""
+        if address != self.current or len(self.addresses) == 1:
+            return
+        self._at = (self._at + 1) % len(self.addresses)
+        self._back_at = trio.current_time() + self._back_after
+        log.warning(
+            "the agent now uses another control plane", extra={"left": str(address), "control": str(self.current)}
+        )
+
+    def go_home(self) -> None:
+        """Return to the first control plane, because the reason for the change no longer exists."""
+        self._at = self._home
+
+    def __len__(self) -> int:
+        return len(self.addresses)
+
+    def __str__(self) -> str:
+        return ", ".join(map(str, self.addresses))
+
+
+# Requests to the control plane: HTTPS on one kept connection, with a deadline and a size limit for each.
+
+ALPN = ("http/1.1",)
+
+
+class Unreachable(MeshdError):
+    """The control plane did not respond, or the response was invalid. A retry may help."""
+
+
+class ControlError(MeshdError):
+    """The control plane rejected a request.
+
+    Args:
+        status: HTTP status.
+        body: The error in the response.
+        retry_after: Seconds after which to try again, 0 if unknown.
+    """
+
+    def __init__(self, status: int, body: ErrorBody, retry_after: float = 0.0) -> None:
+        super().__init__(f"{body.message}{'; ' if body.mend else ''}{body.mend}")
+        self.status = status
+        self.code = body.code
+        self.retry_after = retry_after
+
+    @property
+    def final(self) -> bool:
+        """Whether the same request would be rejected again."""
+        return 400 <= self.status < 500 and self.status not in (408, 409, 425, 429)
+
+
+@attrs.frozen
+class BootstrapTrust:
+    """How to authenticate the control plane while there is no identity.
+
+    ``roots_pem`` "" accepts any server. It is only used to fetch roots that are compared with a pin before their use.
+    """
+
+    roots_pem: str
+    trust_domain: str = ""
+    """"" accepts any trust domain below the roots."""
+
+
+@attrs.frozen
+class ControlPlaneRequest:
+    """A request to send."""
+
+    method: bytes
+    path: str
+    body: bytes = attrs.field(default=b"", repr=False)
+    headers: tuple[tuple[bytes, bytes], ...] = attrs.field(default=(), repr=False)
+    limit: int = 512 * 1024
+    """The size limit of the response body in bytes."""
+    timeout: float = 15.0
+    """The timeout for everything: connecting, sending, and the complete response."""
+
+
+@attrs.frozen
+class Reply:
+    """A response with the status 2xx or 304."""
+
+    status: int
+    headers: Headers
+    body: bytes = attrs.field(repr=False)
+
+
+class Channel:
+    """Created and closed by the agent."""
+
+    def __init__(
+        self,
+        planes: ControlPlaneFailover,
+        world: AgentDependencies,
+        contexts: TlsContexts,
+        limits: AgentLimits,
+        *,
+        trust: Callable[[], BootstrapTrust | None] = lambda: None,
+    ) -> None:
+        """Create a channel without a connection.
+
+        Args:
+            planes: The addresses of the control planes; a host may be a DNS name.
+            world: Network, resolver, randomness.
+            contexts: TLS contexts for the present identity.
+            limits: Timeouts.
+            trust: Returns how to authenticate the control plane without an identity; None uses the identity.
+        """
+        self._planes = planes
+        self._world = world
+        self._contexts = contexts
+        self._limits = limits
+        self._trust = trust
+        # All mutable state: the present control plane, the connection, and the identity that it was opened with.
+        self._address = planes.current
+        self._client: H1ClientConnection | None = None
+        self._made_with: object = None
+
+    def close(self) -> None:
+        """Close the connection, if there is one."""
+        if self._client is not None:
+            self._client.close()
+            self._client = None
+
+    async def request(self, exchange: ControlPlaneRequest) -> Reply:
+        """Send a request, and wait for the complete response.
+
+        Raises:
+            Unreachable: there was no response, or an invalid one.
+            ControlError: the control plane rejected the request.
+            IdentityError: the server is not our control plane, or does not accept our certificate.
+
+        Cancellation: the connection is closed.
+        """
+        try:
+            return await self._ask(exchange)
+        except MeshdError as error:
+            if not isinstance(error, ControlError) or error.status >= 500:
+                self._planes.leave(self._address)
+            raise
+
+    async def _ask(self, exchange: ControlPlaneRequest) -> Reply:
+        try:
+            with trio.fail_after(exchange.timeout):
+                return await self._request(exchange)
+        except trio.TooSlowError as error:
+            raise Unreachable(
+                f"the control plane at {self._address} did not respond within {exchange.timeout:.0f} s"
+            ) from error
+        except UpstreamError as error:
+            if isinstance(error.__cause__, TlsAlert):
+                raise self._not_accepted(error.__cause__) from error
+            raise Unreachable(f"{self._address} broke off: {error}") from error
+        except ProtocolError as error:
+            raise Unreachable(
+                f"the server at {self._address} does not use the control plane's protocol: {error}"
+            ) from error
+        except TlsAlert as error:
+            raise self._not_accepted(error) from error
+        except (ConnectionLost, DeadlineExceeded) as error:
+            raise Unreachable(f"{self._address}: {error}") from error
+
+    def _not_accepted(self, alert: TlsAlert) -> IdentityError:
+        return IdentityError(
+            f"the control plane at {self._address} does not accept the certificate of this proxy: {alert}"
+        )
+
+    async def _request(self, exchange: ControlPlaneRequest) -> Reply:
+        client, reused = await self._connected()
+        try:
+            return await self._exchange(client, exchange)
+        except (UpstreamError, ConnectionLost) as error:
+            if not reused or isinstance(error.__cause__, TlsAlert):
+                raise
+        client, _ = await self._connected()
+        return await self._exchange(client, exchange)
+
+    async def _exchange(self, client: H1ClientConnection, exchange: ControlPlaneRequest) -> Reply:
+        stream = client.open()
+        done = False
+        try:
+            head = RequestHead(
+                exchange.method,
+                exchange.path.encode("ascii"),
+                str(self._address).encode("ascii"),
+                Headers.of(((b"accept", b"application/json"), *exchange.headers)),
+                length=len(exchange.body),
+                scheme=b"https",
+            )
+            await stream.send_head(head, exchange.body, end=True)
+            response = await stream.receive_head()
+            body = b""
+            if response.status != 304:
+                body = await self._read_body(stream.body.receive, response, exchange.limit)
+            done = True
+        finally:
+            stream.finish()
+            if not done:
+                client.close()
+                self._client = None
+        return self._judge(response, body)
+
+    async def _read_body(self, receive: Callable[[], Awaitable[bytes]], response: ResponseHead, limit: int) -> bytes:
+        if response.length is not None and response.length > limit:
+            raise Unreachable(f"{self._address} sent a response of {response.length} bytes; the limit is {limit}")
+        pieces, size = [], 0
+        while piece := await receive():
+            size += len(piece)
+            if size > limit:
+                raise Unreachable(f"{self._address} sent a response of more than {limit} bytes, which is the limit")
+            pieces.append(piece)
+        return b"".join(pieces)
+
+    def _judge(self, response: ResponseHead, body: bytes) -> Reply:
+        if response.headers.get(b"content-encoding") not in (None, b"identity"):
+            raise Unreachable(f"{self._address} sent a compressed response, which is not supported")
+        if response.status in (200, 204, 304):
+            return Reply(response.status, response.headers, body)
+        if 300 <= response.status < 400:
+            raise Unreachable(
+                f"{self._address} sent a redirect, which is not followed: use the control plane's own address"
+            )
+        raise ControlError(
+            response.status, _error_body(response.status, body), min(retry_after(response.headers), MOST_PAUSE)
+        )
+
+    async def _connected(self) -> tuple[H1ClientConnection, bool]:
+        trust = self._trust()
+        wanted: object = trust if trust is not None else self._contexts.identity()
+        here = self._address == self._planes.current
+        if here and self._client is not None and self._client.is_available() and self._made_with is wanted:
+            return self._client, True
+        self.close()
+        self._address = self._planes.current
+        connection = await self._connect(trust)
+        self._made_with = wanted
+        self._client = H1ClientConnection(connection)
+        return self._client, False
+
+    async def _connect(self, trust: BootstrapTrust | None) -> Connection:
+        context, verify = self._security(trust)
+        problem: MeshdError = ConnectionLost("the host name has no address")
+        for host in await self._world.resolver.resolve(self._address.host or "127.0.0.1"):
+            address = Address(host, self._address.port)
+            try:
+                with trio.fail_after(self._limits.connect_timeout):
+                    return await wrap_client(await self._world.network.connect(address), context, verify=verify)
+            except trio.TooSlowError:
+                problem = ConnectionLost(f"{address} did not respond within {self._limits.connect_timeout:.0f} s")
+            except IdentityError as error:
+                # On the same machine, the proxy reads the new mesh's descriptor when it starts.
+                mend = "; if you have created a new mesh, restart this proxy" if is_loopback(self._address.host) else ""
+                problem = IdentityError(
+                    f"the server at {self._address} is not the control plane of this mesh: {error}{mend}"
+                )
+            except (ConnectionLost, ProtocolError) as error:
+                problem = error
+        raise problem
+
+    def _security(self, trust: BootstrapTrust | None) -> tuple[ssl.SSLContext, Verify | None]:
+        if trust is None:
+            domain = self._contexts.identity().spiffe_id.removeprefix("spiffe://").partition("/")[0]
+            return self._contexts.mesh_client(alpn=ALPN), _control_plane_of(domain)
+        if not trust.roots_pem:
+            return self._contexts.web_client(alpn=ALPN, insecure_skip_verify=True), None
+        try:
+            context = self._contexts.web_client(alpn=ALPN, roots_pem=trust.roots_pem, verify_host=False)
+        except ConfigError as error:
+            raise IdentityError(str(error)) from error
+        return context, _control_plane_of(trust.trust_domain)
+
+
+EXPECTED = (Unreachable, ControlError, IdentityError, ConfigError)
+"""The errors that the loops of an agent handle."""
+ANEW = "joining anew"
+SOON = 0.05
+"""Seconds until the next control plane is tried."""
+
+
+class ControlPlaneConnectionStatus:
+    """The state of the contact with the control planes: the errors of each loop, and the pauses after them."""
+
+    def __init__(
+        self, config: AgentConfig, world: AgentDependencies, planes: ControlPlaneFailover | None = None
+    ) -> None:
+        self._config = config
+        self._world = world
+        self._planes = planes or ControlPlaneFailover((config.control,))
+        # All mutable state: whether the last request got a response, when one last succeeded (seconds since the epoch,
+        # 0 for never), and the errors of each loop.
+        self.connected = False
+        self.last = 0.0
+        self._problems: dict[str, str] = {}
+
+    @property
+    def problem(self) -> str:
+        """The present problem, "" if there is none."""
+        return next(iter(self._problems.values()), "")
+
+    def worked(self, what: str, *others: str) -> None:
+        """Record a success. It also ends the problems of ``others``."""
+        if not self.connected:
+            log.info("the control plane responds", extra={"control": str(self._planes.current)})
+        self.connected = True
+        self.last = self._world.wall_clock()
+        for other in others:
+            self._problems.pop(other, None)
+        if self._problems.pop(what, None) is not None:
+            log.info("%s works again", what)
+
+    def forget(self, what: str) -> None:
+        """Remove a problem without a success."""
+        self._problems.pop(what, None)
+
+    def failed(self, what: str, error: Exception, failures: int) -> None:
+        """Record a failure, with the number of consecutive failures."""
+        # Log each new problem once, not each attempt.
+        if str(error) != self._problems.get(what):
+            log.warning("%s failed", what, extra={"error": str(error), "failures": failures})
+        self.connected = isinstance(error, ControlError)
+        self._problems[what] = str(error)
+
+    def pause(self, error: Exception, failures: int) -> float:
+        """Return the seconds to wait before the next attempt."""
+        if failures < len(self._planes):
+            # First try the other control planes.
+            return SOON
+        least = error.retry_after if isinstance(error, ControlError) else 0.0
+        return self._config.backoff.after(failures, self._world.rng.random(), at_least=least)
+
+
+async def request_all(channels: Sequence[Channel], exchange: ControlPlaneRequest) -> None:
+    """Send a request to several control planes. One successful control plane is sufficient.
+
+    Raises:
+        Unreachable, ControlError, IdentityError, ConfigError: none of them accepts it.
+    """
+    failures: list[Exception] = []
+    for channel in channels:
+        try:
+            await channel.request(exchange)
+        except EXPECTED as error:
+            failures.append(error)
+    if len(failures) == len(channels):
+        raise failures[0]
+
+
+def fill_message(rows: tuple[T, ...], message: Callable[[tuple[T, ...]], object]) -> tuple[int, bytes]:
+    """The number of rows that fit into one message, from the first one, and this message."""
+    count = len(rows)
+    while len(body := write(message(rows[:count]))) > MAX_MESSAGE:
+        count //= 2
+    return count, body
+
+
+def _control_plane_of(trust_domain: str) -> Verify:
+    """Return a check that the peer is the control plane of a trust domain ("": of any domain below the roots)."""
+
+    def verify(tls: ssl.SSLObject) -> str:
+        identity = peer_spiffe_id(tls.getpeercert())
+        if identity.path != CONTROL_PATH or (trust_domain and identity.trust_domain != trust_domain):
+            raise IdentityError(
+                f"the peer has the identity {identity}, expected spiffe://{trust_domain or '*'}{CONTROL_PATH}"
+            )
+        return str(identity)
+
+    return verify
+
+
+def _error_body(status: int, body: bytes) -> ErrorBody:
+    try:
+        return read(ErrorBody, body, lenient=True)
+    except ConfigError:
+        return ErrorBody("unknown", f"status {status}")

@@ -1,0 +1,571 @@
+"""Gets the first certificate from the control plane with a join token, and renews it.
+
+The private key is created here (``certs/x509/keygen.py``) and never sent. The first connection
+authenticates the control plane with the configured roots, or with a pin of its root; without them there is no
+connection. Every new certificate is checked before its use: it must belong to our key, have a chain to the roots in
+the response, contain the expected identity, and be valid now. Then it is stored, and replaces the old one by one
+assignment. Connections with the old certificate stay open.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+
+import attrs
+import trio
+
+from meshd.certs.renewal import Freshness
+from meshd.certs.spiffe.id import SpiffeId
+from meshd.certs.spiffe.svid import Identity, utc_text
+from meshd.certs.x509.keygen import Keys
+from meshd.certs.x509.parser import CertificateFacts, KeyAndRequest
+from meshd.certs.x509.roots import TrustBundle, check_pin_format, pinned_roots, split_pem
+from meshd.errors import ConfigError, IdentityError, StartError
+from meshd.net.address import Address
+from meshd.protocol.messages.proxy import BundleResponse, CertificateRequest, CertificateResponse, read, write
+from meshd.proxy.agent.client import (
+    ANEW,
+    EXPECTED,
+    BootstrapTrust,
+    Channel,
+    ControlError,
+    ControlPlaneConnectionStatus,
+    ControlPlaneFailover,
+    ControlPlaneRequest,
+    Unreachable,
+)
+from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
+
+# Gets the first certificate of a proxy, and renews it.
+
+log = logging.getLogger(__name__)
+
+EX_CONFIG = 78
+NO_TRUST = "the control plane cannot be authenticated: use --trust-bundle FILE or --ca-hash sha256:…"
+REPLACE_WITHIN = 20.0
+"""Seconds to replace a certificate whose root was removed. Afterwards the proxy drops the root without a replacement."""
+
+
+Prove = Callable[[Channel], Awaitable[str]]
+"""Gets a token for the next certificate, over a channel to the control plane. Raises as ``Channel.request``."""
+
+
+@attrs.define
+class IdentityHolder:
+    """The present identity. An ``IdentitySource``. Only ``Enrolment`` replaces it, by one assignment."""
+
+    current: Identity | None = None
+    on_taken_back: Callable[[], None] = lambda: None
+    """Called when the bans, the revocation lists or the trusted roots have changed."""
+
+
+class Enrolment:
+    """Gets certificates. Created by ``Agent``."""
+
+    def __init__(
+        self,
+        config: AgentConfig,
+        world: AgentDependencies,
+        holder: IdentityHolder,
+        *,
+        save: Callable[[Identity], None],
+        channel_to: Callable[[BootstrapTrust], Channel],
+        prove: Prove | None = None,
+    ) -> None:
+        """Prepare without sending anything.
+
+        Args:
+            config: The expected identity, and the trusted roots.
+            world: Keys, clock, randomness.
+            holder: Receives the identity.
+            save: Stores a new identity.
+            channel_to: Creates a channel without a client certificate and with the given trust.
+            prove: Gets a token if there is no valid certificate; by default it returns the configured one.
+        """
+        self._config = config
+        self._world = world
+        self._holder = holder
+        self._save = save
+        self._channel_to = channel_to
+        self._prove = prove or self._token
+        # All mutable state: how to authenticate the control plane until there is an identity; a key whose certificate
+        # request has no response yet (the same key is used again, because a token is valid for one key); whether the
+        # certificate comes from this process, not from its state directory; the control plane's version of the roots;
+        # and the last logged problem.
+        self._trust: BootstrapTrust | None = None
+        self._asked: KeyAndRequest | None = None
+        self._obtained = False
+        self.bundle_version = ""
+        self._alarmed: tuple[Freshness, str] | None = None
+        # The serial number of a certificate whose root was removed, and an event that starts a renewal at once.
+        self._rootless = ""
+        self._renew_now = trio.Event()
+
+    @property
+    def problem(self) -> str:
+        """Why the present certificate has not been renewed; "" if no renewal has failed."""
+        return self._alarmed[1] if self._alarmed is not None else ""
+
+    def channel_trust(self) -> BootstrapTrust | None:
+        """Return how the channel for certificates authenticates the control plane.
+
+        None: there is a valid identity, whose roots are used.
+        """
+        return None if self._usable() else self._trust
+
+    @property
+    def token(self) -> str:
+        """The configured join token, or the one of a control plane on this machine; "" if there is none."""
+        return self._renewed_token() or self._config.token or self._world.find_token()
+
+    def _renewed_token(self) -> str:
+        """The present content of the token file; "" without a file, or if it cannot be read now."""
+        if self._config.token_file is None:
+            return ""
+        try:
+            return self._config.token_file.read_text("utf-8").strip()
+        except (OSError, ValueError) as error:
+            log.warning(
+                "the token file cannot be read, so the token from the start is used",
+                extra={"file": str(self._config.token_file), "reason": str(error)},
+            )
+            return ""
+
+    async def _token(self, _: Channel) -> str:
+        return self.token
+
+    def _usable(self) -> bool:
+        identity = self._holder.current
+        if identity is None or identity.serial == self._rootless:
+            return False
+        return identity.not_after > self._world.wall_clock()
+
+    async def _establish_trust(self, keys: Keys) -> BootstrapTrust:
+        """Find out how to authenticate the control plane without a valid identity.
+
+        Raises:
+            IdentityError: neither roots nor a pin are configured, or the control plane does not match them.
+            Unreachable, ControlError: as ``Channel.request``.
+        """
+        expired = self._holder.current
+        if expired is not None:
+            # An expired certificate proves nothing, but its roots are still valid.
+            return BootstrapTrust(expired.bundle_pem, SpiffeId.parse(expired.spiffe_id).trust_domain)
+        return await self._configured_trust(keys)
+
+    async def _configured_trust(self, keys: Keys) -> BootstrapTrust:
+        config = self._config
+        pin = check_pin_format(config.ca_hash) if config.ca_hash else ""
+        if config.trust_bundle:
+            bundle = TrustBundle.of("", config.trust_bundle)
+        elif pin:
+            bundle = await self._fetch_unverified()
+        else:
+            raise IdentityError(NO_TRUST)
+        if pin:
+            bundle = pinned_roots(bundle, await keys.describe(bundle.pem), pin)
+        return BootstrapTrust(bundle.pem)
+
+    async def _fetch_unverified(self) -> TrustBundle:
+        # This single request accepts any server. The response is compared with the pin.
+        channel = self._channel_to(BootstrapTrust(""))
+        try:
+            reply = await channel.request(self._exchange(b"GET", "/v1/bundle"))
+            return _read_bundle(reply.body)
+        finally:
+            channel.close()
+
+    async def find_contact_problem(self, planes: ControlPlaneFailover) -> str:
+        """Return why no control plane responds, with the solution; "" if one responds.
+
+        A proxy without a token needs this to report the first cause.
+        """
+        problem = ""
+        for _ in planes.addresses:
+            asked = planes.current
+            try:
+                await self._fetch_unverified()
+            except (Unreachable, IdentityError) as error:
+                problem = no_response_message(asked, error)
+                planes.leave(asked)
+            except ControlError:
+                return ""
+            else:
+                return ""
+        return problem
+
+    async def join(self, channel: Channel) -> Identity:
+        """Get the first certificate with the token.
+
+        Raises:
+            StartError: the request is rejected, and a retry would not help.
+            Unreachable: there is no valid response now.
+        """
+        config = self._config
+        try:
+            async with self._world.key_maker.session() as keys:
+                if self._trust is None:
+                    self._trust = await self._establish_trust(keys)
+                return await self._obtain(channel, keys, bearer=await self._prove(channel))
+        except ControlError as error:
+            if not error.final:
+                raise Unreachable(str(error)) from error
+            raise StartError(f"cannot join the mesh at {config.control}: {error}", exit_code=EX_CONFIG) from error
+        except IdentityError as error:
+            raise StartError(f"cannot join the mesh at {config.control}: {error}", exit_code=EX_CONFIG) from error
+
+    async def rejoin(self) -> None:
+        """Join again with the configured values, because the control plane does not accept the stored identity.
+
+        Raises:
+            Unreachable, ControlError, IdentityError: this fails, too. The present identity stays.
+        """
+        async with self._world.key_maker.session() as keys:
+            channel = self._channel_to(await self._configured_trust(keys))
+            try:
+                await self._obtain(channel, keys, bearer=await self._prove(channel), anew=True)
+            finally:
+                channel.close()
+
+    async def _obtain(self, channel: Channel, keys: Keys, *, bearer: str = "", anew: bool = False) -> Identity:
+        """Get a certificate for a new key, check it, store it and use it.
+
+        Args:
+            channel: An authenticated channel to the control plane.
+            keys: Creates the key and checks the response.
+            bearer: A token, or "" to use the present certificate.
+            anew: Whether the new identity may differ from the present one.
+
+        Raises:
+            Unreachable: there is no valid response.
+            ControlError: the request was rejected.
+            IdentityError: the certificate cannot be used. The present identity stays.
+        """
+        config = self._config
+        made = self._asked or await keys.make()
+        self._asked = made
+        asked = CertificateRequest(
+            made.csr_pem,
+            ttl=config.certificate_ttl,
+            namespace=config.namespace,
+            service_account=config.service_account,
+        )
+        headers = ((b"authorization", b"Bearer " + bearer.encode("ascii", "replace")),) if bearer else ()
+        reply = await channel.request(self._exchange(b"POST", "/v1/certificates", write(asked), headers))
+        # There was a response, so the next request uses a new key, even if this response is invalid.
+        self._asked = None
+        try:
+            response = read(CertificateResponse, reply.body, limit=config.limits.max_message, lenient=True)
+        except ConfigError as error:
+            raise IdentityError(f"the control plane's response contains no valid certificate: {error}") from error
+        identity = await self._checked(keys, made, response)
+        present = self._holder.current
+        if present is not None and self._usable() and not anew and present.spiffe_id != identity.spiffe_id:
+            raise IdentityError(
+                f"the new certificate is for {identity.spiffe_id}, but this proxy is {present.spiffe_id}"
+            )
+        self._swap(identity)
+        self._obtained, self._alarmed = True, None
+        self.bundle_version = _bundle_of(response).version
+        log.info(
+            "certificate obtained",
+            extra={
+                "identity": identity.spiffe_id,
+                "serial": identity.serial,
+                "not_after": utc_text(identity.not_after),
+            },
+        )
+        return identity
+
+    async def _checked(self, keys: Keys, made: KeyAndRequest, response: CertificateResponse) -> Identity:
+        bundle = _bundle_of(response)
+        facts = await keys.accept(made.key_pem, response.chain, bundle.pem)
+        self._check_facts(facts, response.trust_domain)
+        return Identity(
+            spiffe_id=facts.spiffe_id,
+            chain_pem=response.chain,
+            key_pem=made.key_pem,
+            bundle_pem=bundle.pem,
+            not_before=facts.not_before,
+            not_after=facts.not_after,
+            serial=facts.serial,
+            crl_pem=bundle.revocations,
+            foreign_pem=bundle.foreign,
+            banned=bundle.banned,
+        )
+
+    def _check_facts(self, facts: CertificateFacts, trust_domain: str) -> None:
+        config = self._config
+        spiffe = SpiffeId.parse(facts.spiffe_id)
+        if spiffe.trust_domain != trust_domain:
+            raise IdentityError(
+                f"the certificate belongs to the trust domain {spiffe.trust_domain}, but its mesh has {trust_domain}"
+            )
+        for what, wanted, found in (
+            ("namespace", config.namespace, spiffe.namespace),
+            ("service account", config.service_account, spiffe.service_account),
+        ):
+            if wanted and wanted != found:
+                raise IdentityError(
+                    f"the certificate is for {what} {found!r}, but this proxy is configured with {wanted!r}"
+                )
+        freshness = config.rotation.freshness(facts.not_before, facts.not_after, self._world.wall_clock())
+        if freshness in (Freshness.EXPIRED, Freshness.NOT_YET):
+            raise IdentityError(
+                "the certificate is not valid at this time: compare the clocks of this machine and the control plane"
+            )
+
+    async def refresh_bundle(self, channel: Channel, version: str) -> None:
+        """Get the roots that the control plane trusts now, if its version has changed.
+
+        Raises:
+            Unreachable, ControlError: as ``Channel.request``.
+            IdentityError: the roots cannot be used. The present roots stay.
+        """
+        identity = self._holder.current
+        if identity is None or version == self.bundle_version:
+            return
+        reply = await channel.request(self._exchange(b"GET", "/v1/bundle"))
+        bundle = _read_bundle(reply.body)
+        domain = SpiffeId.parse(identity.spiffe_id).trust_domain
+        if bundle.trust_domain != domain:
+            raise IdentityError(
+                f"the new roots belong to the trust domain {bundle.trust_domain}, but this proxy to {domain}"
+            )
+        async with self._world.key_maker.session() as keys:
+            try:
+                await keys.accept(identity.key_pem, identity.chain_pem, bundle.pem)
+            except IdentityError:
+                present = set(split_pem(identity.bundle_pem))
+                if present.isdisjoint(bundle.roots) or present <= set(bundle.roots):
+                    raise
+                # The operator has removed the root of our own certificate, perhaps because its key was stolen.
+                if not identity.lent_by and await self._replace_rootless(channel, keys, identity):
+                    return
+        # A renewal may have finished in the meantime.
+        identity = self._holder.current or identity
+        self.bundle_version = bundle.version
+        trusting = attrs.evolve(
+            identity,
+            bundle_pem=bundle.pem,
+            crl_pem=bundle.revocations,
+            foreign_pem=bundle.foreign,
+            banned=bundle.banned,
+        )
+        if trusting != identity:
+            self._swap(trusting)
+            log.info(
+                "the trusted roots or the revocation lists have changed",
+                extra={
+                    "roots": len(bundle.roots),
+                    "lists": bundle.revocations.count("-----BEGIN X509 CRL-----"),
+                    "other_domains": bundle.foreign.count("# spiffe://"),
+                    "banned": len(bundle.banned.splitlines()),
+                },
+            )
+
+    async def _replace_rootless(self, channel: Channel, keys: Keys, identity: Identity) -> bool:
+        """Replace a certificate whose root was removed. Return whether this has succeeded.
+
+        Only the open connection of ``channel`` can do this without a token: a new one would be rejected.
+        """
+        with trio.move_on_after(REPLACE_WITHIN):
+            while True:
+                try:
+                    await self._obtain(channel, keys)
+                except ControlError as error:
+                    if error.final:
+                        break
+                    await trio.sleep(max(error.retry_after, 1.0))
+                except (Unreachable, IdentityError):
+                    break
+                else:
+                    return True
+        log.error("the root of this certificate was removed, so only a join token can replace the certificate")
+        self._rootless = identity.serial
+        self._renew_now.set()
+        return False
+
+    def adopt(self, identity: Identity) -> None:
+        """Use a stored identity."""
+        self._holder.current = identity
+        roots = TrustBundle.of(SpiffeId.parse(identity.spiffe_id).trust_domain, identity.bundle_pem)
+        self.bundle_version = attrs.evolve(
+            roots, revocations=identity.crl_pem, foreign=identity.foreign_pem, banned=identity.banned
+        ).version
+
+    def _swap(self, identity: Identity) -> None:
+        before = self._holder.current
+        self._holder.current = identity
+        self._save(identity)
+        if before is not None and _trust_of(before) != _trust_of(identity):
+            self._holder.on_taken_back()
+
+    def _exchange(
+        self, method: bytes, path: str, body: bytes = b"", headers: tuple[tuple[bytes, bytes], ...] = ()
+    ) -> ControlPlaneRequest:
+        limits = self._config.limits
+        named = (self._config.node_header, *headers)
+        return ControlPlaneRequest(method, path, body, named, limits.max_message, limits.request_timeout)
+
+    async def run(self, channel: Channel) -> None:
+        """Renew the certificate after half of its lifetime, until cancelled.
+
+        Errors are logged, and the request is repeated.
+        """
+        rotation, rng = self._config.rotation, self._world.rng
+        due, failures = self._due(), 0
+        while True:
+            wait = rotation.sleep(due, self._world.wall_clock())
+            if wait > 0 and not self._renew_now.is_set():
+                with trio.move_on_after(wait):
+                    await self._renew_now.wait()
+                continue
+            try:
+                await self._renew(channel)
+                due, failures, self._renew_now = self._due(), 0, trio.Event()
+            except (Unreachable, ControlError, IdentityError) as error:
+                failures += 1
+                remaining = self._alarm(error, failures)
+                least = error.retry_after if isinstance(error, ControlError) else 0.0
+                await trio.sleep(max(rotation.retry_after(failures, remaining, rng.random()), least))
+
+    async def _renew(self, channel: Channel) -> None:
+        # After its expiry, the certificate proves nothing. A reusable token may still be valid.
+        usable = self._usable()
+        async with self._world.key_maker.session() as keys:
+            if not usable:
+                self._trust = await self._establish_trust(keys)
+            await self._obtain(channel, keys, bearer="" if usable else await self._prove(channel))
+
+    def _due(self) -> float:
+        identity, rotation = self._holder.current, self._config.rotation
+        if identity is None:
+            return 0.0
+        draw = self._world.rng.uniform(-1, 1)
+        if self._obtained:
+            return rotation.next_after(identity.not_before, identity.not_after, self._world.wall_clock(), draw)
+        return rotation.renew_at(identity.not_before, identity.not_after, draw)
+
+    def _alarm(self, error: Exception, failures: int) -> float:
+        """Log a failed renewal, with a level for its urgency. Return the remaining seconds."""
+        identity = self._holder.current
+        if identity is None:
+            return 0.0
+        now = self._world.wall_clock()
+        freshness = self._config.rotation.freshness(identity.not_before, identity.not_after, now)
+        # Log each new problem and each higher urgency once, not each attempt.
+        if (freshness, str(error)) != self._alarmed or failures == 1:
+            loud = freshness in (Freshness.ALARM, Freshness.EXPIRED)
+            log.log(
+                logging.ERROR if loud else logging.WARNING,
+                "the certificate has expired and cannot be renewed"
+                if freshness is Freshness.EXPIRED
+                else "renewal failed",
+                extra={
+                    "error": str(error),
+                    "failures": failures,
+                    "seconds_left": max(0, int(identity.not_after - now)),
+                },
+            )
+        self._alarmed = freshness, str(error)
+        return identity.not_after - now
+
+
+def _trust_of(identity: Identity) -> tuple[str, ...]:
+    """Return everything that decides whether a peer is accepted."""
+    return identity.bundle_pem, identity.foreign_pem, identity.crl_pem, identity.banned
+
+
+def _read_bundle(data: bytes) -> TrustBundle:
+    try:
+        response = read(BundleResponse, data, limit=512 * 1024, lenient=True)
+    except ConfigError as error:
+        raise IdentityError(f"the control plane's response is not a valid trust bundle: {error}") from error
+    return _bundle_of(response)
+
+
+def _bundle_of(response: BundleResponse | CertificateResponse) -> TrustBundle:
+    """Return the roots in a response, with the revocation lists and bans.
+
+    Raises:
+        IdentityError: they cannot be read.
+    """
+    if response.revocations:
+        # Only few meshes have revocation lists.
+        from meshd.certs.x509.crl import read_lists
+
+        read_lists(response.revocations)
+    if response.foreign or response.banned:
+        from meshd.certs.spiffe.federation import read_banned, read_federated_roots
+
+        read_federated_roots(response.foreign)
+        read_banned(response.banned)
+    return attrs.evolve(
+        TrustBundle.of(response.trust_domain, response.bundle),
+        revocations=response.revocations,
+        foreign=response.foreign,
+        banned=response.banned,
+    )
+
+
+# Gets the first certificate, for a proxy or a node agent, and retries until it succeeds.
+
+
+def no_response_message(address: Address, error: Exception) -> str:
+    """Say that no control plane responds at an address, and how to correct this."""
+    if isinstance(error.__cause__, ControlError):
+        # It has responded, and the request can be repeated.
+        return str(error)
+    why = str(error).removeprefix(f"{address}: ")
+    if why.startswith("the server at"):
+        return f"{why}; give the address of a control plane, whose port is 15012 unless `meshd control --listen` changes it"
+    if not why.startswith("the control plane at"):
+        why = f"no control plane responds at {address}: {why}"
+    return (
+        f"{why}; check the address, whether the control plane runs there, and whether a firewall blocks the connection"
+    )
+
+
+async def join(
+    enrolment: Enrolment, channel: Channel, contact: ControlPlaneConnectionStatus, planes: ControlPlaneFailover
+) -> None:
+    """Join the mesh. If no control plane responds, wait for one.
+
+    Raises:
+        StartError: every control plane rejects the request.
+    """
+    failures, refused = 0, set[Address]()
+    while True:
+        asked = planes.current
+        try:
+            await enrolment.join(channel)
+        except Unreachable as error:
+            failures += 1
+            contact.failed("join", Unreachable(no_response_message(asked, error)), failures)
+            await trio.sleep(contact.pause(error, failures))
+        except StartError:
+            # Only control planes that share the state know the token.
+            refused.add(asked)
+            if refused >= set(planes.addresses):
+                raise
+            planes.leave(asked)
+        else:
+            contact.worked("join", ANEW)
+            if refused:
+                planes.go_home()
+            return
+
+
+async def rejoin_mesh(enrolment: Enrolment, contact: ControlPlaneConnectionStatus) -> None:
+    """Join again with the configured values.
+
+    A stored identity that has never worked since the start may belong to another mesh.
+    """
+    try:
+        await enrolment.rejoin()
+    except EXPECTED as error:
+        contact.failed(ANEW, error, 1)
+    else:
+        contact.worked(ANEW)

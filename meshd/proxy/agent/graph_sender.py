@@ -1,0 +1,141 @@
+"""Sends reports of the proxy's calls to the control planes, between two renewals of its registration.
+
+The control plane sets the interval. Older releases send none, and receive no reports. Failed reports are sent later.
+A report may count twice if its response is lost.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator, Sequence
+from random import Random
+from typing import TYPE_CHECKING, Final, NoReturn
+
+import trio
+
+from meshd.errors import ConfigError
+from meshd.protocol.messages.graph import CALLS_HEADER, MOST_SEEN, SIGNALS_HEADER, Seen, Signals
+from meshd.protocol.messages.proxy import Headers
+from meshd.proxy.agent.client import EXPECTED, Channel, ControlPlaneRequest, fill_message, request_all
+
+if TYPE_CHECKING:
+    from meshd.proxy.agent.call_sender import CallKindSender
+
+ReportedCalls = tuple[Seen, Callable[[], None]]
+"""A counter, and the function to call when the control plane has it."""
+Look = Callable[[], Iterator[Sequence[ReportedCalls]]]
+"""Yields the new counters in slices. Other tasks may run between them."""
+
+MINUTE: Final = 60.0
+TIMEOUT: Final = 5.0
+"""Seconds. The registration waits in the meantime."""
+
+
+class CallReportSender:
+    """Created by the agent."""
+
+    def __init__(
+        self, node: tuple[bytes, bytes], rng: Random, save_names: Callable[[bytes], None] = lambda _names: None
+    ) -> None:
+        """Prepare without sending anything.
+
+        Args:
+            node: The header with the node's name.
+            rng: Distributes the reports of many proxies.
+            save_names: Stores what the control plane wants to know about calls, for the next start.
+        """
+        self._node = node
+        self._rng = rng
+        self._save_names = save_names
+        self.look: Look | None = None
+        """Set by the component with the counters."""
+        self.kinds: CallKindSender | None = None
+        """Sends the kinds of the calls. Created when a control plane wants them."""
+        self.on_wanted: Callable[[bytes], CallKindSender | None] = lambda _names: None
+        """Begins to count, and creates ``kinds``. Set by the component that counts them; the argument is the control
+        plane's header, b"" to end. Raises ConfigError if it is not valid."""
+        # The other mutable state: the last value of this header, the interval of the control plane, an event for the
+        # first interval, and when the last complete report was sent.
+        self._names = b""
+        self._interval = 0.0
+        self._known = trio.Event()
+        self._since = trio.current_time()
+        self._due = 0.0
+
+    def heed(self, headers: Headers) -> None:
+        """Read the interval from the response to a registration."""
+        value = headers.get(SIGNALS_HEADER) or b""
+        self._interval = float(value) if value.isdigit() and len(value) < 6 else 0.0
+        if self._interval > 0:
+            self._known.set()
+        names = headers.get(CALLS_HEADER) or b""
+        if names != self._names:
+            self.want(names)
+            self._save_names(names)
+
+    def want(self, names: bytes) -> None:
+        """Begin or end to count the kinds of calls. ``names``: the value of ``CALLS_HEADER``, b"" to end."""
+        self._names = names
+        try:
+            self.kinds = self.on_wanted(names)
+        except ConfigError as error:
+            # The value is from a newer release or from a damaged file. The proxy works without it.
+            self.kinds = None
+            log.warning("the proxy does not record its calls", extra={"error": str(error)})
+
+    async def run(self, channels: Sequence[Channel]) -> NoReturn:
+        """Send reports to several control planes, until cancelled. Each of them gets everything."""
+        await self._known.wait()
+        while True:
+            await self.until(trio.Event(), MINUTE, *channels)
+
+    async def finish(self, channels: Sequence[Channel]) -> None:
+        """Send the last reports."""
+        if self.look is not None and self._interval > 0:
+            await self._tell(channels)
+
+    async def until(self, event: trio.Event, seconds: float, *channels: Channel) -> bool:
+        """Send reports until an event. Return whether the time was over first."""
+        end = trio.current_time() + seconds
+        while True:
+            wanted = bool(channels) and self.look is not None and self._interval > 0
+            with trio.move_on_at(min(end, max(self._due, trio.current_time())) if wanted else end):
+                await event.wait()
+            if event.is_set() or trio.current_time() >= end:
+                return not event.is_set()
+            # The interval is random, so that proxies that started together do not report together.
+            self._due = trio.current_time() + self._interval * self._rng.uniform(0.8, 1.0)
+            await self._tell(channels)
+
+    async def _tell(self, channels: Sequence[Channel]) -> None:
+        assert self.look is not None
+        found: list[ReportedCalls] = []
+        now = trio.current_time()
+        for some in self.look():
+            found += some
+            await trio.lowlevel.checkpoint()
+        try:
+            while found:
+                found = found[await self._send(channels, found, now - self._since) :]
+            if self.kinds is not None:
+                await self.kinds.send(channels, self._node)
+        except EXPECTED:
+            # The registration already reports problems with the control plane.
+            return
+        self._since = now
+
+    async def _send(self, channels: Sequence[Channel], found: Sequence[ReportedCalls], seconds: float) -> int:
+        """Send as many counters as fit into one message, and return their number.
+
+        One successful control plane is sufficient.
+        """
+        count, body = fill_message(
+            tuple(found[:MOST_SEEN]), lambda part: Signals(seconds, tuple(seen for seen, _ in part))
+        )
+        await request_all(channels, ControlPlaneRequest(b"POST", "/v1/signals", body, (self._node,), timeout=TIMEOUT))
+        for _, done in found[:count]:
+            done()
+        return count
+
+
+log = logging.getLogger(__name__)

@@ -1,0 +1,29 @@
+"""Checks whether an identity matches the proxy's settings, is not expired and belongs to the same mesh. Pure."""
+
+from __future__ import annotations
+
+from meshd.certs.renewal import Freshness
+from meshd.certs.spiffe.id import SpiffeId
+from meshd.certs.spiffe.svid import Identity
+from meshd.certs.x509.roots import TrustBundle
+from meshd.errors import IdentityError
+from meshd.proxy.agent.settings import AgentConfig
+
+
+def fault_of(identity: Identity, config: AgentConfig, now: float, *, any_name: bool = False) -> str:
+    """Return why it cannot be used, "" if it can. ``any_name``: ignore the configured name."""
+    try:
+        spiffe = SpiffeId.parse(identity.spiffe_id)
+        roots = TrustBundle.of(spiffe.trust_domain, identity.bundle_pem).roots
+        given = TrustBundle.of("", config.trust_bundle).roots if config.trust_bundle else roots
+    except IdentityError as error:
+        return str(error)
+    # A certificate that is not valid *yet* is accepted, because the clock of a machine is often set only after its
+    # start.
+    if config.rotation.freshness(identity.not_before, identity.not_after, now) == Freshness.EXPIRED:
+        return "the certificate has expired"
+    if not any_name and (
+        config.namespace not in ("", spiffe.namespace) or config.service_account not in ("", spiffe.service_account)
+    ):
+        return f"it is {spiffe}"
+    return "" if set(roots) & set(given) else "the certificate belongs to another mesh than the trust bundle"

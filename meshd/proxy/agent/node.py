@@ -1,0 +1,348 @@
+"""The node agent: joins a machine to the mesh, proves which machine it is, and keeps the identities of its workloads current.
+
+The node agent has a certificate for the machine, not for a workload. This certificate is on disk, so that a restart
+needs no new proof. The workloads' keys are only in memory, unless the operator also wants them on disk
+(``node_svids.py``). An unavailable control plane has no effect until a certificate expires.
+
+::
+
+    node agent
+    ├ renew      the machine's own certificate, after half of its lifetime
+    ├ ask        waits for changes of the identities on this machine
+    └ keys       certificates for all of them, renewed after half of their lifetimes
+
+The loops share a nursery: an unexpected exception in one is a bug and ends all.
+
+The control plane exchanges the proof for a join token (``control/ca/attestation.py``), with
+which the agent gets its certificate.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import NoReturn
+
+import trio
+
+from meshd.certs.renewal import Freshness
+from meshd.certs.spiffe.id import SpiffeId
+from meshd.certs.spiffe.svid import Identity
+from meshd.certs.storage import Keystore
+from meshd.certs.tls.contexts import TlsContexts
+from meshd.certs.workload_api.identities import JwtIdentity, KeyringSnapshot, TokenUnavailable
+from meshd.certs.x509.roots import TrustBundle
+from meshd.errors import ConfigError, IdentityError, StartError
+from meshd.protocol.messages.node import MAX_ENTRIES, Challenge, Entry, JoinRequest, JoinToken, read_entries
+from meshd.protocol.messages.proxy import BUNDLE_HEADER, read, write
+from meshd.proxy.agent.client import (
+    ANEW,
+    EXPECTED,
+    BootstrapTrust,
+    Channel,
+    ControlError,
+    ControlPlaneConnectionStatus,
+    ControlPlaneFailover,
+    ControlPlaneRequest,
+    Unreachable,
+)
+from meshd.proxy.agent.enrolment import Enrolment, IdentityHolder, Prove, join, rejoin_mesh
+from meshd.proxy.agent.node_svids import NodeFile, NodeKeys, NodeTokens
+from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, AgentLimits
+
+# The node agent: it joins a machine to the mesh, and keeps the keys of its workloads.
+
+log = logging.getLogger(__name__)
+
+SOON = 1.0
+"""Seconds until a change is on disk, if the keys are stored there."""
+MOST_QUICK = 5
+"""The number of immediate requests for changes. Two control planes with different data would cause requests
+without end."""
+ASKING = "the request for the identities of this machine"
+
+
+class NodeAgent:
+    """A ``Keyring``.
+
+    Created by a mode, which calls ``load``, then ``run`` in its own nursery, and ``close`` at the end.
+    """
+
+    def __init__(
+        self, config: AgentConfig, world: AgentDependencies, prove: Prove | None = None, *, file: NodeFile | None = None
+    ) -> None:
+        """Open the state directory. Nothing is sent yet.
+
+        Args:
+            config: The address of the control plane, and the trusted roots. If ``node`` is "", the proof determines
+                it.
+            world: Network, clocks, randomness, keys.
+            prove: Gets a join token if there is no certificate; by default it returns the configured one.
+            file: The file for the keys of programs; None keeps them only in memory.
+
+        Raises:
+            ConfigError: the state directory cannot be used.
+        """
+        self._config = config
+        self._world = world
+        self._file = file
+        self._may_join = prove is not None or bool(config.token)
+        self._keystore = Keystore.open(config.state_dir, world.estate) if config.state_dir is not None else None
+        self._holder = IdentityHolder()
+        self._planes = ControlPlaneFailover((config.control, *config.others), config.node)
+        self._contact = ControlPlaneConnectionStatus(config, world, self._planes)
+        self._keys = NodeKeys(config, world, self._contact)
+        self._contexts = TlsContexts(self._holder, wall_clock=world.wall_clock)
+        self._enrolment = Enrolment(
+            config,
+            world,
+            self._holder,
+            save=self._renewed,
+            channel_to=lambda trust: self._channel(lambda: trust),
+            prove=prove,
+        )
+        self._tokens = NodeTokens(self._channel(), config.limits, world.wall_clock)
+        # The other mutable state: the version of the last entries, and why a stored identity was rejected.
+        self._version = b""
+        self._aside = ""
+
+    @property
+    def node(self) -> str:
+        """The name of this machine in the mesh, "" before it has joined."""
+        identity = self._holder.current
+        return SpiffeId.parse(identity.spiffe_id).node if identity is not None else ""
+
+    @property
+    def held(self) -> KeyringSnapshot:
+        """See ``Keyring``."""
+        return self._keys.held
+
+    async def wait_change(self, seen: KeyringSnapshot) -> KeyringSnapshot:
+        """See ``Keyring``."""
+        return await self._keys.wait_change(seen)
+
+    async def token(self, entry: Entry, audiences: tuple[str, ...]) -> JwtIdentity:
+        """See ``Keyring``."""
+        if entry not in self.held.entries:
+            raise IdentityError(f"the WorkloadIdentity {entry.name} does not exist any more")
+        if not self.node:
+            raise TokenUnavailable(self.waiting_for())
+        return await self._tokens.get(entry, audiences)
+
+    def waiting_for(self) -> str:
+        """Return why no workload can get an identity yet, "" if they can."""
+        problem = f" ({self._contact.problem})" if self._contact.problem else ""
+        if not self.node:
+            return f"this machine has not joined the mesh at {self._planes.current} yet{problem}"
+        if not self._version:
+            return (
+                f"the control plane at {self._planes.current} has not sent the identities of this machine yet{problem}"
+            )
+        return ""
+
+    def first_expiry(self) -> float:
+        """When the first certificate of a program expires, in seconds since the epoch; 0 if there is none."""
+        return min((each.not_after for each in self.held.identities.values()), default=0.0)
+
+    def load(self) -> bool:
+        """Load this machine's certificate from the disk. Return whether there is a valid one."""
+        identity = self._keystore.load_identity() if self._keystore is not None else None
+        if identity is None:
+            return False
+        self._aside = self._why_not(identity)
+        if self._aside:
+            log.warning(
+                "the stored identity does not match the configuration and is ignored", extra={"why": self._aside}
+            )
+            return False
+        self._enrolment.adopt(identity)
+        self._keys.trust(identity)
+        if self._file is not None and (kept := self._file.load()) is not None:
+            self._version = kept.version.encode("ascii", "replace")
+            self._keys.restore(kept.entries, dict(kept.identities), kept.jwks)
+        return True
+
+    async def run(self) -> NoReturn:
+        """Join the mesh if necessary. Then keep the keys up to date, until cancelled.
+
+        Raises:
+            StartError: this machine cannot join, and a retry would not help.
+        """
+        renewals, questions, certificates = (
+            self._channel(self._enrolment.channel_trust),
+            self._channel(),
+            self._channel(),
+        )
+        try:
+            if self._holder.current is None:
+                await self._join(renewals)
+            log.info(
+                "this machine has joined the mesh", extra={"node": self.node, "control": str(self._planes.current)}
+            )
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._enrolment.run, renewals)
+                nursery.start_soon(self._keys.run, certificates)
+                nursery.start_soon(self._ask, questions)
+                if self._file is not None:
+                    nursery.start_soon(self._keep, self._file)
+        finally:
+            for channel in (renewals, questions, certificates):
+                channel.close()
+        raise AssertionError("the loops do not end")
+
+    def close(self) -> None:
+        """Release the state directory, and close the last connection. Idempotent."""
+        self._tokens.close()
+        if self._keystore is not None:
+            self._keystore.close()
+
+    def _channel(self, trust: Callable[[], BootstrapTrust | None] = lambda: None) -> Channel:
+        return Channel(self._planes, self._world, self._contexts, self._config.limits, trust=trust)
+
+    def _why_not(self, identity: Identity) -> str:
+        """Return why a stored identity cannot be used for this machine, "" if it can."""
+        config = self._config
+        try:
+            node = SpiffeId.parse(identity.spiffe_id).node
+            saved = TrustBundle.of("", identity.bundle_pem)
+            given = TrustBundle.of("", config.trust_bundle) if config.trust_bundle else saved
+        except IdentityError as error:
+            return str(error)
+        now = self._world.wall_clock()
+        if config.rotation.freshness(identity.not_before, identity.not_after, now) == Freshness.EXPIRED:
+            return "the certificate has expired"
+        if not node or config.node not in ("", node):
+            return f"it is {identity.spiffe_id}"
+        return (
+            ""
+            if set(saved.roots) & set(given.roots)
+            else "the certificate belongs to another mesh than the trust bundle"
+        )
+
+    async def _join(self, channel: Channel) -> None:
+        if not self._may_join:
+            aside = f" (a stored certificate was ignored: {self._aside})" if self._aside else ""
+            lacks = f"has no certificate{aside} and no proof of its name"
+            mend = "Create a token with `meshd token create --node NAME`, and use it with --token or --token-file"
+            if problem := await self._enrolment.find_contact_problem(self._planes):
+                raise StartError(f"{problem}. This machine also {lacks}. {mend}")
+            raise StartError(f"cannot join the mesh at {self._planes.current}: this machine {lacks}. {mend}")
+        await join(self._enrolment, channel, self._contact, self._planes)
+
+    def _renewed(self, identity: Identity) -> None:
+        """Handle a new certificate for this machine, or new roots."""
+        if not SpiffeId.parse(identity.spiffe_id).node:
+            self._holder.current = None
+            raise StartError(
+                f"the join token is for {identity.spiffe_id}, not for a node agent:"
+                " create one with `meshd token create --node NAME`"
+            )
+        if self._keystore is not None:
+            self._keystore.save_identity(identity)
+        self._keys.trust(identity)
+
+    async def _keep(self, file: NodeFile) -> NoReturn:
+        while True:
+            held = self.held
+            file.save(held, self._version.decode("ascii", "replace"))
+            await self.wait_change(held)
+            # Several changes often arrive together.
+            await trio.sleep(SOON)
+
+    async def _ask(self, channel: Channel) -> NoReturn:
+        failures = quick = 0
+        while True:
+            before = trio.current_time()
+            try:
+                changed = await self._ask_once(channel)
+            except EXPECTED as error:
+                failures += 1
+                self._contact.failed(ASKING, error, failures)
+                if isinstance(error, ControlError) and error.code == "banned":
+                    self._give_up()
+                if isinstance(error, IdentityError) and not self._contact.last and self._may_join:
+                    await rejoin_mesh(self._enrolment, self._contact)
+                await trio.sleep(self._contact.pause(error, failures))
+                continue
+            failures = 0
+            self._contact.worked(ASKING, ANEW)
+            limits = self._config.limits
+            # Pause if a control plane responds immediately without changes, or with different data each time.
+            quick = quick + 1 if trio.current_time() - before < limits.poll_interval else 0
+            hurry = changed and quick < MOST_QUICK
+            await trio.sleep(limits.news_interval if hurry or not quick else limits.poll_interval)
+
+    def _give_up(self) -> None:
+        """This machine is banned, so its programs lose their identities."""
+        if self._version:
+            log.error("this machine is banned from the mesh: its programs have no identity any more")
+            self._version = b""
+            self._keys.tell((), "")
+
+    async def _ask_once(self, channel: Channel) -> bool:
+        limits = self._config.limits
+        wait = limits.poll_wait if self._version else 0.0
+        headers = (
+            (b"if-none-match", self._version),
+            (b"prefer", b"wait=%d" % wait),
+            (BUNDLE_HEADER, self._enrolment.bundle_version.encode()),
+        )
+        exchange = ControlPlaneRequest(
+            b"GET",
+            "/v1/node/entries",
+            headers=headers if self._version else (),
+            limit=MAX_ENTRIES,
+            timeout=limits.request_timeout + wait,
+        )
+        reply = await channel.request(exchange)
+        changed = reply.status != 304
+        version = reply.headers.get(b"etag")
+        if not version:
+            raise Unreachable(f"the response of {self._planes.current} has no version")
+        if changed:
+            answer, aside = read_entries(reply.body)
+            for why in aside[:8]:
+                log.warning("an entry is ignored: this agent may be older than the control plane", extra={"why": why})
+            self._version = version
+            self._keys.tell(answer.entries, answer.jwks, answer.other_jwks)
+            log.info(
+                "the control plane has sent the identities of this machine", extra={"entries": len(answer.entries)}
+            )
+        if bundle := reply.headers.get(BUNDLE_HEADER):
+            await self._enrolment.refresh_bundle(channel, bundle.decode("ascii", "replace"))
+        return changed
+
+
+# Proves the name of a machine to the control plane, without a token from an operator.
+
+Answer = Callable[[str], JoinRequest]
+"""Responds to a challenge, "" if none is necessary. It may read files, because they may have been renewed. Raises
+IdentityError."""
+
+
+def attestation_token_getter(
+    answer: Answer, limits: AgentLimits, *, challenged: bool = False, bearer: str = ""
+) -> Prove:
+    """Return a function that gets a join token.
+
+    Args:
+        answer: Creates the proof.
+        limits: The agent's limits.
+        challenged: Whether the proof signs a challenge.
+        bearer: A credential to send with it.
+    """
+    headers = ((b"authorization", b"Bearer " + bearer.encode("ascii", "replace")),) if bearer else ()
+
+    async def prove(channel: Channel) -> str:
+        challenge = ""
+        try:
+            if challenged:
+                asked = ControlPlaneRequest(b"POST", "/v1/node/challenge", timeout=limits.request_timeout)
+                challenge = read(Challenge, (await channel.request(asked)).body, lenient=True).challenge
+            proof = write(answer(challenge))
+            exchange = ControlPlaneRequest(b"POST", "/v1/node/join", proof, headers, timeout=limits.request_timeout)
+            return read(JoinToken, (await channel.request(exchange)).body, lenient=True).token
+        except ConfigError as error:
+            raise Unreachable(f"the control plane's response is invalid: {error}") from error
+
+    return prove

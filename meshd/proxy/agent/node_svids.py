@@ -1,0 +1,490 @@
+"""The keys, certificates and tokens (JWT-SVIDs) that the node agent holds for the workloads of its machine, and their optional copy on disk.
+
+One task requests certificates, several at a time: for new entries, and for those whose certificate has reached half
+of its lifetime. Another task removes expired certificates, even if the control plane does not respond. All present
+data is one frozen value, which is replaced after every change.
+
+The copy on disk is optional, because the file contains the keys of every program on the machine.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import math
+from collections import OrderedDict
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import NoReturn
+
+import attrs
+import trio
+
+from meshd.certs import files
+from meshd.certs.spiffe.id import SpiffeId
+from meshd.certs.spiffe.svid import Identity, utc_text
+from meshd.certs.workload_api.identities import JwtIdentity, KeyringSnapshot, TokenUnavailable
+from meshd.certs.x509.keygen import Keys
+from meshd.certs.x509.parser import CertificateFacts, KeyAndRequest
+from meshd.certs.x509.roots import TrustBundle, split_pem
+from meshd.errors import ConfigError, IdentityError
+from meshd.net.backoff import Buckets, Rate
+from meshd.protocol.messages.node import (
+    MOST_AT_ONCE,
+    Entry,
+    JwtRequest,
+    JwtResponse,
+    WorkloadCertificate,
+    WorkloadCertificates,
+    WorkloadRequest,
+    WorkloadRequests,
+)
+from meshd.protocol.messages.proxy import read, write
+from meshd.protocol.snapshot.codec import Codecs
+from meshd.proxy.agent.client import (
+    EXPECTED,
+    Channel,
+    ControlError,
+    ControlPlaneConnectionStatus,
+    ControlPlaneRequest,
+    Unreachable,
+)
+from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, AgentLimits
+
+# Gets, renews and removes the keys of a machine's workloads. They are only in memory.
+
+log = logging.getLogger(__name__)
+
+MAX_CERTIFICATES = 4 * 1024 * 1024
+"""The size limit of a response in bytes: a chain for each of ``MOST_AT_ONCE``."""
+GETTING = "the request for the certificates of workloads"
+
+
+@attrs.define
+class _Plan:
+    """When to request an entry's certificate (wall clock), and the number of consecutive failures."""
+
+    due: float = 0.0
+    failures: int = 0
+
+
+class NodeKeys:
+    """Created by ``NodeAgent``, which reports changes to it."""
+
+    def __init__(self, config: AgentConfig, world: AgentDependencies, contact: ControlPlaneConnectionStatus) -> None:
+        self._config = config
+        self._world = world
+        self._contact = contact
+        # All mutable state: the present data, and an event for its replacement; for each entry, when its next
+        # certificate is due and the number of failures; and the machine's own identity, whose roots and lists apply to
+        # all others.
+        self.held = KeyringSnapshot()
+        self._changed = trio.Event()
+        self._plans: dict[str, _Plan] = {}
+        self._failures = 0
+        self._trusting: Identity | None = None
+
+    async def wait_change(self, seen: KeyringSnapshot) -> KeyringSnapshot:
+        """See ``Keyring``."""
+        while self.held is seen:
+            await self._changed.wait()
+        return self.held
+
+    def trust(self, identity: Identity) -> None:
+        """Use the roots and revocation lists of the machine's own certificate."""
+        before, self._trusting = self._trusting, identity
+        if before is not None and _beside(before) == _beside(identity):
+            return
+        domain = SpiffeId.parse(identity.spiffe_id).trust_domain
+        own = attrs.evolve(TrustBundle.of(domain, identity.bundle_pem), revocations=identity.crl_pem)
+        bundles = {domain: own}
+        if identity.foreign_pem:
+            # Only few meshes trust other domains.
+            from meshd.certs.spiffe.federation import read_federated_roots
+
+            bundles |= {
+                name: TrustBundle.of(name, roots) for name, roots in read_federated_roots(identity.foreign_pem).items()
+            }
+        identities = {name: self._trusted(each) for name, each in self._still_good(own).items()}
+        lost_root = before is not None and not set(split_pem(before.bundle_pem)) <= set(own.roots)
+        for name in self.held.identities.keys() - (() if lost_root else identities.keys()):
+            # The certificate is replaced soon: after a change of the mesh, the end of a ban, or the removal of a root.
+            self._plans[name] = _Plan()
+        self._replace(attrs.evolve(self.held, trust_domain=domain, bundles=bundles, identities=identities))
+
+    def _still_good(self, own: TrustBundle) -> Mapping[str, Identity]:
+        """Return the present identities that belong to this mesh and are not banned."""
+        assert self._trusting is not None
+        before = self.held.bundles.get(self.held.trust_domain)
+        if before is not None and set(before.roots).isdisjoint(own.roots):
+            return {}
+        if not self._trusting.banned:
+            return self.held.identities
+        # Only few meshes have bans.
+        from meshd.certs.spiffe.federation import read_banned
+
+        banned = read_banned(self._trusting.banned)
+        return {
+            name: each
+            for name, each in self.held.identities.items()
+            if each.spiffe_id not in banned.identities and int(each.serial, 16) not in banned.serials
+        }
+
+    def tell(self, entries: tuple[Entry, ...], jwks: str, others: tuple[tuple[str, str], ...] = ()) -> None:
+        """Use the entries that the control plane has sent for this machine.
+
+        ``others``: key sets of other trust domains.
+        """
+        held = self.held
+        present = {entry.name: entry for entry in entries}
+        kept = {
+            name: identity
+            for name, identity in held.identities.items()
+            if name in present and present[name].spiffe_id == identity.spiffe_id
+        }
+        # An entry with new DNS names keeps its certificate until there is a new one.
+        before = {_said(entry) for entry in held.entries}
+        self._plans = {
+            name: self._plans[name] if name in kept and _said(entry) in before else _Plan()
+            for name, entry in present.items()
+        }
+        keys = {**dict(others), held.trust_domain: jwks}
+        self._replace(attrs.evolve(held, told=True, entries=entries, identities=kept, jwks=keys))
+
+    def restore(self, entries: tuple[Entry, ...], identities: Mapping[str, Identity], jwks: str) -> None:
+        """Restore the valid data from before a restart."""
+        self.tell(entries, jwks)
+        rotation, now = self._config.rotation, self._world.wall_clock()
+        # The stored data may belong to another mesh, which this machine has left.
+        own = set(self.held.bundles[self.held.trust_domain].roots)
+        ours = {
+            roots for roots in {each.bundle_pem for each in identities.values()} if not own.isdisjoint(split_pem(roots))
+        }
+        alive = {
+            entry.name: self._trusted(found)
+            for entry in entries
+            if (found := identities.get(entry.name)) is not None and found.not_after > now and found.bundle_pem in ours
+        }
+        for name, each in alive.items():
+            self._plans[name] = _Plan(
+                rotation.renew_at(each.not_before, each.not_after, self._world.rng.uniform(-1, 1))
+            )
+        self._replace(attrs.evolve(self.held, identities=alive))
+
+    async def run(self, channel: Channel) -> NoReturn:
+        """Get and renew certificates, until cancelled."""
+        # A bug in either task ends the agent.
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._expire)
+            while True:
+                now = self._world.wall_clock()
+                if due := self._due(now)[:MOST_AT_ONCE]:
+                    await self._get(channel, due)
+                else:
+                    await self._rest([plan.due for plan in self._plans.values()], now)
+
+    def _due(self, now: float) -> list[Entry]:
+        return [entry for entry in self.held.entries if self._plans[entry.name].due <= now]
+
+    async def _expire(self) -> NoReturn:
+        """Remove expired certificates."""
+        while True:
+            now = self._world.wall_clock()
+            identities = self.held.identities
+            alive = {name: each for name, each in identities.items() if each.not_after > now}
+            if len(alive) != len(identities):
+                gone = ", ".join(sorted(identities.keys() - alive.keys()))
+                log.error("the certificates of workloads have expired", extra={"entries": gone[:1000]})
+                self._replace(attrs.evolve(self.held, identities=alive))
+            await self._rest([each.not_after for each in alive.values()], now)
+
+    async def _rest(self, moments: list[float], now: float) -> None:
+        """Wait until the first of these times, or until the data changes. The wall clock may be set in the meantime."""
+        seen = self.held
+        with trio.move_on_after(self._config.rotation.sleep(min(moments, default=math.inf), now)):
+            await self.wait_change(seen)
+
+    async def _get(self, channel: Channel, entries: list[Entry]) -> None:
+        try:
+            async with self._world.key_maker.session() as keys:
+                made = [await keys.make() for _ in entries]
+                answers = await self._ask(channel, entries, made)
+                # The roots may have been replaced during the request.
+                roots = self.held.bundles[self.held.trust_domain].pem
+                taken = {}
+                for entry, key, answer in zip(entries, made, answers, strict=True):
+                    try:
+                        taken[entry] = await self._accept(keys, entry, key, answer, roots)
+                    except IdentityError as error:
+                        if self._put_off(entry, error) == 1:
+                            log.warning(
+                                "a workload has not received a certificate",
+                                extra={"entry": entry.name, "error": str(error)},
+                            )
+        except EXPECTED as error:
+            self._failures += 1
+            self._contact.failed(GETTING, error, self._failures)
+            # The same error would affect the other entries now.
+            for entry in self._due(self._world.wall_clock()):
+                self._put_off(entry, error)
+        else:
+            self._failures = 0
+            self._contact.worked(GETTING)
+            self._take(taken)
+
+    async def _ask(
+        self, channel: Channel, entries: list[Entry], made: list[KeyAndRequest]
+    ) -> tuple[WorkloadCertificate, ...]:
+        asked = tuple(WorkloadRequest(entry.name, key.csr_pem) for entry, key in zip(entries, made, strict=True))
+        limits = self._config.limits
+        exchange = ControlPlaneRequest(
+            b"POST",
+            "/v1/node/certificates",
+            write(WorkloadRequests(asked)),
+            limit=MAX_CERTIFICATES,
+            timeout=limits.request_timeout,
+        )
+        reply = await channel.request(exchange)
+        answers = read(WorkloadCertificates, reply.body, limit=MAX_CERTIFICATES, lenient=True).certificates
+        if [answer.entry for answer in answers] != [entry.name for entry in entries]:
+            raise IdentityError("the certificates in the control plane's response do not match the request")
+        return answers
+
+    async def _accept(
+        self, keys: Keys, entry: Entry, key: KeyAndRequest, answer: WorkloadCertificate, roots: str
+    ) -> Identity:
+        """Check a certificate before its use.
+
+        Raises:
+            IdentityError: it is invalid, or does not match the request.
+        """
+        if answer.refused:
+            raise IdentityError(answer.refused)
+        facts = await keys.accept(key.key_pem, answer.chain, roots)
+        if facts.spiffe_id != entry.spiffe_id:
+            raise IdentityError(f"the certificate is for {facts.spiffe_id}, but the request was for {entry.spiffe_id}")
+        now = self._world.wall_clock()
+        if not facts.not_before <= now < facts.not_after:
+            raise IdentityError(
+                "the certificate is not valid at this time: compare the clocks of this machine and the control plane"
+            )
+        return self._trusted(_identity(key, answer, facts))
+
+    def _take(self, identities: Mapping[Entry, Identity]) -> None:
+        """Store all of them together, because the sockets' tasks handle each change."""
+        # In the meantime, an entry may have been removed or changed.
+        present = {_said(entry) for entry in self.held.entries}
+        taken = {entry.name: each for entry, each in identities.items() if _said(entry) in present}
+        if not taken:
+            return
+        now = self._world.wall_clock()
+        for name, each in taken.items():
+            draw = self._world.rng.uniform(-1, 1)
+            self._plans[name] = _Plan(self._config.rotation.next_after(each.not_before, each.not_after, now, draw))
+            log.info(
+                "a workload has received a certificate",
+                extra={"entry": name, "identity": each.spiffe_id, "not_after": utc_text(each.not_after)},
+            )
+        self._replace(attrs.evolve(self.held, identities={**self.held.identities, **taken}))
+
+    def _put_off(self, entry: Entry, error: Exception) -> int:
+        """Postpone the request. Return the number of consecutive failures, 0 for a removed entry."""
+        plan = self._plans.get(entry.name)
+        if plan is None:
+            return 0
+        plan.failures += 1
+        rotation, now = self._config.rotation, self._world.wall_clock()
+        identity = self.held.identities.get(entry.name)
+        remaining = identity.not_after - now if identity is not None else 0.0
+        pause = rotation.retry_after(plan.failures, remaining, self._world.rng.random())
+        plan.due = now + max(pause, error.retry_after if isinstance(error, ControlError) else 0.0)
+        return plan.failures
+
+    def _trusted(self, identity: Identity) -> Identity:
+        """Return the identity with the roots and lists of the machine's own one."""
+        own = self._trusting
+        assert own is not None, "the machine has its own certificate before it gets keys for workloads"
+        return attrs.evolve(
+            identity,
+            bundle_pem=own.bundle_pem,
+            crl_pem=own.crl_pem,
+            foreign_pem=own.foreign_pem,
+            banned=own.banned,
+        )
+
+    def _replace(self, held: KeyringSnapshot) -> None:
+        self.held = held
+        self._changed.set()
+        self._changed = trio.Event()
+
+
+def _said(entry: Entry) -> tuple[str, str, tuple[str, ...]]:
+    """Return the fields of an entry that its certificate depends on."""
+    return entry.name, entry.spiffe_id, entry.dns_names
+
+
+def _beside(identity: Identity) -> tuple[str, ...]:
+    """Return the roots, lists and bans of an identity."""
+    return identity.bundle_pem, identity.crl_pem, identity.foreign_pem, identity.banned
+
+
+def _identity(key: KeyAndRequest, answer: WorkloadCertificate, facts: CertificateFacts) -> Identity:
+    return Identity(
+        spiffe_id=facts.spiffe_id,
+        chain_pem=answer.chain,
+        key_pem=key.key_pem,
+        bundle_pem="",
+        not_before=facts.not_before,
+        not_after=facts.not_after,
+        serial=facts.serial,
+    )
+
+
+# Gets tokens (JWT-SVIDs) for a machine's workloads on request, and caches each for half of its lifetime.
+
+SECONDS = 1.0
+
+MOST = 4096
+"""The highest number of cached tokens. One needs about 700 bytes."""
+LEAST_LIFE = 10 * SECONDS
+"""The shortest remaining lifetime of a token that is returned when there is no newer one."""
+
+FOR_ENTRY = Rate(10.0, 100.0)
+"""The rate of new tokens. A program that requests many different audiences must not use up the limit of its machine."""
+
+_Key = tuple[str, str, tuple[str, ...]]
+
+
+class NodeTokens:
+    """Created by ``NodeAgent``, which gives it its own channel."""
+
+    def __init__(self, channel: Channel, limits: AgentLimits, wall_clock: Callable[[], float]) -> None:
+        self._channel = channel
+        self._limits = limits
+        self._wall_clock = wall_clock
+        # All mutable state: the tokens, the last used one at the end; a lock, because a channel sends one request at a
+        # time; and the number of new tokens by entry.
+        self._tokens: OrderedDict[_Key, JwtIdentity] = OrderedDict()
+        self._turn = trio.Lock()
+        self._new = Buckets(FOR_ENTRY)
+
+    async def get(self, entry: Entry, audiences: tuple[str, ...]) -> JwtIdentity:
+        """See ``Keyring.token``."""
+        key = entry.name, entry.spiffe_id, tuple(sorted(set(audiences)))
+        if (found := self._kept(key)) is not None:
+            return found
+        async with self._turn:
+            # Another task may have requested the same token while this one waited for the lock.
+            if (found := self._kept(key)) is not None:
+                return found
+            try:
+                made = await self._ask(entry, key[2])
+            except (Unreachable, TokenUnavailable) as error:
+                old = self._tokens.get(key)
+                if old is not None and old.expires_at - self._wall_clock() > LEAST_LIFE:
+                    return old
+                raise TokenUnavailable(str(error)) from error
+        self._tokens[key] = made
+        self._tokens.move_to_end(key)
+        if len(self._tokens) > MOST:
+            self._tokens.popitem(last=False)
+        return made
+
+    def close(self) -> None:
+        """Close the channel."""
+        self._channel.close()
+
+    def _kept(self, key: _Key) -> JwtIdentity | None:
+        found = self._tokens.get(key)
+        if found is None or self._wall_clock() >= (found.issued_at + found.expires_at) / 2:
+            return None
+        self._tokens.move_to_end(key)
+        return found
+
+    async def _ask(self, entry: Entry, audiences: tuple[str, ...]) -> JwtIdentity:
+        if wait := self._new.take(entry.name, trio.current_time()):
+            raise TokenUnavailable(f"the workload {entry.name} requests too many new tokens: try again in {wait:.1f} s")
+        try:
+            body = write(JwtRequest(entry.name, audiences))
+        except ConfigError as error:
+            raise IdentityError(error.message) from error
+        exchange = ControlPlaneRequest(b"POST", "/v1/node/jwt", body, timeout=self._limits.request_timeout)
+        try:
+            answer = read(JwtResponse, (await self._channel.request(exchange)).body, lenient=True)
+        except ControlError as error:
+            if error.final:
+                raise IdentityError(str(error)) from error
+            raise TokenUnavailable(str(error)) from error
+        except (IdentityError, ConfigError) as error:
+            # The workload did not cause this error: the control plane is a different one now, or its response is
+            # invalid.
+            raise TokenUnavailable(str(error)) from error
+        return JwtIdentity(entry.spiffe_id, answer.token, float(answer.issued_at), float(answer.expires_at))
+
+
+# Stores the keys of a node agent in a private file, for machines that must start without a control plane.
+
+MIB = 1024 * 1024
+MAX_FILE = 256 * MIB
+
+
+@attrs.frozen
+class SavedWorkloadSvids:
+    """The entries and identities of one moment, and the version of the control plane's data."""
+
+    version: str
+    entries: tuple[Entry, ...]
+    identities: tuple[tuple[str, Identity], ...] = attrs.field(repr=False)
+    jwks: str = ""
+
+
+class NodeFile:
+    """Reads and writes the file. ``path``: its directory exists and is private."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        # All mutable state: whether writing works. A full disk causes only one log line.
+        self._works = True
+
+    def save(self, held: KeyringSnapshot, version: str) -> None:
+        """Write the keys. A failed write has no immediate effect."""
+        kept = SavedWorkloadSvids(
+            version, held.entries, tuple(held.identities.items()), held.jwks.get(held.trust_domain, "")
+        )
+        try:
+            files.write(self._path, json.dumps(Codecs().of(SavedWorkloadSvids).write(kept)).encode())
+        except OSError as error:
+            if self._works:
+                log.warning(
+                    "the keys of workloads cannot be stored on disk",
+                    extra={"file": str(self._path), "error": error.strerror},
+                )
+            self._works = False
+        else:
+            self._works = True
+
+    def load(self) -> SavedWorkloadSvids | None:
+        """Read the file; None if there is no valid one."""
+        try:
+            data = files.read(self._path, limit=MAX_FILE)
+            found = None if data is None else Codecs().of(SavedWorkloadSvids).read(json.loads(data), "")
+        except (OSError, ValueError, RecursionError, ConfigError) as error:
+            log.warning(
+                "the stored keys of workloads cannot be read and are ignored",
+                extra={"file": str(self._path), "error": str(error)},
+            )
+            return None
+        assert found is None or isinstance(found, SavedWorkloadSvids)
+        return found
+
+    def remove(self) -> None:
+        """Delete the stored keys when they are no longer wanted.
+
+        Raises:
+            ConfigError: this user has no access to the directory.
+            OSError: the system does not delete the file for another reason.
+        """
+        try:
+            files.remove(self._path)
+        except PermissionError as error:
+            raise ConfigError(files.permission_problem(self._path), origin=str(self._path.parent)) from error

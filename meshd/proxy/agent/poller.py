@@ -1,0 +1,389 @@
+"""Polls the control plane for configuration, checks it, applies it, and reports the result.
+
+A configuration is applied completely or not at all. The manifest must match its version, and every part its digest.
+The whole must be a snapshot of our own mesh, and not older than the last one of this control plane. Then one call
+applies it, or it is rejected with a reason. After any error, the last valid configuration stays in force, also on
+disk.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+
+import attrs
+import trio
+
+from meshd.certs.storage import Keystore, SecretMaterial
+from meshd.errors import ConfigError
+from meshd.protocol.messages.proxy import (
+    ASKED_HEADER,
+    BUNDLE_HEADER,
+    FORMAT_HEADER,
+    GENERATION_HEADER,
+    MAX_BATCH,
+    MAX_REASON,
+    STATUS_HEADER,
+    TELLS_HEADER,
+    WANTED_HEADER,
+    PollStatus,
+    write,
+)
+from meshd.protocol.snapshot import decoder, merkle
+from meshd.protocol.snapshot.codec import UnknownPart
+from meshd.protocol.snapshot.decoder import MOST_BYTES, NEWS_HEADER, apart
+from meshd.protocol.snapshot.formats import FORMAT
+from meshd.protocol.snapshot.root import SecretRef, Snapshot
+from meshd.proxy.agent.client import Channel, ControlPlaneRequest, Reply, Unreachable
+from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
+
+log = logging.getLogger(__name__)
+
+SPARE = 8
+"""The parts are checked for their use when an eighth of the stored ones may be unused."""
+
+Apply = Callable[[Snapshot], None]
+"""Applies a snapshot immediately, or raises ``ConfigError`` and changes nothing."""
+Settled = Callable[[], Awaitable[None]]
+"""Waits until every process of the proxy uses the snapshot, for a limited time."""
+
+Told = Callable[[], tuple[tuple[bytes, bytes], ...]]
+"""Returns headers with additional reports. Control planes that do not know them ignore them."""
+
+
+async def settle_immediately() -> None:
+    """``EffectiveSourceSet`` for a proxy with one process."""
+
+
+@attrs.frozen
+class PollResult:
+    """The result of a poll."""
+
+    bundle_version: str
+    """The control plane's version of the roots, "" if the response does not contain it."""
+    changed: bool
+    quick: bool
+    """Whether the response came immediately and without changes."""
+    asked: bytes = b""
+    """A question of the control plane (``protocol/messages/recorder.py``), b"" for none."""
+    wanted: tuple[bytes, ...] = ()
+    """Questions about the last requests (``protocol/messages/recorder.py``), one for each client."""
+
+
+class Poller:
+    """Holds the configuration. Created by ``Agent``."""
+
+    def __init__(
+        self,
+        config: AgentConfig,
+        world: AgentDependencies,
+        apply: Apply,
+        *,
+        trust_domain: Callable[[], str],
+        trusts: Callable[[], str] = str,
+        keystore: Keystore | None,
+        settled: Settled = settle_immediately,
+    ) -> None:
+        """Create a poller without a configuration.
+
+        Args:
+            config: Limits and the node's name.
+            world: Clock and randomness.
+            apply: Applies a snapshot.
+            trust_domain: Returns the trust domain of our certificate, "" without one.
+            trusts: Returns the version of the trusted roots.
+            keystore: Stores the applied configuration, if there is one.
+            settled: Awaited before the control plane receives the confirmation.
+        """
+        self._config = config
+        self._world = world
+        self._apply = apply
+        self._trust_domain = trust_domain
+        self._trusts = trusts
+        self._keystore = keystore
+        self._settled = settled
+        # All mutable state: the applied configuration, as bytes and decoded; the rejected version; the sequence of the
+        # last response; the secrets that the configuration names; additional reports; and the parts and secrets that
+        # are known to be on disk (None: not checked yet).
+        self.applied = ""
+        self.from_disk = False
+        self.refused = ""
+        self.refused_reason = ""
+        self.secrets: Mapping[str, SecretMaterial] = {}
+        self.told: Told = tuple
+        self._parts: dict[str, bytes] = {}
+        self._most_parts = 0
+        """With more parts, unused ones are searched for."""
+        self._memo = decoder.DecodeMemo()
+        self._left_aside: tuple[str, ...] = ()
+        self._generation: tuple[str, int] = ("", 0)
+        self._rejected = 0
+        self._unsaved: bytes | None = None
+        """The applied manifest, until it is on disk."""
+        self._on_disk: set[str] | None = None
+        self._secrets_on_disk: Mapping[str, SecretMaterial] | None = None
+
+    @property
+    def rejected(self) -> int:
+        """The number of rejected configurations, for metrics."""
+        return self._rejected
+
+    def load(self) -> bool:
+        """Apply the last valid configuration from the disk. Return False if there is none."""
+        manifest = self._keystore.load_manifest() if self._keystore else None
+        if self._keystore is None or manifest is None:
+            return False
+        found: dict[str, bytes] = {}
+
+        def get_part(digest: str) -> bytes:
+            assert self._keystore is not None
+            part = self._keystore.load_part(digest)
+            if part is None:
+                raise KeyError(digest)
+            found[digest] = part
+            return part
+
+        self.secrets = self._keystore.load_secrets()
+        try:
+            snapshot = self._decode(manifest, get_part)
+            self._apply(snapshot)
+        except ConfigError as error:
+            log.warning("the stored configuration cannot be used", extra={"error": str(error)})
+            return False
+        self._parts = found
+        self.applied = snapshot.version
+        self.from_disk = True
+        return True
+
+    async def poll(self, channel: Channel) -> PollResult:
+        """Send one poll, and apply the changes.
+
+        Raises:
+            Unreachable, ControlError, IdentityError: as ``Channel.request``.
+            ConfigError: the response is not a configuration of our mesh. The last valid one stays.
+        """
+        limits = self._config.limits
+        known = [version for version in (self.applied, self.refused) if version]
+        began = trio.current_time()
+        reply = await channel.request(self._poll_exchange(known))
+        try:
+            manifest, given = apart(reply.body, reply.headers.get(NEWS_HEADER))
+            reply = attrs.evolve(reply, body=manifest)
+            version = self._version_of(reply)
+            changed = self._is_news(reply, version, known)
+            if changed:
+                with trio.fail_after(limits.fetch_timeout):
+                    await self._take(channel, manifest, version, given)
+        except trio.TooSlowError as error:
+            raise Unreachable(f"the configuration did not arrive within {limits.fetch_timeout:.0f} s") from error
+        except ConfigError:
+            self._rejected += 1
+            raise
+        self._note_generation(reply)
+        if version == self.applied:
+            self.from_disk = False
+            self.refused = self.refused_reason = ""
+        bundle = (reply.headers.get(BUNDLE_HEADER) or b"").decode("ascii", "replace")
+        quick = not changed and trio.current_time() - began < limits.poll_interval
+        asked, wanted = reply.headers.get(ASKED_HEADER) or b"", tuple(reply.headers.get_all(WANTED_HEADER))
+        return PollResult(bundle, changed, quick, asked, wanted)
+
+    def standing(self) -> tuple[tuple[bytes, bytes], ...]:
+        """Return headers with the present version and the supported snapshot format."""
+        status = PollStatus(self.applied, self.refused, self.refused_reason)
+        return (FORMAT_HEADER, str(FORMAT).encode()), (STATUS_HEADER, write(status))
+
+    def _poll_exchange(self, known: list[str]) -> ControlPlaneRequest:
+        limits = self._config.limits
+        headers = [
+            self._config.node_header,
+            *self.standing(),
+            (BUNDLE_HEADER, self._trusts().encode()),
+            (TELLS_HEADER, b"requests"),
+            (NEWS_HEADER, str(MOST_BYTES).encode()),
+            *self.told(),
+        ]
+        wait = 0.0
+        if known:
+            # Without a known version, the control plane responds immediately.
+            wait = limits.poll_wait
+            headers.append((b"if-none-match", ", ".join(f'"{version}"' for version in known).encode()))
+            headers.append((b"prefer", f"wait={wait:.0f}".encode()))
+        timeout = wait + limits.request_timeout
+        return ControlPlaneRequest(b"GET", "/v1/config", b"", tuple(headers), limits.max_manifest, timeout)
+
+    def _version_of(self, reply: Reply) -> str:
+        version = (reply.headers.get(b"etag") or b"").decode("ascii", "replace").strip('"')
+        if reply.status == 200 and merkle.digest(reply.body) != version:
+            raise ConfigError("the configuration's manifest does not match its version")
+        self._check_generation(reply)
+        return version
+
+    def _is_news(self, reply: Reply, version: str, known: list[str]) -> bool:
+        if reply.status == 200:
+            return version not in known
+        if reply.status != 304 or version not in known:
+            raise ConfigError(
+                "the control plane reports an unchanged configuration, but of a version that this proxy does not have"
+            )
+        return False
+
+    def _check_generation(self, reply: Reply) -> None:
+        epoch, count = _generation(reply)
+        if epoch == self._generation[0] and count < self._generation[1]:
+            raise ConfigError("the control plane sent an older configuration than before")
+
+    def _note_generation(self, reply: Reply) -> None:
+        self._generation = _generation(reply)
+
+    async def _take(self, channel: Channel, manifest: bytes, version: str, given: dict[str, bytes]) -> None:
+        try:
+            parts = await self._fetch(channel, manifest, given)
+            snapshot = self._decode(manifest, parts.__getitem__)
+        except UnknownPart as error:
+            # Fetching it again would not help. Report the error to the control plane, and wait for the next version.
+            self._refuse(version, f"the release of this proxy does not support a part of the configuration: {error}")
+            return
+        secrets = await self._fetch_secrets(channel, snapshot.secrets)
+        before, self.secrets = self.secrets, secrets
+        try:
+            self._apply(snapshot)
+        except ConfigError as error:
+            self.secrets = before
+            self._refuse(version, str(error))
+            return
+        except Exception as error:
+            # A bug in the preparation. The proxy continues with its present configuration, and the log contains the
+            # traceback.
+            self.secrets = before
+            log.exception(
+                "a configuration cannot be applied because of a bug in meshd", extra={"version": version[:12]}
+            )
+            self._refuse(version, f"internal error: {type(error).__name__}")
+            return
+        self.applied, self.refused, self.refused_reason = version, "", ""
+        self._parts = parts
+        self._unsaved = manifest
+        await self.save()
+        await self._settled()
+
+    def _refuse(self, version: str, reason: str) -> None:
+        self._rejected += 1
+        self.refused, self.refused_reason = version, reason[:MAX_REASON]
+        log.warning("configuration refused", extra={"version": version[:12], "reason": reason})
+
+    def _decode(self, manifest: bytes, get_part: Callable[[str], bytes]) -> Snapshot:
+        try:
+            snapshot = decoder.decode(manifest, get_part, self._memo)
+        except ConfigError:
+            raise
+        except Exception as error:
+            # A bug in the parser must not end a running proxy.
+            log.exception("a configuration cannot be read because of a bug in meshd")
+            raise ConfigError(f"internal error while reading: {type(error).__name__}") from error
+        self._check_mesh(snapshot)
+        if self._memo.left_aside != self._left_aside:
+            self._left_aside = self._memo.left_aside
+            if self._left_aside:
+                log.warning(
+                    "the configuration comes from a newer release; this proxy ignores the unknown parts",
+                    extra={"parts": ", ".join(self._left_aside)},
+                )
+        return snapshot
+
+    def _check_mesh(self, snapshot: Snapshot) -> None:
+        ours = self._trust_domain()
+        if ours and snapshot.trust_domain != ours:
+            raise ConfigError(
+                f"the configuration belongs to the mesh {snapshot.trust_domain!r}, but this proxy to {ours!r}"
+            )
+
+    async def _fetch(self, channel: Channel, manifest: bytes, given: dict[str, bytes]) -> dict[str, bytes]:
+        """Return all parts of a manifest: the available ones, those in the response, and the fetched others."""
+        fetched = dict(given)
+
+        def held(digest: str) -> bytes | None:
+            return fetched.get(digest) or self._parts.get(digest)
+
+        for _ in range(self._config.limits.max_fetch_rounds):
+            # The parts of the applied configuration are complete, and were checked when they arrived.
+            missing = decoder.wanted(manifest, held, whole=self._parts.keys())
+            if not missing:
+                break
+            # Usually the response already contains all new parts.
+            from meshd.proxy.agent.parts import fetch_parts
+
+            for at in range(0, len(missing), MAX_BATCH):
+                fetched.update(await fetch_parts(channel, missing[at : at + MAX_BATCH], self._config))
+        else:
+            raise ConfigError("the configuration has more levels than the limit")
+        together = self._parts | fetched
+        if len(together) <= self._most_parts:
+            return together
+        used = _used(manifest, held)
+        self._most_parts = len(used) + len(used) // SPARE
+        return used
+
+    async def _fetch_secrets(self, channel: Channel, wanted: tuple[SecretRef, ...]) -> dict[str, SecretMaterial]:
+        # A secret without a version is a file of this machine, or does not exist, so it cannot be fetched.
+        named = tuple(ref for ref in wanted if ref.version)
+        if not named:
+            return {}
+        from meshd.proxy.agent.parts import fetch_secrets
+
+        return await fetch_secrets(channel, named, self.secrets, self._config)
+
+    async def save(self) -> None:
+        """Store the applied configuration, if it is not on disk yet: first the parts, then the manifest.
+
+        Then remove unused parts.
+
+        If the disk is full, the old configuration stays complete until there is room for the new one.
+        """
+        keystore, manifest = self._keystore, self._unsaved
+        if keystore is None or manifest is None:
+            return
+        parts = self._parts
+        failed = keystore.failures
+        before = self._on_disk or set()
+        for count, digest in enumerate(parts.keys() - before):
+            keystore.save_part(digest, parts[digest])
+            if count % 64 == 63:
+                # The first configuration of a large mesh has thousands of files. Other tasks run in between.
+                await trio.lowlevel.checkpoint()
+        if self.secrets != self._secrets_on_disk:
+            # Each flush delays traffic, so avoid unnecessary ones.
+            failures = keystore.failures
+            keystore.save_secrets(self.secrets)
+            self._secrets_on_disk = self.secrets if keystore.failures == failures else None
+        if keystore.failures == failed:
+            keystore.save_manifest(manifest)
+        if keystore.failures != failed:
+            # Some parts may be on disk. They are checked after the next successful attempt.
+            self._on_disk = None
+            return
+        self._unsaved = None
+        if self._on_disk is None:
+            keystore.prune_parts(parts)
+        else:
+            keystore.remove_parts(before - parts.keys())
+        self._on_disk = set(parts)
+
+
+def _used(manifest: bytes, held: Callable[[str], bytes | None]) -> dict[str, bytes]:
+    """Return exactly the parts that a complete manifest uses."""
+    used: dict[str, bytes] = {}
+
+    def noting(digest: str) -> bytes | None:
+        part = held(digest)
+        if part is not None:
+            used[digest] = part
+        return part
+
+    decoder.wanted(manifest, noting)
+    return used
+
+
+def _generation(reply: Reply) -> tuple[str, int]:
+    epoch, _, count = (reply.headers.get(GENERATION_HEADER) or b"").decode("ascii", "replace").partition(".")
+    return epoch, int(count) if count.isdigit() and len(count) < 19 else 0

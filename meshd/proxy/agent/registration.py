@@ -1,0 +1,192 @@
+"""Registers the proxy with each control plane, and renews the registration.
+
+Each control plane gets the registration, so that each is sufficient alone.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from typing import NoReturn
+
+import attrs
+import trio
+
+from meshd.errors import ConfigError, IdentityError
+from meshd.net.address import Address
+from meshd.protocol.messages.proxy import Registration, RegistrationReply, format_of, read, write
+from meshd.protocol.snapshot.formats import FIRST, FORMAT
+from meshd.proxy.agent.client import (
+    ANEW,
+    EXPECTED,
+    Channel,
+    ControlError,
+    ControlPlaneConnectionStatus,
+    ControlPlaneRequest,
+)
+from meshd.proxy.agent.graph_sender import CallReportSender
+from meshd.proxy.agent.poller import Told
+from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
+
+log = logging.getLogger(__name__)
+
+
+@attrs.frozen
+class ProxySelfDescription:
+    """The present registration and reports of a proxy."""
+
+    registration: Callable[[], Registration]
+    told: Told
+    """Returns headers with additional reports."""
+
+
+class ProxyRegistrar:
+    """The registration at one control plane. Created by ``Agent``."""
+
+    def __init__(
+        self,
+        address: Address,
+        config: AgentConfig,
+        world: AgentDependencies,
+        contact: ControlPlaneConnectionStatus,
+        said: ProxySelfDescription,
+        *,
+        join_anew: Callable[[], Awaitable[None]],
+        telling: CallReportSender,
+        alone: bool,
+    ) -> None:
+        """Prepare without sending anything.
+
+        ``join_anew`` is called if the control plane does not accept our certificate.
+
+        If this control plane is ``alone``, reports about calls use the same connection.
+        """
+        self._address = address
+        self._config = config
+        self._world = world
+        self._contact = contact
+        self._said = said
+        self._join_anew = join_anew
+        self._telling = telling
+        self._alone = alone
+        # The other mutable state: whether the proxy may be registered, the format that the control plane supports, why
+        # the proxy gets no requests, an event that ends the wait for the next renewal, whether a wait was ended early,
+        # and an event for the first successful registration.
+        self.registered = False
+        # A proxy with a group must never be registered without it, not even briefly. Therefore begin with the newest
+        # format.
+        self._reads = FORMAT if config.registration.group else FIRST
+        self._refused = ""
+        self._now = trio.Event()
+        self._hurried = False
+        self._known = trio.Event()
+
+    async def wait_known(self) -> None:
+        """Wait until the control plane has our registration."""
+        await self._known.wait()
+
+    def again(self) -> None:
+        """Register again now, because the registration has changed."""
+        self._now.set()
+
+    def soon(self) -> None:
+        """Register again soon, because a report has changed.
+
+        There is at most one additional registration between two renewals.
+        """
+        if not self._hurried:
+            self._hurried = True
+            self._now.set()
+
+    async def run(self, channel: Channel) -> NoReturn:
+        """Register, and renew the registration, until cancelled."""
+        failures = 0
+        while True:
+            self._now = trio.Event()
+            try:
+                ttl = await self.register(channel)
+            except EXPECTED as error:
+                failures += 1
+                self._contact.failed("registration", error, failures)
+                if not self._said.registration().group or (isinstance(error, ControlError) and error.final):
+                    # An older release may have replaced the control plane.
+                    self._reads = FIRST
+                if isinstance(error, IdentityError) and not self._contact.last and self._config.token:
+                    await self._join_anew()
+                await trio.sleep(self._contact.pause(error, failures))
+                continue
+            failures = 0
+            self._contact.worked("registration", ANEW)
+            # Renew after a third of the lifetime, so that two renewals may fail. The time is random, to distribute the
+            # load.
+            pause = ttl / 3 * self._world.rng.uniform(0.8, 1.0)
+            over = await self._telling.until(self._now, pause, *((channel,) if self._alone else ()))
+            self._hurried = self._hurried and not over
+
+    async def register(self, channel: Channel) -> float:
+        """Register once. Return the lifetime of the registration in seconds.
+
+        Raises:
+            Unreachable, ControlError, IdentityError, ConfigError: the proxy is not registered.
+        """
+        limits = self._config.limits
+        wanted = registration = self._said.registration()
+        if wanted.group and self._reads == FIRST:
+            # The control plane has rejected the unknown group. Until it is upgraded, this proxy gets no requests.
+            registration = attrs.evolve(wanted, group="", healthy=False)
+        exchange = ControlPlaneRequest(
+            b"PUT",
+            "/v1/registration",
+            write(registration, self._reads),
+            (self._config.node_header, *self._said.told()),
+            limits.max_message,
+            limits.request_timeout,
+        )
+        before, self.registered = self.registered, True
+        try:
+            # If this request is cancelled, the proxy may be registered nevertheless, and must unregister.
+            reply = await channel.request(exchange)
+        except EXPECTED:
+            self.registered = before
+            raise
+        self._telling.heed(reply.headers)
+        reads = format_of(reply.headers)
+        if wanted.group and reads == FIRST:
+            raise ConfigError(
+                f"the release of the control plane at {self._address} does not support WorkloadGroups:"
+                " upgrade it, or start this proxy without --group"
+            )
+        if write(wanted, reads) != exchange.body:
+            # The control plane has another release than expected. Register again in its format.
+            self._now.set()
+        self._reads = reads
+        if registration.group == wanted.group:
+            self._known.set()
+        answer = read(RegistrationReply, reply.body, lenient=True)
+        if answer.refused and answer.refused != self._refused:
+            log.warning("this proxy gets no requests from callers: %s", answer.refused)
+        elif self._refused and not answer.refused:
+            log.info("this proxy gets requests from callers again")
+        self._refused = answer.refused
+        return float(answer.ttl)
+
+    async def leave(self, channel: Channel) -> None:
+        """Unregister, if the proxy may be registered. Takes at most ``leave_timeout``, and never fails."""
+        if not self.registered:
+            return
+        goodbye = ControlPlaneRequest(
+            b"DELETE",
+            "/v1/registration",
+            headers=(self._config.node_header,),
+            timeout=self._config.limits.leave_timeout,
+        )
+        try:
+            await channel.request(goodbye)
+            self.registered = False
+        except EXPECTED as error:
+            log.info(
+                "the proxy stopped without unregistering at the control plane",
+                extra={"control": str(self._address), "error": str(error)},
+            )
+        finally:
+            channel.close()

@@ -1,0 +1,476 @@
+"""The agent inside a proxy: keeps its certificate, configuration and registration current with the control plane.
+
+The agent gets the certificate and the configuration of the proxy and renews them. It registers the proxy, reports the
+present version, and stores the last valid data on disk. An unavailable, slow or faulty control plane never affects
+traffic: each loop catches the expected errors, logs them, waits and tries again.
+
+::
+
+    agent
+    ├ renew      a new certificate after half of its lifetime
+    ├ register   renews the registration after a third of its lifetime, at each control plane
+    ├ poll       waits for a new configuration, then applies it
+    └ address    waits for a new IP address of the machine, then starts ``register`` and ``poll`` again
+
+The loops share a nursery: an unexpected exception in one is a bug and ends all.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, NoReturn
+
+import attrs
+import trio
+
+from meshd.certs.renewal import Freshness
+from meshd.certs.spiffe.id import SpiffeId
+from meshd.certs.spiffe.svid import Identity
+from meshd.certs.storage import Keystore, SecretMaterial
+from meshd.certs.tls.contexts import TlsContexts
+from meshd.errors import StartError
+from meshd.net.address import Address
+from meshd.protocol.messages.proxy import MAX_REASON
+from meshd.proxy.agent.client import (
+    ANEW,
+    EXPECTED,
+    BootstrapTrust,
+    Channel,
+    ControlError,
+    ControlPlaneConnectionStatus,
+    ControlPlaneFailover,
+)
+from meshd.proxy.agent.enrolment import Enrolment, IdentityHolder, join, rejoin_mesh
+from meshd.proxy.agent.graph_sender import CallReportSender
+from meshd.proxy.agent.poller import Apply, Poller, PollResult, Settled, Told, settle_immediately
+from meshd.proxy.agent.registration import ProxyRegistrar, ProxySelfDescription
+from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, AgentStatus
+
+if TYPE_CHECKING:
+    from meshd.proxy.agent.leases import ControlPool
+    from meshd.proxy.agent.uploader import FindRecordedRequests
+
+log = logging.getLogger(__name__)
+
+ADDRESS_INTERVAL = 2.0
+"""Seconds between two checks of the machine's address. A check asks only the kernel."""
+COUNTER_BACK_AFTER = 30.0
+"""Seconds until a proxy returns to the control plane that counts shared limits. Until then, some proxies may use
+another one."""
+
+
+class Agent:
+    """Created by a mode, which calls ``load``, ``run`` in its own nursery, and at the end ``leave`` and ``close``."""
+
+    def __init__(
+        self, config: AgentConfig, world: AgentDependencies, apply: Apply, settled: Settled = settle_immediately
+    ) -> None:
+        """Open the state directory. Nothing is sent yet.
+
+        Args:
+            config: The proxy's identity, and the address of the control plane.
+            world: Network, clocks, randomness, keys.
+            apply: Applies a snapshot immediately, or raises ``ConfigError`` and changes nothing. Before the call, the
+                secrets
+                that the snapshot names are in ``secrets``.
+            settled: Awaited before the control plane receives the confirmation of a snapshot.
+
+        Raises:
+            ConfigError: the state directory cannot be used.
+        """
+        self._config = config
+        self._world = world
+        self._keystore = Keystore.open(config.state_dir, world.estate) if config.state_dir is not None else None
+        self._state = str(config.state_dir.absolute()) if config.state_dir is not None else ""
+        self._holder = IdentityHolder()
+        self._enrolment = Enrolment(
+            config,
+            world,
+            self._holder,
+            save=self._save_identity,
+            channel_to=lambda trust: self._channel(lambda: trust),
+        )
+        self._poller = Poller(
+            config,
+            world,
+            apply,
+            trust_domain=self._trust_domain,
+            trusts=lambda: self._enrolment.bundle_version,
+            keystore=self._keystore,
+            settled=settled,
+        )
+        self._contexts = TlsContexts(self._holder, wall_clock=world.wall_clock)
+        save_names = (self._keystore.save_compared_names,) if self._keystore is not None else ()
+        self.telling = CallReportSender(self._config.node_header, world.rng, *save_names)
+        # The other mutable state: why a stored identity was rejected, whether the present one is not stored yet, the
+        # proxy's registration, the present control plane, and the last errors of each loop.
+        self._registration = config.registration
+        self._planes = ControlPlaneFailover((config.control, *config.others), config.node)
+        self._aside = ""
+        self._identity_unsaved = False
+        self._contact = ControlPlaneConnectionStatus(config, world, self._planes)
+        self._registering = {each: self._registering_at(each) for each in self._planes.addresses}
+        self._pool: ControlPool | None = None
+        self.recall: FindRecordedRequests | None = None
+        """Finds recorded requests for operators; None: this proxy records none."""
+        self.on_joined: Callable[[], None] = lambda: None
+        """Called once, when the proxy has its identity, and before it is registered."""
+
+    @property
+    def identity(self) -> IdentityHolder:
+        """The holder of the present certificate, which is replaced by one assignment."""
+        return self._holder
+
+    @property
+    def secrets(self) -> Mapping[str, SecretMaterial]:
+        """The gateway certificates that the present configuration names."""
+        return self._poller.secrets
+
+    @property
+    def rejected(self) -> int:
+        """The number of configurations that the agent or ``apply`` has rejected."""
+        return self._poller.rejected
+
+    @property
+    def status(self) -> AgentStatus:
+        """Return the present status of the agent."""
+        identity, poller = self._holder.current, self._poller
+        freshness = self._freshness(identity)
+        reason = self._unready(freshness)
+        return AgentStatus(
+            ready=not reason,
+            reason=reason,
+            node=self._config.node,
+            control=str(self._planes.current),
+            spiffe_id=identity.spiffe_id if identity else "",
+            certificate_expiry=identity.not_after if identity else 0.0,
+            certificate=freshness,
+            version=poller.applied,
+            from_disk=poller.from_disk,
+            refused=poller.refused,
+            refused_reason=poller.refused_reason,
+            connected=self._contact.connected,
+            last_contact=self._contact.last,
+            problem=self._contact.problem,
+            control_planes=tuple(map(str, self._planes.addresses)),
+            state=self._state,
+            state_problem=self._keystore.problem if self._keystore is not None else "",
+            renewal_problem=self._enrolment.problem,
+        )
+
+    @property
+    def pool(self) -> ControlPool:
+        """The shared limits of all proxies, counted by the control plane."""
+        if self._pool is None:
+            # Only few proxies have shared limits.
+            from meshd.proxy.agent.leases import ControlPool
+
+            # All proxies use the same control plane for shared limits, independently of the one that they poll.
+            one = ControlPlaneFailover(sorted(self._planes.addresses, key=str), back_after=COUNTER_BACK_AFTER)
+            self._pool = ControlPool(self._channel(at=one), (self._config.node_header,))
+        return self._pool
+
+    def load(self) -> bool:
+        """Load the last valid certificate and configuration from the disk.
+
+        Returns:
+            True if both are valid and applied, so that the proxy can serve before a control plane has responded.
+        """
+        identity = self._keystore.load_identity() if self._keystore else None
+        if identity is None or not self._believes(identity):
+            return False
+        self._enrolment.adopt(identity)
+        if not self._poller.load():
+            return False
+        if self._keystore is not None and (names := self._keystore.load_compared_names()):
+            self.telling.want(names)
+        return True
+
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> NoReturn:
+        """Join the mesh if necessary. Then renew, register and poll until cancelled.
+
+        Raises:
+            StartError: there is no certificate, and the control plane refuses to issue one, or is not the expected
+                one.
+        """
+        task_status.started()
+        renewals = self._channel(self._enrolment.channel_trust)
+        polls = self._channel()
+        told = [
+            (each, self._channel(at=ControlPlaneFailover((address,)))) for address, each in self._registering.items()
+        ]
+        signals = (
+            [self._channel(at=ControlPlaneFailover((each,))) for each in self._planes.addresses]
+            if len(told) > 1
+            else []
+        )
+        try:
+            renew = await self._borrow() or partial(self._enrolment.run, renewals)
+            if self._holder.current is None:
+                await self._join(renewals)
+            self.on_joined()
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(renew)
+                if len(told) > 1:
+                    nursery.start_soon(self.telling.run, signals)
+                while True:
+                    # Connections from an old address would only end with a timeout.
+                    async with trio.open_nursery() as address_nursery:
+                        for registering, channel in told:
+                            address_nursery.start_soon(registering.run, channel)
+                        address_nursery.start_soon(self._poll, polls)
+                        await self._wait_new_address()
+                        address_nursery.cancel_scope.cancel()
+                    for _, channel in told:
+                        channel.close()
+                    polls.close()
+        finally:
+            for channel in (renewals, polls, *signals, *(channel for _, channel in told)):
+                channel.close()
+        raise AssertionError("the loops do not end")
+
+    async def _wait_new_address(self) -> None:
+        """Wait until the machine has another address, and put it into the registration."""
+        own_address, before = self._world.own_address, self._registration.address
+        if own_address is None:
+            await trio.sleep_forever()
+        address = before
+        while address == before:
+            await trio.sleep(ADDRESS_INTERVAL)
+            # Between two addresses, the machine has no route.
+            with suppress(OSError):
+                address = own_address()
+        log.info("this machine has a new address", extra={"address": address, "before": before})
+        self._registration = attrs.evolve(self._registration, address=address)
+
+    def set_health(self, healthy: bool, trouble: str = "") -> None:  # noqa: FBT001 - what it is about
+        """Report whether the application may receive requests, and its problem, if there is one."""
+        line = "".join(each if each.isprintable() else "?" for each in trouble[:MAX_REASON])
+        now = attrs.evolve(self._registration, healthy=healthy, trouble=line)
+        if now != self._registration:
+            self._registration = now
+            for each in self._registering.values():
+                each.again()
+
+    def tell(self, told: Told, *, soon: bool = True) -> None:
+        """Include these reports in every poll and registration from now on, and send them soon.
+
+        A poll may be waiting, so there is an additional registration, but at most one between two renewals.
+        """
+        self._poller.told = told
+        if not soon:
+            return
+        for each in self._registering.values():
+            each.soon()
+
+    async def leave(self) -> None:
+        """Unregister the proxy at each control plane. Takes at most ``leave_timeout``, and never fails.
+
+        Cancel ``run`` first, because its next poll would register the proxy again.
+        """
+        async with trio.open_nursery() as nursery:
+            for address, registering in self._registering.items():
+                nursery.start_soon(registering.leave, self._channel(at=ControlPlaneFailover((address,))))
+
+    async def finish(self) -> None:
+        """Send the last reports about calls to each control plane, after ``run`` has ended.
+
+        Takes at most ``leave_timeout``, and never fails.
+        """
+        channels = [self._channel(at=ControlPlaneFailover((each,))) for each in self._planes.addresses]
+        with trio.move_on_after(self._config.limits.leave_timeout):
+            await self.telling.finish(channels)
+        for channel in channels:
+            channel.close()
+
+    def close(self) -> None:
+        """Release the state directory. Idempotent."""
+        if self._pool is not None:
+            self._pool.close()
+        if self._keystore is not None:
+            self._keystore.close()
+
+    def _channel(
+        self, trust: Callable[[], BootstrapTrust | None] = lambda: None, *, at: ControlPlaneFailover | None = None
+    ) -> Channel:
+        """Create a channel that uses our certificate, or, as long as there is none, the given trust."""
+        return Channel(at or self._planes, self._world, self._contexts, self._config.limits, trust=trust)
+
+    def _registering_at(self, address: Address) -> ProxyRegistrar:
+        alone = len(self._planes) == 1
+        # If one of several control planes is unavailable, this is not a problem of the agent.
+        contact = (
+            self._contact
+            if alone
+            else ControlPlaneConnectionStatus(self._config, self._world, ControlPlaneFailover((address,)))
+        )
+        said = ProxySelfDescription(lambda: self._registration, self._said)
+        return ProxyRegistrar(
+            address,
+            self._config,
+            self._world,
+            contact,
+            said,
+            join_anew=partial(rejoin_mesh, self._enrolment, self._contact),
+            telling=self.telling,
+            alone=alone,
+        )
+
+    def _said(self) -> tuple[tuple[bytes, bytes], ...]:
+        """Return the additional headers of a registration.
+
+        With several control planes, they include the present version, because only one control plane is polled.
+        """
+        return (*self._poller.told(), *(self._poller.standing() if len(self._planes) > 1 else ()))
+
+    def _believes(self, identity: Identity) -> bool:
+        """Whether a stored identity matches the configuration of this proxy."""
+        from meshd.proxy.agent.identity import fault_of
+
+        config = self._config
+        if config.trust_bundle and self._keystore is not None and self._keystore.joined_with(config.trust_bundle):
+            # The roots may have been replaced since then. The stored identity contains the newer ones.
+            config = attrs.evolve(config, trust_bundle="")
+        why = fault_of(identity, config, self._world.wall_clock())
+        if why:
+            self._aside = f" (a stored certificate was ignored: {why})"
+            log.warning("the stored identity does not match the configuration and is ignored", extra={"why": why})
+        return not why
+
+    async def _borrow(self) -> Callable[[], Awaitable[NoReturn]] | None:
+        """Get an identity from the node agent of this machine.
+
+        Return the function that renews it; None if the proxy must join itself.
+        """
+        if self._world.lender is None:
+            return None
+        # HTTP/2 is only loaded when it is necessary.
+        from meshd.proxy.agent.workload_api import WorkloadApiClient
+
+        enrolment = self._enrolment
+        lending = WorkloadApiClient(
+            self._world.lender, self._config, self._world, self._holder, lambda: bool(enrolment.bundle_version)
+        )
+        if not await lending.begin(self._contact):
+            return None
+        if not self._poller.applied:
+            self._poller.load()
+        return lending.run
+
+    async def _join(self, channel: Channel) -> None:
+        if not self._enrolment.token:
+            lacks = f"has no certificate{self._aside} and no join token"
+            mend = "Create a token with `meshd token create`, then run the printed `meshd join` command or use --token"
+            if problem := await self._enrolment.find_contact_problem(self._planes):
+                raise StartError(f"{problem}. This proxy also {lacks}. {mend}", exit_code=78)
+            raise StartError(f"cannot join the mesh at {self._planes}: this proxy {lacks}. {mend}", exit_code=78)
+        await join(self._enrolment, channel, self._contact, self._planes)
+
+    async def _poll(self, channel: Channel) -> None:
+        failures = 0
+        await self._wait_known()
+        while True:
+            await self._save_again()
+            try:
+                news = await self._poller.poll(channel)
+                if news.changed:
+                    self._tell_others()
+                if news.bundle_version:
+                    await self._enrolment.refresh_bundle(channel, news.bundle_version)
+                if self.recall is not None and (news.asked or news.wanted):
+                    await self._remember(channel, news, self.recall)
+                self._contact.worked("poll", ANEW)
+                failures = 0
+            except EXPECTED as error:
+                failures += 1
+                self._contact.failed("poll", error, failures)
+                unknown = isinstance(error, ControlError) and error.code == "unregistered"
+                # The control plane may have been restarted or replaced. Register again on this connection.
+                if unknown and await self._introduce(channel) and failures == 1:
+                    continue
+                await trio.sleep(self._contact.pause(error, failures))
+                continue
+            limits = self._config.limits
+            await trio.sleep(
+                limits.poll_interval * self._world.rng.uniform(0.5, 1.5) if news.quick else limits.news_interval
+            )
+
+    def _tell_others(self) -> None:
+        """Soon report the present version to the control planes that are not polled.
+
+        An operator may be waiting for it there.
+        """
+        for address, each in self._registering.items():
+            if address != self._planes.current:
+                each.soon()
+
+    async def _wait_known(self) -> None:
+        """Wait until one of the control planes has our registration."""
+        async with trio.open_nursery() as nursery:
+
+            async def wait(registering: ProxyRegistrar) -> None:
+                await registering.wait_known()
+                nursery.cancel_scope.cancel()
+
+            for each in self._registering.values():
+                nursery.start_soon(wait, each)
+
+    async def _introduce(self, channel: Channel) -> bool:
+        """Register at the control plane of this channel."""
+        try:
+            await self._registering[self._planes.current].register(channel)
+        except EXPECTED as error:
+            self._contact.failed("registration", error, 1)
+            return False
+        self._contact.worked("registration")
+        return True
+
+    async def _remember(self, channel: Channel, news: PollResult, recall: FindRecordedRequests) -> None:
+        # This is rarely necessary.
+        from meshd.proxy.agent import uploader
+
+        if news.asked:
+            await uploader.upload_recorded_request(channel, self._config.node_header, news.asked, recall)
+        for wanted in news.wanted:
+            await uploader.upload_latest_requests(channel, self._config.node_header, wanted, recall)
+
+    def _freshness(self, identity: Identity | None) -> str:
+        if identity is None:
+            return ""
+        return self._config.rotation.freshness(identity.not_before, identity.not_after, self._world.wall_clock())
+
+    def _unready(self, freshness: str) -> str:
+        why = self._contact.problem or self._poller.refused_reason
+        problem = f" ({why})" if why else ""
+        if not freshness:
+            return f"the proxy has not received a certificate from {self._planes.current} yet{problem}"
+        if freshness in (Freshness.EXPIRED, Freshness.NOT_YET):
+            return f"the certificate is not valid at this time{problem}"
+        return (
+            ""
+            if self._poller.applied
+            else f"the proxy has not received a configuration from {self._planes.current} yet{problem}"
+        )
+
+    def _trust_domain(self) -> str:
+        identity = self._holder.current
+        return SpiffeId.parse(identity.spiffe_id).trust_domain if identity else ""
+
+    def _save_identity(self, identity: Identity) -> None:
+        # An identity from the node agent must not be stored here.
+        if self._keystore is not None and not identity.lent_by:
+            failures = self._keystore.failures
+            self._keystore.save_identity(identity)
+            if self._config.trust_bundle:
+                self._keystore.save_joined_with(self._config.trust_bundle)
+            self._identity_unsaved = self._keystore.failures != failures
+
+    async def _save_again(self) -> None:
+        """Repeat a failed write. The disk may have been full, and may have room now."""
+        identity = self._holder.current
+        if self._identity_unsaved and identity is not None:
+            self._save_identity(identity)
+        await self._poller.save()

@@ -1,0 +1,118 @@
+"""Decodes the X.509-SVID response of the Workload API without the protobuf library, which would cost a sidecar 3 MB. Pure.
+
+Source: ``workloadapi.proto`` of SPIFFE, and protocol buffers' encoding guide.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from meshd.certs.spiffe.id import SpiffeId
+from meshd.certs.spiffe.svid import Identity
+from meshd.certs.x509.parser import items, read_certificate
+from meshd.certs.x509.roots import to_pem
+from meshd.errors import IdentityError
+
+_VARINT, _EIGHT_BYTES, _SIZED, _FOUR_BYTES = 0, 1, 2, 5
+_SVIDS, _LISTS, _FOREIGN = 1, 2, 3
+_ID, _CHAIN, _KEY, _BUNDLE = 1, 2, 3, 4
+
+
+def read_svids(message: bytes, agent: str = "") -> tuple[Identity, ...]:
+    """Return the identities in an ``X509SVIDResponse`` in their order; the first is the default.
+
+    Raises:
+        IdentityError: the message is invalid, or contains no identity.
+    """
+    try:
+        lists = "".join(to_pem(each, "X509 CRL") for each in _all(message, _LISTS))
+        if lists:
+            # Only few meshes have revocation lists.
+            from meshd.certs.x509.crl import read_lists
+
+            read_lists(lists)
+        shared = {"crl_pem": lists, "foreign_pem": _foreign(_all(message, _FOREIGN)), "lent_by": agent}
+        found = tuple(_read_svid(each, shared) for each in _all(message, _SVIDS))
+    except (LookupError, ValueError) as error:
+        raise IdentityError("the response of the Workload API cannot be read") from error
+    if not found:
+        raise IdentityError("the response of the Workload API contains no identity")
+    return found
+
+
+def _read_svid(message: bytes, shared: Mapping[str, str]) -> Identity:
+    parts = dict(_fields(message))
+    chain = _certificates(parts[_CHAIN])
+    leaf = read_certificate(chain[0])
+    return Identity(
+        spiffe_id=str(SpiffeId.parse(parts[_ID].decode("ascii"))),
+        chain_pem="".join(map(to_pem, chain)),
+        key_pem=to_pem(parts[_KEY], "PRIVATE KEY"),
+        bundle_pem="".join(map(to_pem, _certificates(parts[_BUNDLE]))),
+        not_before=leaf.not_before,
+        not_after=leaf.not_after,
+        serial=f"{int.from_bytes(leaf.serial):x}",
+        **shared,
+    )
+
+
+def _foreign(entries: list[bytes]) -> str:
+    """Return the roots of other trust domains, in the form for an identity."""
+    if not entries:
+        return ""
+    from meshd.certs.spiffe.federation import write_federated_roots
+
+    # A map entry is a message with a key and a value (protocol buffers' language guide).
+    pairs = [dict(_fields(each)) for each in entries]
+    return write_federated_roots(
+        {
+            SpiffeId.parse(pair[1].decode("ascii")).trust_domain: "".join(map(to_pem, _certificates(pair[2])))
+            for pair in pairs
+        }
+    )
+
+
+def _certificates(data: bytes) -> list[bytes]:
+    """Split concatenated certificates."""
+    found, at = [], 0
+    for _, content in items(data):
+        # A tag, and a length, which needs additional bytes if it is above 127.
+        size = len(content)
+        end = at + 2 + size + (0 if size < 0x80 else (size.bit_length() + 7) // 8)
+        found.append(data[at:end])
+        at = end
+    if not found:
+        raise ValueError("no certificate")
+    return found
+
+
+def _all(message: bytes, number: int) -> list[bytes]:
+    return [value for found, value in _fields(message) if found == number]
+
+
+def _fields(message: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the fields with text, bytes or messages by number. Later versions may add other types."""
+    at = 0
+    while at < len(message):
+        key, at = _number(message, at)
+        kind = key & 7
+        if kind == _VARINT:
+            _, at = _number(message, at)
+            continue
+        size, at = _number(message, at) if kind == _SIZED else ({_EIGHT_BYTES: 8, _FOUR_BYTES: 4}[kind], at)
+        if at + size > len(message):
+            raise ValueError("cut short")
+        if kind == _SIZED:
+            yield key >> 3, message[at : at + size]
+        at += size
+
+
+def _number(message: bytes, at: int) -> tuple[int, int]:
+    """Return a number with seven bits a byte, the lowest first, and its end."""
+    value = shift = 0
+    while message[at] & 0x80:
+        value |= (message[at] & 0x7F) << shift
+        at, shift = at + 1, shift + 7
+        if shift > 63:
+            raise ValueError("no number")
+    return value | message[at] << shift, at + 1

@@ -1,0 +1,89 @@
+"""Sends recorded requests of this proxy to the control plane when an operator asks for them."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, TypeVar
+
+import trio
+
+from meshd.errors import ConfigError
+from meshd.protocol.messages.proxy import read
+from meshd.protocol.messages.recorder import MOST_RECORDS, Recalled, Recollection, Seen, Sightings, TapQuestion
+from meshd.protocol.snapshot.codec import Codecs
+from meshd.proxy.agent.client import Channel, ControlPlaneRequest, fill_message
+
+FindRecordedRequests = Callable[[Mapping[str, str]], Awaitable[Sequence[Mapping[str, Any]]]]
+"""Returns the recorded requests, the newest first. The filters and fields are those of ``telemetry/recorder/json.py``."""
+
+TIMEOUT = 2.0
+"""Seconds for searching, and for sending. The operator waits no longer, and the next poll waits in the meantime."""
+
+T = TypeVar("T")
+
+
+async def upload_recorded_request(
+    channel: Channel, node: tuple[bytes, bytes], asked: bytes, recall: FindRecordedRequests
+) -> None:
+    """Respond to a question of the control plane about one request.
+
+    Args:
+        channel: The channel to the control plane.
+        node: The header with the node's name.
+        asked: The value of ``proxy_agent_messages.ASKED_HEADER``.
+        recall: Finds recorded requests.
+
+    Raises:
+        Unreachable, ControlError, IdentityError: as ``Channel.request``.
+    """
+    number, _, wanted = asked.decode("ascii", "replace").partition(" ")
+    if not (number.isdigit() and len(number) < 16 and wanted):
+        return
+
+    def message(found: tuple[Recalled, ...]) -> Recollection:
+        return Recollection(int(number), found)
+
+    with trio.move_on_after(TIMEOUT):
+        found = _as(Recalled, await recall({"id": wanted, "limit": str(MOST_RECORDS)}))
+        await _post(channel, node, "/v1/recollections", message, found)
+
+
+async def upload_latest_requests(
+    channel: Channel, node: tuple[bytes, bytes], asked: bytes, recall: FindRecordedRequests
+) -> None:
+    """Respond to a question about the last requests: the value of ``proxy_agent_messages.WANTED_HEADER``. Otherwise as ``tell``."""
+    try:
+        wanted = read(TapQuestion, asked)
+    except ConfigError:
+        # A newer release has sent an unknown question. Without a response, it ignores this proxy.
+        return
+
+    most = min(wanted.limit, MOST_RECORDS)
+    filters = {"id": wanted.id, "status": wanted.status, "path": wanted.path}
+    # One additional request shows whether there are more.
+    limits = {"since": f"-{max(wanted.since, 0.001):.3f}", "limit": str(most + 1)}
+    with trio.move_on_after(TIMEOUT):
+        records = await recall({**filters, **limits})
+
+        def message(found: tuple[Seen, ...]) -> Sightings:
+            return Sightings(wanted.number, found, more=len(found) < len(records))
+
+        found = _as(Seen, [{"worker": 0, **record} for record in records[:most]])
+        await _post(channel, node, "/v1/sightings", message, found)
+
+
+def _as(kind: type[T], records: Sequence[Mapping[str, Any]]) -> tuple[T, ...]:
+    codec = Codecs(lenient=True).of(kind)
+    return tuple(codec.read(dict(record), "requests") for record in records)
+
+
+async def _post(
+    channel: Channel,
+    node: tuple[bytes, bytes],
+    path: str,
+    message: Callable[[tuple[T, ...]], object],
+    found: tuple[T, ...],
+) -> None:
+    """Send as many requests as fit into one message."""
+    _, body = fill_message(found, message)
+    await channel.request(ControlPlaneRequest(b"POST", path, body, (node,), timeout=TIMEOUT))

@@ -1,0 +1,254 @@
+"""Gets the proxy's identity from the node agent through the SPIFFE Workload API, instead of a join token.
+
+The kernel identifies the proxy to the node agent. Therefore no token is necessary, no key is created here, and
+nothing is stored on disk. The node agent sends each renewal. If it stops, the identity stays valid until it expires,
+and the proxy tries to connect again.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from typing import NoReturn
+
+import attrs
+import trio
+
+from meshd.certs.renewal import Freshness
+from meshd.certs.spiffe.svid import Identity, utc_text
+from meshd.certs.tls.pinning import read_leaf
+from meshd.certs.x509.roots import der, split_pem
+from meshd.errors import ConnectionLost, IdentityError, MeshdError
+from meshd.net.grpc.calls import ClientCall
+from meshd.net.grpc.wire import CallFailed, Code
+from meshd.net.http.h2.client import H2ClientConnection, connect_h2
+from meshd.net.http.limits import HttpLimits
+from meshd.proxy.agent.client import ControlPlaneConnectionStatus, Unreachable
+from meshd.proxy.agent.enrolment import IdentityHolder
+from meshd.proxy.agent.identity import fault_of
+from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, NodeAgentSocket
+from meshd.proxy.agent.svid_decoder import read_svids
+
+log = logging.getLogger(__name__)
+
+IDENTITY = "the request to the node agent"
+"""The name of this request in the agent's problems."""
+METHOD = "/SpiffeWorkloadAPI/FetchX509SVID"
+ON_PURPOSE = (b"workload.spiffe.io", b"true")
+"""This header proves that the request was sent on purpose (SPIFFE Workload Endpoint, section 3)."""
+PATIENT = HttpLimits(stream_idle_timeout=0.0)
+"""The next message arrives only with the next renewal."""
+
+Take = Callable[[Sequence[Identity]], bool]
+"""Receives identities, the default first. Returns whether to wait for the next ones."""
+
+
+async def follow(lender: NodeAgentSocket, take: Take) -> None:
+    """Pass on every set of identities that the node agent sends, beginning with the present one.
+
+    Raises:
+        Unreachable: the node agent does not run, stops, or has no identity for this process.
+        IdentityError: a message is invalid, or ``take`` has rejected it.
+    """
+    why: MeshdError | None = None
+    # The tasks of this connection. They end with it and never fail.
+    async with trio.open_nursery() as connection_nursery:
+        try:
+            client = await connect_h2(await lender.connect(), connection_nursery, timers=lender.timers, limits=PATIENT)
+            try:
+                await _follow(client, lambda message: take(read_svids(message, lender.path)))
+            finally:
+                client.close()
+        except MeshdError as error:
+            # Handle the error here, because the nursery would wrap it in a group.
+            why = error
+        connection_nursery.cancel_scope.cancel()
+    if isinstance(why, IdentityError):
+        raise why
+    if isinstance(why, CallFailed) and why.code is Code.PERMISSION_DENIED:
+        raise Unreachable(
+            f"the node agent at {lender.path} has no identity for this program: see its log for the details of "
+            "the program"
+        ) from why
+    if why is not None:
+        raise Unreachable(f"the connection to the node agent at {lender.path} failed: {why}") from why
+
+
+async def _follow(client: H2ClientConnection, take: Callable[[bytes], bool]) -> None:
+    with ClientCall(client.open(), METHOD, "localhost", metadata=(ON_PURPOSE,)) as call:
+        await call.send(b"")
+        while (message := await call.receive()) is not None:
+            if not take(message):
+                return
+    raise ConnectionLost("it has closed the stream")
+
+
+class WorkloadApiClient:
+    """Keeps the proxy's identity equal to the node agent's. Created by ``Agent``."""
+
+    def __init__(
+        self,
+        lender: NodeAgentSocket,
+        config: AgentConfig,
+        world: AgentDependencies,
+        holder: IdentityHolder,
+        told: Callable[[], bool] = lambda: False,
+    ) -> None:
+        """Prepare without sending anything.
+
+        Args:
+            lender: The node agent.
+            config: The proxy's configuration.
+            world: Clock and randomness.
+            holder: Receives the identity.
+            told: Whether a control plane has sent trusted roots. These take precedence, because they include bans.
+        """
+        self._told = told
+        self._lender = lender
+        self._config = config
+        self._world = world
+        self._holder = holder
+        # All mutable state: the urgency of the last logged problem, and the number of consecutive failures.
+        self._alarmed: Freshness | None = None
+        self._failures = 0
+
+    async def begin(self, contact: ControlPlaneConnectionStatus) -> bool:
+        """Get the first identity.
+
+        A proxy that can join the mesh itself, or has done so, does not wait for a node agent without an identity.
+
+        Args:
+            contact: Receives the reason while this function waits.
+
+        Returns:
+            False if the proxy must continue without the node agent.
+        """
+        alone = bool(self._config.token) or self._holder.current is not None
+        failures = 0
+        while True:
+            try:
+                await self._first(exact=alone or self._lender.named)
+            except (Unreachable, IdentityError) as error:
+                if alone:
+                    log.info(
+                        "the node agent of this machine provides no identity; the proxy continues without it",
+                        extra={"why": str(error)},
+                    )
+                    return False
+                failures += 1
+                contact.failed(IDENTITY, error, failures)
+                await trio.sleep(contact.pause(error, failures))
+            else:
+                contact.forget(IDENTITY)
+                return True
+
+    async def _first(self, *, exact: bool) -> None:
+        timeout = self._config.limits.connect_timeout
+
+        def take(found: Sequence[Identity]) -> bool:
+            identity = self._holder.current = self._choose(found, exact=exact)
+            expiry = utc_text(identity.not_after)
+            log.info(
+                "the node agent of this machine has provided the identity",
+                extra={"identity": identity.spiffe_id, "agent": self._lender.path, "not_after": expiry},
+            )
+            return False
+
+        try:
+            with trio.fail_after(timeout):
+                await follow(self._lender, take)
+        except trio.TooSlowError as error:
+            raise Unreachable(
+                f"the node agent at {self._lender.path} did not respond within {timeout:.0f} s"
+            ) from error
+
+    def _choose(self, found: Sequence[Identity], *, exact: bool) -> Identity:
+        """Return the configured one of several identities, or, unless ``exact``, the first."""
+        now = self._world.wall_clock()
+        faults: list[str] = []
+        for any_name in (False,) if exact else (False, True):
+            for identity in found:
+                fault = fault_of(identity, self._config, now, any_name=any_name) or self._foreign(identity)
+                if not fault:
+                    if any_name and len(found) > 1:
+                        log.warning(
+                            "the node agent provides several identities, and none has the expected name: "
+                            "choose one with --service-account",
+                            extra={"taken": identity.spiffe_id, "why": faults[0]},
+                        )
+                    return identity
+                faults.append(fault)
+        raise IdentityError(
+            f"the node agent at {self._lender.path} has a different identity for this program: {faults[0]}"
+        )
+
+    def _foreign(self, identity: Identity) -> str:
+        """Return why an identity does not belong to our mesh, "" if it does."""
+        present, pin = self._holder.current, self._config.ca_hash.strip().lower().removeprefix("sha256:")
+        roots = split_pem(identity.bundle_pem)
+        if pin and pin not in [read_leaf(der(root)).key_hash for root in roots]:
+            return "it belongs to another mesh than the CA hash"
+        if present is not None and present.spiffe_id != identity.spiffe_id:
+            return f"it is {identity.spiffe_id}, but this proxy has joined as {present.spiffe_id}"
+        if present is not None and set(roots).isdisjoint(split_pem(present.bundle_pem)):
+            return "it belongs to another mesh than the one that this proxy has joined"
+        return ""
+
+    async def run(self) -> NoReturn:
+        """Use every renewal, until cancelled. Errors are logged, and the connection is repeated."""
+        while True:
+            try:
+                await follow(self._lender, self._take)
+            except (Unreachable, IdentityError) as error:
+                self._failures += 1
+                remaining = self._alarm(str(error))
+                draw = self._world.rng.random()
+                await trio.sleep(self._config.rotation.retry_after(self._failures, remaining, draw))
+
+    def _take(self, found: Sequence[Identity]) -> bool:
+        """See ``Take``. Accepts only the same identity."""
+        present = self._holder.current
+        assert present is not None
+        renewed = next((each for each in found if each.spiffe_id == present.spiffe_id), None)
+        if renewed is None:
+            raise IdentityError(
+                f"the node agent at {self._lender.path} no longer provides the identity {present.spiffe_id} for "
+                "this proxy"
+            )
+        if self._told():
+            renewed = attrs.evolve(
+                renewed,
+                bundle_pem=present.bundle_pem,
+                crl_pem=present.crl_pem,
+                foreign_pem=present.foreign_pem,
+                banned=present.banned,
+            )
+        if renewed != present:
+            self._holder.current = renewed
+            if renewed.crl_pem != present.crl_pem:
+                self._holder.on_taken_back()
+            expiry = utc_text(renewed.not_after)
+            log.info("certificate obtained", extra={"identity": renewed.spiffe_id, "not_after": expiry})
+        elif self._failures:
+            log.info("the node agent of this machine responds again", extra={"agent": self._lender.path})
+        self._alarmed, self._failures = None, 0
+        return True
+
+    def _alarm(self, why: str) -> float:
+        """Log that renewals are missing, with a level for the urgency. Return the remaining seconds."""
+        identity = self._holder.current
+        assert identity is not None
+        now = self._world.wall_clock()
+        freshness = self._config.rotation.freshness(identity.not_before, identity.not_after, now)
+        # Log each higher urgency once, not each attempt.
+        if freshness != self._alarmed:
+            self._alarmed = freshness
+            loud = freshness in (Freshness.ALARM, Freshness.EXPIRED)
+            log.log(
+                logging.ERROR if loud else logging.WARNING,
+                "the certificate has expired, and the node agent of this machine provides no new one"
+                if freshness is Freshness.EXPIRED
+                else "the node agent of this machine provides no renewals; the present certificate is valid until it expires",
+                extra={"error": why, "not_after": utc_text(identity.not_after)},
+            )
+        return identity.not_after - now

@@ -1,0 +1,1 @@
+"""Transparent capture: the iptables rules and the DNS proxy."""

@@ -1,0 +1,370 @@
+"""The DNS names of the mesh with their addresses and ports, and the DNS answers for them. Pure.
+
+A service with its own address keeps it. Other services, except headless ones, get a *virtual* address in
+240.240.0.0/16. Only the proxy can receive connections to it; the address tells the proxy which service the client
+means. It is computed from a hash of the name, so it is the same on every proxy and after every restart, unless two
+names have the same hash.
+
+Source: Istio's ``pkg/dns/client`` and its automatic allocation of addresses.
+
+The resolver of the client may add search domains to a name before it sends a query. When a complete name of the mesh
+arrives with a search domain, the response is an alias to the name. Otherwise every call would first send a query for
+a name such as ``api.example.com.default.svc.cluster.local`` to the Internet. But ``vault.corp.example``
+may be a real host, and not the service ``vault`` with a search domain. So the name servers are asked first, except for
+the domain of a pod's namespace.
+
+The proxy forwards requests for unknown hosts as plain text to the address of the name. A known service with a wrong
+port must not be treated like this: the request would bypass mutual TLS and policies, and the client would get an
+unclear error.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Mapping, Sequence
+
+import attrs
+
+from meshd.net.address import Address, is_ip_literal
+from meshd.net.dns.message import IN, Code, Kind, Malformed, answer, read_question, refusal
+from meshd.protocol.snapshot.chains import chains_for_server_name
+from meshd.protocol.snapshot.cluster import Cluster, Discovery
+from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.shared_ports import VIRTUAL
+
+# The names of the mesh and their addresses, from the configuration of a proxy.
+
+SLOTS = 256 * 254
+"""Addresses that end with 0 or 255 are not used (Istio)."""
+
+OUTBOUND = "outbound|"
+
+
+@attrs.frozen
+class NameTable:
+    """The names with their addresses. Names are in lower case; those of wildcards start with ``*.``."""
+
+    names: Mapping[str, tuple[str, ...]] = attrs.field(factory=dict, repr=False)
+    virtual: Mapping[str, str] = attrs.field(factory=dict, repr=False)
+    """The virtual addresses by host."""
+
+    def find(self, name: str) -> tuple[str, ...] | None:
+        """The addresses of a name. None when it is not a name of the mesh."""
+        found = self.names.get(name)
+        if found is not None:
+            return found
+        labels = name.split(".")
+        for at in range(1, len(labels)):
+            found = self.names.get("*." + ".".join(labels[at:]))
+            if found is not None:
+                return found
+        return None
+
+
+def table_of(snapshot: Snapshot, namespace: str) -> NameTable:
+    """The names for a proxy in this namespace.
+
+    Short names of a Kubernetes service: ``reviews`` in its own namespace, ``reviews.default`` and
+    ``reviews.default.svc`` in all.
+    """
+    services: dict[str, Cluster] = {}
+    for cluster in snapshot.clusters:
+        if cluster.name.startswith(OUTBOUND) and not cluster.subset and cluster.service:
+            services.setdefault(cluster.service, cluster)
+    endpoints, workloads = _endpoints(snapshot, services)
+    virtual = allocate(host for host, cluster in services.items() if _needs_virtual(cluster))
+    names: dict[str, tuple[str, ...]] = {}
+    for host, cluster in sorted(services.items()):
+        addresses = cluster.addresses or endpoints.get(host, ())
+        if host in virtual:
+            addresses = (virtual[host],)
+        if addresses:
+            for name in names_of(cluster, namespace):
+                names.setdefault(name, addresses)
+                for workload, own in workloads.get(host, {}).items():
+                    names.setdefault(f"{workload}.{name}", own)
+    return NameTable(names, virtual)
+
+
+def _needs_virtual(cluster: Cluster) -> bool:
+    unfit = cluster.headless or cluster.service.startswith("*") or is_ip_literal(cluster.service)
+    # Without endpoints in the configuration, the address of the name comes from normal DNS.
+    return not (unfit or cluster.addresses or cluster.discovery is Discovery.ORIGINAL_DESTINATION)
+
+
+def _endpoints(
+    snapshot: Snapshot, services: Mapping[str, Cluster]
+) -> tuple[dict[str, tuple[str, ...]], dict[str, dict[str, tuple[str, ...]]]]:
+    """The addresses of headless services and of their workloads, by name."""
+    headless = {cluster.name: host for host, cluster in services.items() if cluster.headless}
+    everywhere: dict[str, tuple[str, ...]] = {}
+    workloads: dict[str, dict[str, tuple[str, ...]]] = {}
+    for group in snapshot.endpoints:
+        host = headless.get(group.cluster)
+        if host is None:
+            continue
+        found = [each for each in group.endpoints if is_ip_literal(each.host)]
+        everywhere[host] = tuple(dict.fromkeys(each.host for each in found))
+        named = workloads[host] = {}
+        for each in found:
+            if each.hostname:
+                named[each.hostname] = tuple(dict.fromkeys((*named.get(each.hostname, ()), each.host)))
+    return everywhere, workloads
+
+
+def names_of(cluster: Cluster, namespace: str) -> tuple[str, ...]:
+    """The names, in lower case, of a service for clients in a namespace."""
+    host = cluster.service.lower()
+    short = f"{cluster.service_name}.{cluster.service_namespace}".lower()
+    if not host.startswith(f"{short}.svc."):
+        return (host,)
+    own = (cluster.service_name.lower(),) if cluster.service_namespace == namespace else ()
+    return (host, f"{short}.svc", short, *own)
+
+
+def allocate(hosts: Iterable[str]) -> dict[str, str]:
+    """A virtual address for each host, computed from its hash. When it is taken, the next free address."""
+    taken: set[int] = set()
+    found: dict[str, str] = {}
+    for host in sorted(set(hosts)):
+        if len(taken) >= SLOTS:
+            break
+        slot = int.from_bytes(hashlib.sha256(host.encode("utf-8", "surrogateescape")).digest()[:8], "big") % SLOTS
+        while slot in taken:
+            slot = (slot + 1) % SLOTS
+        taken.add(slot)
+        found[host] = f"{VIRTUAL}{slot // 254}.{slot % 254 + 1}"
+    return found
+
+
+def with_virtual_listeners(snapshot: Snapshot, table: NameTable) -> Snapshot:
+    """The snapshot with additional listeners for virtual addresses of services that only the address can identify.
+
+    HTTP requests contain their host, so services with HTTP can share the listener of a port. Other services would be
+    distinguished by the port only.
+    """
+    http = {listener.port for listener in snapshot.listeners if _all_http(listener)}
+    known = {(listener.host, listener.port): listener for listener in snapshot.listeners if not listener.bound}
+    added: list[Listener] = []
+    for cluster in snapshot.clusters:
+        address = table.virtual.get(cluster.service)
+        if address is None or cluster.subset or not cluster.name.startswith(OUTBOUND):
+            continue
+        shared = known.get(("", cluster.port))
+        if cluster.port not in http and shared is not None:
+            added.append(_virtual(address, cluster, shared))
+    return attrs.evolve(snapshot, listeners=snapshot.listeners + tuple(added)) if added else snapshot
+
+
+def _all_http(listener: Listener) -> bool:
+    return (
+        listener.direction is Direction.OUTBOUND
+        and not listener.host
+        and all(chain.http is not None for chain in listener.chains)
+    )
+
+
+def _virtual(address: str, cluster: Cluster, shared: Listener) -> Listener:
+    """The filter chains of a service.
+
+    HTTP is the same as at the shared port. Other protocols use the routes of the service, or the service itself. The
+    ``tls`` rules for its host may lead to another service, such as an egress gateway.
+    """
+    named = chains_for_server_name(shared.chains, cluster.service)
+    kept = tuple(
+        chain
+        for chain in shared.chains
+        if chain.http is not None or _leads_to(chain, cluster) or (chain in named and _is_tls_rule(chain, cluster))
+    )
+    rest = FilterChain(f"{address}_{cluster.port}", tcp=TcpProxy(((cluster.name, 1),)))
+    for chain in (*shared.chains, shared.default_chain):
+        if chain is not None and chain.tcp is not None and _leads_to(chain, cluster) and chain.match == rest.match:
+            rest = chain
+    return Listener(
+        name=f"{address}_{cluster.port}",
+        port=cluster.port,
+        direction=Direction.OUTBOUND,
+        chains=kept if any(chain.match != rest.match for chain in kept) else (rest,),
+        host=address,
+        bound=False,
+        detection_timeout=shared.detection_timeout,
+        default_chain=rest if any(chain.match != rest.match for chain in kept) else None,
+    )
+
+
+def _is_tls_rule(chain: FilterChain, cluster: Cluster) -> bool:
+    """Whether a filter chain for the server name of a service is a rule for it, and not the chain of a wildcard service."""
+    names = chain.match.server_names
+    if cluster.service.lower() in names:
+        return True
+    return (
+        bool(names) and chain.tcp is not None and not any(_service_of(name) in names for name, _ in chain.tcp.clusters)
+    )
+
+
+def _service_of(cluster: str) -> str:
+    return cluster.rpartition("|")[2]
+
+
+def _leads_to(chain: FilterChain, cluster: Cluster) -> bool:
+    suffix = f"|{cluster.service}"
+    return chain.tcp is not None and any(name.endswith(suffix) for name, _ in chain.tcp.clusters)
+
+
+# Decides about one DNS query: answer it from the names of the mesh, or forward it.
+
+TTL = 30
+"""Seconds for which clients may cache a response (Istio)."""
+
+
+@attrs.frozen
+class Reply:
+    """The message to send, and its category for the metrics. With ``message`` b"", nothing is sent."""
+
+    result: str
+    message: bytes = attrs.field(default=b"", repr=False)
+    tentative: bool = False
+    """The message applies only if the name servers say that the name does not exist."""
+
+
+def _find(name: str, table: NameTable, search: tuple[str, ...], ndots: int) -> tuple[tuple[str, ...] | None, str]:
+    """The addresses of a name; and, when the query had a search domain, the name without it."""
+    if not name.isascii() or "\\" in name:
+        return None, ""
+    found, alias = table.find(name), ""
+    for domain in search:
+        if found is not None:
+            break
+        if name.endswith(f".{domain}"):
+            alias = name.removesuffix(f".{domain}")
+            found = table.find(alias) if alias.count(".") < ndots else None
+    return found, alias
+
+
+def reply_to(
+    message: bytes,
+    table: NameTable | None,
+    search: tuple[str, ...] = (),
+    *,
+    ndots: int = 15,
+    turn: int = 0,
+    udp: bool = True,
+) -> Reply | None:
+    """The response, if the names of the mesh suffice. None when the query must be forwarded.
+
+    Args:
+        message: A client's query.
+        table: The names of the mesh. None while there is no configuration, because names of the mesh would then seem
+            not to exist.
+        search: The search domains of the machine.
+        ndots: Clients send names with this number of dots without a search domain first. A longer name that looks
+            completed is therefore another name (``shop.eu.example.com`` is not service ``shop`` of namespace ``eu``).
+        turn: Number of the first address in the response. It changes each time, so that clients use all addresses.
+        udp: The response must fit into one UDP packet.
+    """
+    try:
+        question = read_question(message)
+    except Malformed as error:
+        return Reply("malformed", refusal(message, error.code) if error.code is not None else b"")
+    if table is None:
+        return Reply("not_ready", refusal(message, Code.SERVER_FAILURE))
+    if question.space != IN or question.kind not in (Kind.A, Kind.AAAA):
+        return None
+    found, alias = _find(question.name, table, search, ndots)
+    if found is None:
+        return None
+    fitting = tuple(each for each in found if (":" in each) == (question.kind == Kind.AAAA))
+    at = turn % len(fitting) if fitting else 0
+    limit = question.size if udp else 0
+    message = answer(question, fitting[at:] + fitting[:at], ttl=TTL, alias=alias, limit=limit)
+    in_namespace = bool(alias) and ".svc." in search[0] and question.name == f"{alias}.{search[0]}"
+    return Reply("mesh", message, tentative=bool(alias) and not in_namespace)
+
+
+# Explains why a service of the mesh cannot be reached at a port or an address.
+
+MOST_TOLD = 10
+"""Maximum number of ports in one message."""
+MOST_NAMED = 3
+ALIKE = 3
+"""Number of first letters that similar names have in common."""
+
+
+def unreachable_port_reason(
+    clusters: Iterable[Cluster], host: str, port: int, namespace: str, *, external: bool = False
+) -> str:
+    """Why a host cannot be reached at a port. "" when it is not a service of the mesh.
+
+    Args:
+        clusters: All clusters of the proxy.
+        host: The host in the request.
+        port: The port, which has no route.
+        namespace: The namespace of the client, where services have short names.
+        external: Whether services outside the mesh (ServiceEntries) count, too.
+    """
+    host = host.lower().rstrip(".")
+    # Each name of a service is the beginning of its full name. This quick test excludes most clusters.
+    found = [
+        cluster
+        for cluster in clusters
+        if (external or not cluster.external)
+        and not cluster.subset
+        and cluster.service.lower().startswith(host)
+        and cluster.name.startswith(OUTBOUND)
+        and host in names_of(cluster, namespace)
+    ]
+    if not found:
+        return ""
+    ports = sorted({cluster.port for cluster in found})
+    if port in ports:
+        return f"port {port} of {host} does not speak HTTP: use --bind {host}:{port}=:PORT to give the service a port of its own on this machine"
+    return _without(host, port, ports)
+
+
+def unreachable_address_reason(
+    clusters: Iterable[Cluster], virtual: Mapping[str, str], address: Address, *, dialled: bool = True
+) -> str:
+    """Why the proxy cannot connect to an address. "" when it is not a virtual address.
+
+    A virtual address stands for a service, but no machine has it. A connection to it would leave this machine through
+    the default route.
+
+    Args:
+        clusters: All clusters of the proxy.
+        virtual: The virtual addresses by host.
+        address: The destination.
+        dialled: Whether the address is all that is known. Otherwise a listener, which knows the ports of the service,
+            will decide.
+    """
+    host = next((host for host, made_up in virtual.items() if made_up == address.host), "")
+    if not host:
+        return ""
+    ports = sorted({each.port for each in clusters if each.service == host and each.name.startswith(OUTBOUND)})
+    if address.port in ports:
+        if not dialled:
+            return ""
+        return f"{address} stands for {host}, but the request names another host"
+    return _without(host, address.port, ports)
+
+
+def _without(host: str, port: int, ports: Sequence[int]) -> str:
+    return f"{host} is a service of the mesh without a port {port}; its ports are {listed_ports(ports)}"
+
+
+def listed_ports(ports: Sequence[int]) -> str:
+    """Ports for people: ``80, 8080``. A long list is shortened."""
+    return ", ".join(map(str, ports[:MOST_TOLD])) + (", ..." if len(ports) > MOST_TOLD else "")
+
+
+def services_like(clusters: Iterable[Cluster], host: str) -> str:
+    """A hint with the services whose names start like an unknown name. "" when there are none."""
+    start = host.lower()[:ALIKE]
+    found = dict.fromkeys(
+        f"{each.service_name}.{each.service_namespace}"
+        for each in clusters
+        if not each.external and each.service_name.startswith(start) and each.name.startswith(OUTBOUND)
+    )
+    named = ", ".join(list(found)[:MOST_NAMED])
+    return f"; services of the mesh like it: {named}" if named else ""

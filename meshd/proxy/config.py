@@ -1,0 +1,231 @@
+"""The compiled configuration that requests and connections use: listeners, filter chains, routes, and the date header of responses.
+
+``proxy/compiler.py`` creates a ``CompiledSnapshot``. It does not change after the engine has committed it;
+requests that began with it also end with it. Its values do not depend on exchanges.
+
+Source of the date header: RFC 9110 section 6.6.1 requires it from servers and from proxies; Envoy adds it too.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Awaitable, Callable, Mapping
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING
+
+import attrs
+import trio
+
+from meshd.exchange import ConnectionInfo, Exchange, ForConnections, Next
+from meshd.filter_state import FilterStateClaim
+from meshd.net.abc import Resolver
+from meshd.net.address import Address
+from meshd.net.tcp import Pipes
+from meshd.net.timers import Timers
+from meshd.protocol.snapshot.chains import needs_inspection, select_listener, terminates_tls
+from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener, TcpProxy
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.http.headers import RequestIds
+from meshd.proxy.http.router import Router, Selector
+from meshd.proxy.limits import ProxyLimits
+from meshd.proxy.shared_ports import VIRTUAL, has_shared_tcp_ports
+from meshd.proxy.upstream.cluster import Upstream
+from meshd.telemetry.metrics.istio import MessageMetrics, TcpMetrics
+from meshd.telemetry.observers import Observers
+
+if TYPE_CHECKING:
+    from meshd.callout import Answer, Question
+    from meshd.policy.error_pages import EarlyErrorPages
+    from meshd.proxy.capture.records import NameTable
+
+
+# The ``date`` header for responses that have none. Pure, except for the clock that it is given.
+
+_DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
+_MONTHS = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
+
+
+class DateLine:
+    """Renders the time once a second. Created with each configuration."""
+
+    __slots__ = ("_line", "_second", "_wall_clock")
+
+    def __init__(self, wall_clock: Callable[[], float]) -> None:
+        self._wall_clock = wall_clock
+        # The whole mutable state: the last rendered second and its header line.
+        self._second = -1
+        self._line = b""
+
+    def now(self) -> bytes:
+        """A complete header line."""
+        second = int(self._wall_clock())
+        if second != self._second:
+            self._second = second
+            self._line = b"date: %b\r\n" % http_date(second)
+        return self._line
+
+
+def http_date(second: int) -> bytes:
+    """A time such as ``Sun, 06 Nov 1994 08:49:37 GMT``. ``strftime`` would use the names of the locale."""
+    moment = datetime.fromtimestamp(second, UTC)
+    day, month = _DAYS[moment.weekday()], _MONTHS[moment.month - 1]
+    return f"{day}, {moment.day:02} {month} {moment.year:04} {moment:%H:%M:%S} GMT".encode()
+
+
+# A compiled snapshot: the values that requests and connections use. It is replaced as a whole.
+
+_REMEMBERED = 1024
+"""Maximum number of remembered destinations that were searched among the services of the mesh."""
+
+
+@attrs.frozen(eq=False)
+class CompiledConnectionManager:
+    """How one filter chain processes HTTP."""
+
+    http: HttpManager
+    chain: FilterChain
+    direction: Direction
+    select: Selector
+    normalize: Callable[[bytes], bytes]
+    run: Next
+    """Runs the filters of the chain, then those of the route, then the action of the route."""
+    error_pages: EarlyErrorPages | None = None
+    """For errors before the filters have run. None if the chain has no error pages."""
+
+
+@attrs.frozen(eq=False)
+class CompiledFilterChain:
+    """A compiled filter chain: HTTP (``manager``) or TCP (``tcp``)."""
+
+    chain: FilterChain
+    filters: tuple[ForConnections, ...]
+    manager: CompiledConnectionManager | None
+    tcp: TcpProxy | None
+
+
+@attrs.frozen(eq=False)
+class CompiledListener:
+    """A compiled listener."""
+
+    listener: Listener
+    chains: Mapping[str, CompiledFilterChain]
+    """The chains by ``FilterChain.kind``, for connections that last longer than a configuration."""
+    chosen: Mapping[int, CompiledFilterChain]
+    """The chains by the identity of the snapshot's chain, because the chains of a port may share a name (as in Istio)."""
+    inspects: bool
+    """Whether the first bytes matter: they select the filter chain, or contain the server name of a TLS client."""
+    inspects_http: bool
+    """Whether the filter chain depends on HTTP in plaintext."""
+    explicit: bool
+    """Whether this is the listener of an explicit proxy, where clients may name the destination (CONNECT)."""
+    server_first: frozenset[int] = frozenset()
+    """See ``server_first_ports``."""
+
+    def inspects_at(self, port: int) -> bool:
+        """``inspects`` for connections that were captured on their way to this port. Servers there may send first."""
+        return needs_inspection(self.listener, port) or terminates_tls(self.listener, port)
+
+
+@attrs.define(eq=False)
+class CompiledSnapshot:
+    """One compiled version of the configuration.
+
+    ``upstreams``, ``beside`` and ``own`` are set when it is committed. After that nothing changes, except caches for
+    expensive results that few requests need.
+    """
+
+    snapshot: Snapshot
+    listeners: Mapping[str, CompiledListener]
+    outbound: Mapping[int, tuple[Listener, ...]]
+    """The outbound listeners of captured connections by port; 0 for all other ports."""
+    router: Router
+    rng: random.Random
+    timers: Timers
+    limits: ProxyLimits
+    pipes: Pipes
+    resolver: Resolver
+    request_ids: RequestIds
+    node_metadata: bytes
+    observers: Observers
+    """The functions that process finished exchanges."""
+    tcp_metrics: TcpMetrics
+    message_metrics: MessageMetrics
+    date: DateLine
+    introduces: bool
+    """Whether some clusters receive the address of the client (PROXY protocol)."""
+    slow_bodies: Callable[[str], None]
+    """Count a request body that arrived too slowly, by listener."""
+    kept: FilterStateClaim
+    """The state of filters and observers that later versions keep."""
+    hold_body: Callable[[Exchange, int, bool], Awaitable[bytes | None]]
+    """See ``ControlPlaneRequest``."""
+    ask: Callable[[CompiledSnapshot, ConnectionInfo, Question], Awaitable[Answer]]
+    """See ``ControlPlaneRequest.ask``. It also works for TCP connections."""
+    now: Callable[[], float] = trio.current_time
+    """The time on trio's clock. The engine sets the method of the clock itself, which saves three calls."""
+    upstreams: dict[str, Upstream] = attrs.Factory(dict)
+    beside: Callable[[Callable[[], Awaitable[None]]], None] = lambda _work: None
+    """See ``ControlPlaneRequest``. Set by the engine."""
+    own: frozenset[Address] = frozenset()
+    """The addresses on which this proxy listens."""
+    _names: NameTable | None = None
+    _not_there: dict[Address, str] = attrs.Factory(dict)
+
+    def listener_for(self, destination: Address) -> CompiledListener | None:
+        """The listener for a captured outbound connection."""
+        found = select_listener(
+            self.outbound.get(destination.port, self.outbound[0]), destination.host, destination.port
+        )
+        return self.listeners[found.name] if found is not None else None
+
+    def names(self) -> NameTable:
+        """The names of the mesh, computed when they are first needed."""
+        if self._names is None:
+            # Loaded here because most sidecars never need it.
+            from meshd.proxy.capture.records import table_of
+
+            self._names = table_of(self.snapshot, self.snapshot.telemetry.node.namespace)
+        return self._names
+
+    def why_not_there(self, wanted: Address) -> str:
+        """Why a request must not be forwarded by DNS: its host is a service of the mesh without routes at this port."""
+        why = self._not_there.get(wanted)
+        if why is None:
+            if len(self._not_there) >= _REMEMBERED:
+                self._not_there.clear()
+            # Loaded here because only requests to unknown hosts need it.
+            from meshd.proxy.capture.records import unreachable_port_reason
+
+            namespace = self.snapshot.telemetry.node.namespace
+            why = unreachable_port_reason(self.snapshot.clusters, wanted.host, wanted.port, namespace)
+            self._not_there[wanted] = why
+        return why
+
+    def why_nowhere(self, address: Address, *, dialled: bool = True) -> str:
+        """Why the proxy must not connect to an address: it is the virtual address of a service.
+
+        See ``unreachable_address_reason``.
+        """
+        if not address.host.startswith(VIRTUAL):
+            return ""
+        from meshd.proxy.capture.records import unreachable_address_reason
+
+        return unreachable_address_reason(self.snapshot.clusters, self.names().virtual, address, dialled=dialled)
+
+    def is_own(self, address: Address) -> bool:
+        """Whether a connection to this address would return to this proxy."""
+        for mine in self.own:
+            if mine.port == address.port and (mine.host in ("", "0.0.0.0", "::", address.host)):  # noqa: S104
+                return mine.host == address.host or address.host.startswith("127.") or address.host == "::1"
+        return False
+
+
+def with_shared_tcp_ports(snapshot: Snapshot) -> Snapshot:
+    """The snapshot with virtual addresses for services that only a name can distinguish."""
+    if not has_shared_tcp_ports(snapshot):
+        return snapshot
+    # Loaded here because few meshes need it.
+    from meshd.proxy.capture.records import table_of, with_virtual_listeners
+
+    return with_virtual_listeners(snapshot, table_of(snapshot, snapshot.telemetry.node.namespace))

@@ -1,0 +1,93 @@
+"""Tries several endpoints for a TCP connection and uses the first that answers.
+
+When a host fails, the next one is tried. The next one is also tried when a host takes long, because a machine without
+a network refuses no connection. The first successful connection serves the client. The others are closed as soon as
+they are established, and count as successes or failures of their hosts.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import trio
+
+from meshd.errors import ResponseFlag, UpstreamError
+from meshd.net.abc import Connection
+from meshd.proxy.upstream.cluster import Upstream
+from meshd.proxy.upstream.endpoint import Host
+
+MOST_HOSTS: Final = 3
+"""Maximum number of hosts for one client connection. Istio tries one host for TCP, and up to three for HTTP."""
+PATIENCE: Final = 1.0
+"""Seconds to wait for a host before the next one is tried as well."""
+
+
+class ConnectAttempts:
+    """The attempts for one client connection. ``pick`` returns the next host to try."""
+
+    def __init__(self, upstream: Upstream, pick: Callable[[], Awaitable[Host]]) -> None:
+        self._upstream = upstream
+        self._pick = pick
+        # The whole mutable state: the first successful connection, the last failure, the number of started and running
+        # attempts, and whether the client no longer needs a connection.
+        self._first: tuple[Host, Connection] | None = None
+        self._failure: UpstreamError | None = None
+        self._asked = 0
+        self._pending = 0
+        self._news = trio.Event()
+        self._over = False
+
+    async def take(self) -> tuple[Host, Connection]:
+        """The first successful connection.
+
+        Raises:
+            UpstreamError: no attempt succeeded within the connect timeout.
+        """
+        due = trio.current_time() + self._upstream.cluster.limits.connect_timeout
+        try:
+            while self._first is None:
+                self._news = trio.Event()
+                more = self._asked < MOST_HOSTS and trio.current_time() < due and self._may_go_on()
+                if more:
+                    await self._ask()
+                elif not self._pending:
+                    raise self._failure or _stopped()
+                with trio.move_on_after(PATIENCE if more and self._asked < MOST_HOSTS else math.inf):
+                    await self._news.wait()
+            return self._first
+        finally:
+            self._over = True
+
+    def _may_go_on(self) -> bool:
+        """Whether all failures so far were failed connections."""
+        return self._failure is None or self._failure.flag is ResponseFlag.UPSTREAM_CONNECTION_FAILURE
+
+    async def _ask(self) -> None:
+        host = await self._pick()
+        nursery = self._upstream.connector.nursery
+        assert nursery is not None
+        self._asked += 1
+        self._pending += 1
+        nursery.start_soon(self._offer, host)
+
+    async def _offer(self, host: Host) -> None:
+        try:
+            connection = await self._upstream.open_tcp(host)
+        except UpstreamError as error:
+            self._failure = error
+        else:
+            if self._over or self._first is not None:
+                connection.close()
+                self._upstream.closed_tcp(host)
+            else:
+                self._first = host, connection
+        finally:
+            self._pending -= 1
+            self._news.set()
+
+
+def _stopped() -> UpstreamError:
+    flag = ResponseFlag.UPSTREAM_CONNECTION_FAILURE
+    return UpstreamError("remote connection failure", flag, cause="this proxy is stopping")

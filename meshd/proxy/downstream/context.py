@@ -1,0 +1,160 @@
+"""The objects that all client connections share: the active configuration, and the way to refuse a connection.
+
+The active configuration is the last committed one. During an overload it is a variant of it: every HTTP chain responds
+with 503 (flag OM) and closes the connection, and TCP connections are refused.
+"""
+
+from __future__ import annotations
+
+import logging
+
+import attrs
+
+from meshd.errors import Denied, ResponseFlag
+from meshd.exchange import ConnectionInfo, Exchange, Reply, Response
+from meshd.net.abc import Connection
+from meshd.net.http.headers import RequestHead
+from meshd.proxy.config import CompiledFilterChain, CompiledListener, CompiledSnapshot
+from meshd.proxy.dependencies import ProxyDependencies
+from meshd.proxy.http.replies import local_response
+from meshd.proxy.http.request import ProxyExchange
+from meshd.proxy.limits import ConnectionLimits
+from meshd.proxy.metrics import ProxyCounters
+
+# The current configuration for connections and requests.
+
+OVERLOADED = Reply(
+    503,
+    b"overloaded",
+    headers=((b"retry-after", b"1"),),
+    flags=(ResponseFlag.OVERLOAD_MANAGER,),
+    detail="overload",
+    reason="the proxy has not enough memory and refuses requests until some is free again: give it more memory, or raise"
+    " --limit memory",
+)
+
+
+class ActiveConfiguration:
+    """Created and changed by the engine; read by its connections.
+
+    Code that starts an exchange or a connection reads ``current`` once, and uses this value until the end.
+    """
+
+    __slots__ = ("_counters", "current", "live", "refusing")
+
+    current: CompiledSnapshot
+    """The current configuration. It is not used before the first configuration is committed."""
+
+    def __init__(self, counters: ProxyCounters) -> None:
+        self._counters = counters
+        # The whole mutable state: the last committed configuration, whether requests are refused, and ``current``.
+        self.live: CompiledSnapshot | None = None
+        self.refusing = False
+
+    def adopt(self, live: CompiledSnapshot) -> None:
+        """Make this the current configuration."""
+        self.live = live
+        self.current = make_overloaded_configuration(live, self._counters) if self.refusing else live
+
+    def refuse(self, *, active: bool) -> None:
+        """Start or stop refusing requests."""
+        self.refusing = active
+        self._counters.overload.set(1 if active else 0)
+        if self.live is not None:
+            self.adopt(self.live)
+
+
+def make_overloaded_configuration(live: CompiledSnapshot, counters: ProxyCounters) -> CompiledSnapshot:
+    """A variant of a configuration in which every HTTP chain responds that the proxy is overloaded."""
+    listeners = {name: _refusing(listener, counters) for name, listener in live.listeners.items()}
+    return attrs.evolve(live, listeners=listeners)
+
+
+def _refusing(listener: CompiledListener, counters: ProxyCounters) -> CompiledListener:
+    count = counters.overloaded.labels(listener.listener.name).inc
+
+    async def refuse(exchange: Exchange) -> Response:
+        assert isinstance(exchange, ProxyExchange)
+        count()
+        exchange.stream.close_after()
+        response = local_response(exchange, OVERLOADED)
+        if exchange.manager.error_pages is not None:
+            exchange.manager.error_pages.show(exchange, response)
+        return response
+
+    def find(_request: RequestHead) -> Reply:
+        return OVERLOADED
+
+    def variant(chain: CompiledFilterChain) -> CompiledFilterChain:
+        if chain.manager is None:
+            return chain
+        return attrs.evolve(chain, manager=attrs.evolve(chain.manager, select=find, run=refuse))
+
+    chosen = {key: variant(chain) for key, chain in listener.chosen.items()}
+    chains = {key: chosen[id(chain.chain)] for key, chain in listener.chains.items()}
+    return attrs.evolve(listener, chains=chains, chosen=chosen)
+
+
+# The values that all client connections of an engine share.
+
+_log = logging.getLogger(__name__)
+
+_RECORDED = frozenset(("denied", "no_filter_chain"))
+"""Reasons that always create a record, as in Envoy. Scanners cause the other reasons thousands of times; these create a
+record only when the log reports them."""
+
+
+@attrs.frozen(eq=False)
+class DownstreamContext:
+    """Created by the engine for its acceptors."""
+
+    world: ProxyDependencies
+    counters: ProxyCounters
+    in_force: ActiveConfiguration
+    admission: ConnectionLimits
+
+    def refuse(
+        self, connection: Connection, listener: str, reason: str, why: str, info: ConnectionInfo | None = None
+    ) -> None:
+        """Reset a connection before its first request.
+
+        Args:
+            connection: The connection.
+            listener: The name of the listener that accepted it.
+            reason: A short category for the metric.
+            why: The explanation for the log.
+            info: The known facts, if a filter chain was found.
+        """
+        self.counters.refused.labels(listener, reason).inc()
+        self._tell_refusal(connection, listener, reason, why, info)
+        connection.abort(Denied(why))
+
+    def turn_away(self, connection: Connection, listener: str, reason: str, why: str) -> None:
+        """Close a connection that exceeds a limit. Like ``refuse``, but ``ConnectionLimits`` has already counted it."""
+        self._tell_refusal(connection, listener, reason, why, None)
+        connection.close()
+
+    def _tell_refusal(
+        self, connection: Connection, listener: str, reason: str, why: str, info: ConnectionInfo | None
+    ) -> None:
+        told = self.world.log_limit.log(
+            _log,
+            logging.INFO,
+            "connection refused",
+            kind={"listener": listener, "reason": reason},
+            extra={"peer": str(connection.peer), "detail": why},
+        )
+        if told or reason in _RECORDED:
+            # Loaded here because most proxies refuse no connection.
+            from meshd.proxy.downstream.refusals import note_connection, unmatched_connection_info
+
+            live = self.in_force.current
+            note_connection(info or unmatched_connection_info(connection, listener, live), live, reason, why)
+
+    def bug(self, error: BaseException, message: str = "a bug in meshd", **fields: object) -> None:
+        """Count and log an unexpected exception.
+
+        The log is limited, because a client might cause it with every request.
+        """
+        self.counters.bugs.inc()
+        self.world.log_limit.log(_log, logging.ERROR, message, extra=fields, error=error)

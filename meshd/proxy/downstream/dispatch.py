@@ -1,0 +1,525 @@
+"""Selects the filter chain of a new connection, serves the connection on it, and drains filter chains that were removed.
+
+An outbound connection has an original destination; the listener for this address serves it (``select_listener``,
+which ``meshd explain`` calls too), and all policies and logs use this address. The original destination of an inbound
+connection is a port of this machine. A connection that a client opened to the proxy itself stays with the listener
+that accepted it.
+
+Steps: read the first bytes if they matter (with a time limit) -> filter chain -> TLS with the current certificates ->
+connection filters. Connections that fail one of these steps are refused here.
+
+A chain is identified by its name and its kind (its TLS settings, and TCP or HTTP), because several chains of a port
+share a name. For example, when mutual TLS becomes mandatory, the plaintext chain disappears, and its connections must
+end.
+
+When a removed chain drains, an HTTP connection may send one more request, as in Envoy; the response announces the end
+of the connection. So no connection closes while a request is on its way. At the end of the drain time, idle HTTP
+connections are closed and TCP connections are reset.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Mapping
+from functools import partial
+from typing import Final, cast
+
+import attrs
+import trio
+
+from meshd.errors import ConfigError, ConnectionLost, IdentityError, ProtocolError
+from meshd.exchange import (
+    ConnectionFilter,
+    ConnectionInfo,
+    Denial,
+    ForConnections,
+    WaitingConnectionFilter,
+    namespace_of,
+    waits,
+)
+from meshd.net.abc import Connection, Redirected
+from meshd.net.address import Address
+from meshd.net.http.handler import Drain
+from meshd.net.http.headers import ResponseHead
+from meshd.net.http.limits import HttpLimits
+from meshd.net.http.server import Drain as ServerDrain
+from meshd.net.http.server import serve_connection
+from meshd.net.sniffing import Sniffed, inspect, inspect_nowait
+from meshd.net.timers import Timers
+from meshd.net.tls.connection import refuse_protocols
+from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND, ConnectionFacts, select_chain
+from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, HttpManager, Listener
+from meshd.protocol.snapshot.matches import Direction
+from meshd.proxy.addresses import OwnConnections
+from meshd.proxy.config import CompiledFilterChain, CompiledListener, CompiledSnapshot
+from meshd.proxy.downstream.context import DownstreamContext
+from meshd.proxy.downstream.http import HttpConnection
+from meshd.proxy.downstream.tcp import TcpConnection
+from meshd.proxy.http.replies import from_error, render
+from meshd.proxy.tls.abc import has_no_common_alpn
+from meshd.proxy.upstream.cluster import forget
+from meshd.proxy.upstream.inbound import SOURCE_IPV4, SOURCE_IPV6
+
+# Finds the listener for connections that the kernel redirected to the proxy.
+
+_CAPTURING: Final = frozenset({VIRTUAL_INBOUND, VIRTUAL_OUTBOUND})
+
+
+@attrs.frozen
+class ListenerConnection:
+    """A connection with its listener. Filter chains and policies use ``port``."""
+
+    listener: CompiledListener
+    port: int
+    inspects: bool
+    captured: bool = False
+
+
+def match_listener(
+    connection: Connection, bound: Address, live: CompiledSnapshot, listener: CompiledListener
+) -> ListenerConnection:
+    """The listener of a new connection. For captured ones, ``local`` becomes the original destination.
+
+    Args:
+        connection: The accepted connection.
+        bound: The address that accepted it.
+        live: The current configuration.
+        listener: The listener that is bound to this address.
+    """
+    mine = listener.listener
+    captures = mine.name in _CAPTURING or listener.explicit
+    there = _destination(connection) if captures else connection.local
+    # Without capture, the destination is the port of the proxy. TPROXY does not change the destination.
+    if not captures or there.port == bound.port:
+        port = mine.default_destination_port or mine.port
+        return ListenerConnection(listener, port, listener.inspects)
+    connection.local = there
+    if mine.name != VIRTUAL_INBOUND:
+        listener = live.listener_for(there) or listener
+    return ListenerConnection(listener, there.port, listener.inspects_at(there.port), captured=True)
+
+
+def is_connection_loop(connection: Connection, taken: ListenerConnection, own: OwnConnections, now: float) -> bool:
+    """Whether this proxy itself made a captured connection, which would cause an endless loop.
+
+    A service may call itself. Istio's rules redirect such a call to the outbound side, and then to the inbound side
+    at the machine's own address (``ISTIO_IN_REDIRECT``). The connection after that has another source address.
+    """
+    if not taken.captured or not own.made(connection.peer, connection.local, now):
+        return False
+    here = connection.peer.host == connection.local.host not in {SOURCE_IPV4, SOURCE_IPV6}
+    return not (here and taken.listener.listener.name == VIRTUAL_INBOUND)
+
+
+def _destination(connection: Connection) -> Address:
+    found = connection.original_destination() if isinstance(connection, Redirected) else None
+    return found or connection.local
+
+
+# Selects the filter chain for a new connection.
+
+LOOP: Final = "the proxy captures its own connections: run it as the user in `meshd capture install --proxy-uid`"
+_UNKNOWN_PROTOCOL: Final = Sniffed()
+
+
+@attrs.frozen(eq=False)
+class NewConnection:
+    """A new connection with the address that accepted it."""
+
+    connection: Connection
+    listener: str
+    """The name of the listener that accepted it."""
+    bound: Address
+    direct: Address | None = None
+    """The address of the load balancer, when it opened the connection for a client."""
+
+
+@attrs.frozen(eq=False)
+class FilterChainConnection:
+    """A connection with its filter chain."""
+
+    connection: Connection
+    """After the TLS handshake."""
+    info: ConnectionInfo
+    chain: CompiledFilterChain
+
+
+async def read_proxy_protocol(context: DownstreamContext, arrival: NewConnection) -> str | None:
+    """Read the PROXY protocol header.
+
+    Returns the source of the connection (see ``ConnectionsByClient``), or None when refused.
+    """
+    # Loaded here because few listeners use the PROXY protocol.
+    from meshd.net.proxy_protocol import read_header
+
+    connection = arrival.connection
+    limits = context.world.limits
+    told, why = None, f"no PROXY protocol header within {limits.sniff_timeout:g} s"
+    with trio.move_on_after(limits.sniff_timeout):
+        try:
+            told = await read_header(connection, limits.max_proxy_header)
+        except (ConnectionLost, ProtocolError) as error:
+            why = str(error)
+    if told is None:
+        context.refuse(connection, arrival.listener, "proxy_protocol", why)
+        return None
+    if told.source is not None and told.destination is not None:
+        connection.peer, connection.local = told.source, told.destination
+    source = context.admission.sources.enter(connection.peer.host)
+    if source is None:
+        context.refuse(connection, arrival.listener, "source_limit", "this client has too many connections")
+    return source
+
+
+async def choose_chain(
+    context: DownstreamContext, arrival: NewConnection, live: CompiledSnapshot
+) -> FilterChainConnection | None:
+    """The filter chain of a connection after its handshake.
+
+    None when it was refused, or its listener no longer exists.
+    """
+    connection, name = arrival.connection, arrival.listener
+    listener = live.listeners.get(name)
+    if listener is None:
+        return None
+    taken = match_listener(connection, arrival.bound, live, listener)
+    if is_connection_loop(connection, taken, context.world.own_connections, live.now()):
+        context.refuse(connection, name, "loop", LOOP)
+        return None
+    sniffed = await _sniff(context, connection, taken)
+    facts = ConnectionFacts(
+        destination_port=taken.port,
+        destination_ip=connection.local.host,
+        server_name=sniffed.server_name,
+        transport_protocol=sniffed.transport_protocol,
+        application_protocols=sniffed.application_protocols,
+    )
+    found = select_chain(taken.listener.listener, facts)
+    if sniffed.old and found is not None:
+        found = _for_old_http(taken.listener.listener, facts, found)
+    if found is None:
+        if not _said_nothing(connection):
+            # Loaded here because most proxies refuse no connection.
+            from meshd.proxy.downstream.reasons import no_chain_reason
+
+            context.refuse(connection, name, "no_filter_chain", no_chain_reason(taken.listener.listener, facts))
+        return None
+    chain = taken.listener.chosen[id(found)]
+    if found.tls is not None:
+        secured = await _secure(context, arrival, chain, sniffed, taken.port)
+        if secured is None:
+            return None
+        connection = secured
+    info = _info(taken, chain, connection, sniffed.server_name, arrival.direct)
+    for item in chain.filters:
+        denial = await _judge(item, info, live)
+        if denial is not None:
+            context.refuse(connection, name, "denied", ": ".join(filter(None, (denial.detail, denial.reason))), info)
+            return None
+    return FilterChainConnection(connection, info, chain)
+
+
+def _said_nothing(connection: Connection) -> bool:
+    """Whether the client sent nothing and closed the connection, as load balancers do for a health check."""
+    try:
+        data = connection.receive_nowait()
+    except ConnectionLost:
+        return True
+    if data:
+        connection.unread(data)
+    return data == b""
+
+
+async def _judge(item: ForConnections, info: ConnectionInfo, live: CompiledSnapshot) -> Denial | None:
+    if waits(item):
+        return await cast("WaitingConnectionFilter", item)(info, partial(live.ask, live, info))
+    return cast("ConnectionFilter", item).accept(info)
+
+
+def _for_old_http(listener: Listener, facts: ConnectionFacts, found: FilterChain) -> FilterChain:
+    """HTTP/1.0 on a port that is declared as HTTP is refused. On other ports it is forwarded as TCP (Istio).
+
+    This does not apply when filters protect the requests, because only authorization policies also work for TCP.
+    """
+    http = found.http
+    if http is None or http.accept_http_10 or not found.match.application_protocols:
+        return found
+    if http.filters:
+        from meshd.protocol.snapshot.filters import Authorization
+
+        if not all(isinstance(each, Authorization) for each in http.filters):
+            return found
+    other = select_chain(listener, attrs.evolve(facts, application_protocols=()))
+    return other if other is not None and other.tcp is not None and other.tcp.leads_to_services else found
+
+
+async def _sniff(context: DownstreamContext, connection: Connection, taken: ListenerConnection) -> Sniffed:
+    if not taken.inspects:
+        return _UNKNOWN_PROTOCOL
+    listener = taken.listener
+    server_first = taken.port in listener.server_first
+    http = listener.inspects_http and not server_first
+    # Usually the first message has already arrived, and needs no cancel scope.
+    sniffed = inspect_nowait(connection, tls=True, http=http)
+    if sniffed is not None:
+        return sniffed
+    limits, configured = context.world.limits, listener.listener.detection_timeout
+    with trio.move_on_after(configured or limits.sniff_timeout):
+        if configured or not server_first or await _sends_within(connection, limits.server_first_timeout):
+            return await inspect(connection, tls=True, http=http)
+    # The client sent nothing: this is a TCP connection, perhaps of a protocol in which the server sends first.
+    return _UNKNOWN_PROTOCOL
+
+
+async def _sends_within(connection: Connection, seconds: float) -> bool:
+    """Whether the client sends something, or closes the connection, in this time. The data stays unread."""
+    data: bytes | None = None
+    with trio.move_on_after(seconds):
+        data = await connection.receive()
+    if data is None:
+        # If this process was busy, the data and the deadline arrive together.
+        await trio.lowlevel.checkpoint()
+        data = connection.receive_nowait()
+    if data:
+        connection.unread(data)
+    return data is not None
+
+
+async def _secure(
+    context: DownstreamContext, arrival: NewConnection, chain: CompiledFilterChain, sniffed: Sniffed, port: int
+) -> Connection | None:
+    """The TLS handshake. None when it failed; the client then got a TLS alert."""
+    connection, tls = arrival.connection, chain.chain.tls
+    assert tls is not None
+    timeout = context.world.limits.handshake_timeout
+    reason = f"the TLS handshake did not finish within {timeout:g} s"
+    with trio.move_on_after(timeout):
+        try:
+            if not has_no_common_alpn(tls, sniffed.application_protocols):
+                return await context.world.tls.accept(connection, tls, sniffed.server_name)
+            reason = f"the client offers none of the protocols {', '.join(tls.alpn)} (ALPN)"
+            await refuse_protocols(connection)
+        except (IdentityError, ConfigError, ConnectionLost, ProtocolError) as error:
+            reason = str(error)
+    from meshd.proxy.downstream.reasons import handshake_reason
+
+    context.refuse(connection, arrival.listener, "tls_handshake", handshake_reason(reason, chain.chain, port))
+    return None
+
+
+def _info(
+    taken: ListenerConnection,
+    chain: CompiledFilterChain,
+    connection: Connection,
+    server_name: str,
+    direct: Address | None,
+) -> ConnectionInfo:
+    listener = taken.listener.listener
+    tls = connection.tls
+    principal = tls.peer_uri.removeprefix("spiffe://") if tls is not None else ""
+    return ConnectionInfo(
+        direction=listener.direction,
+        peer=connection.peer,
+        local=connection.local,
+        destination_port=taken.port,
+        captured=taken.captured,
+        direct=direct,
+        principal=principal,
+        namespace=namespace_of(principal),
+        server_name=server_name,
+        tls=tls is not None,
+        mtls=tls is not None and bool(tls.peer_certificate),
+        listener=listener.name,
+        chain=chain.chain.kind,
+    )
+
+
+# Ends the connections of filter chains that a new configuration no longer has.
+
+
+class FilterChainConnections:
+    """The state that the connections of one chain share. Created by the acceptor for the first one.
+
+    Args:
+        listener: The name of the listener.
+        chain: The filter chain.
+        captured: The connections were captured, and this listener is not the one of the acceptor.
+    """
+
+    def __init__(self, listener: str, chain: FilterChain, *, captured: bool = False) -> None:
+        self.listener = listener
+        self.chain = chain
+        self.captured = captured
+        self.drain = ServerDrain()
+        """The drain of its HTTP connections."""
+        self.opaque: set[trio.CancelScope] = set()
+        """The cancel scopes of its TCP connections."""
+        self._limits: tuple[HttpManager, HttpLimits] | None = None
+
+    def limits(self, settings: HttpManager, limits: HttpLimits) -> HttpLimits:
+        """The limits of the process, combined with the present settings of this chain."""
+        if self._limits is None or self._limits[0] is not settings:
+            self._limits = (settings, _combine_limits(settings, limits))
+        return self._limits[1]
+
+    def stays(self, listener: CompiledListener | None) -> bool:
+        """Whether a configuration still has this chain."""
+        if listener is None or listener.listener.name != self.listener:
+            return False
+        present = listener.chains.get(self.chain.kind)
+        return present is not None and present.chain.tls == self.chain.tls
+
+    def leave(self, timers: Timers, deadline: float) -> None:
+        """End the connections by ``deadline`` (trio's clock). Running HTTP exchanges may finish."""
+        timers.at(deadline, self.drain.begin)
+        for scope in self.opaque:
+            scope.deadline = min(scope.deadline, deadline)
+
+
+class ActiveFilterChains:
+    """The chains of one acceptor that have had connections. The whole mutable state is the dictionary of them."""
+
+    def __init__(self, drain: ServerDrain) -> None:
+        """``drain``: the drain of the acceptor. When it begins, all chains drain."""
+        self._drain = drain
+        self._known: dict[tuple[str, str, DownstreamTls | None], FilterChainConnections] = {}
+
+    def of(self, listener: str, chain: FilterChain, *, captured: bool = False) -> FilterChainConnections:
+        """The shared state for a new connection of this chain."""
+        key = (listener if captured else "", chain.kind, chain.tls)
+        known = self._known.get(key)
+        if known is None:
+            known = self._known[key] = FilterChainConnections(listener, chain, captured=captured)
+            known.drain.follow(self._drain)
+        return known
+
+    def adopt(self, listeners: Mapping[str, CompiledListener], own: str, timers: Timers, deadline: float) -> None:
+        """Apply a new configuration: end the connections of chains that it no longer has.
+
+        Args:
+            listeners: All listeners of the configuration.
+            own: The name of the acceptor's listener.
+            timers: Runs functions later.
+            deadline: The end of the drain on trio's clock.
+        """
+        for key, known in list(self._known.items()):
+            if not known.stays(listeners.get(known.listener if known.captured else own)):
+                del self._known[key]
+                self._drain.forget(known.drain)
+                known.leave(timers, deadline)
+
+
+# Serves a connection on its filter chain, as HTTP or TCP, until it ends or must end.
+
+_log = logging.getLogger(__name__)
+
+
+async def serve_opaque(connection: TcpConnection, entered: FilterChainConnections) -> None:
+    """Forward bytes until the connection ends, or its filter chain no longer exists."""
+    with trio.CancelScope() as scope:
+        entered.opaque.add(scope)
+        try:
+            await connection.run()
+        finally:
+            entered.opaque.discard(scope)
+
+
+async def serve_http(
+    context: DownstreamContext,
+    http: HttpConnection,
+    settings: HttpManager,
+    listener: str,
+    entered: FilterChainConnections,
+) -> None:
+    """Serve requests.
+
+    At the end of the chain, or at its maximum age, the connection ends after the current request.
+
+    Args:
+        context: The values that connections share.
+        http: The connection.
+        settings: The settings of its filter chain.
+        listener: The name of the listener that accepted it.
+        entered: The connections of the filter chain.
+    """
+    info, counters, world = http.info, context.counters, context.world
+    stranger = info.direction is Direction.GATEWAY
+
+    def protocol_error(broken: Connection, error: ProtocolError) -> tuple[ResponseHead, bytes]:
+        counters.broken_requests.labels(info.listener).inc()
+        world.log_limit.log(
+            _log,
+            logging.INFO,
+            "broken request",
+            kind={"listener": info.listener},
+            extra={"peer": str(broken.peer), "reason": str(error)},
+        )
+        reply = from_error(error)
+        head, body = render(reply, grpc=False, stranger=stranger)
+        # Loaded here because most clients send valid requests.
+        from meshd.proxy.downstream.refusals import note_request
+
+        pages = http.error_pages
+        if pages is not None:
+            body = pages.for_invalid_head(error.begun, info.server_name, head) or body
+        note_request(info, context.in_force.current, error, reply, head)
+        return head, body
+
+    ageing = _MaximumAge(context, listener, entered.drain) if world.limits.connection_age else None
+    try:
+        await serve_connection(
+            http.connection,
+            http.handle,
+            timers=world.timers,
+            limits=entered.limits(settings, world.http_limits),
+            accept_http_10=settings.accept_http_10,
+            upgrades=bool(settings.upgrades),
+            drain=entered.drain if ageing is None else ageing.drain,
+            on_protocol_error=protocol_error,
+            on_bug=partial(context.bug, listener=info.listener),
+        )
+    finally:
+        if ageing is not None:
+            ageing.cancel()
+        _close_proxy_protocol_connections(context.in_force.current, info)
+
+
+class _MaximumAge:
+    """The drain of one connection: it begins with the drain of its chain, or at the maximum age."""
+
+    def __init__(self, context: DownstreamContext, listener: str, chain: Drain) -> None:
+        world = context.world
+        self.drain = Drain()
+        self.drain.follow(chain)
+        self._chain = chain
+        self._counter = context.counters.aged.labels(listener)
+        # A random part spreads the reconnects of connections that were opened at the same time.
+        self._timer = world.timers.after(world.limits.connection_age * (0.9 + 0.2 * world.rng.random()), self._reached)
+
+    def _reached(self) -> None:
+        self._counter.inc()
+        self.drain.begin()
+
+    def cancel(self) -> None:
+        """The connection has ended."""
+        self._timer.cancel()
+        self._chain.forget(self.drain)
+
+
+def _close_proxy_protocol_connections(live: CompiledSnapshot, info: ConnectionInfo) -> None:
+    """The client has disconnected: close the upstream connections that were opened in its name."""
+    if live.introduces:
+        for upstream in live.upstreams.values():
+            if upstream.cluster.proxy_protocol:
+                forget(upstream, info)
+
+
+def _combine_limits(http: HttpManager, limits: HttpLimits) -> HttpLimits:
+    return attrs.evolve(
+        limits,
+        idle_timeout=min(http.idle_timeout or math.inf, limits.idle_timeout or math.inf),
+        header_timeout=http.request_headers_timeout or limits.header_timeout,
+        # In Istio, 0 means "off". The limit of the process then still ends inactive streams.
+        stream_idle_timeout=http.stream_idle_timeout or limits.stream_idle_timeout,
+    )

@@ -1,0 +1,80 @@
+"""Makes room for new connections when a limit of connections is reached. The proxy loads this module only then.
+
+Idle connections are ended first, beginning with those that would time out next (nginx also reuses them). When no
+connection is idle, new clients wait in the kernel's queue until one ends; so a short burst delays clients but fails no
+request. When no connection has ended for some time, new ones are refused immediately, which costs the least, until one
+ends.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Iterable
+
+import trio
+
+from meshd.net.http.handler import Drain
+
+SECONDS = 1.0
+SHARE = 16
+"""The share of connections that is ended at a time: one in 16 (nginx starts when as many are left)."""
+LOOK_AGAIN = 0.25 * SECONDS
+"""Time between two searches for idle connections. A search takes milliseconds with thousands of connections."""
+
+
+class ConnectionCapacity:
+    """Waits for room below a limit. Created by the engine, used by its acceptors.
+
+    Args:
+        patience: Seconds that clients wait for a connection to end.
+        ended: Called with the number of idle connections that were ended.
+    """
+
+    def __init__(self, patience: float, ended: Callable[[int], None]) -> None:
+        self._patience = patience
+        self._ended = ended
+        # The whole mutable state: the event for those that wait, since when no connection has ended, and the time of
+        # the next search for idle ones.
+        self._waiting = trio.Event()
+        self._since: float | None = None
+        self._next_look = 0.0
+
+    async def wait(self, full: Callable[[], object], most: int, drains: Iterable[Drain]) -> bool:
+        """Wait until ``full`` returns a false value. Returns False when this takes too long.
+
+        Args:
+            full: Whether the limit is reached.
+            most: The limit.
+            drains: The drains of the connections of which some may end.
+        """
+        drains = tuple(drains)
+        if self._since is None:
+            self._since = trio.current_time()
+        deadline = self._since + self._patience
+        while full():
+            now = trio.current_time()
+            if now >= self._next_look:
+                ended = self._end_idle(max(1, most // SHARE), drains)
+                # The ended connections close in a moment. Until then no new connection is refused.
+                self._next_look = now + LOOK_AGAIN
+                deadline = max(deadline, now + LOOK_AGAIN) if ended else deadline
+            if now >= deadline:
+                return False
+            with trio.move_on_at(min(deadline, self._next_look)):
+                await self._waiting.wait()
+        return True
+
+    def _end_idle(self, count: int, drains: Iterable[Drain]) -> int:
+        idle = heapq.nsmallest(count, (each for drain in drains for each in drain.idle()), key=lambda each: each[0])
+        for _, end in idle:
+            end()
+        if idle:
+            self._ended(len(idle))
+        return len(idle)
+
+    def left(self) -> None:
+        """A connection has ended."""
+        if self._since is not None:
+            self._since = None
+            self._waiting.set()
+            self._waiting = trio.Event()

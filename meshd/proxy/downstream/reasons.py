@@ -1,0 +1,127 @@
+"""Explains why the proxy refused a connection: plain text, TLS, server name, ALPN, or the client's certificate. Pure.
+
+The proxy loads this module only after it has refused a connection.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import attrs
+
+from meshd.protocol.snapshot.chains import ConnectionFacts, select_chain
+from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
+from meshd.protocol.snapshot.matches import Direction
+
+PLAIN: Final = "raw_buffer"
+TLS: Final = "tls"
+MOST_NAMES: Final = 3
+"""Maximum number of server names in one text."""
+_IN_PLAIN_TEXT: Final = "http request"
+"""OpenSSL's name for an HTTP request in place of a TLS handshake."""
+
+
+def no_chain_reason(listener: Listener, facts: ConnectionFacts) -> str:
+    """Why no filter chain accepts a connection, and how to change that."""
+    port = facts.destination_port
+    here = [each for each in listener.chains if each.match.destination_port == port] or [
+        each for each in listener.chains if not each.match.destination_port
+    ]
+    plain = facts.transport_protocol != TLS
+    strict = next((each.strict for each in here if each.strict), "")
+    if plain and all(each.tls is not None or each.match.transport_protocol == TLS for each in here):
+        if listener.direction is Direction.INBOUND:
+            return f"the client sent plain text, but {_only_mutual(port, strict)}"
+        return f"the client sent plain text, but port {port} accepts only TLS: use https://"
+    if listener.direction is Direction.INBOUND:
+        return (
+            f"the client sent TLS that is not that of the mesh, but port {port} accepts only plain text and mutual TLS of"
+            " the mesh: send plain text, or call the service through a sidecar"
+        )
+    if plain:
+        return f"port {port} has no server for plain text: use https://, or add a server with the protocol HTTP"
+    if not any(_takes_tls(each) for each in here):
+        return f"the client sent TLS, but port {port} accepts only plain text: use http://, or add `tls` to the server"
+    return _wrong_name(listener, here, facts)
+
+
+def _takes_tls(chain: FilterChain) -> bool:
+    return chain.tls is not None or chain.match.transport_protocol == TLS or bool(chain.match.server_names)
+
+
+def _wrong_name(listener: Listener, here: list[FilterChain], facts: ConnectionFacts) -> str:
+    other = attrs.evolve(facts, application_protocols=())
+    offered = ", ".join(facts.application_protocols)
+    if offered and select_chain(listener, other) is not None:
+        return f"no server of port {facts.destination_port} uses one of the client's protocols {offered} (ALPN)"
+    names = list(dict.fromkeys(name for each in here for name in each.match.server_names))
+    asked = f"for the host {facts.server_name!r}" if facts.server_name else "without a server name (SNI)"
+    if not names:
+        return (
+            f"the client sent TLS {asked}, but no route of port {facts.destination_port} accepts it: add a rule for this"
+            " host to a VirtualService of the Gateway"
+        )
+    known = ", ".join(names[:MOST_NAMES]) + (", ..." if len(names) > MOST_NAMES else "")
+    return (
+        f"the client sent TLS {asked}, but the servers of port {facts.destination_port} have only the hosts {known}: use"
+        " one of them, or add the host to the Gateway"
+    )
+
+
+def _only_mutual(port: int, strict: str) -> str:
+    """The end of a sentence about a port whose mutual TLS is mandatory."""
+    because = f", set by {strict}" if strict else ""
+    return (
+        f"mutual TLS is STRICT for port {port}{because}: call the service through a sidecar, or set the mode PERMISSIVE"
+    )
+
+
+def handshake_reason(error: str, chain: FilterChain, port: int, transport: str = "") -> str:
+    """Why a TLS handshake with a client failed, and how to change that.
+
+    Args:
+        error: The message of the error.
+        chain: The filter chain of the connection.
+        port: The port of the connection.
+        transport: The detected protocol; "" if it was not detected.
+    """
+    tls = chain.tls
+    assert tls is not None
+    if transport == PLAIN or error.endswith(_IN_PLAIN_TEXT):
+        if tls.of_the_mesh:
+            return f"the client sent plain text, but {_only_mutual(port, chain.strict)}"
+        return f"the client sent plain text, but port {port} accepts only TLS: use https://"
+    if error == "the peer has no certificate":
+        if tls.of_the_mesh:
+            return f"the client sent TLS without a certificate, but {_only_mutual(port, chain.strict)}"
+        return (
+            f"the client sent no certificate, but port {port} requires one (tls.mode MUTUAL of the Gateway): configure a"
+            " client certificate"
+        )
+    said = error.replace("the peer's", "the client's").replace("the peer", "the client")
+    advice = next((text for part, text in _advice(tls) if part in error), "")
+    return f"{said}: {advice}" if advice else said
+
+
+def _advice(tls: DownstreamTls) -> tuple[tuple[str, str], ...]:
+    """Parts of error messages, each with the advice for it."""
+    if tls.of_the_mesh:
+        signed = "let the client join this mesh, or add its root certificate to caCertificates of the MeshConfig"
+    else:
+        secret = tls.validation.removeprefix("kubernetes://").removesuffix("-cacert")
+        signed = f"use a certificate of an authority in the Secret {secret}, or add the authority there (ca.crt)"
+    return (
+        ("no trusted certificate authority signed it", signed),
+        ("certificate has expired", "renew the certificate of the client"),
+        ("not yet valid", "compare the clocks of both machines"),
+        (
+            "expected a workload of",
+            "if the client's trust domain may call this one, add it to trustDomainAliases of the MeshConfig",
+        ),
+        ("has been revoked", "issue a new certificate for the client"),
+        ("unsupported protocol", "the client must support a newer version of TLS (minProtocolVersion)"),
+        ("no shared cipher", "the client must support one of the cipher suites of the server"),
+        ("ended TLS with the alert", "the client refused the certificate of this proxy; see the log of the client"),
+        ("closed the connection during", "probably it does not trust the certificate of this proxy"),
+        ("offers none of the protocols", "use a client that supports one of them"),
+    )

@@ -1,0 +1,80 @@
+"""Access log records of requests with an invalid head, and of connections that were refused.
+
+The access log lines are the same as Envoy's, with one addition: they contain the request line if it was readable. No
+other part of an invalid head is kept.
+
+Source: Envoy's ``FilterManager::sendLocalReply`` creates a filter chain for such requests, "to ensure access
+logging".
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from meshd.errors import ProtocolError, ResponseFlag
+from meshd.exchange import ConnectionInfo, Reply
+from meshd.net.abc import Connection
+from meshd.net.http.headers import RequestHead, ResponseHead
+from meshd.protocol.snapshot.matches import Direction
+from meshd.proxy.config import CompiledSnapshot
+from meshd.proxy.downstream.tcp import TcpExchange
+
+LONGEST: Final = 256
+"""Maximum bytes of a target in the record. Targets that are refused for their length are long."""
+_LINE: Final = re.compile(rb"(?:\r\n)?([!#$%&'*+.^_`|~0-9A-Za-z-]{1,32}) ([\x21-\x7e]+)(?: (HTTP/[0-9.]{1,3})\r)?")
+_HOST: Final = re.compile(rb"\r\nhost:[ \t]*([\x21-\x7e]{1,255})[ \t]*(?=\r\n)", re.IGNORECASE)
+_UNKNOWN: Final = b"-"
+_FLAGS: Final = {"no_filter_chain": ResponseFlag.NO_ROUTE, "overload": ResponseFlag.OVERLOAD_MANAGER}
+_DETAILS: Final = {"no_filter_chain": "filter_chain_not_found"}
+
+
+def note_request(
+    info: ConnectionInfo, live: CompiledSnapshot, error: ProtocolError, reply: Reply, answer: ResponseHead
+) -> None:
+    """Record a request whose head was refused."""
+    record = TcpExchange(info, _read(error.begun), live.now(), live=live)
+    record.request_id = live.request_ids.take()
+    record.status = reply.status
+    record.flags.extend(reply.flags)
+    record.detail = reply.detail
+    record.reason = reply.reason
+    record.response_headers = answer.headers
+    record.bytes_sent = answer.length or 0
+    live.observers.request(record, live.now())
+
+
+def _read(begun: bytes) -> RequestHead:
+    """The method and the target from the beginning of an invalid head."""
+    found = _LINE.match(begun)
+    if found is None:
+        return RequestHead(_UNKNOWN, _UNKNOWN)
+    method, target, version = found.groups()
+    hosts = _HOST.findall(begun)
+    authority = hosts[0] if len(hosts) == 1 else b""
+    return RequestHead(method, target[:LONGEST], authority, version=(version or b"HTTP/1.1").decode())
+
+
+def note_connection(info: ConnectionInfo, live: CompiledSnapshot, reason: str, why: str) -> None:
+    """Record a refused connection; ``reason`` and ``why`` as for ``DownstreamContext.refuse``."""
+    record = TcpExchange(info, RequestHead(b"", b""), live.now(), live=live)
+    # With an id, `meshd why` finds the connection.
+    record.request_id = live.request_ids.take()
+    if reason in _FLAGS:
+        record.flags.append(_FLAGS[reason])
+    # A reason that a filter gives starts with the filter's own category.
+    category, _, text = why.partition(": ") if reason == "denied" else (_DETAILS.get(reason, reason), "", why)
+    record.detail, record.reason = category, text or why
+    live.observers.connection(record, live.now())
+
+
+def unmatched_connection_info(connection: Connection, listener: str, live: CompiledSnapshot) -> ConnectionInfo:
+    """The known facts about a connection that reached no filter chain."""
+    known = live.listeners.get(listener)
+    return ConnectionInfo(
+        direction=known.listener.direction if known is not None else Direction.GATEWAY,
+        peer=connection.peer,
+        local=connection.local,
+        destination_port=connection.local.port,
+        listener=listener,
+    )

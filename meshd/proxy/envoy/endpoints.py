@@ -1,0 +1,226 @@
+"""Endpoints of a cluster as a ClusterLoadAssignment, in JSON and in binary form, and subsets for the single workloads of headless services. Pure.
+
+Clients of a headless service may need one certain workload, because another workload may have other data. Therefore
+each endpoint is a subset of its cluster, by its name (``db-0`` of ``db-0.db``) and by its address. A filter reads the
+name from requests, and filter chains for a workload's address contain that address. Requests and connections that
+name no workload use any endpoint.
+
+Source of the numbers: ``api/envoy/config/endpoint/v3`` and ``api/envoy/config/core/v3`` in Envoy's repository.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Final
+
+from meshd.net.protobuf import field, integer_field, struct
+from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, TlsMode, Zones
+from meshd.protocol.snapshot.zones import zone_shares
+from meshd.proxy.envoy.values import Json, extension
+
+# Selects single workloads of headless services, such as databases and queues.
+
+BALANCING: Final = "envoy.lb"
+"""The metadata by which Envoy selects a subset."""
+WORKLOAD, ADDRESS = "workload", "address"
+
+
+def subsets(cluster: Cluster) -> Json:
+    """The subset settings of a cluster, {} if clients do not distinguish its endpoints."""
+    if not cluster.headless:
+        return {}
+    return {
+        "lb_subset_config": {
+            "fallback_policy": "ANY_ENDPOINT",
+            "subset_selectors": [
+                # No other workload may replace one that the client selected by name.
+                {"keys": [WORKLOAD], "fallback_policy": "NO_FALLBACK"},
+                {"keys": [ADDRESS], "fallback_policy": "ANY_ENDPOINT"},
+            ],
+        }
+    }
+
+
+def endpoint_metadata(cluster: Cluster, endpoint: Endpoint) -> Json:
+    """The metadata of an endpoint."""
+    if not cluster.headless:
+        return {}
+    name = {WORKLOAD: endpoint.hostname} if endpoint.hostname else {}
+    return {BALANCING: {ADDRESS: endpoint.host, **name}}
+
+
+def workload_metadata_match(cluster: Cluster, address: str) -> Json:
+    """The metadata match of a TCP proxy for connections to a workload's address."""
+    if not cluster.headless or not address:
+        return {}
+    return {"metadata_match": {"filter_metadata": {BALANCING: {ADDRESS: address}}}}
+
+
+def request_filters(clusters: Iterable[Cluster]) -> list[Json]:
+    """The filter that finds the selected workload of a request, for connection managers with routes to such clusters."""
+    services = sorted({each.service.lower() for each in clusters if each.headless and each.service})
+    if not services:
+        return []
+    rewrite = {"pattern": {"regex": workload_host_regex(services)}, "substitution": r"\1"}
+    found = {"metadata_namespace": BALANCING, "key": WORKLOAD, "regex_value_rewrite": rewrite}
+    rule = {"header": ":authority", "on_header_present": found}
+    kind = "envoy.extensions.filters.http.header_to_metadata.v3.Config"
+    return [extension("envoy.filters.http.header_to_metadata", kind, request_rules=[rule])]
+
+
+def workload_host_regex(services: Iterable[str]) -> str:
+    """An expression for all hosts of requests.
+
+    Its group is the workload's name, and is empty if there is none.
+    """
+    names = "|".join(map(_names, services))
+    port = r"\.?(?::[0-9]+)?"
+    return rf"^(?:{names}){port}$|^([^.:]+)\.(?:{names}){port}$|^.*$"
+
+
+def _names(service: str) -> str:
+    """The name of a service in all its forms: ``db``, ``db.default``, ..."""
+    first, *rest = map(re.escape, service.split("."))
+    return first + "".join(rf"(?:\.{each}" for each in rest) + ")?" * len(rest)
+
+
+# A cluster's endpoints as Envoy's load assignment: localities with their endpoints.
+
+SOCKETS: Final = "envoy.transport_socket_match"
+"""The metadata by which Envoy selects an endpoint's transport socket."""
+MUTUAL: Final = {"tlsMode": "istio"}
+"""The value for endpoints with the mesh's mutual TLS."""
+UNNAMED: Final = MUTUAL | {"identity": "unknown"}
+"""The value for those among them whose SPIFFE ID is unknown."""
+
+
+def load_assignment(cluster: Cluster, group: EndpointGroup) -> Json:
+    """A ``ClusterLoadAssignment``."""
+    found: dict[int, dict[str, list[Endpoint]]] = {}
+    for each in group.endpoints:
+        found.setdefault(each.priority, {}).setdefault(each.locality, []).append(each)
+    localities = []
+    # Envoy requires priorities without gaps.
+    for priority, level in enumerate(sorted(found)):
+        weights = _weights(found[level], cluster.zones if not priority else None)
+        localities += [
+            _locality(cluster, priority, place, found[level][place], weights) for place in sorted(found[level])
+        ]
+    return {"cluster_name": cluster.name, "endpoints": localities}
+
+
+def weighs_localities(cluster: Cluster, group: EndpointGroup | None) -> bool:
+    """Whether localities have their own weights, instead of each endpoint."""
+    return cluster.zones is not None or (group is not None and any(each.locality_weight for each in group.endpoints))
+
+
+def _weights(places: Mapping[str, list[Endpoint]], zones: Zones | None) -> Mapping[str, int]:
+    """The share of each locality of one priority.
+
+    Envoy can only compare zones with the endpoints of the caller's own service, which it would have to load. So the
+    shares are computed here, as if all endpoints were healthy. Envoy reduces the share of a zone if its healthy
+    endpoints cannot carry it.
+    """
+    given = {place: endpoints[0].locality_weight for place, endpoints in places.items()}
+    if zones is None:
+        return given
+    shares = zone_shares(zones, {place: len(endpoints) for place, endpoints in places.items()})
+    if shares is not None:
+        return shares
+    return {place: sum(max(1, each.weight) for each in endpoints) for place, endpoints in places.items()}
+
+
+def _locality(
+    cluster: Cluster, priority: int, place: str, endpoints: Sequence[Endpoint], weights: Mapping[str, int]
+) -> Json:
+    made: Json = {"lb_endpoints": [_endpoint(cluster, each) for each in endpoints]}
+    region, zone, subzone, *_ = (*place.split("/"), "", "")
+    if place:
+        made["locality"] = {"region": region, "zone": zone, "sub_zone": subzone}
+    if priority:
+        made["priority"] = priority
+    if weights.get(place):
+        made["load_balancing_weight"] = weights[place]
+    return made
+
+
+def _endpoint(cluster: Cluster, endpoint: Endpoint) -> Json:
+    address = {"socket_address": {"address": endpoint.host, "port_value": endpoint.port}}
+    made: Json = {"endpoint": {"address": address}}
+    if endpoint.weight > 1:
+        made["load_balancing_weight"] = endpoint.weight
+    metadata = endpoint_metadata(cluster, endpoint)
+    if uses_mesh_mtls(cluster, endpoint):
+        known = endpoint.identity or (cluster.tls is not None and cluster.tls.subject_alt_names)
+        metadata[SOCKETS] = MUTUAL if known else UNNAMED
+    if metadata:
+        made["metadata"] = {"filter_metadata": metadata}
+    return made
+
+
+def uses_mesh_mtls(cluster: Cluster, endpoint: Endpoint) -> bool:
+    """Whether an endpoint uses the mesh's own mutual TLS."""
+    tls = cluster.tls
+    return tls is not None and (tls.mode is TlsMode.ISTIO_MUTUAL or (tls.mode is TlsMode.AUTO and endpoint.mtls))
+
+
+# Encodes load assignments as protocol buffers, so that Envoy gets all endpoints over one gRPC stream.
+
+Writer = Callable[[int, Any], bytes]
+"""Encodes a field from its number and its JSON value."""
+
+
+def _text(number: int, value: str) -> bytes:
+    return field(number, value.encode())
+
+
+def _wrapped(number: int, value: int) -> bytes:
+    """A ``UInt32Value``."""
+    return field(number, integer_field(1, value))
+
+
+def _filters(number: int, value: Mapping[str, Mapping[str, Any]]) -> bytes:
+    """``map<string, Struct>``."""
+    return b"".join([field(number, field(1, name.encode()) + field(2, struct(each))) for name, each in value.items()])
+
+
+def _message(members: Mapping[str, tuple[int, Writer]]) -> Writer:
+    def write(number: int, value: Mapping[str, Any]) -> bytes:
+        return field(number, _members(members, value))
+
+    return write
+
+
+def _several(one: Writer) -> Writer:
+    return lambda number, values: b"".join([one(number, each) for each in values])
+
+
+def _members(members: Mapping[str, tuple[int, Writer]], value: Mapping[str, Any]) -> bytes:
+    # An unknown field is a bug, and a test finds it. Otherwise the field would be lost silently.
+    return b"".join([members[name][1](members[name][0], each) for name, each in value.items()])
+
+
+_SOCKET: Final = _message({"address": (2, _text), "port_value": (3, integer_field)})
+_ENDPOINT: Final = _message({"address": (1, _message({"socket_address": (1, _SOCKET)}))})
+_HOST: Final = _message(
+    {
+        "endpoint": (1, _ENDPOINT),
+        "metadata": (3, _message({"filter_metadata": (1, _filters)})),
+        "load_balancing_weight": (4, _wrapped),
+    }
+)
+_LOCALITY: Final = _message(
+    {
+        "locality": (1, _message({"region": (1, _text), "zone": (2, _text), "sub_zone": (3, _text)})),
+        "lb_endpoints": (2, _several(_HOST)),
+        "load_balancing_weight": (3, _wrapped),
+        "priority": (5, integer_field),
+    }
+)
+_ASSIGNMENT: Final = {"cluster_name": (1, _text), "endpoints": (2, _several(_LOCALITY))}
+
+
+def encode_load_assignment(value: Json) -> bytes:
+    """A ``ClusterLoadAssignment``."""
+    return _members(_ASSIGNMENT, value)

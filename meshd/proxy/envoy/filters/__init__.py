@@ -1,0 +1,1 @@
+"""Translates filters to Envoy's filters."""

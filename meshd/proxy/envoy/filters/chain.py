@@ -1,0 +1,376 @@
+"""HTTP and network filters of a filter chain, in their order, and the settings that single routes have for them. Pure.
+
+For sessions that stay with one server, clients send the server's address in the same form to Envoy and to meshd's own
+proxy (``proxy/upstream/affinity.py``).
+
+A filter chain contains each filter with settings for single routes once, without settings of its own.
+
+If Envoy does not support a security filter, the configuration is refused with the name of its resource. Without the
+filter, more requests would pass.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Final
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.filters import (
+    AccessLists,
+    Adapter,
+    Authorization,
+    ChallengeResponses,
+    Cors,
+    ExternalAuthorization,
+    Fault,
+    FaultAbort,
+    FilterSpec,
+    GrpcWeb,
+    HeaderEdit,
+    HeaderPolicies,
+    Quotas,
+    RateLimits,
+    RateLimitService,
+    TokenRules,
+)
+from meshd.protocol.snapshot.mixer_rules import MixerRules
+from meshd.protocol.snapshot.route import Forward, RouteTable, Session
+from meshd.protocol.snapshot.tracing import Tracing
+from meshd.proxy.envoy.filters import ext_authz, jwt, rate_limits, rbac
+from meshd.proxy.envoy.filters.compressor import compressors
+from meshd.proxy.envoy.filters.rbac import ConnectionOrigin
+from meshd.proxy.envoy.formats import header_mutations
+from meshd.proxy.envoy.values import Json, ReportOmission, duration, extension, fraction, string_matcher, typed
+
+# Sessions that stay with one server, as settings of Envoy's filter for them.
+
+FILTER: Final = "envoy.filters.http.stateful_session"
+"""A chain contains the filter once, without settings. Each route has its own settings."""
+
+_SETTINGS: Final = "envoy.extensions.filters.http.stateful_session.v3.StatefulSessionPerRoute"
+_STATE: Final = "envoy.extensions.http.stateful_session"
+
+
+def chain_filters(tables: Iterable[RouteTable]) -> list[Json]:
+    """The filter for the sessions of a chain's routes; [] if no route has any."""
+    actions = (route.action for table in tables for host in table.virtual_hosts for route in host.routes)
+    if any(isinstance(action, Forward) and action.session is not None for action in actions):
+        return [extension(FILTER, "envoy.extensions.filters.http.stateful_session.v3.StatefulSession")]
+    return []
+
+
+def route_session(session: Session, *, tls: bool) -> Json:
+    """The value of ``FILTER`` in ``typed_per_filter_config``.
+
+    Args:
+        session: The session settings.
+        tls: Whether the route's requests use TLS.
+    """
+    return typed(_SETTINGS, stateful_session={"session_state": _state(session, tls=tls)})
+
+
+def _state(session: Session, *, tls: bool) -> Json:
+    if session.header:
+        settings = typed(f"{_STATE}.header.v3.HeaderBasedSessionState", name=session.header)
+        return {"name": "envoy.http.stateful_session.header", "typed_config": settings}
+    cookie: Json = {"name": session.cookie, "path": session.path}
+    if session.lifetime:
+        # Envoy has one lifetime for the cookie and for its content, so such a cookie also survives the end of a browser
+        # session.
+        cookie["ttl"] = duration(max(1, round(session.lifetime)))
+    if session.guarded:
+        cookie["attributes"] = [{"name": "SameSite", "value": "Lax"}, *([{"name": "Secure"}] if tls else [])]
+    return extension("envoy.http.stateful_session.cookie", f"{_STATE}.cookie.v3.CookieBasedSessionState", cookie=cookie)
+
+
+# Filters with settings for single routes: faults, CORS, and header changes.
+
+_EXTENSIONS: Final = "envoy.extensions.filters.http"
+
+
+def fault(specification: Fault) -> Json:
+    """An ``HTTPFault``. It has the same form in a filter chain and in a route.
+
+    Raises:
+        ConfigError: Envoy does not support the fault.
+    """
+    made: Json = {}
+    delay = specification.delay
+    if delay is not None and delay.seconds > 0:
+        if delay.exponential:
+            raise ConfigError(
+                "Envoy does not support exponentialDelay: use fixedDelay, or start this proxy without --envoy"
+            )
+        made["delay"] = {"fixed_delay": duration(delay.seconds), "percentage": fraction(delay.percent)}
+    if specification.abort is not None:
+        made["abort"] = _abort(specification.abort)
+    return typed(f"{_EXTENSIONS}.fault.v3.HTTPFault", **made)
+
+
+def _abort(abort: FaultAbort) -> Json:
+    if abort.http2_error >= 0:
+        raise ConfigError("Envoy cannot reset streams as a fault: use httpStatus, or start this proxy without --envoy")
+    status = {"http_status": abort.http_status} if abort.http_status >= 0 else {"grpc_status": abort.grpc_status}
+    return {**status, "percentage": fraction(abort.percent)}
+
+
+def cors(specification: Cors) -> Json:
+    """A ``CorsPolicy``."""
+    told = {
+        "allow_methods": specification.allow_methods,
+        "allow_headers": specification.allow_headers,
+        "expose_headers": specification.expose_headers,
+        "max_age": specification.max_age,
+    }
+    return typed(
+        f"{_EXTENSIONS}.cors.v3.CorsPolicy",
+        allow_origin_string_match=[string_matcher(each) for each in specification.origins],
+        **{name: value for name, value in told.items() if value},
+        allow_credentials=specification.allow_credentials,
+        forward_not_matching_preflights=specification.forward_unmatched_preflights,
+    )
+
+
+def header_edit(specification: HeaderEdit) -> Json:
+    """``HeaderMutationPerRoute``.
+
+    Raises:
+        ConfigError: The changes apply only to some requests.
+    """
+    if specification.when:
+        raise ConfigError(
+            "Envoy can only change the headers of all requests of a route: start this proxy without --envoy"
+        )
+    edits = {
+        "request_mutations": header_mutations(specification.request),
+        "response_mutations": header_mutations(specification.response),
+    }
+    return typed(f"{_EXTENSIONS}.header_mutation.v3.HeaderMutationPerRoute", mutations=edits)
+
+
+def header_policies(specification: HeaderPolicies) -> Json:
+    """The HTTP filter for header changes of all requests.
+
+    Raises:
+        ConfigError: A rule has conditions, or changes the route.
+    """
+    rules = specification.rules
+    for rule in rules:
+        plain = attrs.evolve(rule, matches=(), prefix="", path="", regex=None, host="", redirect=None)
+        if rule != plain:
+            raise ConfigError(
+                "Envoy can only change the headers of all requests, without conditions: start this proxy without --envoy, or remove match, "
+                f"rewrite and redirect from rule {rule.rule}",
+                origin=rule.resource,
+            )
+    edits = {
+        "request_mutations": [each for rule in rules for each in header_mutations(rule.request)],
+        "response_mutations": [each for rule in rules for each in header_mutations(rule.response)],
+    }
+    return extension("header policies", f"{_EXTENSIONS}.header_mutation.v3.HeaderMutation", mutations=edits)
+
+
+@attrs.frozen
+class PerRouteFilter:
+    """One of these filters."""
+
+    name: str
+    """The name under which a route has settings for it."""
+    chain: str
+    """The type of the filter's message in a chain, where it has no settings."""
+    settings: Callable[[Any], Json]
+
+    @property
+    def idle(self) -> Json:
+        """A filter that only has an effect for routes with settings."""
+        return extension(self.name, self.chain)
+
+
+PER_ROUTE_FILTERS: Final[Mapping[type, PerRouteFilter]] = {
+    Fault: PerRouteFilter("envoy.filters.http.fault", f"{_EXTENSIONS}.fault.v3.HTTPFault", fault),
+    Cors: PerRouteFilter("envoy.filters.http.cors", f"{_EXTENSIONS}.cors.v3.Cors", cors),
+    HeaderEdit: PerRouteFilter(
+        "envoy.filters.http.header_mutation", f"{_EXTENSIONS}.header_mutation.v3.HeaderMutation", header_edit
+    ),
+}
+"""In the order in which requests pass them."""
+
+
+# A snapshot's filters in Envoy's form, in the order in which requests pass them.
+
+MOST_EARLY: Final = 64 * 1024
+"""The most bytes of a client that wait until the upstream connection is open."""
+
+Writer = Callable[[Any, ConnectionOrigin], list[Json]]
+"""The function that translates each type of filter."""
+
+
+def _header_policies(specification: HeaderPolicies, _arrival: ConnectionOrigin) -> list[Json]:
+    # Responses pass the filters from last to first, so the compressors get the changed headers.
+    return [*compressors(specification.rules), header_policies(specification)]
+
+
+def _refuse(kind: str, resources: Callable[[Any], Iterable[str]]) -> Writer:
+    def write(specification: Any, _arrival: ConnectionOrigin) -> list[Json]:
+        named = ", ".join(dict.fromkeys(resources(specification)))
+        raise ConfigError(f"Envoy does not support {kind}: start this proxy without --envoy, or remove {named}")
+
+    return write
+
+
+def _nothing(_specification: Any, _arrival: ConnectionOrigin) -> list[Json]:
+    return []
+
+
+def _challenges(_specification: ChallengeResponses, _arrival: ConnectionOrigin) -> list[Json]:
+    # With an Envoy, the gateway uses only TLS-ALPN-01, which needs no filter.
+    return []
+
+
+def _grpc_web(_specification: GrpcWeb, _arrival: ConnectionOrigin) -> list[Json]:
+    return [extension("envoy.filters.http.grpc_web", "envoy.extensions.filters.http.grpc_web.v3.GrpcWeb")]
+
+
+_AT_ROUTES_ONLY: Final = _refuse(
+    "such header changes for all routes of a port", lambda specification: [str(specification)]
+)
+
+REQUESTS: Final[Mapping[type, Writer]] = {
+    # The connection manager contains it: see ``proxy/envoy/tracing.py``.
+    Tracing: _nothing,
+    ChallengeResponses: _challenges,
+    HeaderPolicies: _header_policies,
+    ExternalAuthorization: ext_authz.ext_authz_http_filters,
+    TokenRules: lambda specification, _arrival: jwt.jwt_authn_http_filters(specification),
+    Authorization: rbac.authorization_http_filters,
+    AccessLists: rbac.access_list_http_filters,
+    RateLimits: rate_limits.local_rate_limit_http_filters,
+    RateLimitService: rate_limits.rate_limit_service_http_filters,
+    Quotas: _refuse("Quotas", lambda each: (quota.allowance.name for quota in each.quotas)),
+    MixerRules: _refuse("rules of Istio 1.4's Mixer", lambda each: (rule.resource for rule in each.rules)),
+    Adapter: _refuse("Adapters", lambda each: (each.resource,)),
+    GrpcWeb: _grpc_web,
+    Fault: _AT_ROUTES_ONLY,
+    Cors: _AT_ROUTES_ONLY,
+    HeaderEdit: _AT_ROUTES_ONLY,
+}
+"""The order of ``policy/chain.py``."""
+
+CONNECTIONS: Final[Mapping[type, Writer]] = {
+    ExternalAuthorization: ext_authz.ext_authz_network_filters,
+    Authorization: rbac.authorization_network_filters,
+    AccessLists: rbac.access_list_network_filters,
+}
+
+
+def http_filters(
+    filters: Sequence[FilterSpec],
+    tables: Sequence[RouteTable],
+    leave: ReportOmission,
+    *,
+    arrival: ConnectionOrigin = ConnectionOrigin(),
+    by_table: bool = False,
+) -> list[Json]:
+    """The HTTP filters of a chain, without the router.
+
+    Args:
+        filters: The chain's own filters.
+        tables: The route tables of its requests. Every filter that any route configures must be in the chain.
+        leave: Called with each unsupported feature that does not affect security.
+        arrival: The known properties of its connections.
+        by_table: Whether their route configuration contains the result of ``table_filters``.
+
+    Raises:
+        ConfigError: Envoy does not support a security filter.
+    """
+    made = _written(REQUESTS, filters, arrival)
+    if any(isinstance(each, RateLimits) for each in filters):
+        leave(
+            "one common counter of RateLimits for requests on several "
+            f"ports{'' if by_table else ', or with and without TLS'}"
+        )
+        if by_table:
+            made = [
+                rate_limits.route_configured_rate_limit_filter(each)
+                if each["name"].startswith(rate_limits.COUNTER)
+                else each
+                for each in made
+            ]
+    routes = [route for table in tables for host in table.virtual_hosts for route in host.routes]
+    late = any(isinstance(each, ExternalAuthorization) and each.unrouted for each in filters)
+    if late and any(route.match.claims for route in routes):
+        raise ConfigError(
+            "Envoy cannot call an external authorizer for requests whose route depends on a token: start "
+            "this proxy without --envoy, or remove claims from the matches of its VirtualServices"
+        )
+    wanted = {type(each) for route in routes for each in route.filters}
+    return made + [each.idle for kind, each in PER_ROUTE_FILTERS.items() if kind in wanted]
+
+
+def route_filters(filters: Sequence[FilterSpec], leave: ReportOmission) -> Json:
+    """The settings of a route's own filters in its ``typed_per_filter_config``, in addition to those for its sessions.
+
+    Raises:
+        ConfigError: Envoy does not support the filter for single routes.
+    """
+    made: Json = {}
+    for specification in filters:
+        known = PER_ROUTE_FILTERS.get(type(specification))
+        if known is None or known.name in made:
+            raise ConfigError(f"Envoy does not support {type(specification).__name__} for single routes")
+        if isinstance(specification, Cors) and specification.allow_credentials and "*" in specification.expose_headers:
+            leave('exposeHeaders: ["*"] with allowCredentials: browsers need the names of the headers')
+        made[known.name] = known.settings(specification)
+    return made
+
+
+def table_filters(filters: Iterable[FilterSpec]) -> Json:
+    """The ``typed_per_filter_config`` of a route configuration for RateLimits.
+
+    It belongs to chains whose ``http_filters`` are created with ``by_table``. Chains with the same route
+    configuration then share the counters.
+    """
+    counters = (counter for each in filters if isinstance(each, RateLimits) for counter in rate_limits.counters(each))
+    return {each["name"]: rate_limits.route_rate_limit_config(each) for each in counters}
+
+
+def network_filters(
+    filters: Sequence[FilterSpec],
+    leave: ReportOmission,  # noqa: ARG001
+    *,
+    arrival: ConnectionOrigin = ConnectionOrigin(),
+) -> list[Json]:
+    """The filters for connections, which precede the last one of a chain.
+
+    Raises:
+        ConfigError: Envoy does not support a security filter.
+    """
+    return _written(CONNECTIONS, filters, arrival)
+
+
+def upstream_connect_options(filters: Sequence[FilterSpec], leave: ReportOmission) -> Json:
+    """Fields of the ``tcp_proxy`` after ``network_filters``.
+
+    Envoy checks policies when the client's first byte arrives. By then, a server that sends first would already have
+    sent data. So if a policy may refuse clients, Envoy connects to the server only after the client has sent data.
+    """
+    if not any(isinstance(each, ExternalAuthorization | AccessLists) or _refuses(each) for each in filters):
+        return {}
+    leave("connections to servers that send first, if a policy applies to them")
+    return {"upstream_connect_mode": "ON_DOWNSTREAM_DATA", "max_early_data_bytes": MOST_EARLY}
+
+
+def _refuses(specification: FilterSpec) -> bool:
+    """Whether these policies can refuse a connection."""
+    return isinstance(specification, Authorization) and bool(specification.deny or specification.allow is not None)
+
+
+def _written(writers: Mapping[type, Writer], filters: Sequence[FilterSpec], arrival: ConnectionOrigin) -> list[Json]:
+    places = {kind: place for place, kind in enumerate(writers)}
+    for each in filters:
+        if type(each) not in places:
+            raise ConfigError(f"{type(each).__name__} is not a filter for connections")
+    ordered = sorted(filters, key=lambda each: places[type(each)])
+    return [made for each in ordered for made in writers[type(each)](each, arrival)]

@@ -1,0 +1,164 @@
+"""RequestAuthentication as Envoy's jwt_authn filter, and the clusters from which it fetches keys. Pure.
+
+A request needs a token only for required rules, but every token in it must be valid. In Istio, a valid token can hide
+an invalid one at the place of another issuer; here, each place has its own requirement. Envoy loads the keys of an
+issuer through a separate cluster (``keys_cluster``).
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+from base64 import urlsafe_b64encode
+from collections.abc import Iterator, Sequence
+from typing import Final
+from urllib.parse import urlsplit
+
+from meshd.errors import ConfigError
+from meshd.net.clients.blocklist import blocked_address_reason
+from meshd.policy.jwt.tokens import used_token_locations
+from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup, TlsMode, UpstreamTls
+from meshd.protocol.snapshot.filters import TokenRule, TokenRules
+from meshd.proxy.envoy.filters.rbac_matchers import FILTER, PAYLOAD
+from meshd.proxy.envoy.values import Json, duration, extension
+
+MINUTES: Final = 60.0
+REFRESH: Final = 5 * MINUTES
+"""The interval at which Envoy loads keys (Istio). An unknown key does not make it load them earlier."""
+NOBODYS: Final = {
+    "kty": "OKP",
+    "crv": "Ed25519",
+    "kid": "nobody",
+    "x": urlsafe_b64encode(hashlib.sha256(b"the key of nobody").digest()).rstrip(b"=").decode(),
+}
+"""A public key whose private key cannot exist, because it is a digest."""
+_PORTS: Final = {"http": 80, "https": 443}
+_MISSING: Final[Json] = {"allow_missing": {}}
+_HEADER, _PARAMETER, _COOKIE = range(3)
+
+Place = tuple[int, str, str]
+"""The form of places in ``policy/jwt/tokens.py``."""
+
+
+def jwt_authn_http_filters(specification: TokenRules) -> list[Json]:
+    """The HTTP filters. First, they remove headers that only the proxy may set, in any spelling.
+
+    Raises:
+        ConfigError: Envoy cannot load the keys of an issuer, or two required rules use the same place.
+    """
+    providers: Json = {}
+    required = []
+    for number, (rules, places) in enumerate(_shared(specification.rules)):
+        made = {f"rule-{index}-{number}": _provider(specification, index, places) for index in rules}
+        required.append(_requirement([*made], [specification.rules[index] for index in rules]))
+        providers |= made
+    verified = extension(
+        FILTER,
+        "envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication",
+        providers=providers,
+        rules=[{"match": {"prefix": "/"}, "requires": _all_of(required)}],
+        bypass_cors_preflight=True,
+    )
+    return [*_forgeries(specification.rules), verified]
+
+
+def _shared(rules: Sequence[TokenRule]) -> list[tuple[tuple[int, ...], list[Place]]]:
+    """The places of tokens, grouped by their rules.
+
+    The first one comes last, because Envoy uses the claims of the last token.
+    """
+    named: dict[Place, list[int]] = {}
+    for index, place in used_token_locations(rules):
+        named.setdefault(place, []).append(index)
+    found: dict[tuple[int, ...], list[Place]] = {}
+    for place in sorted(named):
+        found.setdefault(tuple(named[place]), []).append(place)
+    return [*found.items()][::-1]
+
+
+def _requirement(providers: Sequence[str], rules: Sequence[TokenRule]) -> Json:
+    """Whether a place contains no token, or a token of one of its issuers; a required rule must have its token."""
+    if any(rule.required for rule in rules):
+        if len(rules) > 1:
+            issuers = " and ".join(rule.issuer for rule in rules)
+            message = f"Envoy cannot require the tokens of {issuers} in the same place: set fromHeaders for each"
+            raise ConfigError(message, origin="RequestAuthentication")
+        return {"provider_name": providers[0]}
+    optional = [{"requires_any": {"requirements": [{"provider_name": name}, _MISSING]}} for name in providers]
+    one = [{"provider_name": name} for name in providers]
+    return optional[0] if len(optional) == 1 else {"requires_any": {"requirements": [*one, _all_of(optional)]}}
+
+
+def _all_of(requirements: Sequence[Json]) -> Json:
+    return requirements[0] if len(requirements) == 1 else {"requires_all": {"requirements": list(requirements)}}
+
+
+def _provider(specification: TokenRules, index: int, places: Sequence[Place]) -> Json:
+    rule = specification.rules[index]
+    made: Json = {
+        "issuer": rule.issuer,
+        "audiences": list(rule.audiences),
+        "forward": rule.keep,
+        "forward_payload_header": rule.payload_header,
+        "from_headers": [{"name": name, "value_prefix": prefix} for kind, name, prefix in places if kind == _HEADER],
+        "from_params": [name for kind, name, _ in places if kind == _PARAMETER],
+        "from_cookies": [name for kind, name, _ in places if kind == _COOKIE],
+        "claim_to_headers": [{"header_name": header, "claim_name": claim} for header, claim in rule.claim_headers],
+        "payload_in_metadata": PAYLOAD,
+        "normalize_payload_in_metadata": {"space_delimited_claims": list(rule.lists)},
+        "clear_route_cache": specification.reroute,
+    }
+    made = {name: value for name, value in made.items() if value}
+    return made | (_remote(rule) if not rule.keys else {"local_jwks": {"inline_string": _keys(rule.keys)}})
+
+
+def _keys(text: str) -> str:
+    """A key set, or one that verifies no token.
+
+    Envoy rejects a whole listener, not only the tokens, if a set has no valid key.
+    """
+    found = json.loads(text)
+    return json.dumps({"keys": [*found.get("keys", ()), NOBODYS]}, separators=(",", ":"))
+
+
+def _remote(rule: TokenRule) -> Json:
+    _, group = keys_cluster(rule)
+    fetched = {"uri": rule.keys_url, "cluster": group.cluster, "timeout": duration(rule.timeout)}
+    # Envoy loads the keys in the background, so no listener waits for an issuer.
+    ahead = {"fast_listener": True}
+    return {"remote_jwks": {"http_uri": fetched, "cache_duration": duration(REFRESH), "async_fetch": ahead}}
+
+
+def keys_cluster(rule: TokenRule) -> tuple[Cluster, EndpointGroup]:
+    """The cluster for the keys of a rule's issuer, if it has no other.
+
+    Raises:
+        ConfigError: The address of the keys is unknown or not allowed.
+    """
+    where = f"RequestAuthentication for {rule.issuer}"
+    if not rule.keys_url:
+        raise ConfigError("Envoy cannot discover the keys of an issuer: set its jwksUri", origin=where)
+    url = urlsplit(rule.keys_url)
+    host = url.hostname or ""
+    port = url.port or _PORTS.get(url.scheme, 0)
+    if not host or not port:
+        raise ConfigError(f"{rule.keys_url!r} is not a valid URL: expected https://HOST/PATH", origin=where)
+    literal = re.fullmatch(r"[0-9.]+|.*:.*", host)
+    if literal and (why := blocked_address_reason(host)):
+        raise ConfigError(f"keys cannot be loaded from {host}: {why}", origin=where)
+    name = f"keys|{url.scheme}|{port}|{host}"
+    tls = UpstreamTls(TlsMode.SIMPLE, sni="" if literal else host) if url.scheme == "https" else None
+    cluster = Cluster(name, Discovery.DNS, service=host, port=port, tls=tls, external=True)
+    return cluster, EndpointGroup(name, (Endpoint(host, port),))
+
+
+def _forgeries(rules: Sequence[TokenRule]) -> Iterator[Json]:
+    """Many servers (CGI, WSGI) treat ``x_user`` as ``x-user``, but Envoy only removes the latter."""
+    named = ((rule.payload_header, *(header for header, _ in rule.claim_headers)) for rule in rules)
+    names = sorted({name.lower() for each in named for name in each if "-" in name})
+    if names:
+        spellings = "|".join(re.escape(name).replace(r"\-", "[-_]") for name in names)
+        removal = {"remove_on_match": {"key_matcher": {"safe_regex": {"regex": spellings}}}}
+        kind = "envoy.extensions.filters.http.header_mutation.v3.HeaderMutation"
+        yield extension("forged claims", kind, mutations={"request_mutations": [removal]})

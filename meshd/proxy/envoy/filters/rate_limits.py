@@ -1,0 +1,273 @@
+"""Local and global rate limits, and the request attributes that they count by. Pure.
+
+Envoy compares values exactly as the client writes them. If a client could write the same value in several ways, each
+spelling would have its own limit, so such attributes are refused.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.claims import claim_path
+from meshd.protocol.snapshot.filters import (
+    AuthorizationPolicy,
+    AuthorizationRule,
+    DescriptorEntry,
+    Operation,
+    RateLimit,
+    RateLimits,
+    RateLimitService,
+)
+from meshd.proxy.envoy.filters import rbac
+from meshd.proxy.envoy.filters.rbac import ConnectionOrigin, RuleWriter, request_mark_action, request_mark_filter
+from meshd.proxy.envoy.filters.rbac_matchers import FILTER, PAYLOAD
+from meshd.proxy.envoy.grpc import grpc_service
+from meshd.proxy.envoy.values import Json, duration, extension, typed
+
+# The attributes by which limits count requests, as actions of Envoy's rate limits.
+
+ADDRESS: Final = "masked_remote_address"
+_HEADER: Final = re.compile(r"request\.headers\[([!#$%&'*+\-.^_`|~0-9A-Za-z]+)\]")
+_TEXTS: Final = frozenset({("iss",), ("sub",), ("jti",)})
+"""Claims that are always texts (RFC 7519, section 4.1).
+
+For others, Envoy would count numbers and lists together.
+"""
+_PRINCIPAL: Final = "connection.uri_san_peer_certificate"
+_EXPRESSIONS: Final[Mapping[str, str]] = {
+    "source.principal": f"has({_PRINCIPAL}) ? {_PRINCIPAL} : ''",
+    "request.path": "request.url_path",
+    "request.method": "request.method",
+}
+
+
+def local_rate_limit_actions(attribute: str, key: str) -> list[tuple[str, Json]]:
+    """Actions that produce a request's value ("" if it has none), and the keys of the result.
+
+    Raises:
+        ConfigError: Envoy cannot count by this attribute.
+    """
+    if attribute == "remote.ip":
+        # An IPv6 client usually has a whole network of addresses.
+        return [(ADDRESS, {ADDRESS: {"v4_prefix_mask_len": 32, "v6_prefix_mask_len": 64}})]
+    if attribute in _EXPRESSIONS:
+        return [(key, _expression(key, _EXPRESSIONS[attribute]))]
+    if header := _HEADER.fullmatch(attribute):
+        name = header[1].lower()
+        return [(key, _expression(key, f"'{name}' in request.headers ? request.headers['{name}'] : ''"))]
+    paths = [("iss",), ("sub",)] if attribute == "request.auth.principal" else [_claim(attribute)]
+    return [(f"{key}.{path[0]}", _metadata(f"{key}.{path[0]}", path)) for path in paths]
+
+
+def rate_limit_service_action(attribute: str, key: str) -> Json:
+    """An action that sends a request's value to a service. Without a value, nothing is sent.
+
+    Raises:
+        ConfigError: Envoy would send another value than meshd's own proxy.
+    """
+    if header := _HEADER.fullmatch(attribute):
+        return {"request_headers": {"header_name": header[1].lower(), "descriptor_key": key}}
+    if attribute in {"request.path", "request.method"}:
+        return _expression(key, _EXPRESSIONS[attribute])
+    if attribute == "remote.ip" and key == "remote_address":
+        return {"remote_address": {}}
+    path = _claim(attribute)
+    return {"metadata": {"descriptor_key": key, "metadata_key": _place(path)}}
+
+
+def _claim(attribute: str) -> tuple[str, ...]:
+    path = claim_path(attribute.removeprefix("request.auth.claims"))
+    if path not in _TEXTS:
+        raise ConfigError(
+            f"Envoy cannot count requests by {attribute}: start this proxy without --envoy, or remove the attribute"
+        )
+    return path
+
+
+def _expression(key: str, text: str) -> Json:
+    kind = "envoy.extensions.rate_limit_descriptors.expr.v3.Descriptor"
+    config = typed(kind, descriptor_key=key, text=text)
+    return {"extension": {"name": "envoy.rate_limit_descriptors.expr", "typed_config": config}}
+
+
+def _metadata(key: str, path: tuple[str, ...]) -> Json:
+    return {"metadata": {"descriptor_key": key, "metadata_key": _place(path), "default_value": "-"}}
+
+
+def _place(path: tuple[str, ...]) -> Json:
+    return {"key": FILTER, "path": [{"key": each} for each in (PAYLOAD, *path)]}
+
+
+# Rate limits that Envoy counts itself, and those that it checks with a service.
+
+MOST_BUCKETS: Final = 10_000
+"""The most buckets of one limit with ``by``, as in ``policy/limits/buckets.py``."""
+COUNTER: Final = "envoy.filters.http.local_ratelimit"
+STATISTICS: Final = "http_local_rate_limiter"
+_UNLIMITED: Final = {"max_tokens": 2**32 - 1, "tokens_per_fill": 2**32 - 1, "fill_interval": "1s"}
+_FILTERS: Final = "envoy.extensions.filters.http"
+_REFUSED: Final = [{"header": {"key": "x-envoy-ratelimited", "value": "true"}}]
+"""The response header that prevents retries by the caller's proxy."""
+
+
+def local_rate_limit_http_filters(specification: RateLimits, arrival: ConnectionOrigin) -> list[Json]:
+    """The HTTP filters of limits that a proxy counts itself, those in dry run last.
+
+    Raises:
+        ConfigError: All proxies share a counter, or Envoy cannot count by an attribute.
+    """
+    for each in specification.limits:
+        if each.shared:
+            raise ConfigError(
+                "an Envoy cannot share counters: start this proxy without --envoy, or remove shared from "
+                f"{each.resource}"
+            )
+    marks = [
+        request_mark_filter(_name(each), _name(each), each.only, arrival)
+        for each in specification.limits
+        if each.only is not None
+    ]
+    return marks + counters(specification)
+
+
+def counters(specification: RateLimits) -> list[Json]:
+    """The filters that count."""
+    groups = ([each for each in specification.limits if each.dry_run is tried] for tried in (False, True))
+    return [_counter(group) for group in groups if group]
+
+
+def route_configured_rate_limit_filter(counter: Json) -> Json:
+    """A filter that gets its limits from the route configuration of a request."""
+    kind = counter["typed_config"]["@type"]
+    return counter | {"typed_config": {"@type": kind, "stat_prefix": STATISTICS}}
+
+
+def route_rate_limit_config(counter: Json) -> Json:
+    """The limits in a route configuration. Envoy also requires a bucket for requests without a limit."""
+    return {**counter["typed_config"], "token_bucket": _UNLIMITED, "always_consume_default_token_bucket": False}
+
+
+def _name(limit: RateLimit) -> str:
+    return f"{limit.resource} {limit.rule}"
+
+
+def _counter(limits: Sequence[RateLimit]) -> Json:
+    written = [_limit(each) for each in limits]
+    tried = limits[0].dry_run
+    return extension(
+        f"{COUNTER}.tried" if tried else COUNTER,
+        f"{_FILTERS}.local_ratelimit.v3.LocalRateLimit",
+        stat_prefix=STATISTICS,
+        filter_enabled=_share(all_=True),
+        filter_enforced=_share(all_=not tried),
+        max_dynamic_descriptors=MOST_BUCKETS,
+        rate_limited_as_resource_exhausted=True,
+        response_headers_to_add=_REFUSED,
+        rate_limits=[actions for actions, _ in written],
+        descriptors=[descriptor for _, descriptor in written],
+    )
+
+
+def _share(*, all_: bool) -> Json:
+    return {"default_value": {"numerator": 100 if all_ else 0}}
+
+
+def _limit(limit: RateLimit) -> tuple[Json, Json]:
+    """The description of a request for the filter, and the matching descriptors."""
+    name = _name(limit)
+    entries: list[Json] = [{"key": "limit", "value": name}]
+    actions = [_always("limit", name) if limit.only is None else request_mark_action(name, "limit")]
+    for attribute in limit.by:
+        for key, action in local_rate_limit_actions(attribute, attribute):
+            # Any value. Each value has its own bucket.
+            entries.append({"key": key})
+            actions.append(action)
+    bucket = {
+        "max_tokens": limit.burst,
+        "tokens_per_fill": limit.requests,
+        "fill_interval": duration(limit.seconds),
+    }
+    described: Json = {"actions": actions, "x_ratelimit_option": "DRAFT_VERSION_03" if limit.told else "OFF"}
+    return described, {"entries": entries, "token_bucket": bucket}
+
+
+def _always(key: str, value: str) -> Json:
+    return {"generic_key": {"descriptor_key": key, "descriptor_value": value}}
+
+
+def rate_limit_service_http_filters(specification: RateLimitService, arrival: ConnectionOrigin) -> list[Json]:
+    """The HTTP filters that call a rate limit service.
+
+    Raises:
+        ConfigError: Envoy would send another value of an attribute than meshd.
+    """
+    if arrival.port in specification.own_ports:
+        return []
+    own_ports = () if arrival.port else specification.own_ports
+    if specification.trouble:
+        return _unasked(specification, own_ports, arrival)
+    marks, limits = [], []
+    for index, each in enumerate(specification.descriptors):
+        name = f"{specification.resource} asks {index}"
+        actions = [_told(entry) for entry in each.entries]
+        rule = _but(each.only, own_ports)
+        if rule is not None:
+            place = next((place for place, entry in enumerate(each.entries) if not entry.by), -1)
+            if place < 0:
+                raise ConfigError(
+                    "Envoy can only select the requests of a descriptor by an entry with a value: add a value, or "
+                    "start this proxy without --envoy",
+                    origin=specification.resource,
+                )
+            chosen = each.entries[place]
+            marks.append(request_mark_filter(name, chosen.value, rule, arrival))
+            actions[place] = request_mark_action(name, chosen.key)
+        limits.append({"actions": actions})
+    return [*marks, _asks(specification, limits)]
+
+
+def _but(rule: AuthorizationRule | None, own_ports: tuple[int, ...]) -> AuthorizationRule | None:
+    """Whether a rule applies only to other ports."""
+    if not own_ports:
+        return rule
+    rule = rule or AuthorizationRule()
+    operations = rule.operations or (Operation(),)
+    return attrs.evolve(
+        rule, operations=tuple(attrs.evolve(each, not_ports=(*each.not_ports, *own_ports)) for each in operations)
+    )
+
+
+def _told(entry: DescriptorEntry) -> Json:
+    return rate_limit_service_action(entry.by, entry.key) if entry.by else _always(entry.key, entry.value)
+
+
+def _asks(specification: RateLimitService, limits: Sequence[Json]) -> Json:
+    service = grpc_service(specification.cluster, specification.host, specification.timeout)
+    return extension(
+        "envoy.filters.http.ratelimit",
+        f"{_FILTERS}.ratelimit.v3.RateLimit",
+        domain=specification.domain,
+        timeout=duration(specification.timeout),
+        failure_mode_deny=specification.failure_deny,
+        rate_limited_as_resource_exhausted=True,
+        rate_limit_service={"grpc_service": service, "transport_api_version": "V3"},
+        enable_x_ratelimit_headers="DRAFT_VERSION_03" if specification.told else "OFF",
+        filter_enforced=_share(all_=not specification.dry_run),
+        rate_limits=list(limits),
+    )
+
+
+def _unasked(specification: RateLimitService, own_ports: tuple[int, ...], arrival: ConnectionOrigin) -> list[Json]:
+    """The settings for a service that is not reachable. Envoy treats this like a missing response."""
+    if specification.dry_run or not specification.failure_deny:
+        return []
+    rules = tuple(_but(each.only, own_ports) or AuthorizationRule() for each in specification.descriptors)
+    policies = RuleWriter(arrival, http=True, denies=True).policies(
+        [AuthorizationPolicy(specification.resource, rules)]
+    )
+    return [rbac.http_filter(rules={"action": "DENY", "policies": policies})]

@@ -1,0 +1,357 @@
+"""RBAC filters for AuthorizationPolicies and AccessLists, and shadow rules that mark requests for other filters. Pure.
+
+The RBAC filters have the same meaning as the rules in ``policy/authz/rules.py``. Envoy compares identities
+that begin with ``spiffe://``.
+
+A shadow RBAC filter denies no requests, but writes the name of the matching policy into a request's metadata. That
+name contains the mark for other filters.
+
+Envoy cannot load access lists from files or URLs, and compares all entries one by one.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
+from typing import Any, Final
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.policy.authz.rules import is_http_key, needs_http
+from meshd.policy.cidr import read_block
+from meshd.policy.lists.filter import kind_of
+from meshd.policy.lists.parser import Kind, read_entries, read_principal
+from meshd.protocol.snapshot.filters import (
+    AccessList,
+    AccessLists,
+    Authorization,
+    AuthorizationPolicy,
+    AuthorizationRule,
+    Condition,
+    Operation,
+    Source,
+)
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.proxy.envoy.filters import rbac_matchers
+from meshd.proxy.envoy.filters.rbac_matchers import ANY, PERMISSIONS, PRINCIPALS, string_match_regex
+from meshd.proxy.envoy.values import Json, extension, string_matcher
+
+# Rules of authorization as policies of Envoy's RBAC.
+
+SPIFFE: Final = "spiffe://"
+LAST_PORT: Final = 65535
+_HEADER_KEY: Final = re.compile(r"request\.headers\[(.+)\]")
+_ADDRESSES: Final = ("source.ip", "remote.ip")
+
+
+@attrs.frozen
+class ConnectionOrigin:
+    """The known properties of a chain's connections when its filters are created."""
+
+    port: int = 0
+    """The port that policies use for all of them; 0: the original port of each connection, which Envoy knows."""
+    vouched: bool = True
+    """Whether client certificates are verified. Without verification, no caller has an identity."""
+
+
+@attrs.frozen
+class RuleWriter:
+    """Translates the rules of policies with one action."""
+
+    arrival: ConnectionOrigin
+    http: bool
+    """Whether the proxy sees requests."""
+    denies: bool
+    """Whether matching requests are denied, so that the rules must match all spellings."""
+
+    def policies(self, written: Iterable[AuthorizationPolicy]) -> Json:
+        """All rules, by the names that appear in responses and logs."""
+        return {
+            f"{policy.name}-rule[{index}]": self.policy(rule)
+            for policy in written
+            for index, rule in enumerate(policy.rules)
+            if self.http or self.denies or not needs_http(rule)
+        }
+
+    def policy(self, rule: AuthorizationRule) -> Json:
+        """One rule: any source, any operation, and every condition.
+
+        Raises:
+            ConfigError: A condition has an unknown key.
+        """
+        asked, who = [], []
+        if rule.operations:
+            asked.append(PERMISSIONS.any_of([PERMISSIONS.all_of([*self._operation(each)]) for each in rule.operations]))
+        if rule.sources:
+            who.append(PRINCIPALS.any_of([PRINCIPALS.all_of([*self._source(each)]) for each in rule.sources]))
+        for each in rule.conditions:
+            if self.http or not is_http_key(each.key):
+                asked += self._asked(each)
+                who += self._who(each)
+        if self.http:
+            for each in rule.pseudo_headers:
+                asked += PERMISSIONS.both(
+                    rbac_matchers.header(each.key), each.values, each.not_values, denies=self.denies
+                )
+            for each in rule.claims:
+                test = PRINCIPALS.each(partial(rbac_matchers.condition, each.key))
+                who += PRINCIPALS.both(test, each.values, each.not_values, denies=self.denies)
+        return {"permissions": [PERMISSIONS.all_of(asked)], "principals": [PRINCIPALS.all_of(who)]}
+
+    def _source(self, source: Source) -> Iterator[Json]:
+        both = partial(PRINCIPALS.both, denies=self.denies)
+        identity, each = PRINCIPALS.each(self._identity), PRINCIPALS.each
+        yield from both(identity, source.principals, source.not_principals)
+        yield from both(identity, source.service_accounts, source.not_service_accounts)
+        yield from both(identity, source.trust_domains, source.not_trust_domains)
+        yield from both(each(self._namespace), source.namespaces, source.not_namespaces)
+        yield from both(each(_direct), source.ip_blocks, source.not_ip_blocks)
+        yield from both(each(_remote), source.remote_ip_blocks, source.not_remote_ip_blocks)
+        if self.http:
+            test = each(rbac_matchers.request_principal)
+            yield from both(test, source.request_principals, source.not_request_principals)
+
+    def _operation(self, operation: Operation) -> Iterator[Json]:
+        both = partial(PERMISSIONS.both, denies=self.denies)
+        yield from both(PERMISSIONS.each(self._port), operation.ports, operation.not_ports)
+        if self.http:
+            yield from both(rbac_matchers.hosts, operation.hosts, operation.not_hosts)
+            yield from both(rbac_matchers.methods, operation.methods, operation.not_methods)
+            yield from both(rbac_matchers.paths, operation.paths, operation.not_paths)
+
+    def _who(self, condition: Condition) -> Iterator[Json]:
+        """A condition on the caller."""
+        key = condition.key
+        if key == "source.principal":
+            one = self._identity
+        elif key == "source.namespace":
+            one = self._namespace
+        elif key in _ADDRESSES:
+            one = partial(_address, key)
+        else:
+            return iter(())
+        return PRINCIPALS.both(PRINCIPALS.each(one), condition.values, condition.not_values, denies=self.denies)
+
+    def _asked(self, condition: Condition) -> Iterator[Json]:
+        """A condition on other attributes."""
+        key = condition.key
+        header = _HEADER_KEY.fullmatch(key)
+        if header is not None:
+            test = rbac_matchers.header(header[1].lower())
+        elif key == "destination.ip":
+            test = PERMISSIONS.each(lambda value: {"destination_ip": cidr(value.value)})
+        elif key == "destination.port":
+            # A value that is not a number matches no port.
+            test = PERMISSIONS.each(lambda value: self._port(int(value.value) if value.value.isdecimal() else 0))
+        elif key == "connection.sni":
+            test = PERMISSIONS.each(lambda value: {"requested_server_name": string_matcher(value)})
+        elif key in {"source.principal", "source.namespace", *_ADDRESSES}:
+            return iter(())
+        else:
+            raise ConfigError(f"condition key {key!r} is not supported", path="when.key")
+        return PERMISSIONS.both(test, condition.values, condition.not_values, denies=self.denies)
+
+    def _port(self, port: int) -> Json:
+        if self.arrival.port or port > LAST_PORT:
+            return ANY if port == self.arrival.port else PERMISSIONS.never
+        return {"destination_port": port}
+
+    def _identity(self, match: StringMatch) -> Json:
+        """The peer's SPIFFE ID. A pattern with any beginning matches only SPIFFE IDs, not other names."""
+        if not self.arrival.vouched:
+            return PRINCIPALS.never
+        if match.kind is MatchKind.EXACT:
+            return _named({"exact": f"{SPIFFE}{match.value}"})
+        if match.kind is MatchKind.PREFIX:
+            return _named({"prefix": f"{SPIFFE}{match.value}"})
+        return _named({"safe_regex": {"regex": f"{SPIFFE}{string_match_regex(match)}"}})
+
+    def _namespace(self, match: StringMatch) -> Json:
+        """A star matches only within its own part of the SPIFFE ID."""
+        if not self.arrival.vouched:
+            return PRINCIPALS.never
+        namespace = string_match_regex(match).replace(".*", "[^/]*").replace(".+", "[^/]+")
+        return _named({"safe_regex": {"regex": f"{SPIFFE}[^/]+/ns/{namespace}/[^/]*/.*"}})
+
+
+def _named(matcher: Json) -> Json:
+    # Envoy's mtls_authenticated is false after a resumed TLS session, so a DENY rule with it would not apply.
+    return {"authenticated": {"principal_name": matcher}}
+
+
+def _direct(block: str) -> Json:
+    return {"direct_remote_ip": cidr(block)}
+
+
+def _address(key: str, match: StringMatch) -> Json:
+    return _remote(match.value) if key == "remote.ip" else _direct(match.value)
+
+
+def _remote(block: str) -> Json:
+    """The client's address from trusted proxies. Some write IPv4 addresses as IPv6 (``::ffff:10.0.0.1``)."""
+    found = cidr(block)
+    if ":" in found["address_prefix"]:
+        return {"remote_ip": found}
+    mapped = {"address_prefix": f"::ffff:{found['address_prefix']}", "prefix_len": 96 + found["prefix_len"]}
+    return PRINCIPALS.any_of([{"remote_ip": found}, {"remote_ip": mapped}])
+
+
+def cidr(block: str) -> Json:
+    """A ``CidrRange``: an address range, or a single address.
+
+    Raises:
+        ConfigError: The text is neither.
+    """
+    network = read_block(block)
+    return {"address_prefix": str(network.network_address), "prefix_len": network.prefixlen}
+
+
+# Authorization as Envoy's RBAC filters: first AUDIT, then DENY, then ALLOW policies (Istio).
+
+OF_REQUESTS: Final = "envoy.filters.http.rbac"
+OF_CONNECTIONS: Final = "envoy.filters.network.rbac"
+_HTTP: Final = "envoy.extensions.filters.http.rbac.v3.RBAC"
+_TCP: Final = "envoy.extensions.filters.network.rbac.v3.RBAC"
+
+
+def http_filter(**settings: Any) -> Json:
+    """One RBAC filter for requests."""
+    return extension(OF_REQUESTS, _HTTP, **settings)
+
+
+def network_filter(**settings: Any) -> Json:
+    """One RBAC filter for connections."""
+    return extension(OF_CONNECTIONS, _TCP, stat_prefix="tcp.", **settings)
+
+
+def authorization_http_filters(specification: Authorization, arrival: ConnectionOrigin) -> list[Json]:
+    """The HTTP filters."""
+    return [http_filter(**settings) for settings in _settings(specification, arrival, http=True)]
+
+
+def authorization_network_filters(specification: Authorization, arrival: ConnectionOrigin) -> list[Json]:
+    """The network filters, for chains with opaque bytes."""
+    return [network_filter(**settings) for settings in _settings(specification, arrival, http=False)]
+
+
+def _settings(specification: Authorization, arrival: ConnectionOrigin, *, http: bool) -> list[Json]:
+    tried: dict[str, list[AuthorizationPolicy]] = {"AUDIT": [], "DENY": [], "ALLOW": []}
+    for each in specification.watched:
+        tried[each.action].append(each.policy)
+
+    def rules(action: str, policies: Sequence[AuthorizationPolicy]) -> Json:
+        writer = RuleWriter(arrival, http=http, denies=action != "ALLOW")
+        return {"action": "LOG" if action == "AUDIT" else action, "policies": writer.policies(policies)}
+
+    made = [{"rules": rules("AUDIT", tried["AUDIT"])}] if tried["AUDIT"] else []
+    for action, policies in (("DENY", specification.deny or None), ("ALLOW", specification.allow)):
+        settings: Json = {}
+        if policies is not None:
+            settings["rules"] = rules(action, policies)
+        if tried[action]:
+            settings["shadow_rules"] = rules(action, tried[action])
+            settings["shadow_rules_stat_prefix"] = f"istio_dry_run_{action.lower()}_"
+        if settings:
+            made.append(settings)
+    return made
+
+
+# Marks requests that match a rule, for filters that do not support rules.
+
+
+def request_mark_filter(name: str, says: str, rule: AuthorizationRule, arrival: ConnectionOrigin) -> Json:
+    """The filter that sets a mark.
+
+    Args:
+        name: The name of the mark.
+        says: The value of the mark.
+        rule: The requests that get the mark. The rule is compared like a DENY rule, so that another spelling of a
+            request cannot avoid it.
+        arrival: The known properties of their connections.
+    """
+    policy = RuleWriter(arrival, http=True, denies=True).policy(rule)
+    shadow = {"action": "DENY", "policies": {says: policy}}
+    return http_filter(shadow_rules=shadow, shadow_rules_stat_prefix=f"{name} ")
+
+
+def request_mark_action(name: str, key: str) -> Json:
+    """An action of rate limits: the value of the mark under a key.
+
+    Requests without the mark have no descriptor.
+    """
+    place = {"key": OF_REQUESTS, "path": [{"key": f"{name} shadow_effective_policy_id"}]}
+    return {"metadata": {"descriptor_key": key, "metadata_key": place}}
+
+
+# AccessLists with entries in their resources, as Envoy's RBAC filters.
+
+MOST: Final = 1_000
+"""The most entries of a list. They take about 10 µs of each request."""
+
+
+def access_list_http_filters(specification: AccessLists, arrival: ConnectionOrigin) -> list[Json]:
+    """The HTTP filters.
+
+    Raises:
+        ConfigError: Envoy does not support a list.
+    """
+    return authorization_http_filters(_authorization(specification.lists), arrival)
+
+
+def access_list_network_filters(specification: AccessLists, arrival: ConnectionOrigin) -> list[Json]:
+    """The network filters. Connections have no headers, so lists of header values do not match them.
+
+    Raises:
+        ConfigError: Envoy does not support a list.
+    """
+    known = tuple(each for each in specification.lists if each.allows or kind_of(each.by) is not Kind.VALUES)
+    return authorization_network_filters(_authorization(known), arrival) if known else []
+
+
+def _authorization(lists: tuple[AccessList, ...]) -> Authorization:
+    """Every DENY list with the caller denies it.
+
+    If there are ALLOW lists, one of them must contain the caller.
+    """
+    allowing = tuple(_policy(each) for each in lists if each.allows)
+    return Authorization(tuple(_policy(each) for each in lists if not each.allows), allowing or None)
+
+
+def _policy(given: AccessList) -> AuthorizationPolicy:
+    kind = kind_of(given.by)
+    why = ""
+    if given.file or given.url:
+        why = "Envoy cannot load lists"
+    elif len(given.entries) > MOST:
+        why = f"Envoy compares all entries of a list, and this one has more than {MOST}"
+    elif given.allows and kind is Kind.VALUES:
+        why = "Envoy would allow a request if one of several values of a header is on the list"
+    if why:
+        raise ConfigError(f"{why}: start this proxy without --envoy, or remove the list", origin=given.resource)
+    read_entries(given.entries, kind)
+    entries = tuple(entry for each in given.entries if (entry := each.strip()))
+    return AuthorizationPolicy(given.resource, tuple(_rules(given.by, kind, entries)))
+
+
+def _rules(by: str, kind: Kind, entries: tuple[str, ...]) -> Iterator[AuthorizationRule]:
+    if not entries:
+        return
+    if kind is Kind.PRINCIPALS:
+        yield AuthorizationRule((Source(principals=tuple(_match(read_principal(each)) for each in entries)),))
+    elif kind is Kind.VALUES:
+        yield AuthorizationRule(conditions=(Condition(by, tuple(map(_match, entries))),))
+    elif by == "remote.ip":
+        yield AuthorizationRule((Source(remote_ip_blocks=entries),))
+    else:
+        yield AuthorizationRule((Source(ip_blocks=entries),))
+
+
+def _match(entry: str) -> StringMatch:
+    """``value``, ``begin*``, ``*end``, and ``*`` for any (``policy/lists/parser.py``)."""
+    if entry == "*":
+        return StringMatch(MatchKind.PRESENT)
+    if entry.endswith("*"):
+        return StringMatch(MatchKind.PREFIX, entry[:-1])
+    return StringMatch(MatchKind.SUFFIX, entry[1:]) if entry.startswith("*") else StringMatch(MatchKind.EXACT, entry)

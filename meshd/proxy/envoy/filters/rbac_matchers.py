@@ -1,0 +1,251 @@
+"""Permissions and principals of Envoy's RBAC: matchers for paths, hosts, methods, headers and token claims. Pure.
+
+Envoy's filter for tokens (``jwt_authn``) writes their payload into a request's metadata. A claim is a
+text or a list of texts, of which one must match.
+
+ALLOW rules compare as Envoy does. DENY rules match as much as in meshd's own proxy
+(``policy/authz/rules.py``): if a host, method or header has several spellings, DENY rules match all of them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Final, TypeVar
+
+import attrs
+
+from meshd.policy.authz.rules import OVERRIDES, equivalent_header_names
+from meshd.protocol.snapshot.claims import claim_path
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.protocol.snapshot.matching import ELSEWHERE, match_string
+from meshd.proxy.envoy.values import Json, string_matcher
+
+# The tests of Envoy's RBAC, which exist twice: for the operation (permissions) and for the caller (principals).
+
+T = TypeVar("T")
+
+ANY: Final[Json] = {"any": True}
+
+
+@attrs.frozen
+class RbacMatchers:
+    """One of the two, with its names for and, or and not."""
+
+    members: str
+    negation: str
+
+    def all_of(self, tests: Sequence[Json]) -> Json:
+        """Matches if all do; without any, always."""
+        return self._set("and", tests) if tests else ANY
+
+    def any_of(self, tests: Sequence[Json]) -> Json:
+        """Matches if one does; without any, never."""
+        return self._set("or", tests) if tests else self.never
+
+    def no(self, test: Json) -> Json:
+        """Matches if the other does not."""
+        return {self.negation: test}
+
+    @property
+    def never(self) -> Json:
+        """Never matches."""
+        return self.no(ANY)
+
+    def each(self, one: Callable[[T], Json]) -> Callable[[Sequence[T], bool], Json]:
+        """A test for lists of values, of which one must match; see ``both``."""
+        return lambda values, _refuses: self.any_of([one(value) for value in values])
+
+    def both(
+        self, test: Callable[[Sequence[T], bool], Json], values: Sequence[T], not_values: Sequence[T], *, denies: bool
+    ) -> Iterator[Json]:
+        """A field and its ``not`` counterpart.
+
+        Args:
+            test: Creates a test for values. It also gets ``denies``.
+            values: One of them must match.
+            not_values: None of them may match.
+            denies: Whether the rule denies matching requests.
+        """
+        if values:
+            yield test(values, denies)
+        if not_values:
+            yield self.no(test(not_values, not denies))
+
+    def _set(self, word: str, tests: Sequence[Json]) -> Json:
+        return tests[0] if len(tests) == 1 else {f"{word}_{self.members}": {self.members: list(tests)}}
+
+
+PERMISSIONS: Final = RbacMatchers("rules", "not_rule")
+PRINCIPALS: Final = RbacMatchers("ids", "not_id")
+
+
+# Conditions of authorization on a verified token, as principals of Envoy's RBAC.
+
+FILTER: Final = "envoy.filters.http.jwt_authn"
+PAYLOAD: Final = "payload"
+"""The key of the payload in the metadata of that filter (Istio's name)."""
+
+_ANYTHING: Final = StringMatch(MatchKind.NON_EMPTY)
+_NO_SLASH: Final = "[^/]*"
+
+
+def claim(path: Sequence[str], match: StringMatch) -> Json:
+    """A principal for requests whose token has this value."""
+    text = {"string_match": string_matcher(match)}
+    matcher = {
+        "filter": FILTER,
+        "path": [{"key": each} for each in (PAYLOAD, *path)],
+        "value": {"or_match": {"value_matchers": [text, {"list_match": {"one_of": text}}]}},
+    }
+    return {"sourced_metadata": {"metadata_matcher": matcher}}
+
+
+def request_principal(match: StringMatch) -> Json:
+    """``ISSUER/SUBJECT``, which ``protocol/snapshot/claims.py`` compares as one text, and Envoy as two."""
+    issuer, subject = _halves(match)
+    return PRINCIPALS.all_of([claim(("iss",), issuer), claim(("sub",), subject)])
+
+
+def _halves(match: StringMatch) -> tuple[StringMatch, StringMatch]:
+    """Splits a pattern as ``config/compiler/policies/authn.py`` does: at the last slash, with a star at either end."""
+    issuer, slash, subject = match.value.rpartition("/")
+    match match.kind:
+        case MatchKind.EXACT:
+            return StringMatch(MatchKind.EXACT, issuer), StringMatch(MatchKind.EXACT, subject)
+        case MatchKind.SUFFIX if slash:
+            return StringMatch(MatchKind.SUFFIX, issuer) if issuer else _ANYTHING, StringMatch(MatchKind.EXACT, subject)
+        case MatchKind.SUFFIX:
+            return _ANYTHING, match
+        case MatchKind.PREFIX:
+            return match, _ANYTHING
+        case MatchKind.REGEX:
+            # ISSUER/BEGINNING[^/]*: the star also stands for the slash of the last part.
+            issuer, _, subject = match.value.removesuffix(_NO_SLASH).rpartition("/")
+            return StringMatch(MatchKind.REGEX, issuer), StringMatch(MatchKind.REGEX, f"{subject}.*")
+    return _ANYTHING, _ANYTHING
+
+
+def condition(key: str, match: StringMatch) -> Json:
+    """One value of ``request.auth.principal`` or ``request.auth.claims[a][b]``."""
+    path = claim_path(key.removeprefix("request.auth.claims"))
+    return claim(path, match) if path else request_principal(match)
+
+
+# Regular expressions of RE2 for all spellings of a text that a policy denies.
+
+_BEFORE: Final = r"(?:.*,[ \t]*)?"
+_BEHIND: Final = r"(?:[ \t]*,.*)?"
+_PORT: Final = "(?::[0-9]*)?"
+
+
+def string_match_regex(match: StringMatch) -> str:
+    """An expression for all texts that a match covers."""
+    value = re.escape(match.value)
+    match match.kind:
+        case MatchKind.REGEX:
+            return f"(?:{match.value})"
+        case MatchKind.PREFIX:
+            return f"{value}.*"
+        case MatchKind.SUFFIX:
+            return f".*{value}"
+        case MatchKind.PRESENT:
+            return ".*"
+        case MatchKind.NON_EMPTY:
+            return ".+"
+        case MatchKind.PATH_PREFIX:
+            return f"{re.escape(match.value.rstrip('/'))}(?:/.*)?"
+    return value
+
+
+def any_member(match: StringMatch) -> Json:
+    """A ``StringMatcher`` for a header's value, and for lists with such a member (RFC 9110, section 5.6.1)."""
+    return _regex(f"{_BEFORE}{string_match_regex(match)}{_BEHIND}", ignore_case=match.ignore_case)
+
+
+def any_port(match: StringMatch) -> Json:
+    """A ``StringMatcher`` for a host with any port."""
+    return _regex(f"{string_match_regex(match)}{_PORT}", ignore_case=True)
+
+
+def any_of_these(values: Iterable[str]) -> Json:
+    """A ``StringMatcher`` for lists that contain one of some words, in any spelling."""
+    return _regex(f"{_BEFORE}(?:{'|'.join(map(re.escape, values))}){_BEHIND}", ignore_case=True)
+
+
+def _regex(expression: str, *, ignore_case: bool) -> Json:
+    return {"safe_regex": {"regex": f"(?i){expression}" if ignore_case else expression}}
+
+
+# Conditions of authorization on request headers, as permissions of Envoy's RBAC.
+
+Values = Sequence[StringMatch]
+
+METHODS: Final = tuple(
+    "ACL BIND CHECKOUT CONNECT COPY DELETE GET HEAD LINK LOCK M-SEARCH MERGE MKACTIVITY MKCALENDAR MKCOL MOVE NOTIFY "  # noqa: SIM905
+    "OPTIONS PATCH POST PROPFIND PROPPATCH PURGE PUT QUERY REBIND REPORT SEARCH SOURCE SUBSCRIBE TRACE UNBIND UNLINK "
+    "UNLOCK UNSUBSCRIBE".split()
+)
+"""The methods that servers know (Node.js). A header cannot request another one."""
+_OVERRIDES: Final = tuple(name.decode() for name in OVERRIDES)
+
+
+def paths(values: Values, _refuses: bool) -> Json:  # noqa: FBT001 - see Side.both
+    """The path without the query."""
+    return PERMISSIONS.any_of([{"url_path": {"path": string_matcher(each)}} for each in values])
+
+
+def hosts(values: Values, refuses: bool) -> Json:  # noqa: FBT001
+    """Compares the whole authority (Istio). A DENY rule for a host also applies to the host with any port."""
+    matcher = any_port if refuses else _of_any_case
+    return PERMISSIONS.any_of([_header(":authority", matcher(each)) for each in values])
+
+
+def _of_any_case(match: StringMatch) -> Json:
+    return string_matcher(StringMatch(match.kind, match.value, ignore_case=True))
+
+
+def methods(values: Values, refuses: bool) -> Json:  # noqa: FBT001
+    """Compares the method, and the method from a header that the application may use instead."""
+    said = [_header(":method", string_matcher(each)) for each in values]
+    if refuses:
+        wanted = [each for each in METHODS if _takes(values, each)]
+        return PERMISSIONS.any_of(said + _wanting(wanted))
+    others = [each for each in METHODS if not _takes(values, each)]
+    one = PERMISSIONS.any_of(said)
+    return PERMISSIONS.all_of([one, PERMISSIONS.no(PERMISSIONS.any_of(_wanting(others)))]) if others else one
+
+
+def _takes(values: Values, method: str) -> bool:
+    return any(match_string(each, method.encode()) for each in values)
+
+
+def _wanting(wanted: Sequence[str]) -> list[Json]:
+    matcher = any_of_these(wanted)
+    return [_header(name, matcher) for name in _OVERRIDES] if wanted else []
+
+
+def header(name: str) -> Callable[[Values, bool], Json]:
+    """A header by its name in lower case. In Envoy, parts of the request line are headers, too (``:path``)."""
+    if name == ":method":
+        return methods
+    if name in {":authority", "host"}:
+        return hosts
+
+    def test(values: Values, refuses: bool) -> Json:  # noqa: FBT001
+        # Other headers may be repeated, may be lists, and may have names that servers treat as equal.
+        wide = refuses and name not in ELSEWHERE
+        names = (name, *(each.decode() for each in equivalent_header_names(name.encode()))) if wide else (name,)
+        matcher = any_member if wide else string_matcher
+        return PERMISSIONS.any_of([_header(each, _value(value, matcher)) for each in names for value in values])
+
+    return test
+
+
+def _value(match: StringMatch, matcher: Callable[[StringMatch], Json]) -> Json | None:
+    return None if match.kind is MatchKind.PRESENT else matcher(match)
+
+
+def _header(name: str, matcher: Json | None) -> Json:
+    """With ``matcher`` None, the header must exist, but may be empty."""
+    return {"header": {"name": name, **({"present_match": True} if matcher is None else {"string_match": matcher})}}

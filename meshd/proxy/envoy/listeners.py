@@ -1,0 +1,384 @@
+"""Listeners with their filter chains and filter chain matches, and the TCP proxy for connections that are not HTTP. Pure.
+
+Envoy and meshd's own proxy select filter chains in the same way, with two exceptions. First, meshd treats a
+connection to the proxy's own address as one for the application's port (``Listener.default_destination_port``), while
+Envoy uses the port that is really bound. Second, connections that go on to their original address would loop if that
+address is the proxy itself.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.chains import (
+    VIRTUAL_INBOUND,
+    VIRTUAL_OUTBOUND,
+    ConnectionFacts,
+    describe_match,
+    is_any,
+    select_chain,
+    server_first_ports,
+)
+from meshd.protocol.snapshot.cluster import Cluster, Discovery, TlsMode
+from meshd.protocol.snapshot.filters import Authorization, FilterSpec
+from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
+from meshd.protocol.snapshot.matches import Direction
+from meshd.proxy.envoy.clusters import tunnelling
+from meshd.proxy.envoy.context import TranslationContext
+from meshd.proxy.envoy.endpoints import workload_metadata_match
+from meshd.proxy.envoy.filters.chain import network_filters, upstream_connect_options
+from meshd.proxy.envoy.filters.forward_proxy import connection_filters
+from meshd.proxy.envoy.filters.rbac import ConnectionOrigin
+from meshd.proxy.envoy.http import FilterChainContext, http_manager
+from meshd.proxy.envoy.routes.tables import routing
+from meshd.proxy.envoy.sans import revoked_certificate_filters
+from meshd.proxy.envoy.stats import COUNTER
+from meshd.proxy.envoy.tls import downstream, opaque_alpn
+from meshd.proxy.envoy.values import Json, duration, extension
+
+# The filter chain for each connection of a listener, in Envoy's form.
+
+PLAIN: Final = "raw_buffer"
+OLD_HTTP: Final = "http/1.0"
+SNIFFED: Final = frozenset(("http/1.1", "h2c"))
+
+
+@attrs.frozen
+class MatchedFilterChain:
+    """A filter chain with its match in Envoy."""
+
+    chain: FilterChain
+    match: FilterChainMatch
+    port: int = 0
+    """The port that policies use for all its connections; 0: each connection has its own original port."""
+    closed: bool = False
+    """Whether its connections are closed at once."""
+
+
+def captures(listener: Listener) -> bool:
+    """Whether the kernel may redirect connections with another original address to this listener."""
+    if not listener.bound:
+        return True
+    explicit = any(chain.http is not None and chain.http.route_by_port for chain in listener.chains)
+    return explicit or listener.name in {VIRTUAL_INBOUND, VIRTUAL_OUTBOUND}
+
+
+def placed_chains(listener: Listener, port: int, clusters: Mapping[str, Cluster]) -> tuple[MatchedFilterChain, ...]:
+    """The filter chains of a listener, without the default one.
+
+    Args:
+        listener: The listener.
+        port: The port that is really bound; 0: none, because all connections are captured.
+        clusters: All clusters by name.
+
+    Raises:
+        ConfigError: Two chains match the same connections. Envoy rejects such a listener.
+    """
+    meant = listener.default_destination_port or listener.port
+    direct = _for_port(listener.chains, meant)
+    if not port:
+        found = [MatchedFilterChain(chain, chain.match) for chain in listener.chains]
+    elif not captures(listener):
+        found = [MatchedFilterChain(chain, attrs.evolve(chain.match, destination_port=0), meant) for chain in direct]
+    else:
+        found = [*_direct(listener, direct, port, clusters)]
+        found += [
+            MatchedFilterChain(chain, chain.match) for chain in listener.chains if chain.match.destination_port != port
+        ]
+    found = [attrs.evolve(each, match=_with_old_http(listener, each)) for each in found]
+    _refuse_twins(listener, found)
+    return tuple(found)
+
+
+def _for_port(chains: Iterable[FilterChain], port: int) -> tuple[FilterChain, ...]:
+    all_ = tuple(chains)
+    own = tuple(chain for chain in all_ if chain.match.destination_port == port)
+    return own or tuple(chain for chain in all_ if not chain.match.destination_port)
+
+
+def _direct(
+    listener: Listener, chains: tuple[FilterChain, ...], port: int, clusters: Mapping[str, Cluster]
+) -> Iterator[MatchedFilterChain]:
+    """The filter chains for connections to the proxy's own address.
+
+    Connections without a chain are closed if they would loop.
+    """
+    covered: set[str] = set()
+    transports = {""}
+    for chain in chains:
+        match = attrs.evolve(chain.match, destination_port=port)
+        transports.add(match.transport_protocol)
+        if not (match.server_names or match.application_protocols or match.prefix_ranges):
+            covered.add(match.transport_protocol)
+        meant = listener.default_destination_port or listener.port
+        yield MatchedFilterChain(chain, match, meant, closed=_comes_back(chain, clusters))
+    rest = listener.default_chain
+    if rest is not None and _comes_back(rest, clusters):
+        for transport in sorted(transports - covered):
+            match = FilterChainMatch(destination_port=port, transport_protocol=transport)
+            yield MatchedFilterChain(rest, match, closed=True)
+
+
+def _comes_back(chain: FilterChain, clusters: Mapping[str, Cluster]) -> bool:
+    """Whether opaque connections go on to their original address."""
+    if chain.tcp is None:
+        return False
+    leads = (clusters.get(name) for name, _ in chain.tcp.clusters)
+    return any(
+        each is not None and each.discovery is Discovery.ORIGINAL_DESTINATION and not each.captured_port
+        for each in leads
+    )
+
+
+def _with_old_http(listener: Listener, placed: MatchedFilterChain) -> FilterChainMatch:
+    """Whether HTTP/1.0 must be refused: otherwise it could bypass filters for requests.
+
+    Authorization also works for opaque bytes. Without a service to which the bytes could go, the client gets a response
+    (426). These are the rules of ``proxy/downstream/dispatch.py``.
+    """
+    chain, match = placed.chain, placed.match
+    if chain.http is None or not SNIFFED.intersection(match.application_protocols):
+        return match
+    facts = ConnectionFacts(chain.match.destination_port, transport_protocol=match.transport_protocol or PLAIN)
+    other = select_chain(listener, facts)
+    guarded = not all(isinstance(each, Authorization) for each in chain.http.filters)
+    leads = other is not None and other.tcp is not None and other.tcp.leads_to_services
+    if chain.http.accept_http_10 or guarded or not leads:
+        return attrs.evolve(match, application_protocols=(*match.application_protocols, OLD_HTTP))
+    return match
+
+
+def _refuse_twins(listener: Listener, placed: Iterable[MatchedFilterChain]) -> None:
+    seen: dict[tuple[object, ...], FilterChain] = {}
+    for each in placed:
+        for key in _keys(each.match):
+            other = seen.setdefault(key, each.chain)
+            if other is not each.chain:
+                raise ConfigError(
+                    f"filter chains {other.name} and {each.chain.name} both match {describe_match(each.match)}, "
+                    "which Envoy does not allow: remove one of the servers, or start this proxy without --envoy",
+                    origin=f"listener {listener.name}",
+                )
+
+
+def _keys(match: FilterChainMatch) -> Iterator[tuple[object, ...]]:
+    for range_ in match.prefix_ranges or ("",):
+        for name in match.server_names or ("",):
+            for protocol in match.application_protocols or ("",):
+                yield match.destination_port, range_, name, match.transport_protocol, protocol
+
+
+# Opaque connections, as Envoy's TCP proxy handles them.
+
+KIND: Final = "envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy"
+MESH_TLS: Final = frozenset((TlsMode.ISTIO_MUTUAL, TlsMode.AUTO))
+TRIES: Final = 3
+"""The most endpoints that are tried for one client's connection, as in ``proxy/downstream/attempts.py``."""
+
+
+def tcp_filters(
+    given: TcpProxy, way: FilterChainContext, terms: TranslationContext, guards: Sequence[FilterSpec] = ()
+) -> list[Json]:
+    """The last filters of an opaque chain.
+
+    Args:
+        given: The destination of its bytes.
+        way: The origin of its connections.
+        terms: The parameters of the translation.
+        guards: The filters before these.
+    """
+    settings: Json = {
+        "stat_prefix": way.name,
+        "max_connect_attempts": TRIES,
+        **upstream_connect_options(guards, terms.leave),
+    }
+    weighed = [(cluster, weight) for cluster, weight in given.clusters if weight]
+    if len(weighed) == 1:
+        settings["cluster"] = weighed[0][0]
+    else:
+        clusters = [{"name": cluster, "weight": weight} for cluster, weight in weighed]
+        settings["weighted_clusters"] = {"clusters": clusters}
+    # All destinations belong to one rule, and so to the same DestinationRule or none. Istio also uses the first one.
+    first = terms.clusters.get(given.clusters[0][0])
+    idle = given.idle_timeout
+    if first is not None:
+        idle = idle or first.limits.tcp_idle_timeout
+        if first.limits.max_connection_duration:
+            settings["max_downstream_connection_duration"] = duration(first.limits.max_connection_duration)
+        if first.hashing is not None and first.hashing.source:
+            settings["hash_policy"] = [{"source_ip": {}}]
+        settings |= tunnelling(first) | workload_metadata_match(first, way.host)
+    settings["idle_timeout"] = duration(idle)
+    settings["access_log"] = [*terms.connection_logs.get(way.direction, ())]
+    names = [name for name, _ in given.clusters]
+    leads = [terms.clusters[name] for name in names if name in terms.clusters]
+    filters = [*connection_filters(names, {each.name: each.port for each in leads}, terms.caches)]
+    if any(each.tls is not None and each.tls.mode in MESH_TLS for each in leads):
+        filters.append(opaque_alpn())
+    return [*filters, extension("envoy.filters.network.tcp_proxy", KIND, **settings)]
+
+
+# A snapshot's listeners in Envoy's form.
+
+EVERYWHERE: Final = "0.0.0.0"  # noqa: S104 - as Envoy is told it
+FILTERS: Final = "envoy.extensions.filters.listener"
+LAST_PORT: Final = 65535
+SNI: Final = "connection.sni"
+
+
+def listener(given: Listener, host: str, port: int, terms: TranslationContext) -> Json:
+    """One listener of Envoy.
+
+    Args:
+        given: The listener of the snapshot.
+        host: The IP address to which it is bound, "" for all addresses.
+        port: The bound port; 0 if it is not bound: ``virtualOutbound`` forwards captured connections to it.
+        terms: The parameters of the translation.
+
+    Raises:
+        ConfigError: Envoy does not support a security feature of the listener.
+    """
+    placed = placed_chains(given, port, terms.clusters)
+    made: Json = {
+        "name": given.name,
+        "address": address(host or given.host, port or given.port, ipv6=terms.ipv6),
+        "traffic_direction": "INBOUND" if given.direction is Direction.INBOUND else "OUTBOUND",
+        "filter_chains": [_chain(given, each.chain, terms, placed=each) for each in placed],
+        "listener_filters": [*_listener_filters(given, placed)],
+        "listener_filters_timeout": duration(given.detection_timeout or _detection_timeout(given, terms)),
+        # If the client sends nothing, the connection is opaque: its server may send first.
+        "continue_on_listener_filters_timeout": not given.proxy_protocol,
+    }
+    # As in Istio, connections without a filter chain have no other line in the access log.
+    nobody = {"response_flag_filter": {"flags": ["NR"]}}
+    logs = terms.connection_logs.get(given.direction, ())
+    made["access_log"] = [
+        each | {"filter": nobody} for each in logs if "filter" not in each and each["name"] != COUNTER
+    ]
+    if not port:
+        made["bind_to_port"] = False
+    if given.default_chain is not None:
+        made["default_filter_chain"] = _chain(given, given.default_chain, terms)
+    if given.name == VIRTUAL_OUTBOUND:
+        made["use_original_dst"] = True
+    return made
+
+
+def _detection_timeout(given: Listener, terms: TranslationContext) -> float:
+    """Envoy has one timeout for all ports. A short one would treat slow HTTP clients of a port without a protocol as TCP."""
+    detects_http = any(
+        chain.match.destination_port and SNIFFED.intersection(chain.match.application_protocols)
+        for chain in given.chains
+    )
+    if detects_http or not server_first_ports(given):
+        return terms.bounds.sniff_timeout
+    return min(terms.bounds.sniff_timeout, terms.bounds.server_first_timeout)
+
+
+def address(host: str, port: int, *, ipv6: bool) -> Json:
+    """The address of a socket. "All addresses" includes IPv6 if the machine has it."""
+    if not host or is_any(host):
+        if ipv6 and host != EVERYWHERE:
+            return {"socket_address": {"address": "::", "port_value": port, "ipv4_compat": True}}
+        host = EVERYWHERE
+    return {"socket_address": {"address": host, "port_value": port}}
+
+
+def _chain(
+    given: Listener, chain: FilterChain, terms: TranslationContext, *, placed: MatchedFilterChain | None = None
+) -> Json:
+    made: Json = {"name": chain.name}
+    if placed is not None:
+        made["filter_chain_match"] = _match(placed.match)
+        if placed.closed:
+            # Envoy closes connections of a filter chain without filters.
+            return made | {"filters": []}
+    port = placed.port if placed is not None else 0 if captures(given) else given.default_destination_port or given.port
+    arrival = ConnectionOrigin(port, vouched=chain.tls is None or not chain.tls.trust_anyone)
+    way = FilterChainContext(
+        f"{given.direction}_{given.name};", given.direction, arrival, "" if is_any(given.host) else given.host
+    )
+    banned = revoked_certificate_filters(terms.peers) if chain.tls is not None and chain.tls.of_the_mesh else []
+    filters = [*banned, *network_filters(chain.filters, terms.leave, arrival=arrival)]
+    if chain.http is not None:
+        routes = routing(given, chain, chain.http, refuse_misdirected=terms.bounds.refuse_misdirected)
+        filters.append(http_manager(chain.http, routes.name, way, terms))
+    elif chain.tcp is not None:
+        filters += tcp_filters(chain.tcp, way, terms, chain.filters)
+    made["filters"] = filters
+    if chain.tls is not None:
+        made["transport_socket"] = downstream(chain.tls, terms.places, terms.peers)
+        made["transport_socket_connect_timeout"] = duration(terms.bounds.handshake_timeout)
+    return made
+
+
+def _match(match: FilterChainMatch) -> Json:
+    made: Json = {}
+    if match.destination_port:
+        made["destination_port"] = match.destination_port
+    if match.prefix_ranges:
+        networks = (ipaddress.ip_network(each, strict=False) for each in match.prefix_ranges)
+        made["prefix_ranges"] = [
+            {"address_prefix": str(each.network_address), "prefix_len": each.prefixlen} for each in networks
+        ]
+    if match.server_names and "*" not in match.server_names:
+        made["server_names"] = list(match.server_names)
+    if match.transport_protocol:
+        made["transport_protocol"] = match.transport_protocol
+    if match.application_protocols:
+        made["application_protocols"] = list(match.application_protocols)
+    return made
+
+
+def _listener_filters(given: Listener, placed: Iterable[MatchedFilterChain]) -> Iterable[Json]:
+    """The listener filters, which inspect a connection before its filter chain is selected."""
+    found = [*placed]
+    if given.proxy_protocol:
+        yield extension("envoy.filters.listener.proxy_protocol", f"{FILTERS}.proxy_protocol.v3.ProxyProtocol")
+    if given.bound and captures(given):
+        yield extension("envoy.filters.listener.original_dst", f"{FILTERS}.original_dst.v3.OriginalDst")
+    tls = [each for each in found if _looks_for_tls(each)]
+    if tls or (given.default_chain is not None and given.default_chain.tls is not None):
+        inspector = extension("envoy.filters.listener.tls_inspector", f"{FILTERS}.tls_inspector.v3.TlsInspector")
+        yield inspector | _only_for(tls, found)
+    http = [each for each in found if SNIFFED.intersection(each.match.application_protocols)]
+    if http:
+        inspector = extension("envoy.filters.listener.http_inspector", f"{FILTERS}.http_inspector.v3.HttpInspector")
+        yield inspector | _only_for(http, found)
+
+
+def _looks_for_tls(placed: MatchedFilterChain) -> bool:
+    match = placed.match
+    asks = match.server_names or match.application_protocols or match.transport_protocol not in ("", PLAIN)
+    return bool(asks) or placed.chain.tls is not None or match.transport_protocol == PLAIN or _named(placed.chain)
+
+
+def _named(chain: FilterChain) -> bool:
+    """Whether a policy uses the server name of opaque connections."""
+    policies = (
+        policy
+        for each in chain.filters
+        if isinstance(each, Authorization)
+        for policy in (*each.deny, *(each.allow or ()), *(watched.policy for watched in each.watched))
+    )
+    return any(one.key == SNI for policy in policies for rule in policy.rules for one in rule.conditions)
+
+
+def _only_for(looking: Iterable[MatchedFilterChain], placed: Iterable[MatchedFilterChain]) -> Json:
+    """Whether no inspection is necessary, so that servers that send first need not wait."""
+    ports = {each.match.destination_port for each in looking}
+    others = {each.match.destination_port for each in placed} - ports - {0}
+    if 0 in ports:
+        quiet = sorted(others)
+        return {"filter_disabled": _any_of(quiet)} if quiet else {}
+    return {"filter_disabled": {"not_match": _any_of(sorted(ports))}} if ports else {}
+
+
+def _any_of(ports: list[int]) -> Json:
+    rules = [{"destination_port_range": {"start": port, "end": min(port + 1, LAST_PORT)}} for port in ports]
+    return rules[0] if len(rules) == 1 else {"or_match": {"rules": rules}}

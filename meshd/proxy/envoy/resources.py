@@ -1,0 +1,197 @@
+"""All resources of a snapshot that Envoy requests (xDS), with their versions. Pure."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, Final
+
+import attrs
+
+from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, Peer
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.envoy import endpoints
+from meshd.proxy.envoy.clusters import HTTP_OPTIONS, cluster, uses_eds
+from meshd.proxy.envoy.context import TranslationContext
+from meshd.proxy.envoy.endpoints import load_assignment, uses_mesh_mtls
+from meshd.proxy.envoy.filters.forward_proxy import dns_cache_settings, dynamic_forward_proxy_cluster
+from meshd.proxy.envoy.grpc import more_clusters
+from meshd.proxy.envoy.http import identity_header_options
+from meshd.proxy.envoy.listeners import listener
+from meshd.proxy.envoy.logs import collectors
+from meshd.proxy.envoy.routes.tables import Routing, routing
+from meshd.proxy.envoy.stats import add_endpoint_identities
+from meshd.proxy.envoy.values import Json
+
+Key = tuple[str, str]
+"""Envoy's name for a kind of resources (``clusters``), and the name of one; "" if all of a kind come together."""
+
+CLUSTERS: Final[Key] = ("clusters", "")
+LISTENERS: Final[Key] = ("listeners", "")
+KINDS: Final = {
+    "clusters": "envoy.config.cluster.v3.Cluster",
+    "listeners": "envoy.config.listener.v3.Listener",
+    "routes": "envoy.config.route.v3.RouteConfiguration",
+    "secrets": "envoy.extensions.transport_sockets.tls.v3.Secret",
+}
+
+
+@attrs.frozen
+class Resource:
+    """A response to Envoy. Its version is derived from its content."""
+
+    version: str
+    body: bytes = attrs.field(repr=False)
+    """A response in JSON. For endpoints, it is the load assignment itself, as protocol buffers."""
+
+
+@attrs.frozen
+class Resources:
+    """The translation of a snapshot."""
+
+    version: str
+    """The responses for the snapshot."""
+    clusters: Mapping[str, bytes]
+    """The clusters by name. While a new configuration replaces an old one, both are included."""
+    others: Mapping[Key, Resource]
+
+
+def answer(kind: str, resources: Iterable[bytes]) -> Resource:
+    """A response with resources of a kind, which ``written`` creates."""
+    body = b",".join(resources)
+    version = hashlib.sha256(body).hexdigest()[:16]
+    url = f"type.googleapis.com/{KINDS[kind]}".encode()
+    return Resource(version, b'{"version_info":"%b","type_url":"%b","resources":[%b]}' % (version.encode(), url, body))
+
+
+def written(kind: str, resource: Json) -> bytes:
+    """One resource in a response."""
+    return json.dumps({"@type": f"type.googleapis.com/{KINDS[kind]}", **resource}, separators=(",", ":")).encode()
+
+
+@attrs.frozen
+class EndpointIdentity:
+    """The identity of an endpoint, for metrics."""
+
+    peer: Peer
+    mutual: bool
+    """Whether the proxy uses the mesh's mutual TLS for it."""
+
+
+class Translator:
+    """Creates the resources of successive snapshots. Unchanged parts are not created again."""
+
+    def __init__(self) -> None:
+        # The whole mutable state: the last results, with their inputs.
+        self._before: dict[Key, tuple[tuple[object, ...], Any]] = {}
+        self._now: dict[Key, tuple[tuple[object, ...], Any]] = {}
+        self._names: dict[EndpointIdentity, str] = {}
+
+    def translate(
+        self, snapshot: Snapshot, addresses: Mapping[str, tuple[str, int]], terms: TranslationContext
+    ) -> Resources:
+        """All resources of a snapshot.
+
+        Args:
+            snapshot: The snapshot.
+            addresses: Host and port to which listeners are bound, by name.
+            terms: The parameters of the translation.
+
+        Raises:
+            ConfigError: Envoy does not support a security feature of the snapshot.
+        """
+        self._now = {}
+        clusters: dict[str, bytes] = {}
+        others: dict[Key, Resource] = {}
+        caches: dict[str, Json] = {}
+        for each, group in every_cluster(snapshot):
+            clusters[each.name], cache = self._cluster(each, group, terms)
+            if cache is not None:
+                caches[each.name] = cache
+            if group is not None and uses_eds(each, group):
+                others["endpoints", each.name] = self._endpoints(each, group)
+        terms = attrs.evolve(terms, caches=caches)
+        found = [listener(each, *addresses.get(each.name, ("", 0)), terms) for each in snapshot.listeners]
+        others[LISTENERS] = answer("listeners", (written("listeners", each) for each in found))
+        for name, routes in _routings(snapshot, addresses, terms).items():
+            others["routes", name] = answer("routes", [written("routes", routes.make(terms))])
+        self._before = self._now
+        return Resources(snapshot.version, clusters, others)
+
+    def _cluster(
+        self, given: Cluster, group: EndpointGroup | None, terms: TranslationContext
+    ) -> tuple[bytes, Json | None]:
+        def make() -> tuple[bytes, Json | None]:
+            made = cluster(given, group, terms.places, terms.leave, terms.peers)
+            made["typed_extension_protocol_options"][HTTP_OPTIONS] |= identity_header_options(given, group, terms.node)
+            if "load_assignment" in made and group is not None:
+                made["load_assignment"] = self._introduced(made["load_assignment"], given, group)
+            return written("clusters", made), dns_cache_settings(made)
+
+        found: tuple[bytes, Json | None] = self._kept(
+            ("clusters", given.name), (given, group, terms.peers, terms.node), make
+        )
+        return found
+
+    def _endpoints(self, given: Cluster, group: EndpointGroup) -> Resource:
+        def make() -> Resource:
+            body = endpoints.encode_load_assignment(self._introduced(load_assignment(given, group), given, group))
+            return Resource(hashlib.sha256(body).hexdigest()[:16], body)
+
+        found: Resource = self._kept(("endpoints", given.name), (given, group), make)
+        return found
+
+    def _introduced(self, assignment: Json, given: Cluster, group: EndpointGroup) -> Json:
+        def who(endpoint: Endpoint) -> str:
+            found = EndpointIdentity(endpoint.peer, uses_mesh_mtls(given, endpoint))
+            return self._names.setdefault(found, str(len(self._names)))
+
+        return add_endpoint_identities(assignment, group, who)
+
+    @property
+    def known(self) -> dict[str, EndpointIdentity]:
+        """The identities of endpoints, by their names in statistics."""
+        return {name: each for each, name in self._names.items()}
+
+    def _kept(self, key: Key, parts: tuple[object, ...], make: Callable[[], Any]) -> Any:
+        """The result for the same inputs from the cache, or a new one."""
+        before = self._before.get(key)
+        if before is None or any(one is not other for one, other in zip(before[0], parts, strict=True)):
+            before = (parts, make())
+        self._now[key] = before
+        return before[1]
+
+
+def every_cluster(snapshot: Snapshot) -> Iterator[tuple[Cluster, EndpointGroup | None]]:
+    """The clusters of a snapshot with their endpoints, and the additional ones that Envoy needs."""
+    clusters = {each.name: each for each in snapshot.clusters}
+    groups = {each.cluster: each for each in snapshot.endpoints}
+    yield from ((each, groups.get(name)) for name, each in clusters.items())
+    chains = [chain for each in snapshot.listeners for chain in each.every_chain]
+    if any(each.http is not None and each.http.route_by_port for each in chains):
+        yield from (
+            (made, None) for each in snapshot.clusters if (made := dynamic_forward_proxy_cluster(each)) is not None
+        )
+    filters = [one for each in chains for one in (*each.filters, *(each.http.filters if each.http is not None else ()))]
+    more = {each.name: (each, group) for each, group in more_clusters(filters, clusters, groups)}
+    more |= {each.name: (each, group) for each, group in collectors(snapshot.telemetry, clusters, groups)}
+    yield from more.values()
+
+
+def _routings(
+    snapshot: Snapshot, addresses: Mapping[str, tuple[str, int]], terms: TranslationContext
+) -> dict[str, Routing]:
+    refuses = terms.bounds.refuse_misdirected
+    found = (
+        routing(each, chain, chain.http, port=addresses.get(each.name, ("", 0))[1], refuse_misdirected=refuses)
+        for each in snapshot.listeners
+        for chain in each.every_chain
+        if chain.http is not None
+    )
+    made: dict[str, Routing] = {}
+    for each in found:
+        before = made.get(each.name, each)
+        more = tuple(one for one in each.counting if one not in before.counting)
+        made[each.name] = attrs.evolve(before, counting=before.counting + more) if more else before
+    return made

@@ -1,0 +1,1 @@
+"""Translates route tables to Envoy's routes."""

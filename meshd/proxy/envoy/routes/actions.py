@@ -1,0 +1,366 @@
+"""The actions of routes (RouteAction, RedirectAction, DirectResponseAction), with path rewrites, header edits and retry policies. Pure.
+
+A path rewrite has the same result as in ``policy/rewrites.py``. Envoy replaces a prefix literally, while
+meshd keeps whole segments and a slash at the beginning of a path.
+
+For header edits, meshd reads all values before it writes. Envoy removes headers first, and then finds no value. But
+it applies the changes of a destination before those of the route, so values that a destination has written can be
+there.
+
+The conditions for retries are the same, with one exception. After a lost connection, it is unknown whether the server
+processed the request. With the conditions ``reset``, ``5xx`` or ``gateway-error``, Envoy repeats every request, so an
+order could be placed twice. meshd repeats only requests that are safe to repeat (``proxy/http/retries.py``). So
+``split`` gives other requests a policy without these conditions.
+
+Source of Istio's configuration for Envoy: its ``pilot/pkg/networking/core/route/route.go``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.cluster import Hashing
+from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, StringMatch
+from meshd.protocol.snapshot.route import (
+    DirectResponse,
+    Forward,
+    Mirror,
+    Redirect,
+    RetryPolicy,
+    Rewrite,
+    WeightedCluster,
+)
+from meshd.proxy.envoy.formats import header_edits
+from meshd.proxy.envoy.values import Json, duration, extension, fraction
+
+# New paths of rewrites and redirects, which have the same form in Envoy.
+
+
+GRPC_TIMEOUT: Final = {"name": "grpc-timeout", "string_match": {"safe_regex": {"regex": "0*[1-9][0-9]*[HMSmun]"}}}
+"""A valid timeout of a gRPC request, which is not 0."""
+
+
+def in_place_of_prefix(path: StringMatch | None, new: str) -> Json | None:
+    """The replacement of the part that a route's match covers; None if the route has no prefix match.
+
+    Args:
+        path: The path condition of the route.
+        new: The new prefix.
+    """
+    kind = MatchKind.PRESENT if path is None else path.kind
+    old = "/" if path is None or kind is MatchKind.PRESENT else path.value
+    if kind is MatchKind.PATH_PREFIX:
+        old, new = old.rstrip("/"), new.rstrip("/")
+        if not old:
+            return {"prefix_rewrite": rooted(f"{new}/")}
+    elif kind not in {MatchKind.PREFIX, MatchKind.PRESENT}:
+        return None
+    if new:
+        return {"prefix_rewrite": rooted(new)}
+    # Nothing remains except the slash with which every path begins.
+    case = "(?i)" if path is not None and path.ignore_case else ""
+    return substitution(f"{case}^{re.escape(old)}/?", "/")
+
+
+def substitution(pattern: str, replacement: str) -> Json:
+    """Replaces every match of an expression."""
+    return {"regex_rewrite": {"pattern": {"regex": pattern}, "substitution": replacement}}
+
+
+def rooted(path: str) -> str:
+    """A path, which begins with a slash."""
+    return path if path.startswith("/") else f"/{path}"
+
+
+# Header changes whose values read a header that the same changes remove, for example to rename it.
+
+_READ: Final = {
+    "request": re.compile(r"%REQ\(([^)]*)\)", re.IGNORECASE),
+    "response": re.compile(r"%RESP\(([^)]*)\)", re.IGNORECASE),
+}
+
+
+def reads_removed(operations: HeaderOperations, side: str) -> bool:
+    """Whether Envoy would read a removed header."""
+    return bool(operations.remove) and any(
+        _reads(value, operations, side) for _, value in (*operations.set, *operations.add)
+    )
+
+
+def split_header_operations(operations: HeaderOperations, side: str) -> tuple[HeaderOperations, HeaderOperations]:
+    """The same changes in two parts: the first reads the headers that the second removes."""
+    if not reads_removed(operations, side):
+        return HeaderOperations(), operations
+    moved = [pair for pair in operations.add if _reads(pair[1], operations, side)]
+    first = HeaderOperations(
+        set=(
+            *(pair for pair in operations.set if _reads(pair[1], operations, side)),
+            # A header that is removed before it is added is replaced.
+            *(pair for pair in moved if pair[0] in operations.remove),
+        ),
+        add=tuple(pair for pair in moved if pair[0] not in operations.remove),
+    )
+    written = {name for name, _ in (*first.set, *first.add)}
+    return first, HeaderOperations(
+        remove=tuple(name for name in operations.remove if name not in written),
+        set=tuple(pair for pair in operations.set if pair not in first.set),
+        add=tuple(pair for pair in operations.add if pair not in moved),
+    )
+
+
+def _reads(value: str, operations: HeaderOperations, side: str) -> bool:
+    read = {name for found in _READ[side].findall(value) for name in found.lower().split("?")}
+    return not read.isdisjoint(operations.remove)
+
+
+# The retry conditions of a request, in Envoy's form.
+
+_BY_STATUS: Final = "retriable-status-codes"
+_LOSSES: Final[Mapping[str, tuple[int, ...]]] = {
+    "reset": (),
+    "5xx": tuple(range(500, 600)),
+    "gateway-error": (502, 503, 504),
+}
+"""Conditions for lost connections, with the responses that they also include."""
+_UNSENT: Final = ("connect-failure", "refused-stream", "reset-before-request")
+"""Conditions that are only true if the server has not seen the request."""
+
+_MORE_SELECTIONS: Final = 60
+"""The most attempts to select another endpoint for a retry.
+
+An endpoint that refuses connections has no open requests, so Envoy's least-request balancer prefers it: of two
+endpoints, it selects that one three times out of four. With Istio's value of five, one request out of forty would
+find no other endpoint. If all endpoints have failed, the last selection counts.
+"""
+_PREVIOUS_HOSTS: Final = extension(
+    "envoy.retry_host_predicates.previous_hosts",
+    "envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate",
+)
+_PREVIOUS_PRIORITIES: Final = extension(
+    "envoy.retry_priorities.previous_priorities",
+    "envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig",
+    update_frequency=2,
+)
+"""After every second attempt, as Istio interprets ``retryRemoteLocalities``."""
+
+
+def retries_processed_requests(policy: RetryPolicy | None) -> bool:
+    """Whether Envoy would repeat requests that the server may have processed."""
+    return policy is not None and policy.attempts > 0 and not _LOSSES.keys().isdisjoint(policy.on)
+
+
+def safe_retry_policy(policy: RetryPolicy) -> RetryPolicy:
+    """A policy that retries the same responses, and only requests that no server has seen."""
+    codes = set(policy.status_codes) if _BY_STATUS in policy.on else set()
+    codes.update(code for word in policy.on for code in _LOSSES.get(word, ()))
+    kept = [word for word in policy.on if word not in _LOSSES]
+    on = (*kept, *_UNSENT, *((_BY_STATUS,) if codes else ()))
+    return attrs.evolve(policy, on=tuple(dict.fromkeys(on)), status_codes=tuple(sorted(codes)))
+
+
+def retry_policy(policy: RetryPolicy) -> Json:
+    """A ``RetryPolicy``."""
+    made: Json = {
+        "retry_on": ",".join(policy.on),
+        "num_retries": policy.attempts,
+        "host_selection_retry_max_attempts": policy.host_selection_attempts + _MORE_SELECTIONS,
+        "retry_back_off": {
+            "base_interval": duration(policy.base_interval),
+            "max_interval": duration(max(policy.base_interval, policy.max_interval)),
+        },
+    }
+    if policy.status_codes:
+        made["retriable_status_codes"] = list(policy.status_codes)
+    if policy.per_try_timeout:
+        made["per_try_timeout"] = duration(policy.per_try_timeout)
+    if policy.ignore_previous_hosts:
+        made["retry_host_predicate"] = [_PREVIOUS_HOSTS]
+    if policy.remote_localities:
+        made["retry_priority"] = _PREVIOUS_PRIORITIES
+    return made
+
+
+# The action of a route, as Envoy's ``RouteAction``, ``RedirectAction`` and ``DirectResponseAction``.
+
+Edits = tuple[HeaderOperations, HeaderOperations]
+"""Header changes of a request, and of its response."""
+
+SIDES: Final = ("request", "response")
+NO_EDITS: Final[Edits] = (HeaderOperations(), HeaderOperations())
+
+_MISSING: Final = {404: "NOT_FOUND", 500: "INTERNAL_SERVER_ERROR", 503: "SERVICE_UNAVAILABLE"}
+_REDIRECTS: Final = {
+    301: "MOVED_PERMANENTLY",
+    302: "FOUND",
+    303: "SEE_OTHER",
+    307: "TEMPORARY_REDIRECT",
+    308: "PERMANENT_REDIRECT",
+}
+
+
+def forward_action(
+    forward: Forward, path: StringMatch | None, hashing: Mapping[str, Hashing], first: Edits = NO_EDITS
+) -> Json:
+    """A ``RouteAction``.
+
+    Args:
+        forward: The action.
+        path: The path condition of the route. A rewrite may replace the matched part.
+        hashing: The hash settings of the clusters, by their names.
+        first: Header changes before those of the route.
+
+    Raises:
+        ConfigError: Envoy does not support the status for a missing cluster, or the value of a header.
+    """
+    made: Json = {
+        **_clusters(forward, first),
+        **_rewrite(forward.rewrite, path),
+        **_time(forward.timeout),
+    }
+    if forward.missing_cluster_status not in _MISSING:
+        status = forward.missing_cluster_status
+        raise ConfigError(
+            f"Envoy does not support status {status} for a destination that does not exist: only 404, 500 or 503"
+        )
+    made["cluster_not_found_response_code"] = _MISSING[forward.missing_cluster_status]
+    policies = list(_hashed(forward, hashing))
+    if policies:
+        made["hash_policy"] = policies
+    if forward.retry is not None and forward.retry.attempts > 0:
+        made["retry_policy"] = retry_policy(forward.retry)
+    if forward.mirrors:
+        made["request_mirror_policies"] = [_mirror(each) for each in forward.mirrors]
+    return made
+
+
+def _time(timeout: float) -> Json:
+    """The timeout of the response. ``own_timeouts`` has the route for gRPC requests with a shorter one."""
+    if timeout:
+        return {"timeout": duration(timeout)}
+    return {"timeout": "0s", "max_stream_duration": {"grpc_timeout_header_max": "0s"}}
+
+
+def own_timeouts(route: Json, forward: Forward) -> list[Json]:
+    """Return a route in Envoy's form, and before it another one if gRPC requests may set a shorter timeout.
+
+    In one route, Envoy uses either the route's timeout or that of the request (``max_stream_duration``). The field for
+    both, ``max_grpc_timeout``, is deprecated.
+    """
+    if not forward.timeout:
+        return [route]
+    match, action = route["match"], dict(route["route"])
+    del action["timeout"]
+    action["max_stream_duration"] = {"grpc_timeout_header_max": duration(forward.timeout)}
+    headers = [*match.get("headers", ()), GRPC_TIMEOUT]
+    return [route | {"match": match | {"grpc": {}, "headers": headers}, "route": action}, route]
+
+
+def _clusters(forward: Forward, first: Edits) -> Json:
+    """The destinations. ``first`` has header changes before those of the route."""
+    if len(forward.clusters) > 1:
+        return {"weighted_clusters": {"clusters": [_weighted(each, first) for each in forward.clusters]}}
+    (only,) = forward.clusters
+    if first == NO_EDITS and only == WeightedCluster(only.cluster, only.weight):
+        return {"cluster": only.cluster}
+    # A single destination gets all requests, whatever its weight.
+    return {"weighted_clusters": {"clusters": [_weighted(attrs.evolve(only, weight=1), first)]}}
+
+
+def _weighted(weighted: WeightedCluster, first: Edits) -> Json:
+    made: Json = {"name": weighted.cluster, "weight": weighted.weight}
+    for side, own, more in zip(SIDES, (weighted.request_headers, weighted.response_headers), first, strict=True):
+        if reads_removed(own, side):
+            raise ConfigError(
+                "Envoy removes headers before it reads them: move the header removals of destination "
+                f"{weighted.cluster} to the headers of the whole rule"
+            )
+        made |= header_edits(HeaderOperations(own.remove, (*own.set, *more.set), (*own.add, *more.add)), side)
+    if weighted.host_rewrite:
+        made["host_rewrite_literal"] = weighted.host_rewrite
+    return made
+
+
+def _rewrite(rewrite: Rewrite, path: StringMatch | None) -> Json:
+    made: Json = {"host_rewrite_literal": rewrite.host} if rewrite.host else {}
+    if rewrite.regex is not None:
+        return made | substitution(*rewrite.regex)
+    if rewrite.prefix is not None:
+        changed = in_place_of_prefix(path, rewrite.prefix)
+        return made | (_whole(path, rewrite.prefix) if changed is None else changed)
+    return made if rewrite.full is None else made | _whole(path, rewrite.full)
+
+
+def _whole(path: StringMatch | None, new: str) -> Json:
+    """A path that replaces the whole original one."""
+    if path is not None and path.kind is MatchKind.EXACT:
+        return {"prefix_rewrite": rooted(new)}
+    return substitution("^.*$", rooted(new).replace("\\", "\\\\"))
+
+
+def _mirror(mirror: Mirror) -> Json:
+    """A mirrored request must equal the original. By default, Envoy changes its host and adds a trace."""
+    return {
+        "cluster": mirror.cluster,
+        "runtime_fraction": {"default_value": fraction(mirror.percent)},
+        "trace_sampled": False,
+        "disable_shadow_host_suffix_append": True,
+    }
+
+
+def _hashed(forward: Forward, hashing: Mapping[str, Hashing]) -> Iterator[Json]:
+    """The hash settings: with several destinations, those of any of them (``proxy/upstream/affinity.py``)."""
+    certain = len(forward.clusters) == 1
+    for each in forward.clusters:
+        wanted = hashing.get(each.cluster) if certain or each.weight else None
+        policy = hash_policy(wanted) if wanted is not None else None
+        if policy is not None:
+            yield policy
+
+
+def hash_policy(hashing: Hashing) -> Json | None:
+    """A ``HashPolicy``; None if no part of the request is hashed."""
+    if hashing.header:
+        return {"header": {"header_name": hashing.header}}
+    if hashing.cookie is not None:
+        cookie = hashing.cookie
+        made: Json = {"name": cookie.name, "path": cookie.path}
+        if cookie.ttl is not None:
+            made["ttl"] = duration(cookie.ttl)
+        if cookie.attributes:
+            made["attributes"] = [{"name": name, "value": value} for name, value in cookie.attributes]
+        return {"cookie": made}
+    if hashing.query:
+        return {"query_parameter": {"name": hashing.query}}
+    return {"connection_properties": {"source_ip": True}} if hashing.source else None
+
+
+def redirect_action(redirect: Redirect, path: StringMatch | None) -> Json:
+    """A ``RedirectAction``.
+
+    Args:
+        redirect: The new location. ``split`` has already set the port.
+        path: The path condition of the route. The redirect may replace the matched part.
+    """
+    made: Json = {"response_code": _REDIRECTS[redirect.status]}
+    if redirect.scheme:
+        made["scheme_redirect"] = redirect.scheme
+    if redirect.host:
+        made["host_redirect"] = redirect.host
+    if redirect.port:
+        made["port_redirect"] = redirect.port
+    if redirect.prefix is not None:
+        changed = in_place_of_prefix(path, redirect.prefix)
+        made |= {"path_redirect": rooted(redirect.prefix)} if changed is None else changed
+    elif redirect.path:
+        made["path_redirect"] = rooted(redirect.path)
+    return made
+
+
+def direct_response(action: DirectResponse) -> Json:
+    """A ``DirectResponseAction``."""
+    return {"status": action.status} | ({"body": {"inline_string": action.body}} if action.body else {})

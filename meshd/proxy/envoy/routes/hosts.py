@@ -1,0 +1,342 @@
+"""Virtual hosts with their routes and route matches. One route of meshd can become several routes of Envoy. Pure.
+
+The results of the split are routes of a snapshot, too. Each has the same effect on its requests as the original
+route.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Iterator, Mapping
+from types import MappingProxyType
+from typing import Final
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.claims import claim_path
+from meshd.protocol.snapshot.cluster import Hashing
+from meshd.protocol.snapshot.filters import Cors
+from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, MatchKind, QueryMatch, StringMatch
+from meshd.protocol.snapshot.matches import RouteMatch as RequestMatch
+from meshd.protocol.snapshot.names import parse_cluster_name
+from meshd.protocol.snapshot.route import (
+    DirectResponse,
+    Forward,
+    Redirect,
+    Route,
+    RouteMatch,
+    Session,
+    VirtualHost,
+    WeightedCluster,
+)
+from meshd.proxy.envoy.filters import chain
+from meshd.proxy.envoy.filters.chain import route_filters
+from meshd.proxy.envoy.filters.rbac_matchers import claim
+from meshd.proxy.envoy.formats import escaped, header_edits
+from meshd.proxy.envoy.routes.actions import (
+    direct_response,
+    forward_action,
+    own_timeouts,
+    redirect_action,
+    retries_processed_requests,
+    safe_retry_policy,
+    split_header_operations,
+)
+from meshd.proxy.envoy.values import OURS, Json, ReportOmission, header_matcher, string_matcher
+
+# Splits a route of meshd into several for Envoy, which can only treat requests differently in separate routes.
+
+IDEMPOTENT: Final = ("GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE")
+"""Methods that are safe to repeat (RFC 9110, section 9.2.2)."""
+WITHOUT_PORT: Final = StringMatch(MatchKind.REGEX, r"[^:]*|\[.*\]")
+"""An authority without a port."""
+
+_DEFAULT_PORTS: Final = {"http": 80, "https": 443}
+
+
+def split(route: Route, port: int, scheme: str) -> Iterator[Route]:
+    """The routes that Envoy needs for a route. The first match applies.
+
+    Args:
+        route: The route.
+        port: The port on which its requests arrive.
+        scheme: Their scheme.
+    """
+    action = route.action
+    if isinstance(action, Redirect):
+        yield from _redirects(route, action, port, scheme)
+    elif isinstance(action, Forward):
+        for each, forward in _by_session(route, action, tls=scheme == "https"):
+            yield from _by_method(each, forward)
+    else:
+        yield route
+
+
+def add_header_condition(route: Route, name: str, wanted: StringMatch) -> Route:
+    """A route with one more header condition."""
+    headers = (*route.match.headers, HeaderMatch(name, wanted))
+    return attrs.evolve(route, match=attrs.evolve(route.match, headers=headers))
+
+
+def _redirects(route: Route, redirect: Redirect, port: int, scheme: str) -> Iterator[Route]:
+    """Envoy writes every port of a redirect, as in ``http://shop:80/``. So it gets no default port."""
+    wanted = port if redirect.port_from_request else redirect.port
+    said = attrs.evolve(route, action=attrs.evolve(redirect, port=wanted, port_from_request=False))
+    if not wanted or wanted != _DEFAULT_PORTS.get(redirect.scheme or scheme):
+        yield said
+        return
+    silent = attrs.evolve(route, action=attrs.evolve(redirect, port=0, port_from_request=False))
+    if redirect.host:
+        yield silent
+        return
+    yield add_header_condition(silent, ":authority", WITHOUT_PORT)
+    yield said
+
+
+def _by_method(route: Route, forward: Forward) -> Iterator[Route]:
+    """Requests that the server may have processed are only repeated if this is safe."""
+    retry, method = forward.retry, route.match.method
+    if retry is None or not retries_processed_requests(retry):
+        yield route
+        return
+    careful = attrs.evolve(route, action=attrs.evolve(forward, retry=safe_retry_policy(retry)))
+    if method is not None and method.kind is MatchKind.EXACT:
+        yield route if method.value in IDEMPOTENT else careful
+        return
+    yield add_header_condition(route, ":method", StringMatch(MatchKind.REGEX, "|".join(IDEMPOTENT)))
+    yield careful
+
+
+def _by_session(route: Route, forward: Forward, *, tls: bool) -> Iterator[tuple[Route, Forward]]:
+    """A session also stays with one of several destinations.
+
+    Envoy first selects the destination, and only then the session's server in it. So a second cookie contains the
+    destination, and each destination has a route for its cookie.
+    """
+    session = forward.session
+    if session is None or not session.cookie or len(forward.clusters) == 1:
+        yield route, forward
+        return
+    for each in forward.clusters:
+        there = attrs.evolve(forward, clusters=(each,))
+        cookie = rf"(?:.*;)? *{re.escape(_second(session))}={_mark(each)}(?:;.*)?"
+        yield (
+            add_header_condition(attrs.evolve(route, action=there), "cookie", StringMatch(MatchKind.REGEX, cookie)),
+            there,
+        )
+    told = attrs.evolve(forward, clusters=tuple(_telling(each, session, tls=tls) for each in forward.clusters))
+    yield attrs.evolve(route, action=told), told
+
+
+def _second(session: Session) -> str:
+    return f"{session.cookie}-to"
+
+
+def _mark(weighted: WeightedCluster) -> str:
+    """An opaque name for a destination. It does not depend on the other destinations of the route."""
+    return hashlib.sha256(weighted.cluster.encode()).hexdigest()[:12]
+
+
+def _telling(weighted: WeightedCluster, session: Session, *, tls: bool) -> WeightedCluster:
+    """A destination whose responses identify it."""
+    parts = [f"{_second(session)}={_mark(weighted)}", escaped(f"Path={session.path}"), "HttpOnly"]
+    parts += [f"Max-Age={max(1, round(session.lifetime))}"] if session.lifetime else []
+    parts += ["SameSite=Lax", *(["Secure"] if tls else [])] if session.guarded else []
+    before = weighted.response_headers
+    edits = HeaderOperations(before.remove, before.set, (*before.add, ("set-cookie", "; ".join(parts))))
+    return attrs.evolve(weighted, response_headers=edits)
+
+
+# The conditions of a route, as Envoy's ``RouteMatch``.
+
+_EVERYTHING: Final = {"prefix": "/"}
+_SEGMENTS: Final = re.compile(r"[^?#]+[^?#/]")
+"""Paths that Envoy's prefix match by segments accepts."""
+
+
+def route_match(match: RequestMatch) -> Json:
+    """A ``RouteMatch`` for the same requests."""
+    made = path_match(match.path)
+    said = ((":method", match.method), (":authority", match.authority), (":scheme", match.scheme))
+    headers = [header_matcher(each) for each in match.headers]
+    headers += [header_matcher(HeaderMatch(name, wanted)) for name, wanted in said if wanted is not None]
+    if headers:
+        made["headers"] = headers
+    if match.query:
+        made["query_parameters"] = [_query(each) for each in match.query]
+    if match.claims:
+        made["dynamic_metadata"] = [_claim(each) for each in match.claims]
+    return made
+
+
+def path_match(path: StringMatch | None) -> Json:
+    """A path without its query."""
+    if path is None or path.kind is MatchKind.PRESENT:
+        return dict(_EVERYTHING)
+    made: Json
+    if path.kind is MatchKind.EXACT:
+        made = {"path": path.value}
+    elif path.kind is MatchKind.PREFIX:
+        made = {"prefix": path.value}
+    elif path.kind is MatchKind.PATH_PREFIX and not path.value.rstrip("/"):
+        return dict(_EVERYTHING)
+    elif path.kind is MatchKind.PATH_PREFIX and _SEGMENTS.fullmatch(path.value.rstrip("/")):
+        made = {"path_separated_prefix": path.value.rstrip("/")}
+    else:
+        return {"safe_regex": {"regex": _expression(path)}}
+    if path.ignore_case:
+        made["case_sensitive"] = False
+    return made
+
+
+def _expression(path: StringMatch) -> str:
+    if path.kind is MatchKind.SUFFIX:
+        return f"{'(?i)' if path.ignore_case else ''}.*{re.escape(path.value)}"
+    found: str = string_matcher(path)["safe_regex"]["regex"]
+    return found
+
+
+def _query(parameter: QueryMatch) -> Json:
+    if parameter.match.kind is MatchKind.PRESENT:
+        return {"name": parameter.name, "present_match": True}
+    return {"name": parameter.name, "string_match": string_matcher(parameter.match)}
+
+
+def _claim(wanted: HeaderMatch) -> Json:
+    """A condition on a verified token. Requests without a token have no values."""
+    made: Json = claim(claim_path(wanted.name), wanted.match)["sourced_metadata"]["metadata_matcher"]
+    return made | ({"invert": True} if wanted.invert else {})
+
+
+# Virtual hosts and their routes in Envoy's form.
+
+NOTHING_HASHED: Final[Mapping[str, Hashing]] = MappingProxyType({})
+TO_TLS: Final = Route(
+    "",
+    RouteMatch(headers=(HeaderMatch("x-forwarded-proto", StringMatch(MatchKind.EXACT, "https"), invert=True),)),
+    Redirect(scheme="https"),
+)
+"""For virtual hosts that require TLS.
+
+Envoy's own option (``require_tls``) redirects clients to ``https://shop:80/``.
+"""
+_LONGEST_BODY: Final = 4096
+"""The largest body of a direct response in Envoy's default settings."""
+
+
+@attrs.frozen
+class RouteContext:
+    """The parameters for the translation of a route."""
+
+    leave: ReportOmission
+    hashing: Mapping[str, Hashing] = NOTHING_HASHED
+    """The hash settings of clusters, by their names. In Envoy, they belong to routes."""
+    port: int = 0
+    """The port on which requests of the table arrive."""
+    scheme: str = "http"
+    """Their scheme."""
+    virtual_host: str = ""
+
+
+def configuration(name: str, virtual_hosts: list[Json]) -> Json:
+    """A ``RouteConfiguration``."""
+    bodies = (
+        len(route.get("direct_response", {}).get("body", {}).get("inline_string", "").encode())
+        for host in virtual_hosts
+        for route in host["routes"]
+    )
+    longest = max(bodies, default=0)
+    made: Json = {"name": name, "virtual_hosts": virtual_hosts, "validate_clusters": False}
+    return made | ({"max_direct_response_body_size_bytes": longest} if longest > _LONGEST_BODY else {})
+
+
+def virtual_host(host: VirtualHost, domains: list[str], around: RouteContext) -> Json:
+    """A ``VirtualHost`` for these domains.
+
+    Raises:
+        ConfigError: See ``route_configuration``.
+    """
+    around = attrs.evolve(around, virtual_host=host.name)
+    listed = (TO_TLS, *host.routes) if host.require_tls else host.routes
+    return {
+        "name": host.name,
+        "domains": domains,
+        "routes": [
+            made
+            for route in listed
+            for each in split(route, around.port, around.scheme)
+            for made in _routes(each, around)
+        ],
+        "include_request_attempt_count": True,
+        "metadata": {"filter_metadata": {OURS: {"name": host.name}}},
+    }
+
+
+def _routes(route: Route, around: RouteContext) -> list[Json]:
+    made = _route(route, around)
+    return own_timeouts(made, route.action) if isinstance(route.action, Forward) else [made]
+
+
+def _route(route: Route, around: RouteContext) -> Json:
+    action, path = route.action, route.match.path
+    request = (HeaderOperations(), route.request_headers)
+    response = (HeaderOperations(), route.response_headers)
+    if isinstance(action, Forward):
+        request, response = (
+            split_header_operations(route.request_headers, "request"),
+            split_header_operations(route.response_headers, "response"),
+        )
+    if any(isinstance(each, Cors) and each.origins for each in route.filters):
+        # Caches must store the responses for different origins separately.
+        edits = response[1]
+        response = (response[0], attrs.evolve(edits, add=(*edits.add, ("vary", "origin"))))
+    made: Json = {"name": route.name, "match": route_match(route.match)}
+    try:
+        made |= header_edits(request[1], "request") | header_edits(response[1], "response")
+        match action:
+            case Forward():
+                made["route"] = forward_action(action, path, around.hashing, (request[0], response[0]))
+                made["decorator"] = {"operation": operation(route, around.virtual_host)}
+            case Redirect():
+                made["redirect"] = redirect_action(action, path)
+            case DirectResponse():
+                made["direct_response"] = direct_response(action)
+    except ConfigError as error:
+        raise ConfigError(error.message, origin=route.origin.resource or f"route {route.name}") from error
+    return made | _beside(route, around)
+
+
+def _beside(route: Route, around: RouteContext) -> Json:
+    """The fields of a route other than match and action."""
+    made: Json = {}
+    filters = _filters(route, around)
+    if filters:
+        made["typed_per_filter_config"] = filters
+    if route.origin.resource:
+        said = {"resource": route.origin.resource, "rule": route.origin.rule, "match": route.origin.match}
+        made["metadata"] = {"filter_metadata": {OURS: said}}
+    if route.stat_prefix:
+        made["stat_prefix"] = route.stat_prefix
+    return made
+
+
+def _filters(route: Route, around: RouteContext) -> Json:
+    made = route_filters(route.filters, around.leave)
+    if isinstance(route.action, Forward) and route.action.session is not None:
+        if route.action.session.header and len(route.action.clusters) > 1:
+            around.leave("sessions by a header that stay with one of several destinations: use a cookie instead")
+        made[chain.FILTER] = chain.route_session(route.action.session, tls=around.scheme == "https")
+    return made
+
+
+def operation(route: Route, virtual_host: str) -> str:
+    """The operation name in traces for requests of a route, as in meshd: ``reviews.default.svc.cluster.local:9080/*``."""
+    forward, path = route.action, route.match.path
+    only = forward.clusters[0].cluster if isinstance(forward, Forward) and len(forward.clusters) == 1 else ""
+    found = parse_cluster_name(only)
+    place = f"{found.host}:{found.port}" if found is not None and found.host else virtual_host
+    if path is None:
+        return f"{place}/*"
+    return f"{place}{path.value}{'*' if path.kind in {MatchKind.PREFIX, MatchKind.PATH_PREFIX} else ''}"

@@ -1,0 +1,440 @@
+"""Route tables as RouteConfigurations, and which of them a filter chain uses. Pure.
+
+An explicit proxy (HTTP_PROXY) has one table for all ports, and CONNECT routes.
+
+meshd treats the content of a CONNECT tunnel as a captured connection to the named address. Envoy forwards the bytes,
+so it must know their destination by that name alone: it is that of a TLS connection for the name. If the tunnel may
+contain requests with their own routes, it is refused, because it would bypass them.
+
+Envoy has one table for a listener, but domains can contain ports. So each domain of table ``9080`` becomes
+``DOMAIN:9080``, and ``*`` becomes ``*:9080``. Hosts without a port appear once, with the table that applies to them.
+The rules are those of ``select_table`` in ``protocol/snapshot/matching.py``.
+
+A snapshot's domains have no ports, and requests match them only by their host. The route configuration ``by port``
+has the tables of an explicit proxy, where the port selects one of them.
+
+Most chains use one table unchanged. An explicit proxy uses all tables, and a port for one service uses a single
+virtual host. A gateway's server responds with 421 to requests for hosts of other servers, as ``proxy/http/router.py``
+does.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Final, TypeVar
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND, ConnectionFacts, is_any, other_owner, select_chain
+from meshd.protocol.snapshot.cluster import Hashing
+from meshd.protocol.snapshot.filters import FilterSpec
+from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener, TcpProxy
+from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
+from meshd.protocol.snapshot.matching import HTTP_PROXY_TABLE
+from meshd.protocol.snapshot.route import DirectResponse, Route, RouteMatch, RouteTable, VirtualHost
+from meshd.proxy.envoy.context import TranslationContext
+from meshd.proxy.envoy.filters.chain import table_filters
+from meshd.proxy.envoy.filters.forward_proxy import END, loop_protection_host, use_dynamic_forward_proxy_clusters
+from meshd.proxy.envoy.routes.hosts import (
+    NOTHING_HASHED,
+    WITHOUT_PORT,
+    RouteContext,
+    add_header_condition,
+    configuration,
+    virtual_host,
+)
+from meshd.proxy.envoy.values import Json, ReportOmission, duration
+
+# The destinations of CONNECT tunnels at an explicit proxy (``HTTPS_PROXY``).
+
+Tunnels = Mapping[str, TcpProxy | None]
+"""Destinations by ``HOST:PORT``, where either may be ``*``; None if there is none."""
+
+ANYWHERE: Final = "*"
+UNUSED: Final = 3600.0
+"""The idle timeout of a tunnel in seconds, if none is configured (Envoy's default for opaque connections)."""
+_IN_CLUSTERS: Final = ".svc."
+
+
+def tunnels(listeners: Iterable[Listener], namespace: str = "") -> Tunnels:
+    """The cluster for connections to other workloads, for a client in a namespace."""
+    found: dict[str, TcpProxy | None] = {}
+    for listener in listeners:
+        if listener.direction is not Direction.OUTBOUND:
+            continue
+        if listener.name == VIRTUAL_OUTBOUND:
+            found[ANYWHERE] = _way(listener, ConnectionFacts(transport_protocol="tls"))
+            continue
+        there = "" if is_any(listener.host) else listener.host
+        facts = ConnectionFacts(listener.port, transport_protocol="tls", destination_ip=there)
+        way = _way(listener, facts)
+        if there:
+            address = f"[{there}]" if ":" in there else there
+            found |= {f"{name}:{listener.port}": way for name in (address, *_services(listener, namespace))}
+            continue
+        found[f"*:{listener.port}"] = way
+        for chain in listener.chains:
+            for name in chain.match.server_names:
+                found[f"{name}:{listener.port}"] = _way(
+                    listener, attrs.evolve(facts, server_name=name.replace("*", "x"))
+                )
+    return found
+
+
+def _way(listener: Listener, facts: ConnectionFacts) -> TcpProxy | None:
+    plain = attrs.evolve(facts, transport_protocol="raw_buffer", application_protocols=("http/1.1",))
+    readable, chain = select_chain(listener, plain), select_chain(listener, facts)
+    if chain is None or chain.tls is not None or chain.filters or (readable is not None and readable.http is not None):
+        return None
+    return chain.tcp
+
+
+def _services(listener: Listener, namespace: str) -> Iterator[str]:
+    """The names of the service whose address a listener has: ``db.shop.svc.cluster.local``, ``db.shop``, ``db``."""
+    ways = (chain.tcp for chain in listener.every_chain if chain.tcp is not None)
+    for host in {cluster.rpartition("|")[2].lower() for way in ways for cluster, _ in way.clusters if "|" in cluster}:
+        yield host
+        short, inside, _ = host.partition(_IN_CLUSTERS)
+        if inside:
+            yield from (short, f"{short}.svc")
+            name, _, owner = short.partition(".")
+            if owner == namespace:
+                yield name
+
+
+def connect_route(tcp: TcpProxy) -> Json:
+    """The route of a virtual host for CONNECT requests to its hosts."""
+    clusters = [{"name": name, "weight": weight} for name, weight in tcp.clusters]
+    to = {"cluster": clusters[0]["name"]} if len(clusters) == 1 else {"weighted_clusters": {"clusters": clusters}}
+    return {
+        "name": "connect",
+        "match": {"connect_matcher": {}},
+        "route": {
+            **to,
+            "timeout": "0s",
+            "idle_timeout": duration(tcp.idle_timeout or UNUSED),
+            "upgrade_configs": [{"upgrade_type": "CONNECT", "connect_config": {}}],
+        },
+    }
+
+
+# The routes of an explicit proxy: the port selects the route table, the host selects the virtual host.
+
+Found = TypeVar("Found")
+
+NAME: Final = "by port"
+"""The name of the ``RouteConfiguration``."""
+USUAL: Final = 80
+"""The port for a host without one, if several are possible."""
+NOBODY: Final = VirtualHost("nobody", (), ())
+"""The virtual host for unknown hosts: 404."""
+
+
+@attrs.frozen
+class _Table:
+    """The virtual hosts of a table by their domains."""
+
+    exact: Mapping[str, VirtualHost]
+    wildcards: Mapping[str, VirtualHost]
+    """Wildcard domains by the text after the ``*``."""
+    lengths: tuple[int, ...]
+    """The wildcards, the longest first."""
+    rest: VirtualHost
+    """The virtual host for ``*``."""
+
+    @classmethod
+    def of(cls, table: RouteTable) -> _Table:
+        exact: dict[str, VirtualHost] = {}
+        wildcards: dict[str, VirtualHost] = {}
+        for host in table.virtual_hosts:
+            for domain in map(str.lower, host.domains):
+                if domain.endswith("*") and domain != "*":
+                    raise ConfigError(
+                        f"Envoy cannot distinguish the ports of {domain}: use complete hosts, or start this proxy "
+                        "without --envoy",
+                        origin=f"route table {table.name}",
+                    )
+                found = wildcards if domain.startswith("*") else exact
+                found.setdefault(domain.removeprefix("*"), host)
+        rest = wildcards.pop("", NOBODY)
+        return cls(exact, wildcards, tuple(sorted({len(end) for end in wildcards}, reverse=True)), rest)
+
+    def named(self, domain: str) -> VirtualHost | None:
+        """The virtual host for a host or a wildcard, except the one for ``*``."""
+        found = self.exact.get(domain)
+        if found is None:
+            ends = (domain[-length:] for length in self.lengths if length < len(domain))
+            found = next((self.wildcards[end] for end in ends if end in self.wildcards), None)
+        return None if found is self.rest else found
+
+    def domains(self) -> Iterator[tuple[str, VirtualHost]]:
+        """All virtual hosts except the one for ``*``."""
+        yield from self.exact.items()
+        yield from ((f"*{end}", host) for end, host in self.wildcards.items())
+
+
+def explicit_proxy(
+    tables: Sequence[RouteTable],
+    leave: ReportOmission,
+    *,
+    hashing: Mapping[str, Hashing] = NOTHING_HASHED,
+    listeners: Sequence[Listener] = (),
+    namespace: str = "",
+) -> Json:
+    """One ``RouteConfiguration`` for a listener with ``route_by_port``, named ``by port``.
+
+    Args:
+        tables: All tables of a snapshot. Those with a port as their name are used, and ``http_proxy`` for other
+            ports.
+        leave: Called with each feature that is left out.
+        hashing: The hash settings of the snapshot's clusters, by their names.
+        listeners: The listeners of the snapshot, which are the destinations of tunnels (CONNECT). None: there are no
+            tunnels.
+        namespace: The namespace of the proxy, whose services also have short names.
+
+    Raises:
+        ConfigError: Envoy does not support a setting that changes the result of requests.
+    """
+    numbered = {int(table.name): _Table.of(table) for table in tables if table.name.isdigit()}
+    named = next((table for table in tables if table.name == HTTP_PROXY_TABLE), RouteTable(HTTP_PROXY_TABLE, ()))
+    others = _Table.of(named)
+    usual = numbered.get(USUAL, others)
+    opened: Tunnels = {**{f"*:{port}": None for port in numbered}, **tunnels(listeners, namespace)}
+    apart = {int(end): others for domain in opened if (end := domain.rpartition(":")[2]).isdigit()}
+    said: dict[str, VirtualHost] = {}
+    for port, table in (apart | numbered).items():
+        said |= {f"{domain}:{port}": host for domain, host in table.domains()}
+        said[f"*:{port}"] = table.rest
+    owner = _finder(said)
+    said |= {domain: owner(domain) or NOBODY for domain in opened if domain != ANYWHERE}
+    everywhere = (domain for table in (*numbered.values(), others) for domain, _ in table.domains())
+    said |= {domain: _without_port(domain, numbered, usual) for domain in dict.fromkeys(everywhere)}
+    said |= {f"{domain}:*": host for domain, host in others.exact.items()}
+    first = tuple(_by_authority(usual, others))
+    said["*"] = attrs.evolve(others.rest, routes=(*first, *others.rest.routes)) if first else others.rest
+    return configuration(NAME, _virtual_hosts(said, opened, RouteContext(leave, hashing)))
+
+
+def _finder(found: Mapping[str, Found]) -> Callable[[str], Found | None]:
+    """The virtual host that Envoy would use for a domain: an exact one, else the one of the longest wildcard."""
+    lengths = sorted({len(domain) - 1 for domain in found if domain.startswith("*")}, reverse=True)
+
+    def find(domain: str) -> Found | None:
+        if domain in found:
+            return found[domain]
+        wider = (f"*{domain[len(domain) - length :]}" for length in lengths if length < len(domain))
+        return next((found[each] for each in wider if each in found), None)
+
+    return find
+
+
+def _without_port(domain: str, numbered: Mapping[int, _Table], usual: _Table) -> VirtualHost:
+    """The table for hosts without a port: port 80 if it knows the host, else the only one that knows it, else port 80."""
+    knowing = {port: host for port, table in numbered.items() if (host := table.named(domain)) is not None}
+    if USUAL in knowing:
+        return knowing[USUAL]
+    if knowing:
+        return next(iter(knowing.values())) if len(knowing) == 1 else NOBODY
+    return usual.named(domain) or usual.rest
+
+
+def _virtual_hosts(said: Mapping[str, VirtualHost], opened: Tunnels, around: RouteContext) -> list[Json]:
+    """Each virtual host with all its domains. The tables share the one for unknown hosts."""
+    domains: dict[tuple[VirtualHost, TcpProxy | None], list[str]] = {}
+    tunnel_to = _finder(opened)
+    for domain, host in said.items():
+        tunnel = tunnel_to(domain) if ":" in domain or domain == ANYWHERE else None
+        domains.setdefault((host, tunnel), []).append(domain)
+    found: dict[str, Json] = {}
+    for (host, tunnel), each in domains.items():
+        name = host.name
+        while name in found:
+            # It belongs to another port and differs.
+            name += "'"
+        port = next((int(end) for domain in each if (end := domain.rpartition(":")[2]).isdigit()), 0)
+        made = virtual_host(host, each, attrs.evolve(around, port=port)) | {"name": name}
+        if tunnel is not None:
+            made["routes"].insert(0, connect_route(tunnel))
+        found[name] = made
+    return list(found.values())
+
+
+def _by_authority(usual: _Table, others: _Table) -> Iterator[Route]:
+    """Routes for cases that domains cannot express: wildcards at any port, and unknown hosts without a port."""
+    for end in sorted(others.wildcards, key=len, reverse=True):
+        wanted = StringMatch(MatchKind.REGEX, f".+{re.escape(end)}:[0-9]+")
+        yield from _only(wanted, others.wildcards[end])
+    if usual.rest != others.rest:
+        yield from _only(WITHOUT_PORT, usual.rest)
+
+
+def _only(authority: StringMatch, host: VirtualHost) -> Iterator[Route]:
+    """The routes of a virtual host for these authorities, and 404 for all other requests."""
+    for route in (*host.routes, Route("", RouteMatch(), DirectResponse(404))):
+        yield add_header_condition(route, ":authority", authority)
+
+
+# Route tables as Envoy's ``RouteConfiguration``s.
+
+__all__ = ["explicit_proxy", "route_configuration", "single_virtual_host_configuration"]
+
+_PORT: Final = re.compile(r"(?:^|https?\.|\||:)(\d+)(?:$|[.|])")
+"""The port in names of route tables: ``9080``, ``http.8080``, ``https.443.web.shop.default``, ``inbound|8080||``."""
+
+
+def route_configuration(
+    table: RouteTable, leave: ReportOmission, *, hashing: Mapping[str, Hashing] = NOTHING_HASHED
+) -> Json:
+    """A route table, with its own name.
+
+    Args:
+        table: The table.
+        leave: Called with each feature that is left out.
+        hashing: The hash settings of the snapshot's clusters, by their names.
+
+    Raises:
+        ConfigError: Envoy does not support a setting that changes the result of requests.
+    """
+    around = _around(table, leave, hashing)
+    taken: set[str] = set()
+    found = []
+    for host in table.virtual_hosts:
+        # The first virtual host with a domain keeps it. Envoy rejects duplicates.
+        domains = [each for each in dict.fromkeys(map(str.lower, host.domains)) if each not in taken]
+        taken.update(domains)
+        if domains:
+            found.append(virtual_host(host, domains, around))
+    return configuration(table.name, found) | {"ignore_port_in_host_matching": True}
+
+
+def single_virtual_host_configuration(
+    table: RouteTable, virtual_host_name: str, leave: ReportOmission, *, hashing: Mapping[str, Hashing] = NOTHING_HASHED
+) -> Json:
+    """One virtual host for requests with any host (``HttpManager.virtual_host``), named ``TABLE/VIRTUAL HOST``.
+
+    Raises:
+        ConfigError: As in ``route_configuration``, or if the table has no such virtual host.
+    """
+    host = next((each for each in table.virtual_hosts if each.name == virtual_host_name), None)
+    if host is None:
+        raise ConfigError(f"route table {table.name} has no virtual host {virtual_host_name!r}")
+    around = _around(table, leave, hashing)
+    return configuration(f"{table.name}/{host.name}", [virtual_host(host, ["*"], around)])
+
+
+def _around(table: RouteTable, leave: ReportOmission, hashing: Mapping[str, Hashing]) -> RouteContext:
+    return RouteContext(leave, hashing, port_of(table), "https" if table.name.startswith("https.") else "http")
+
+
+def port_of(table: RouteTable) -> int:
+    """The port in a table's name; 0 if there is none."""
+    found = _PORT.search(table.name)
+    return int(found[1]) if found else 0
+
+
+# The route configuration of a filter chain, and its creation from the snapshot's tables.
+
+EXPLICIT: Final = "explicit-proxy"
+ANYBODY: Final = "meshd-stands-for-any-name"
+"""A replacement for a domain's ``*``, to find the virtual host of its hosts."""
+
+
+@attrs.frozen
+class Routing:
+    """A route configuration that is not created yet."""
+
+    name: str
+    http: HttpManager
+    counting: tuple[FilterSpec, ...] = ()
+    """The filters of all chains that use it.
+
+    Chains with the same configuration share their rate limit counters.
+    """
+    port: int = 0
+    """The port to which an explicit proxy is bound."""
+    server: tuple[Listener, FilterChain] | None = None
+    """The server whose hosts are served, if there are hosts of other servers."""
+
+    def make(self, terms: TranslationContext) -> Json:
+        """Envoy's ``RouteConfiguration``.
+
+        Raises:
+            ConfigError: Envoy does not support a setting that changes the result of requests.
+        """
+        http, hashing = self.http, {name: each.hashing for name, each in terms.clusters.items() if each.hashing}
+        if http.route_by_port:
+            listeners = terms.listeners if terms.bounds.connect else ()
+            made = explicit_proxy(
+                tuple(terms.tables.values()),
+                terms.leave,
+                hashing=hashing,
+                listeners=listeners,
+                namespace=terms.node.namespace,
+            )
+            twins = {name: name + END for name in terms.clusters if name + END in terms.caches}
+            made = use_dynamic_forward_proxy_clusters(made, twins)
+            if self.port:
+                made["virtual_hosts"] = [
+                    *_but(made["virtual_hosts"], itself := loop_protection_host(self.port)),
+                    itself,
+                ]
+        elif http.route_table not in terms.tables:
+            raise ConfigError(f"there is no route table {http.route_table!r}")
+        elif http.virtual_host:
+            made = single_virtual_host_configuration(
+                terms.tables[http.route_table], http.virtual_host, terms.leave, hashing=hashing
+            )
+        else:
+            made = route_configuration(terms.tables[http.route_table], terms.leave, hashing=hashing)
+        if self.server is not None:
+            made["virtual_hosts"] = [*_own_hosts(made["virtual_hosts"], *self.server)]
+        counters = table_filters(self.counting)
+        return made | {"name": self.name} | ({"typed_per_filter_config": counters} if counters else {})
+
+
+def routing(
+    listener: Listener, chain: FilterChain, http: HttpManager, *, port: int = 0, refuse_misdirected: bool = True
+) -> Routing:
+    """The route configuration for the requests of a filter chain.
+
+    Args:
+        listener: The listener of the chain.
+        chain: The filter chain.
+        http: The HTTP settings of the chain.
+        port: The port to which the listener is bound.
+        refuse_misdirected: Whether requests for hosts of other servers are refused.
+    """
+    if http.route_by_port:
+        return Routing(f"{EXPLICIT}@{listener.name}", http, http.filters, port)
+    name = f"{http.route_table}/{http.virtual_host}" if http.virtual_host else http.route_table
+    others = any(other is not chain and other.match != chain.match for other in listener.every_chain)
+    if not (refuse_misdirected and listener.direction is Direction.GATEWAY and chain.tls is not None and others):
+        return Routing(name, http, http.filters)
+    at = next(index for index, each in enumerate(listener.every_chain) if each is chain)
+    return Routing(f"{name}@{listener.name}/{at}", http, http.filters, server=(listener, chain))
+
+
+def _but(virtual_hosts: list[Json], other: Json) -> Iterator[Json]:
+    """Virtual hosts without the domains of another one."""
+    for host in virtual_hosts:
+        kept = [domain for domain in host["domains"] if domain not in other["domains"]]
+        if kept:
+            yield host | {"domains": kept}
+
+
+def _own_hosts(virtual_hosts: list[Json], listener: Listener, chain: FilterChain) -> Iterator[Json]:
+    """Virtual hosts without domains of other servers, and one for those."""
+    domains = [domain for host in virtual_hosts for domain in host["domains"]]
+    names = [name for other in listener.every_chain for name in other.match.server_names]
+    theirs = {each for each in (*domains, *names, "*") if _is_others(listener, chain, each)}
+    yield from _but(virtual_hosts, {"domains": theirs})
+    if theirs:
+        refusal = {"status": 421, "body": {"inline_string": "Misdirected Request"}}
+        route = {"name": "misdirected", "match": {"prefix": "/"}, "direct_response": refusal}
+        yield {"name": "misdirected", "domains": sorted(theirs), "routes": [route]}
+
+
+def _is_others(listener: Listener, chain: FilterChain, domain: str) -> bool:
+    return other_owner(listener, chain, domain.replace("*", ANYBODY)) is not None

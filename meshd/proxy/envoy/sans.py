@@ -1,0 +1,120 @@
+"""The identities that mutual TLS accepts from the other side, as matchers for the names in its certificate (SAN). Pure.
+
+Envoy accepts a peer with one of the listed names, and has no list of exceptions. So the expressions themselves
+exclude banned identities.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Collection, Iterable
+from typing import Final
+
+import attrs
+
+from meshd.proxy.envoy.values import Json, extension
+
+SCHEME: Final = "spiffe://"
+MACHINES: Final = "meshd/node/*"
+"""The path of node agents, after their trust domain. They are not workloads."""
+SERIAL: Final = "meshd.peer_serial"
+"""The filter state with a client's certificate."""
+NOBODY: Final = {"san_type": "URI", "matcher": {"exact": SCHEME}}
+"""An empty list would accept every peer, so this name stands for none."""
+
+
+@attrs.frozen
+class AcceptedIdentities:
+    """Data about other identities from a proxy's own identity."""
+
+    domains: tuple[str, ...] = ()
+    """Trust domains with known root certificates, besides the mesh's own."""
+    banned: frozenset[str] = frozenset()
+    """Banned SPIFFE IDs."""
+    serials: frozenset[int] = frozenset()
+    """The serial numbers of revoked certificates: see ``revoked_certificate_filters``."""
+
+
+def revoked_certificate_filters(peers: AcceptedIdentities) -> list[Json]:
+    """Network filters before all others of a chain with mesh TLS: they close connections with revoked certificates.
+
+    Envoy verifies certificates by names and hashes, but not by serial numbers. The filters can read the number
+    afterwards.
+    """
+    if not peers.serials:
+        return []
+    said = {
+        "object_key": SERIAL,
+        "factory_key": "envoy.string",
+        "format_string": {"text_format_source": {"inline_string": "%DOWNSTREAM_PEER_SERIAL%"}},
+        "skip_if_empty": True,
+    }
+    state = "envoy.extensions.filters.network.set_filter_state.v3.Config"
+    # Envoy writes two digits for each byte (BN_bn2hex), so the text can begin with a zero.
+    texts = [each.to_bytes((each.bit_length() + 7) // 8).hex() for each in sorted(peers.serials)]
+    ids = [{"filter_state": {"key": SERIAL, "string_match": {"exact": each}}} for each in texts]
+    policy = {"permissions": [{"any": True}], "principals": ids}
+    rules = {"action": "DENY", "policies": {"banned": policy}}
+    return [
+        extension("envoy.filters.network.set_filter_state", state, on_downstream_tls_handshake=[said]),
+        extension(
+            "envoy.filters.network.rbac",
+            "envoy.extensions.filters.network.rbac.v3.RBAC",
+            stat_prefix="banned",
+            rules=rules,
+        ),
+    ]
+
+
+def spiffe_id_matchers(identities: Iterable[str], peers: AcceptedIdentities) -> list[Json]:
+    """The peers with these SPIFFE IDs."""
+    found = [{"san_type": "URI", "matcher": {"exact": each}} for each in identities if each not in peers.banned]
+    return found or [NOBODY]
+
+
+def trust_domain_matchers(trust_domains: Iterable[str], peers: AcceptedIdentities) -> list[Json]:
+    """Any workload of these trust domains."""
+    found = []
+    for domain in dict.fromkeys(trust_domains):
+        start = f"{SCHEME}{domain}/"
+        refused = {each.removeprefix(start) for each in peers.banned if each.startswith(start)}
+        pattern = re.escape(start) + none_of({MACHINES, *refused})
+        found.append({"san_type": "URI", "matcher": {"safe_regex": {"regex": pattern}}})
+    return found or [NOBODY]
+
+
+def subject_alt_name_matchers(names: Iterable[str]) -> list[Json]:
+    """Certificates from outside the mesh for one of these hosts, addresses, URIs or email addresses."""
+    return [{"san_type": _kind(each), "matcher": {"exact": each}} for each in names]
+
+
+def _kind(name: str) -> str:
+    try:
+        ipaddress.ip_address(name)
+    except ValueError:
+        return "URI" if ":" in name or "/" in name else "EMAIL" if "@" in name else "DNS"
+    return "IP_ADDRESS"
+
+
+def none_of(refused: Collection[str]) -> str:
+    """An expression for every text except these. A text that ends in ``*`` stands for all with this beginning.
+
+    RE2 has no negation. So the expression has a branch for each letter at which a text can differ from the excluded
+    ones.
+    """
+    after: dict[str, set[str]] = {}
+    for text in refused:
+        for end in range(len(text)):
+            after.setdefault(text[:end], set()).add(text[end])
+    # The allowed texts after each beginning. There are none if everything after it is excluded.
+    rest = dict.fromkeys(refused, ".+")
+    for begun in sorted(after, key=len, reverse=True):
+        letters = sorted(after[begun])
+        if "*" in letters:
+            rest.pop(begun, None)
+            continue
+        ways = [f"[^{''.join(map(re.escape, letters))}].*"]
+        ways += [re.escape(each) + rest[begun + each] for each in letters if begun + each in rest]
+        rest[begun] = f"(?:{'|'.join(ways)})" + ("" if begun in refused else "?")
+    return rest.get("", ".*")

@@ -1,0 +1,75 @@
+"""Basic values of Envoy's configuration in the JSON form of protocol buffers: typed extensions, durations, fractions, string and header matchers. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Any, Final
+
+from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, Percent, StringMatch
+
+Json = dict[str, Any]
+ReportOmission = Callable[[str], None]
+"""Called with the name of an unsupported feature that does not affect security: "statistics of single routes"."""
+
+MILLION: Final = 1_000_000
+_PLAIN: Final = {MatchKind.EXACT: "exact", MatchKind.PREFIX: "prefix", MatchKind.SUFFIX: "suffix"}
+_LENGTHS: Final = {MatchKind.PRESENT: ".*", MatchKind.NON_EMPTY: ".+"}
+
+OURS: Final = "meshd"
+"""The namespace of meshd's metadata in Envoy's resources."""
+
+
+def typed(kind: str, **fields: Any) -> Json:
+    """A message with its type: ``typed("envoy.extensions.filters.http.router.v3.Router")``."""
+    return {"@type": f"type.googleapis.com/{kind}", **fields}
+
+
+def extension(name: str, kind: str, **fields: Any) -> Json:
+    """An extension by Envoy's name for it, with its settings."""
+    return {"name": name, "typed_config": typed(kind, **fields)}
+
+
+def duration(seconds: float) -> str:
+    """A ``google.protobuf.Duration``."""
+    return f"{seconds:.9f}".rstrip("0").rstrip(".") + "s"
+
+
+def fraction(share: Percent) -> Json:
+    """A ``FractionalPercent``."""
+    return {"numerator": share.per_million, "denominator": "MILLION"}
+
+
+def string_matcher(match: StringMatch) -> Json:
+    """A ``StringMatcher`` for the same texts."""
+    field = _PLAIN.get(match.kind)
+    if field == "exact" or (field is not None and match.value):
+        return {field: match.value, "ignore_case": True} if match.ignore_case else {field: match.value}
+    if match.kind is MatchKind.REGEX:
+        # The expression itself contains the case sensitivity, and Envoy rejects an empty one.
+        return {"safe_regex": {"regex": match.value or "()"}}
+    pattern = _pattern(match)
+    return {"safe_regex": {"regex": f"(?i){pattern}" if match.ignore_case else pattern}}
+
+
+def _pattern(match: StringMatch) -> str:
+    """An RE2 expression for conditions that Envoy does not support, or not for an empty value."""
+    if match.kind is MatchKind.PATH_PREFIX:
+        return f"{re.escape(match.value.rstrip('/'))}(/.*)?"
+    return _LENGTHS.get(match.kind, ".*")
+
+
+def header_matcher(match: HeaderMatch) -> Json:
+    """A ``HeaderMatcher`` for the same requests."""
+    made: Json = {"name": match.name}
+    present = match.match.kind is MatchKind.PRESENT
+    if present:
+        made["present_match"] = True
+    else:
+        made["string_match"] = string_matcher(match.match)
+    if match.invert:
+        made["invert_match"] = True
+    # In Envoy, an absent header does not match a negated condition either, unless it counts as empty.
+    if (match.treat_missing_as_empty or match.invert) and not present:
+        made["treat_missing_header_as_empty"] = True
+    return made

@@ -1,0 +1,32 @@
+"""Decides whether an application is healthy, by the number of successive successes or failures. Pure.
+
+Source: Kubernetes' readiness probes, as Istio's agent runs them (``pkg/istio-agent/health``).
+"""
+
+from __future__ import annotations
+
+from meshd.protocol.snapshot.root import Probe
+
+
+class Verdict:
+    """The result of the probes so far. Created for one ``Probe``."""
+
+    __slots__ = ("_against", "_failures", "_successes", "well")
+
+    def __init__(self, probe: Probe, *, well: bool) -> None:
+        """``well``: the initial result."""
+        self.well = well
+        self._successes, self._failures = max(probe.successes, 1), max(probe.failures, 1)
+        self._against = 0
+        """The number of consecutive results that contradict ``well``."""
+
+    def count(self, *, succeeded: bool) -> bool:
+        """Add the result of a probe. Return whether the decision has changed."""
+        if succeeded is self.well:
+            self._against = 0
+            return False
+        self._against += 1
+        if self._against < (self._successes if succeeded else self._failures):
+            return False
+        self.well, self._against = succeeded, 0
+        return True

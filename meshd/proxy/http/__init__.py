@@ -1,0 +1,1 @@
+"""The way of an HTTP request from its route to its cluster."""

@@ -1,0 +1,535 @@
+"""The retries and timeouts of a request: makes attempts until one succeeds or the route allows no more.
+
+``retries.py`` decides about the result of an attempt. This module waits for deadlines and back-off times, sends
+the body again, and finds the cause of a failure.
+
+The application of a sidecar may override the timeouts and retries of a route with headers of its request. Gateways
+remove these headers from the requests of clients. The headers apply to the first proxy and are not forwarded.
+
+Source: Envoy's router filter, "HTTP headers (consumed from downstreams)"; Istio's request timeouts task.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+import attrs
+import trio
+
+from meshd.errors import (
+    ConnectionLost,
+    DeadlineExceeded,
+    MeshdError,
+    ProtocolError,
+    ResponseFlag,
+    TlsAlert,
+    UpstreamError,
+    upstream_protocol_error,
+)
+from meshd.net.http.abc import ClientStream
+from meshd.net.http.headers import Headers, ResponseHead, read_grpc_timeout, write_grpc_timeout
+from meshd.net.timers import Timer, Timers
+from meshd.protocol.snapshot.cluster import Cluster, TlsMode
+from meshd.protocol.snapshot.route import Forward, RetryPolicy
+from meshd.proxy.http.replies import CallTimeout, RouteTimeout, StreamIdle, TryTimeout
+from meshd.proxy.http.request import ProxyExchange
+from meshd.proxy.http.retries import MOST_REPEATS, RetryPlan, failed_on_closing_connection
+from meshd.proxy.http.router import RoutePlan
+from meshd.proxy.http.upload import RequestUpload
+from meshd.proxy.passthrough import passthrough_host, wait_for_dns_resolution
+from meshd.proxy.upstream.balancer import RequestSource
+from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream, pooled_view
+from meshd.proxy.upstream.endpoint import Host, NoResponse, StreamHandle, no_response_reason
+
+Attempt = Callable[[ProxyExchange, Upstream, Host, RequestUpload | None], Awaitable[ResponseHead]]
+"""Sends the request to one endpoint and returns the response head (``forwarder.attempt``)."""
+
+_EXPECTED_TIMEOUT: Final = b"x-envoy-expected-rq-timeout-ms"
+
+
+class UpstreamAttempts:
+    """The attempts of one exchange. ``__init__`` sets the whole mutable state."""
+
+    __slots__ = (
+        "avoid",
+        "began",
+        "due",
+        "exchange",
+        "flags",
+        "host",
+        "limited",
+        "past",
+        "repeated",
+        "retry",
+        "retrying",
+        "since",
+        "timeout",
+        "timeout_status",
+        "try_timer",
+        "upload",
+        "upstream",
+    )
+
+    def __init__(self, exchange: ProxyExchange, upstream: Upstream, plan: RoutePlan, host: Host | None = None) -> None:
+        """``host``: the host of the first attempt, when that was already made."""
+        self.exchange = exchange
+        self.host = host
+        """The host of the current attempt."""
+        self.upstream = upstream
+        self.retry = retry = plan.retry
+        self.timeout = plan.timeout
+        self.timeout_status = plan.timeout_status
+        self.limited = plan.limited
+        """Whether there is any timeout."""
+        self.avoid: list[Host] = []
+        self.past: list[Host] = []
+        """The hosts of earlier attempts, when retries must use other localities."""
+        self.began = 0.0
+        """When the time of the deadline began; 0.0 before."""
+        self.due = math.inf
+        """The deadline of the gRPC client (trio's clock)."""
+        self.since = exchange.started
+        """When the current attempt began."""
+        self.repeated = 0
+        """The number of attempts that failed because their connections were closing. They do not count as retries."""
+        self.retrying = False
+        """Whether the exchange is counted among the cluster's concurrent retries."""
+        self.flags: tuple[ResponseFlag, ...] = ()
+        """Flags for all attempts together: URX, or UO when there were too many retries."""
+        self.try_timer: Timer | None = None
+        self.upload: RequestUpload | None = None
+        if exchange.grpc:
+            self._heed_caller()
+        if exchange.nursery is not None:
+            keep = exchange.live.limits.replay_bytes if retry is not None else 0
+            body = getattr(exchange, "overheard", exchange.stream.body)
+            self.upload = RequestUpload(body, exchange.body, keep=keep, done=self._request_complete)
+        elif self.timeout:
+            self._request_complete()
+
+    def settle(self) -> None:
+        """Remove the exchange from the cluster's concurrent retries."""
+        if self.retrying:
+            self.retrying = False
+            self.upstream.usage.retries -= 1
+
+    async def run(self, attempt: Attempt, outcome: ResponseHead | Exception | None = None) -> ResponseHead:
+        """The head of the response, whose body follows on the exchange's ``lease``. The caller must always call ``settle`` afterwards.
+
+        Args:
+            attempt: Makes one attempt.
+            outcome: The result of the first attempt, when that was already made.
+
+        Raises:
+            MeshdError, OSError: the last failure.
+        """
+        while True:
+            if outcome is None:
+                self.exchange.attempts += 1
+                if self.upstream.usage.recent is not None:
+                    self.upstream.usage.recent.add(trio.current_time())
+                outcome = await self._try(attempt)
+            if isinstance(outcome, ResponseHead):
+                if not self._again_instead_of(outcome):
+                    self.exchange.flags.extend(self.flags)
+                    self._hand_out_cookies(outcome)
+                    return outcome
+            else:
+                failure = classify_attempt_error(outcome, self.exchange)
+                if self._may_repeat(failure):
+                    outcome = None
+                    failed = await self._clear_away()
+                    if failed is not None and ResponseFlag.UPSTREAM_CONNECTION_FAILURE is getattr(
+                        failure, "flag", None
+                    ):
+                        self._avoid(failed)
+                    continue
+                failure = add_protocol_hint(failure, self.exchange, self.upstream.cluster)
+                self._tell(failure)
+                if not self._again_after(failure):
+                    raise failure from (None if failure is outcome else outcome)
+            tried, outcome, ended = outcome, None, trio.current_time()
+            self.exchange.note_try(tried, ended - self.since)
+            self.settle()
+            await self._before_retry()
+            if self.exchange.trace is not None:
+                self.exchange.trace.again(
+                    self.exchange.request.headers, self.exchange.upstream_host, tried, ended, trio.current_time()
+                )
+
+    async def _try(self, attempt: Attempt) -> ResponseHead | Exception:
+        self.since = trio.current_time()
+        if self.limited:
+            self._start_try()
+        try:
+            self.host = host = await self._pick()
+            return await attempt(self.exchange, self.upstream, host, self.upload)
+        except (MeshdError, OSError) as error:
+            return error
+        finally:
+            if self.try_timer is not None:
+                self.try_timer.cancel()
+                self.try_timer = None
+
+    def _start_try(self) -> None:
+        """Send the remaining time to the server, and start the deadline when the request is complete."""
+        exchange, retry = self.exchange, self.retry
+        headers, expected = exchange.request.headers, self._expected_ms()
+        headers.set(_EXPECTED_TIMEOUT, b"%d" % expected)
+        if exchange.grpc:
+            write_grpc_timeout(headers, expected)
+        if retry is not None and retry.per_try_timeout:
+            due = trio.current_time() + retry.per_try_timeout if self.upload is None or self.upload.read else math.inf
+            self.try_timer = exchange.live.timers.at(due, self._try_timed_out)
+
+    async def _pick(self) -> Host:
+        exchange = self.exchange
+        return pooled_view(self.upstream, await self._choose(), exchange.connection, exchange.request)
+
+    async def _choose(self) -> Host:
+        upstream = self.upstream
+        if isinstance(upstream, PassthroughUpstream):
+            return await passthrough_host(self.exchange, upstream)
+        if not upstream.known:
+            await wait_for_dns_resolution(self.exchange, upstream)
+        if upstream.cluster.headless:
+            meant = upstream.meant(self.exchange.connection, self.exchange.request.authority)
+            if meant is not None:
+                return meant
+        if self.past and (host := upstream.pick_elsewhere(self.past)) is not None:
+            return host
+        if not self.avoid:
+            return upstream.only or upstream.pick(self._asker())
+        assert self.retry is not None
+        return upstream.pick(self._asker(), self.avoid, self.retry.host_selection_attempts)
+
+    def _asker(self) -> RequestSource | None:
+        """The values that the load balancer uses. None when it uses none."""
+        if self.upstream.cluster.hashing is None:
+            return None
+        exchange = self.exchange
+        forward = exchange.entry.forward if exchange.entry is not None else None
+        if forward is None or len(forward.clusters) == 1:
+            return RequestSource(exchange, (self.upstream.cluster.hashing,))
+        others = (exchange.live.upstreams.get(each.cluster) for each in forward.clusters if each.weight)
+        hashings = (each.cluster.hashing for each in others if each is not None)
+        return RequestSource(exchange, tuple(each for each in hashings if each is not None))
+
+    def _hand_out_cookies(self, response: ResponseHead) -> None:
+        """Send a new cookie to clients whose requests are balanced by a cookie."""
+        asker = self._asker()
+        if asker is not None:
+            # The load balancer has already loaded this module.
+            from meshd.proxy.upstream.affinity import new_cookies
+
+            response.headers.append(new_cookies(asker.hashed, self.exchange))
+
+    def _expected_ms(self) -> int:
+        left = self.timeout
+        if left and self.began:
+            left = max(0.001, self.began + left - trio.current_time())
+        if self.retry is not None and self.retry.per_try_timeout:
+            left = min(left, self.retry.per_try_timeout) if left else self.retry.per_try_timeout
+        if self.due < math.inf:
+            until = max(0.001, self.due - trio.current_time())
+            left = min(left, until) if left else until
+        return max(1, int(left * 1000))
+
+    # Decisions after an attempt.
+
+    def _tell(self, failure: Exception) -> None:
+        """Record an attempt without a response for its host, if the host was responsible."""
+        exchange, host = self.exchange, self.host
+        why = no_response_reason(failure)
+        if host is None or why is None or (isinstance(failure, StreamIdle) and not exchange.stream.body.ended):
+            return
+        if why is NoResponse.UNREACHABLE or exchange.lease is not None:
+            # Envoy's idle timeout concerns the client side, and ejects no host.
+            tell = host.outcomes.missed if isinstance(failure, StreamIdle) else host.outcomes.silent
+            tell(why)
+
+    def _may_repeat(self, failure: Exception) -> bool:
+        """Whether the connection closed by chance.
+
+        Then the attempt may be repeated immediately, whatever the retry policy is.
+        """
+        exchange, lease = self.exchange, self.exchange.lease
+        reused = lease is not None and lease.pooled.client.requests > 1
+        if self.repeated >= MOST_REPEATS or exchange.failure is not None:
+            return False
+        after = trio.current_time() - self.since
+        if not failed_on_closing_connection(failure, method=exchange.request.method, reused=reused, after=after):
+            return False
+        if self.upload is not None and not self.upload.replayable:
+            return False
+        self.repeated += 1
+        exchange.note_try(failure, after)
+        return True
+
+    def _again_after(self, error: Exception) -> bool:
+        exchange, retry = self.exchange, self.retry
+        if retry is None or exchange.failure is not None:
+            return False
+        lease = exchange.lease
+        sent = error.sent if isinstance(error, UpstreamError) else lease is not None and lease.stream.request_bytes_sent
+        return retry.wants_failure(error, method=exchange.request.method, sent=sent) and self._may_retry()
+
+    def _again_instead_of(self, head: ResponseHead) -> bool:
+        retry = self.retry
+        if retry is None:
+            return False
+        wanted = retry.wants(head, grpc=self.exchange.grpc, method=self.exchange.request.method)
+        return wanted and self._may_retry()
+
+    def _may_retry(self) -> bool:
+        assert self.retry is not None
+        if self.exchange.attempts - self.repeated > self.retry.attempts:
+            self.flags = (ResponseFlag.RETRY_LIMIT_EXCEEDED,)
+            return False
+        if self.upload is not None and not self.upload.replayable:
+            return False
+        if not self.upstream.usage.may_retry(counted=self.retrying):
+            self.flags = (ResponseFlag.UPSTREAM_OVERFLOW,)
+            return False
+        return True
+
+    async def _clear_away(self) -> Host | None:
+        """Release a failed attempt before the next one. Returns its host."""
+        exchange = self.exchange
+        lease, exchange.lease = exchange.lease, None
+        if lease is not None:
+            _read_rest(lease.stream)
+            lease.release()
+        if self.upload is not None:
+            await self.upload.stop()
+        failed, self.host = self.host, None
+        return failed
+
+    def _avoid(self, host: Host) -> None:
+        """Use other hosts from now on, if the retry policy allows it."""
+        if self.retry is not None and self.retry.ignore_previous_hosts:
+            self.avoid.append(host.base or host)
+
+    async def _before_retry(self) -> None:
+        """Release the failed attempt and wait until the next one may begin."""
+        exchange, retry = self.exchange, self.retry
+        assert retry is not None
+        failed = await self._clear_away()
+        if failed is not None:
+            self._avoid(failed)
+        if retry.remote_localities and failed is not None:
+            self.past.append(failed.base or failed)
+        self.retrying = True
+        self.upstream.usage.retries += 1
+        live = exchange.live
+        pause = Pause()
+        exchange.current = pause
+        if exchange.failure is not None:
+            raise exchange.failure
+        await pause.wait(live.timers, retry.backoff(exchange.attempts - self.repeated, live.rng.random()))
+        exchange.current = None
+        if exchange.failure is not None:
+            raise exchange.failure
+
+    # Deadlines.
+
+    def _request_complete(self) -> None:
+        """The client has sent the whole request: start the timeouts of the route and of the current attempt."""
+        if self.try_timer is not None and self.retry is not None:
+            self.try_timer.cancel()
+            self.try_timer = self.exchange.live.timers.after(self.retry.per_try_timeout, self._try_timed_out)
+        if self.timeout and not self.began:
+            self.began = trio.current_time()
+            if self.began + self.timeout < self.due:
+                self._end_at(self.began + self.timeout, RouteTimeout())
+
+    def _heed_caller(self) -> None:
+        """Read the deadline of a gRPC client, which begins with its call."""
+        seconds = read_grpc_timeout(self.exchange.request.headers)
+        if seconds is not None:
+            self.limited = True
+            self.due = self.exchange.started + seconds
+            self._end_at(self.due, CallTimeout())
+
+    def _end_at(self, deadline: float, error: DeadlineExceeded) -> None:
+        exchange = self.exchange
+        if exchange.deadline is not None:
+            exchange.deadline.cancel()
+        exchange.deadline = exchange.live.timers.at(deadline, partial(exchange.abort, error))
+
+    def _try_timed_out(self) -> None:
+        current = self.exchange.current
+        if current is not None:
+            current.abort(TryTimeout())
+
+
+def _read_rest(stream: ClientStream) -> None:
+    """Read the rest of an unneeded response that has already arrived, so that its connection can be reused."""
+    body = stream.body
+    try:
+        while not body.ended and body.receive_nowait():
+            pass
+    except MeshdError:
+        return
+
+
+# Finds the error that explains why an attempt failed.
+
+
+def classify_attempt_error(error: Exception, exchange: ProxyExchange) -> Exception:
+    """The error that ended the exchange or its current attempt, for an exception that the attempt raised."""
+    lease = exchange.lease
+    if exchange.failure is not None:
+        return exchange.failure
+    sent = lease is not None and lease.stream.request_bytes_sent
+    if isinstance(error, ProtocolError):
+        return upstream_protocol_error(str(error))
+    alert = _refusal(error, lease)
+    if alert is not None:
+        # With TLS 1.3, the server's refusal arrives after the handshake. The server has not read the request.
+        flag = ResponseFlag.UPSTREAM_CONNECTION_FAILURE
+        return UpstreamError("remote connection failure", flag, cause=f"TLS: {alert}")
+    if isinstance(error, (ConnectionLost, OSError)):
+        flag = ResponseFlag.UPSTREAM_TERMINATION
+        error = UpstreamError("connection termination", flag, cause=str(error), sent=sent)
+    if isinstance(error, UpstreamError) and lease is not None and lease.pooled.unproven:
+        cause = f"{error.cause}; a first request over mutual TLS: check in the server's log whether it refused the certificate"
+        return type(error)(error.reason, error.flag, cause=cause, sent=error.sent)
+    return error
+
+
+def _refusal(error: Exception, lease: StreamHandle | None) -> TlsAlert | None:
+    """The TLS alert with which a server refused this proxy, if that is the reason for the failure."""
+    if isinstance(error, TlsAlert):
+        return error
+    if isinstance(error.__cause__, TlsAlert):
+        return error.__cause__
+    if lease is None or lease.pooled.client.requests > 1 or lease.stream.connection.tls is None:
+        return None
+    try:
+        # When sending fails, the alert may still be unread.
+        lease.stream.connection.receive_nowait()
+    except TlsAlert as alert:
+        return alert
+    except (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError):
+        return None
+    return None
+
+
+def add_protocol_hint(failure: Exception, exchange: ProxyExchange, cluster: Cluster) -> Exception:
+    """The failure, with a hint when the protocol or the missing TLS may be the cause.
+
+    gRPC servers do not read HTTP/1.1, which gateways use for ports without a declared protocol. Sidecars reset
+    plaintext connections if mutual TLS is mandatory.
+    """
+    broken = (ResponseFlag.UPSTREAM_TERMINATION, ResponseFlag.UPSTREAM_PROTOCOL_ERROR)
+    if not isinstance(failure, UpstreamError) or failure.flag not in broken:
+        return failure
+    if exchange.grpc and not _in_http2(exchange, cluster):
+        hint = (
+            "gRPC needs HTTP/2, but this port is configured as HTTP/1.1: start the service's sidecar with "
+            "--protocol grpc, or name the port of its Service grpc"
+        )
+    elif (cluster.tls is None or cluster.tls.mode is TlsMode.DISABLE) and cluster.tls_reason and not cluster.external:
+        hint = (
+            f"this proxy sent plain text, because {cluster.tls_reason}: if mutual TLS of the server is STRICT, set the"
+            " mode ISTIO_MUTUAL"
+        )
+    else:
+        return failure
+    return UpstreamError(failure.reason, failure.flag, cause=f"{failure.cause}; {hint}", sent=failure.sent)
+
+
+def _in_http2(exchange: ProxyExchange, cluster: Cluster) -> bool:
+    return cluster.http2 or (cluster.follows_clients and exchange.request.version == "HTTP/2")
+
+
+# The time between two attempts. It ends early when the exchange ends.
+
+
+class Pause:
+    """A pause that another task can end."""
+
+    __slots__ = ("_error", "_event")
+
+    def __init__(self) -> None:
+        self._event = trio.Event()
+        self._error: Exception | None = None
+
+    def abort(self, error: Exception) -> None:
+        """End the pause: ``wait`` raises ``error``."""
+        self._error = error
+        self._event.set()
+
+    async def wait(self, timers: Timers, seconds: float) -> None:
+        """Wait until the time has passed. Raises the error of ``abort``."""
+        timer = timers.after(seconds, self._event.set)
+        try:
+            await self._event.wait()
+        finally:
+            timer.cancel()
+        if self._error is not None:
+            raise self._error
+
+
+# Timeouts and retries that an application sets with headers of its own request.
+
+_TIMEOUT: Final = b"x-envoy-upstream-rq-timeout-ms"
+_PER_TRY: Final = b"x-envoy-upstream-rq-per-try-timeout-ms"
+_MOST_TRIES: Final = b"x-envoy-max-retries"
+_ON: Final = (b"x-envoy-retry-on", b"x-envoy-retry-grpc-on")
+_STATUS_CODES: Final = b"x-envoy-retriable-status-codes"
+_HEADER_NAMES: Final = b"x-envoy-retriable-header-names"
+_OTHER_ANSWER: Final = b"x-envoy-upstream-rq-timeout-alt-response"
+_HEDGE: Final = b"x-envoy-hedge-on-per-try-timeout"
+"""Removed, but without effect: the proxy never sends a second attempt in parallel."""
+
+
+def apply_header_overrides(plan: RoutePlan, forward: Forward, headers: Headers) -> RoutePlan:
+    """The route plan with the values in the request's headers. Removes these headers; invalid numbers are ignored."""
+    timeout = _take_number(headers, _TIMEOUT)
+    per_try = _take_number(headers, _PER_TRY)
+    most = _take_number(headers, _MOST_TRIES)
+    on = tuple(word for name in _ON for word in _take_words(headers, name))
+    codes = tuple(int(word) for word in _take_words(headers, _STATUS_CODES) if _is_number(word))
+    names = tuple(word.lower().encode("latin-1") for word in _take_words(headers, _HEADER_NAMES))
+    headers.remove(_HEDGE)
+    if timeout is not None:
+        plan = attrs.evolve(plan, timeout=timeout / 1000)
+    if _OTHER_ANSWER in headers:
+        headers.remove(_OTHER_ANSWER)
+        plan = attrs.evolve(plan, timeout_status=204)
+    if (per_try, most, on, codes, names) == (None, None, (), (), ()):
+        return plan
+    # Without a retry policy, only the conditions in the request are retried, and only once (Envoy).
+    policy = forward.retry or RetryPolicy(attempts=1 if on else 0, on=())
+    policy = attrs.evolve(
+        policy,
+        attempts=policy.attempts if most is None else most,
+        on=(*policy.on, *on),
+        status_codes=(*policy.status_codes, *codes),
+        per_try_timeout=policy.per_try_timeout if per_try is None else per_try / 1000,
+    )
+    # A request without any allowed retry gets the flag URX, as in Envoy.
+    wanted = bool(policy.on) or policy.per_try_timeout > 0
+    return attrs.evolve(plan, retry=RetryPlan.of(policy, names) if wanted else None)
+
+
+def _take_number(headers: Headers, name: bytes) -> int | None:
+    words = _take_words(headers, name)
+    return int(words[0]) if len(words) == 1 and _is_number(words[0]) else None
+
+
+def _take_words(headers: Headers, name: bytes) -> list[str]:
+    value = headers.get(name)
+    if value is None:
+        return []
+    headers.remove(name)
+    return [word for part in value.decode("latin-1").split(",") if (word := part.strip())]
+
+
+def _is_number(word: str) -> bool:
+    return word.isascii() and word.isdigit() and len(word) < 10

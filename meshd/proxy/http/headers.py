@@ -1,0 +1,308 @@
+"""The request headers that the proxy sets or removes: x-request-id, x-forwarded-*, forwarded and x-real-ip. Pure.
+
+``numTrustedProxies`` is the number of trusted proxies in front of a gateway. With 0, the gateway trusts no client: it
+removes all of these headers and sets those that it knows itself. With a higher number, the peer is a trusted proxy,
+and the gateway keeps its headers. In both cases the gateway appends the peer to x-forwarded-for, and trusts as many
+entries as there are trusted proxies. The certificate of a client has a setting of its own, as in Istio. Inside the
+mesh all headers are kept, except those that only the connection can prove.
+
+Source: Envoy's HTTP connection manager as Istio configures it (measured with 1.40).
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Callable
+from typing import Final, Protocol
+
+from meshd.exchange import Exchange
+from meshd.net.abc import TlsInfo
+from meshd.net.address import Address, is_ip_literal
+from meshd.net.http.headers import Headers
+from meshd.protocol.snapshot.listener import HttpManager
+from meshd.protocol.snapshot.matches import Direction
+
+# The headers that identify a client: x-request-id, x-forwarded-*, forwarded, x-real-ip.
+
+REQUEST_ID: Final = b"x-request-id"
+FORWARDED_FOR: Final = b"x-forwarded-for"
+FORWARDED_PROTO: Final = b"x-forwarded-proto"
+CLIENT_CERT: Final = b"x-forwarded-client-cert"
+EXTERNAL_ADDRESS: Final = b"x-envoy-external-address"
+"""The client's address; set at gateways (Envoy; all clients are external unless MeshNetworks says otherwise)."""
+
+ATTEMPT_COUNT: Final = b"x-envoy-attempt-count"
+"""The forwarder sets it for every attempt. The value in a client's request is never used."""
+
+_DNS_NAME: Final = re.compile(r"[A-Za-z0-9_.*-]{1,253}")
+"""Names with other characters are left out, because they could look like another element of the header."""
+
+_URI_SEPARATORS: Final = re.compile(r"[^!#-+\--:<-~]")
+"""Commas, semicolons, quotation marks and characters that URIs do not have."""
+
+_SETTING: Final = ("append_forward", "sanitize_set")
+
+# Headers that untrusted clients must not set, and those that even a trusted proxy must not set. One search finds all.
+# The second expression of each pair keeps the client's certificate (``always_forward``).
+_STRANGERS: Final = re.compile(rb"\r\n(?:x-(?:envoy-|meshd-|request-id:|real-ip:|forwarded-)|forwarded:)[^\r]*+")
+_STRANGERS_BUT_CERTIFICATE: Final = re.compile(
+    rb"\r\n(?:x-(?:envoy-|meshd-|request-id:|real-ip:|forwarded-(?!client-cert:))|forwarded:)[^\r]*+"
+)
+_PROXYS: Final = re.compile(rb"\r\nx-(?:envoy-|meshd-|request-id:|forwarded-(?:for|client-cert):)[^\r]*+")
+_PROXYS_BUT_CERTIFICATE: Final = re.compile(rb"\r\nx-(?:envoy-|meshd-|request-id:|forwarded-for:)[^\r]*+")
+
+# Headers of a workload that the proxy reads or never forwards.
+_SAID: Final = re.compile(
+    rb"\r\nx-(?:(envoy-attempt-count)|(forwarded-client-cert)|(request-id)|(forwarded-for)|(forwarded-proto)"
+    rb"|(meshd-peer-metadata)|(envoy-(?:upstream-rq-|retry-|retriable-|max-retries|hedge-)[^:\r]*+)):[^\r]*+"
+)
+_ATTEMPTS: Final = 1
+_CERTIFICATE: Final = 2
+_ID: Final = 3
+_FOR: Final = 4
+_PROTO: Final = 5
+_METADATA: Final = 6
+_OVERRIDES: Final = 7
+
+
+def client_cert_entry(tls: TlsInfo | None, *, complete: bool = False) -> bytes:
+    """The certificate of the client as a header value, or b"" without a certificate.
+
+    Format: ``By=...;Hash=...;Cert="...";Subject="...";URI=...;DNS=...``.
+
+    Args:
+        tls: The connection of the client.
+        complete: Add the certificate itself, and its URI even if that is empty, as Istio's gateways do.
+    """
+    if tls is None or not tls.peer_certificate:
+        return b""
+    parts = []
+    if tls.local_uri:
+        parts.append(f"By={tls.local_uri}")
+    parts.append(f"Hash={hashlib.sha256(tls.peer_certificate).hexdigest()}")
+    if complete:
+        # Loaded here because only gateways with client certificates need it.
+        from urllib.parse import quote
+
+        parts.append(f'Cert="{quote(tls.peer_pem(), safe="")}"')
+    parts.append(f'Subject="{tls.peer_subject}"')
+    uri = tls.peer_uri or next(iter(tls.peer_uris), "")
+    if uri or complete:
+        # A comma, a semicolon or a quotation mark could look like the end of the element.
+        parts.append(f"URI={_URI_SEPARATORS.sub(lambda found: f'%{ord(found[0]):02X}', uri)}")
+    parts += [f"DNS={name}" for name in tls.peer_dns if _DNS_NAME.fullmatch(name)]
+    return ";".join(parts).encode()
+
+
+def _mode(said: str, *, shown: bool) -> str:
+    """``forward_only`` keeps the header only for clients that have a certificate."""
+    if said != "forward_only":
+        return said
+    return "always_forward" if shown else "sanitize"
+
+
+class ForwardingHeaders:
+    """The header changes for the requests of one connection. ``apply`` is called once per request."""
+
+    __slots__ = (
+        "_appends",
+        "_claimed_line",
+        "_claims",
+        "_entry",
+        "_entry_line",
+        "_fresh_lines",
+        "_hops",
+        "_peer",
+        "_proto",
+        "_proto_line",
+        "_request_id",
+        "_stranger_lines",
+        "_taken",
+        "stranger",
+    )
+
+    def __init__(
+        self,
+        http: HttpManager,
+        peer: Address,
+        tls: TlsInfo | None,
+        *,
+        request_id: Callable[[], bytes],
+    ) -> None:
+        self.stranger = http.use_remote_address
+        """Whether the client is untrusted."""
+        self._hops = http.trusted_hops
+        self._peer = peer.host.encode()
+        self._proto = b"http" if tls is None else b"https"
+        self._entry = client_cert_entry(tls, complete=http.use_remote_address)
+        mode = _mode(http.forward_client_cert, shown=tls is not None and bool(self._entry) and tls.vouched)
+        self._request_id = request_id
+        # Rendered once, because nearly every request gets the same lines.
+        certifies = bool(self._entry) and mode in _SETTING
+        self._entry_line = b"%b: %b\r\n" % (CLIENT_CERT, self._entry) if certifies else b""
+        self._appends = bool(self._entry) and mode == "append_forward"
+        keeps = self._appends or mode == "always_forward"
+        if self._hops:
+            self._claims = _PROXYS_BUT_CERTIFICATE if keeps else _PROXYS
+        else:
+            self._claims = _STRANGERS_BUT_CERTIFICATE if keeps else _STRANGERS
+        certificate = () if mode == "always_forward" else (_CERTIFICATE,)
+        self._taken = frozenset((_ATTEMPTS, _METADATA, *certificate))
+        self._claimed_line = b"" if keeps else self._entry_line
+        self._proto_line = b"%b: %b\r\n" % (FORWARDED_PROTO, self._proto)
+        forwarded_for = b""
+        if self.stranger:
+            forwarded_for = b"%b: %b\r\n%b: %b\r\n" % (FORWARDED_FOR, self._peer, EXTERNAL_ADDRESS, self._peer)
+        self._fresh_lines = b"%b%b%b%b: " % (self._entry_line, forwarded_for, self._proto_line, REQUEST_ID)
+        self._stranger_lines = b"%b%b%b%b: " % (self._claimed_line, forwarded_for, self._proto_line, REQUEST_ID)
+
+    def apply(self, exchange: Exchange) -> None:
+        """Edit the head of a request. Record its id and, with trusted proxies, the address of the client."""
+        headers = exchange.request.headers
+        if not headers.has_prefix(b"x-") and not (self.stranger and headers.has_prefix(b"forwarded:")):
+            self.apply_to_fresh(exchange)
+        elif self.stranger:
+            self.apply_to_stranger(exchange)
+        else:
+            self.apply_to_neighbour(exchange)
+
+    def apply_to_fresh(self, exchange: Exchange) -> None:
+        """``apply`` for heads without any of these headers, which most untrusted clients send."""
+        head = exchange.request
+        head.scheme = self._proto
+        exchange.request_id = request_id = self._request_id()
+        head.headers.append(b"%b%b\r\n" % (self._fresh_lines, request_id))
+
+    def apply_to_neighbour(self, exchange: Exchange) -> bytes:
+        """``apply`` inside the mesh, where headers are kept.
+
+        Returns the metadata of the peer (``telemetry/peers.py``), or b"".
+        """
+        head = exchange.request
+        headers = head.headers
+        said = headers.sort(_SAID, self._taken)
+        shown = said.get(_CERTIFICATE)
+        if shown and self._appends:
+            headers.append(b"%b: %b,%b\r\n" % (CLIENT_CERT, shown, self._entry))
+        elif self._entry_line:
+            headers.append(self._entry_line)
+        forwarded_for = said.get(_FOR)
+        if forwarded_for:
+            exchange.remote_host = _host_before(forwarded_for, self._hops)
+        forwarded_proto = said.get(_PROTO)
+        if forwarded_proto is None:
+            headers.append(self._proto_line)
+            head.scheme = self._proto
+        else:
+            head.scheme = _scheme(forwarded_proto, self._proto)
+        request_id = said.get(_ID)
+        if not request_id:
+            if request_id is not None:
+                headers.remove(REQUEST_ID)
+            request_id = self._request_id()
+            headers.append(b"%b: %b\r\n" % (REQUEST_ID, request_id))
+        exchange.request_id = request_id
+        if _OVERRIDES in said and exchange.connection.direction is Direction.OUTBOUND:
+            exchange.overrides = True
+        return said.get(_METADATA, b"")
+
+    def apply_to_stranger(self, exchange: Exchange) -> None:
+        """``apply`` for heads with headers that an untrusted client must not set."""
+        head = exchange.request
+        headers = head.headers
+        head.scheme, proto_line = self._proto, self._proto_line
+        if self._hops:
+            exchange.remote_host = forwarded_host(headers, self._hops - 1)
+            said = _scheme(headers.get(FORWARDED_PROTO) or b"", b"")
+            if said:
+                head.scheme, proto_line = said, b""
+            else:
+                headers.remove(FORWARDED_PROTO)
+        before = b""
+        for line in headers.cut(self._claims):
+            if line[:16].lower() == b"x-forwarded-for:":
+                value = line[16:].strip(b" \t")
+                before = b"%b,%b" % (before, value) if before else value
+        if self._appends:
+            shown = headers.get(CLIENT_CERT)
+            headers.set(CLIENT_CERT, shown + b"," + self._entry if shown else self._entry)
+        exchange.request_id = request_id = self._request_id()
+        if not before and not exchange.remote_host and proto_line:
+            headers.append(b"%b%b\r\n" % (self._stranger_lines, request_id))
+            return
+        peer = b"%b,%b" % (before, self._peer) if before else self._peer
+        external = exchange.remote_host.encode() or self._peer
+        headers.append(
+            b"%b%b: %b\r\n%b: %b\r\n%b%b: %b\r\n"
+            % (
+                self._claimed_line,
+                FORWARDED_FOR,
+                peer,
+                EXTERNAL_ADDRESS,
+                external,
+                proto_line,
+                REQUEST_ID,
+                request_id,
+            )
+        )
+
+
+def forwarded_host(headers: Headers, hops: int) -> str:
+    """The address ``hops`` before the last one in x-forwarded-for. "" when it is missing or invalid.
+
+    Envoy's ``xff_num_trusted_hops``: each trusted proxy has appended the address of its own client.
+    """
+    value = headers.get(FORWARDED_FOR)
+    return _host_before(value, hops) if value else ""
+
+
+def _host_before(value: bytes, hops: int) -> str:
+    addresses = value.split(b",")
+    if len(addresses) <= hops:
+        return ""
+    host = addresses[-1 - hops].strip().decode("latin-1")
+    return host if is_ip_literal(host) else ""
+
+
+def _scheme(forwarded: bytes, own: bytes) -> bytes:
+    value = forwarded.partition(b",")[0].strip().lower()
+    return value if value in (b"http", b"https") else own
+
+
+# Creates values for ``x-request-id``: random UUIDs (version 4), in batches.
+
+_BATCH: Final = 256
+_OWN: Final = 12
+"""Number of hexadecimal digits that differ within a batch. The other digits are the same for the whole batch."""
+
+
+class Bits(Protocol):
+    """The part of ``random.Random`` that this module needs."""
+
+    def getrandbits(self, k: int, /) -> int:
+        """``k`` random bits."""
+        ...
+
+
+class RequestIds:
+    """Creates the ids. The whole mutable state is the rest of the current batch."""
+
+    def __init__(self, rng: Bits) -> None:
+        self._rng = rng
+        self._ready: list[bytes] = []
+
+    def take(self) -> bytes:
+        """The next id."""
+        if not self._ready:
+            self._fill()
+        return self._ready.pop()
+
+    def _fill(self) -> None:
+        # 48 bits belong to the id and 74 to its batch. Two ids are equal as rarely as one in 2**33 batches has a
+        # repeated own part. The own part comes first because samplers use the first digits of an id.
+        size = _OWN * _BATCH
+        digits = b"%0*x" % (size + 32, self._rng.getrandbits(4 * (size + 32)))
+        batch = digits[size:]
+        rest = b"-4%b-%c%b-%b" % (batch[:3], b"89ab"[int(batch[3:4], 16) & 3], batch[4:7], batch[7:19])
+        self._ready = [digits[at : at + 8] + b"-" + digits[at + 8 : at + _OWN] + rest for at in range(0, size, _OWN)]

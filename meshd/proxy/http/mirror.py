@@ -1,0 +1,145 @@
+"""Copies a request body for mirrors while it is sent to the endpoint.
+
+The upload to the real server reads at its own speed, and each copy receives the same data. A copy that is too slow is
+dropped; the upload never waits for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+
+import attrs
+import trio
+
+from meshd.net.http.abc import Body
+from meshd.net.http.headers import Headers
+from meshd.proxy.http.upload import PassedBody
+
+
+@attrs.define(eq=False)
+class MirrorBuffer:
+    """The bytes that all copies of one mirror have in memory, and their limit."""
+
+    most: int
+    held: int = 0
+
+    def take(self, size: int) -> bool:
+        """Reserve bytes. False when the limit would be exceeded."""
+        if self.held + size > self.most:
+            return False
+        self.held += size
+        return True
+
+
+class CopiedBody:
+    """The data of one copy that was read but not sent yet (``Body``). Its owner ends it with ``forget``."""
+
+    __slots__ = (
+        "_held",
+        "_most",
+        "_news",
+        "_pieces",
+        "_room",
+        "_whole",
+        "ended",
+        "lost",
+        "on_end",
+        "on_loss",
+        "trailers",
+    )
+
+    def __init__(self, heard: Body, room: MirrorBuffer, most: int) -> None:
+        """``heard`` may have ended, except for its trailers; ``most`` is the limit of bytes for this copy."""
+        self._room = room
+        self._most = most
+        self.on_end: Callable[[], None] | None = None
+        """Called when the body is complete."""
+        self.on_loss: Callable[[], None] | None = None
+        """Called when the copy can no longer be complete. Its reader then waits until it is cancelled, because a part of
+        a body must never look like the whole."""
+        # The whole mutable state: the pieces with their length, whether they are the last ones, and the event for a
+        # reader.
+        self._pieces: list[bytes] = []
+        self._held = 0
+        self._whole = self.ended = heard.ended
+        self.lost = False
+        """Whether a part of the data is missing."""
+        self.trailers: Headers | None = heard.trailers
+        self._news = trio.Event()
+
+    def hear(self, data: bytes, heard: Body) -> None:
+        """Add a piece that was read. The state of the body is that after this piece."""
+        if self._whole or self.lost:
+            return
+        if self._held + len(data) > self._most or not self._room.take(len(data)):
+            self.lose()
+            return
+        if data:
+            self._pieces.append(data)
+            self._held += len(data)
+        self._whole = heard.ended
+        self.trailers = heard.trailers
+        self._news.set()
+        if self._whole and self.on_end is not None:
+            self.on_end()
+
+    def lose(self) -> None:
+        """No more data will arrive. This has no effect when the body is complete."""
+        if self._whole or self.lost:
+            return
+        self.lost = True
+        if self.on_loss is not None:
+            self.on_loss()
+        self.forget()
+
+    def forget(self) -> None:
+        """The reader has finished: accept no more data, and release the memory."""
+        self._whole = True
+        self._room.held -= self._held
+        self._held = 0
+        self._pieces.clear()
+        self.on_end = self.on_loss = None
+
+    async def receive(self) -> bytes:
+        """See ``Body``."""
+        while self.lost or not (self._pieces or self._whole):
+            self._news = trio.Event()
+            await self._news.wait()
+        return self.receive_nowait()
+
+    def receive_nowait(self) -> bytes:
+        """See ``Body``."""
+        if self.lost:
+            return b""
+        data = b"".join(self._pieces)
+        self._pieces.clear()
+        self._room.held -= self._held
+        self._held = 0
+        self.ended = self._whole
+        return data
+
+
+class MirroredBody(PassedBody):
+    """The body for the upload to the real server. It also passes the data to the copies."""
+
+    __slots__ = ("_copies",)
+
+    def __init__(self, body: Body, copies: Sequence[CopiedBody]) -> None:
+        # A method of this object would create a reference cycle.
+        super().__init__(body, partial(_tell, copies, body))
+        self._copies = copies
+
+    async def watch(self) -> None:
+        """Runs in the nursery of the request. When the request ends, the copies get no more data."""
+        try:
+            await trio.sleep_forever()
+        finally:
+            for copy in self._copies:
+                copy.lose()
+
+
+def _tell(copies: Sequence[CopiedBody], body: Body, data: bytes) -> bytes:
+    for copy in copies:
+        copy.hear(data, body)
+    return data

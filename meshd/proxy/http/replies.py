@@ -1,0 +1,325 @@
+"""The responses that the proxy itself sends, for example when no endpoint answers: status, response flag and text for each error. Pure.
+
+This module converts every exception that ends an exchange to a ``Reply``, and every ``Reply`` to bytes. Texts, flags
+and details are those of Envoy, so that existing knowledge about them applies.
+
+Source: ``%RESPONSE_FLAGS%`` and local replies as measured with Envoy 1.40.
+"""
+
+from __future__ import annotations
+
+import re
+from http import HTTPStatus
+
+from meshd.errors import (
+    ConfigError,
+    ConnectionLost,
+    DeadlineExceeded,
+    Denied,
+    IdentityError,
+    ProtocolError,
+    ResponseFlag,
+    StreamReset,
+    UpstreamError,
+)
+from meshd.exchange import REASON_HEADER, Exchange, Reply, Response
+from meshd.net.http.body import whole_body
+from meshd.net.http.headers import Headers, ResponseHead, write_grpc_message
+from meshd.protocol.snapshot.matches import Direction
+
+# The responses that the proxy sends itself when there is none from the server.
+
+RESET_TEXT = "upstream connect error or disconnect/reset before headers. "
+"""The beginning of Envoy's response text when the server failed."""
+
+_OF_A_HOST = frozenset(
+    (
+        ResponseFlag.UPSTREAM_CONNECTION_FAILURE,
+        ResponseFlag.UPSTREAM_TERMINATION,
+        ResponseFlag.UPSTREAM_REMOTE_RESET,
+        ResponseFlag.UPSTREAM_TIMEOUT,
+        ResponseFlag.UPSTREAM_PROTOCOL_ERROR,
+    )
+)
+"""Flags of failures that a single host caused."""
+
+_GRPC_OF_STATUS = {400: 13, 401: 16, 403: 7, 404: 12, 429: 14, 502: 14, 503: 14, 504: 14}
+_GRPC_UNKNOWN = 2
+_TLS_RECORD = b"\x16\x03"
+"""The first bytes of a TLS handshake."""
+_GRPC_DEADLINE_EXCEEDED = 4
+_UNPRINTABLE = re.compile(r"[^\x20-\x7e]+")
+_REASON_LENGTH = 300
+_SLOW_BODY = "request_body_timeout"
+_ADVICE = {
+    400: "correct the client",
+    408: "the client must send the request head faster, or raise --limit header-timeout",
+    414: "shorten the URL, or raise --limit max-uri",
+    431: "send fewer or shorter headers, often cookies, or raise --limit max-head and max-headers",
+}
+"""Advice for invalid requests by status, for reasons that contain none."""
+_SERVER_ADVICE = (
+    ("the application beside this proxy is not at", "start the application, or correct --upstream"),
+    ("connection refused", "start the service at this address, or correct the address"),
+    ("no connection within", "check whether the machine is running, and its firewall"),
+    ("per-try timeout", "make the server faster, or raise perTryTimeout"),
+    ("the client's grpc-timeout", "make the server faster, or raise the deadline of the client"),
+    ("did not respond in time", "make the server faster, or raise the timeout of the route"),
+    ("dns resolution failure", "correct the name, or add a ServiceEntry"),
+    ("protocol error", "check the log of the server, and the protocol of the port"),
+    ("connection termination", "check the log of the server"),
+    ("remote reset", "check the log of the server"),
+)
+"""Parts of the reasons for failures of servers, each with the advice for it."""
+_ADVISED = ("the log of the server", "the server's log", "--protocol", "ISTIO_MUTUAL")
+"""Parts of reasons that contain an advice."""
+
+NO_ROUTE = Reply(
+    404,
+    flags=(ResponseFlag.NO_ROUTE,),
+    detail="route_not_found",
+    reason="no route matches this host and path",
+)
+
+
+class RouteTimeout(DeadlineExceeded):
+    """The route's ``timeout`` has passed. It includes all retries."""
+
+    def __init__(self) -> None:
+        super().__init__("route timeout")
+
+
+class CallTimeout(DeadlineExceeded):
+    """The ``grpc-timeout`` of the client has passed."""
+
+    def __init__(self) -> None:
+        super().__init__("the client's grpc-timeout")
+
+
+class TryTimeout(DeadlineExceeded):
+    """One attempt took longer than ``per_try_timeout`` of the retry policy."""
+
+    def __init__(self) -> None:
+        super().__init__("per-try timeout")
+
+
+class StreamIdle(DeadlineExceeded):
+    """The exchange transferred no data for ``stream_idle_timeout``."""
+
+    def __init__(self) -> None:
+        super().__init__("stream idle timeout")
+
+
+class ClientGone(ConnectionLost):
+    """The client has disconnected or reset its stream, so nobody can receive a response."""
+
+
+def missing_cluster(status: int, reason: str) -> Reply:
+    """The route names a cluster that the snapshot does not have. ``reason``: see ``proxy/reasons.py``."""
+    return Reply(
+        status,
+        flags=(ResponseFlag.NO_CLUSTER,),
+        detail="cluster_not_found",
+        reason=reason,
+    )
+
+
+def from_error(error: BaseException, *, attempts: int = 1) -> Reply:
+    """The reply for an error.
+
+    Args:
+        error: The error that ended the exchange before a response head was sent.
+        attempts: The number of attempts. With several, the response text says so, as Envoy's does.
+    """
+    match error:
+        case UpstreamError():
+            return _from_upstream(error, attempts)
+        case DeadlineExceeded():
+            return _from_deadline(error)
+        case Denied():
+            body = b"RBAC: access denied" if error.status == 403 else phrase(error.status)
+            return Reply(error.status, body, detail=error.detail, reason=error.detail)
+        case ProtocolError():
+            return Reply(
+                error.status,
+                phrase(error.status),
+                flags=(ResponseFlag.DOWNSTREAM_PROTOCOL_ERROR,),
+                detail=error.detail,
+                reason=_protocol_error_reason(error),
+            )
+        case ClientGone() | ConnectionLost():
+            return Reply(
+                499,
+                flags=(ResponseFlag.DOWNSTREAM_TERMINATION,),
+                detail="downstream_remote_disconnect",
+                reason="the client disconnected",
+            )
+        case IdentityError() | ConfigError():
+            return Reply(503, b"", detail="configuration_error", reason=str(error))
+        case _:
+            return Reply(
+                500,
+                phrase(500),
+                detail="internal_error",
+                reason="a bug in meshd; the log of this proxy has the traceback: please report it (`meshd bug-report`)",
+            )
+
+
+def _protocol_error_reason(error: ProtocolError) -> str:
+    if error.begun.startswith(_TLS_RECORD):
+        return "the client sent TLS, but this port expects plain HTTP: use http://"
+    advice = _ADVICE.get(error.status)
+    if error.detail == _SLOW_BODY:
+        advice = "the client must send the body faster, or raise --limit body-timeout"
+    return f"{error}: {advice}" if advice else str(error)
+
+
+def _from_deadline(error: DeadlineExceeded) -> Reply:
+    match error:
+        case TryTimeout():
+            return Reply(
+                504,
+                b"upstream request timeout",
+                flags=(ResponseFlag.UPSTREAM_TIMEOUT,),
+                detail="upstream_per_try_timeout",
+                reason="the server did not respond within the route's per-try timeout",
+            )
+        case StreamIdle():
+            return Reply(
+                504,
+                b"stream timeout",
+                flags=(ResponseFlag.STREAM_IDLE_TIMEOUT,),
+                detail="stream_idle_timeout",
+                reason="neither the client nor the server sent data within the stream idle timeout: send data more often,"
+                " or raise --limit stream-idle-timeout",
+            )
+        case _:
+            return Reply(
+                504,
+                b"upstream request timeout",
+                flags=(ResponseFlag.UPSTREAM_TIMEOUT,),
+                detail="response_timeout",
+                reason=f"the server did not respond in time ({error.what})",
+                # Envoy uses UNAVAILABLE here too, but a client whose own deadline has passed expects DEADLINE_EXCEEDED.
+                grpc_status=_GRPC_DEADLINE_EXCEEDED if isinstance(error, CallTimeout) else -1,
+            )
+
+
+def name_host(reply: Reply, host: str, *, own: bool) -> None:
+    """Add the address where the error happened. ``own``: it is the application of this proxy."""
+    if host and host not in reply.reason and not _OF_A_HOST.isdisjoint(reply.flags):
+        reply.reason += f"; at {'the application, ' if own else ''}{host}"
+
+
+def add_advice(reply: Reply) -> None:
+    """Add how to correct a failure of the server, if the reason does not say it already."""
+    if not any(part in reply.reason for part in _ADVISED):
+        reply.reason += next((f": {advice}" for part, advice in _SERVER_ADVICE if part in reply.reason), "")
+
+
+def _from_upstream(error: UpstreamError, attempts: int) -> Reply:
+    if error.flag is ResponseFlag.NO_HEALTHY_UPSTREAM:
+        return Reply(
+            503,
+            b"no healthy upstream",
+            flags=(error.flag,),
+            detail="no_healthy_upstream",
+            reason=error.cause or "the destination has no endpoint",
+        )
+    said = error.reason
+    if error.flag is ResponseFlag.UPSTREAM_CONNECTION_FAILURE and error.cause:
+        # As in Envoy, the message of the system is for the log and not for the client.
+        said += f"|{error.cause}"
+    token = _UNPRINTABLE.sub(" ", said).replace(" ", "_")
+    retried = "retried and the latest " if attempts > 1 else ""
+    overloaded = error.flag is ResponseFlag.UPSTREAM_OVERFLOW
+    return Reply(
+        502 if error.flag is ResponseFlag.UPSTREAM_PROTOCOL_ERROR else 503,
+        f"{RESET_TEXT}{retried}reset reason: {error.reason}".encode(),
+        headers=((b"x-envoy-overloaded", b"true"),) if overloaded else (),
+        flags=(error.flag,),
+        detail=f"upstream_reset_before_response_started{{{token}}}",
+        reason=str(error),
+    )
+
+
+def grpc_status_of(status: int) -> int:
+    """The gRPC status of a response without one, by its HTTP status (gRPC, "HTTP to gRPC Status Code Mapping")."""
+    return _GRPC_OF_STATUS.get(status, _GRPC_UNKNOWN)
+
+
+def phrase(status: int) -> bytes:
+    """The text of a status, which Envoy's codec also uses as the response text."""
+    try:
+        return HTTPStatus(status).phrase.encode()
+    except ValueError:
+        return b"Error"
+
+
+def render(reply: Reply, *, grpc: bool, stranger: bool) -> tuple[ResponseHead, bytes]:
+    """The response head and body for a reply.
+
+    Args:
+        reply: The reply to send.
+        grpc: The request was gRPC: the response is a gRPC status in headers.
+        stranger: The client is outside the mesh and gets only the flag.
+    """
+    why = reason_header(reply, stranger=stranger)
+    if grpc:
+        return _render_grpc(reply, why), b""
+    items = list(reply.headers)
+    if reply.body and not any(name == b"content-type" for name, _ in items):
+        items.append((b"content-type", b"text/plain"))
+    if why:
+        items.append((REASON_HEADER, why))
+    return ResponseHead(reply.status, Headers.of(items), length=len(reply.body)), reply.body
+
+
+def _render_grpc(reply: Reply, why: bytes) -> ResponseHead:
+    status = reply.grpc_status
+    if status < 0:
+        status = grpc_status_of(reply.status)
+    items = [(b"content-type", b"application/grpc"), (b"grpc-status", b"%d" % status)]
+    if reply.body:
+        items.append((b"grpc-message", write_grpc_message(reply.body)))
+    # These two would describe the body of the HTTP response, which a gRPC response does not have.
+    items.extend(each for each in reply.headers if each[0].lower() not in (b"content-type", b"content-length"))
+    if why:
+        items.append((REASON_HEADER, why))
+    # A response with only a head has no content-length (gRPC over HTTP/2, "Responses").
+    return ResponseHead(200, Headers.of(items), length=None)
+
+
+def reason_header(reply: Reply, *, stranger: bool) -> bytes:
+    """The value ``<flag>; <why>`` (CONTRACT section 8).
+
+    Clients outside the mesh get only the flag. b"" when there is no reason.
+    """
+    flags = ",".join(reply.flags)
+    if not flags and (stranger or not reply.reason):
+        return b""
+    text = flags or "-"
+    if reply.reason and not stranger:
+        text += "; " + _UNPRINTABLE.sub(" ", reply.reason)[:_REASON_LENGTH].strip()
+    return text.encode("ascii", "replace")
+
+
+# Creates the responses that the proxy sends itself.
+
+
+def local_response(exchange: Exchange, reply: Reply) -> Response:
+    """Create the response for a reply, and record the reply in the exchange.
+
+    Raises:
+        StreamReset: the reply is to reset the stream.
+    """
+    exchange.flags.extend(reply.flags)
+    exchange.detail = reply.detail
+    exchange.reason = reply.reason
+    if reply.reset >= 0:
+        raise StreamReset(reply.reset)
+    head, body = render(reply, grpc=exchange.grpc, stranger=exchange.connection.direction is Direction.GATEWAY)
+    if exchange.grpc and exchange.request.version != "HTTP/2":
+        # Over HTTP/1.1, a response without a length would be chunked.
+        head.length = 0
+    return Response(head, whole_body(body), local=True)

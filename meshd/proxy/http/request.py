@@ -1,0 +1,185 @@
+"""The state of one request while the proxy handles it, and the way to abort it.
+
+An exchange waits for one thing at a time: a connection, a back-off time, the server, or the client. ``current`` is
+this wait when another task may have to end it (because of a deadline, a disconnected client or a drain). ``abort``
+ends it immediately, from any task.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Protocol
+
+import trio
+
+from meshd.errors import MeshdError
+from meshd.exchange import ConnectionInfo, Exchange, Reply
+from meshd.net.abc import Connection
+from meshd.net.address import Address
+from meshd.net.http.abc import Body, ServerStream
+from meshd.net.http.headers import ResponseHead
+from meshd.net.http.relay import TunnelEndpoint
+from meshd.net.timers import Timer
+from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
+from meshd.proxy.http.replies import ClientGone
+from meshd.proxy.http.router import RouteEntry
+from meshd.proxy.upstream.endpoint import StreamHandle
+
+if TYPE_CHECKING:
+    from meshd.callout import Answer, Question
+
+
+class Abortable(Protocol):
+    """A wait that another task can end: a stream, a place in a queue, or a pause."""
+
+    def abort(self, error: Exception) -> None:
+        """End the wait: it raises ``error``."""
+        ...
+
+
+class Tunnel(TunnelEndpoint, Protocol):
+    """The other end of a tunnel."""
+
+    def abort(self, error: Exception) -> None:
+        """The tunnel was aborted, so the received data is incomplete."""
+        ...
+
+    def finish(self) -> None:
+        """Close the tunnel, because nothing more is needed from it. Idempotent."""
+        ...
+
+
+class ProxyExchange(Exchange):
+    """One request and its response in this proxy."""
+
+    __slots__ = (
+        "body",
+        "current",
+        "deadline",
+        "enter",
+        "entry",
+        "failure",
+        "idle",
+        "lease",
+        "live",
+        "manager",
+        "no_route",
+        "nursery",
+        "overheard",
+        "scope",
+        "stream",
+        "tunnel",
+    )
+
+    enter: Callable[[Address], Connection | None]
+    """Set for a CONNECT without a route. It opens a connection that is treated like a captured connection to an address.
+    Returns None when there are too many connections."""
+
+    overheard: Body
+    """Set for an upload that is also mirrored. It replaces the body of the stream."""
+
+    def __init__(
+        self,
+        connection: ConnectionInfo,
+        stream: ServerStream,
+        live: CompiledSnapshot,
+        manager: CompiledConnectionManager,
+    ) -> None:
+        self._begin(connection, stream.request, live.now())
+        self.stream = stream
+        self.live = live
+        """The configuration that was current when the request began. It is used until the end of the request."""
+        self.manager = manager
+        self.entry: RouteEntry | None = None
+        self.no_route: Reply | None = None
+        """The response when there is no ``entry``. It is sent after the filters of the chain have run."""
+        self.body = b""
+        """The whole request body, if it has already arrived."""
+        self.nursery: trio.Nursery | None = None
+        """Runs the upload of a body that is still arriving. None when ``body`` is complete."""
+        self.lease: StreamHandle | None = None
+        """The upstream stream in use."""
+        self.current: Abortable | None = None
+        self.scope: trio.CancelScope | None = None
+        """The cancel scope around filters that wait. None when no filter waits."""
+        self.failure: Exception | None = None
+        """The error with which another task ended the exchange."""
+        self.deadline: Timer | None = None
+        self.idle: Timer | None = None
+        """Ends the exchange when no data was transferred for the manager's ``stream_idle_timeout``."""
+        self.tunnel: Tunnel | None = None
+        """The upstream side after a change of protocol. Bytes are forwarded until both sides have ended."""
+
+    def find_route(self) -> None:
+        """Find the route of the request, or record why there is none."""
+        found = self.manager.select(self.request)
+        if isinstance(found, RouteEntry):
+            self.entry = found
+            self.route = found.route
+            self.virtual_host = found.virtual_host
+        else:
+            self.entry = self.route = None
+            self.no_route = found
+
+    def hold_body(self, most: int, *, part: bool = False) -> Awaitable[bytes | None]:
+        """See ``ControlPlaneRequest``."""
+        return self.live.hold_body(self, most, part)
+
+    def ask(self, question: Question) -> Awaitable[Answer]:
+        """See ``ControlPlaneRequest``."""
+        return self.live.ask(self.live, self.connection, question)
+
+    def beside(self, work: Callable[[], Awaitable[None]]) -> None:
+        """See ``ControlPlaneRequest``."""
+        self.live.beside(work)
+
+    def replace_body(self, data: bytes) -> None:
+        """See ``ControlPlaneRequest``."""
+        self.body = data
+
+    def abort(self, error: Exception) -> None:
+        """End the exchange: the current wait raises ``error``, and so does the next one."""
+        if self.failure is not None:
+            return
+        self.failure = error
+        if self.current is not None:
+            self.current.abort(error)
+        if self.scope is not None:
+            self.scope.cancel()
+
+    def touch(self) -> None:
+        """Data was transferred: restart the idle timer."""
+        if self.idle is not None:
+            self.idle.deadline = self.live.now() + self.manager.http.stream_idle_timeout
+
+    def client_gone(self, error: Exception) -> None:
+        """The client disconnected or reset its stream (``ServerStream.on_abort``)."""
+        self.abort(ClientGone(str(error)))
+
+    async def send_informational(self, head: ResponseHead) -> None:
+        """Forward informational responses of the server (``InformationalReceiver``), such as 100 and 103.
+
+        ``client_gone`` reports a client that has disconnected.
+        """
+        self.touch()
+        if head.status == 100:
+            self.stream.expectation_forwarded = False
+        if self.entry is not None:
+            self.entry.edit_informational(self, head)
+        with contextlib.suppress(MeshdError, trio.ClosedResourceError, trio.BrokenResourceError):
+            await self.stream.send_informational(head)
+
+    def release(self) -> None:
+        """Release the resources of the exchange: the upstream stream and the timers. Idempotent."""
+        lease = self.lease
+        if lease is not None:
+            self.lease = None
+            self.current = None
+            lease.release()
+        if self.deadline is not None:
+            self.deadline.cancel()
+            self.deadline = None
+        if self.idle is not None:
+            self.idle.cancel()
+            self.idle = None

@@ -1,0 +1,205 @@
+"""Decides whether a request is tried again. Pure.
+
+The conditions are those of Envoy's ``retry_on``. One rule is stricter than Envoy's: **a request that the server may
+have executed is not repeated unless its method is idempotent.** After a reset, a closed connection or a per-try
+timeout, the proxy does not know whether the server has executed the request. Therefore ``5xx``, ``gateway-error`` and
+``reset`` repeat a POST only when the server cannot have executed it. A *response* is different, because the server
+itself reports the failure: the status codes and gRPC statuses in the policy are retried for all methods, as in Istio.
+
+Source: Envoy's router filter.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+import attrs
+
+from meshd.errors import DeadlineExceeded, NoResponseError, ResponseFlag, UpstreamError
+from meshd.exchange import REASON_HEADER
+from meshd.net.http.headers import ResponseHead
+from meshd.protocol.snapshot.route import RetryPolicy
+
+# Decides whether a failed attempt is retried.
+
+IDEMPOTENT: Final = frozenset((b"GET", b"HEAD", b"PUT", b"DELETE", b"OPTIONS", b"TRACE"))
+"""RFC 9110 section 9.2.2."""
+
+REFUSED: Final = "remote refused stream reset"
+"""The reason for an HTTP/2 REFUSED_STREAM: the peer confirms that it did not process the request (RFC 9113 section 8.7)."""
+
+RATE_LIMITED: Final = b"x-envoy-ratelimited"
+
+UNREACHABLE: Final = 503
+"""The statuses that a proxy sends when it cannot reach the server."""
+
+MOST_REPEATS: Final = 3
+"""Maximum number of attempts that one request may repeat because connections closed by chance."""
+
+
+AT_ONCE: Final = 1.0
+"""Seconds in which a server closes a connection that was already ending. A server that takes longer has worked on the
+request."""
+
+
+def failed_on_closing_connection(error: Exception, *, method: bytes, reused: bool, after: float) -> bool:
+    """Whether an attempt failed only because its connection was already ending.
+
+    Either side may close an idle connection while the next request is on its way. A request that the server has not
+    processed can be sent again (RFC 9113 section 8.7). If a reused connection ended immediately and without a
+    response, this is unknown; then the request is repeated if its method is idempotent (RFC 9110 section 9.2.2, RFC
+    9112 section 9.3.1).
+
+    Args:
+        error: The error of the attempt.
+        method: The method of the request.
+        reused: Whether the connection had served other requests.
+        after: Seconds since the start of the attempt.
+    """
+    if not isinstance(error, NoResponseError):
+        return False
+    return not error.sent or (reused and after < AT_ONCE and method in IDEMPOTENT)
+
+
+_GRPC_CONDITIONS: Final = {
+    "cancelled": 1,
+    "deadline-exceeded": 4,
+    "resource-exhausted": 8,
+    "internal": 13,
+    "unavailable": 14,
+}
+_ANY_RESET: Final = frozenset(("reset", "5xx", "gateway-error"))
+
+
+@attrs.frozen
+class RetryPlan:
+    """A compiled ``RetryPolicy``. ``attempts`` is the number of attempts after the first."""
+
+    attempts: int
+    statuses: frozenset[int]
+    suspects: frozenset[int]
+    """Statuses whose response heads must be checked, including ``statuses``."""
+    server_errors: bool
+    grpc_statuses: frozenset[int]
+    any_reset: bool
+    before_request: bool
+    connect_failure: bool
+    refused_stream: bool
+    rate_limited: bool
+    header_names: frozenset[bytes]
+    """Responses with one of these headers are retried."""
+    per_try_timeout: float
+    base_interval: float
+    max_interval: float
+    ignore_previous_hosts: bool
+    host_selection_attempts: int
+    remote_localities: bool
+    """Whether retries use priorities that have not been tried yet."""
+
+    @classmethod
+    def of(cls, policy: RetryPolicy, header_names: Iterable[bytes] = ()) -> RetryPlan:
+        """Compile a policy. ``retriable-headers`` refers to the given header names."""
+        on = frozenset(policy.on)
+        statuses: set[int] = set()
+        if "gateway-error" in on:
+            statuses.update((502, 503, 504))
+        if "retriable-4xx" in on:
+            statuses.add(409)
+        if "retriable-status-codes" in on:
+            statuses.update(policy.status_codes)
+        return cls(
+            attempts=policy.attempts,
+            statuses=frozenset(statuses),
+            suspects=frozenset((*statuses, UNREACHABLE) if "connect-failure" in on else statuses),
+            server_errors="5xx" in on,
+            grpc_statuses=frozenset(code for word, code in _GRPC_CONDITIONS.items() if word in on),
+            any_reset=bool(on & _ANY_RESET),
+            before_request="reset-before-request" in on,
+            connect_failure="connect-failure" in on,
+            refused_stream="refused-stream" in on,
+            rate_limited="envoy-ratelimited" in on,
+            header_names=frozenset(header_names if "retriable-headers" in on else ()),
+            per_try_timeout=policy.per_try_timeout,
+            base_interval=policy.base_interval,
+            max_interval=policy.max_interval,
+            ignore_previous_hosts=policy.ignore_previous_hosts,
+            host_selection_attempts=policy.host_selection_attempts,
+            remote_localities=policy.remote_localities,
+        )
+
+    @property
+    def reads_heads(self) -> bool:
+        """Whether the headers of all responses must be checked."""
+        return self.rate_limited or bool(self.header_names)
+
+    def wants_status(self, status: int) -> bool:
+        """Whether this response is retried."""
+        return (self.server_errors and status >= 500) or status in self.statuses
+
+    def wants(self, head: ResponseHead, *, grpc: bool, method: bytes) -> bool:
+        """Whether this response head is retried. For responses of a rate limit, only if the policy says so."""
+        if RATE_LIMITED in head.headers:
+            return self.rate_limited
+        if self.wants_status(head.status) or any(name in head.headers for name in self.header_names):
+            return True
+        if self.connect_failure and head.status == UNREACHABLE and _unheard(head, method):
+            return True
+        grpc_status = head.headers.get(b"grpc-status") if grpc and self.grpc_statuses else None
+        return grpc_status is not None and grpc_status.isdigit() and self.wants_grpc(int(grpc_status))
+
+    def wants_grpc(self, grpc_status: int) -> bool:
+        """Whether a gRPC status in response headers is retried.
+
+        Trailers come too late, because the body is already sent.
+        """
+        return grpc_status in self.grpc_statuses
+
+    def wants_failure(self, error: Exception, *, method: bytes, sent: bool) -> bool:
+        """Whether a failure before a response head is retried.
+
+        Args:
+            error: The error of the attempt.
+            method: The method of the request.
+            sent: Whether any byte of the request was sent in this attempt.
+        """
+        if isinstance(error, DeadlineExceeded):
+            return self.any_reset and (not sent or method in IDEMPOTENT)
+        if not isinstance(error, UpstreamError) or error.flag is ResponseFlag.UPSTREAM_OVERFLOW:
+            return False
+        if error.flag is ResponseFlag.NO_HEALTHY_UPSTREAM:
+            return False
+        if error.reason == REFUSED:
+            return self.refused_stream or self.before_request or self.any_reset
+        if error.flag in _CONNECT_FLAGS:
+            return self.connect_failure or self.before_request or self.any_reset
+        if not (sent or error.sent):
+            return self.before_request or self.any_reset
+        # For the caller, a connection that ended without a response means that the server was not reached.
+        vanished = self.connect_failure and isinstance(error, NoResponseError)
+        return (self.any_reset or vanished) and method in IDEMPOTENT
+
+    def backoff(self, retry: int, uniform: float) -> float:
+        """Seconds before a retry: a random time below a bound that doubles with each retry, up to a maximum.
+
+        Source: Envoy's ``JitteredExponentialBackOffStrategy``.
+
+        Args:
+            retry: The number of the retry, beginning with 1.
+            uniform: A random number in [0, 1).
+        """
+        return uniform * min(self.base_interval * 2.0 ** min(retry - 1, 30), self.max_interval)
+
+
+def _unheard(head: ResponseHead, method: bytes) -> bool:
+    """Whether the sidecar of the server reports that the application was unreachable, or closed the connection.
+
+    An application that is stopping often closes connections with requests that it has not processed.
+    """
+    flags = (head.headers.get(REASON_HEADER) or b"").partition(b";")[0].split(b",")
+    if ResponseFlag.UPSTREAM_CONNECTION_FAILURE.encode() in flags:
+        return True
+    return ResponseFlag.UPSTREAM_TERMINATION.encode() in flags and method in IDEMPOTENT
+
+
+_CONNECT_FLAGS: Final = (ResponseFlag.UPSTREAM_CONNECTION_FAILURE, ResponseFlag.DNS_FAILURE)

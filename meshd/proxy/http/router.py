@@ -1,0 +1,555 @@
+"""Compiled route tables: finds the virtual host and the route of a request, and rejects requests for hosts of another server (421). Pure.
+
+The rules are the same as in ``protocol/snapshot/matching.py`` (a property test compares both). They
+are prepared when a snapshot is applied: hosts are keys of dictionaries, matches are functions, and rewrites and
+header changes are compiled. One ``Router`` belongs to one version of the configuration and never changes.
+
+The ``Router`` creates a ``RouteEntry`` for each route. The selected ``Target`` edits the request head once; a retry
+sends the same head again.
+
+A ``Selector`` takes a request head and returns the route, or the reply when there is none. The target of the head is
+normalised, and its scheme is that of the connection (or of a trusted ``x-forwarded-proto``). The reply is sent after
+the filters of the chain have run, so that a denied client does not learn which routes exist.
+
+The servers of a gateway may share an address; the server name in the ClientHello selects one. A server that requires
+client certificates must not be reachable through a connection to a server that requires none. Such requests get the
+status 421, and clients that share connections between hosts then open another connection (RFC 9110 section 15.5.20).
+The allowed hosts are computed when a snapshot is applied. Only TLS chains with other chains beside them need this
+check.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from itertools import accumulate
+from types import MappingProxyType
+from typing import Final, Protocol
+
+import attrs
+
+from meshd.errors import ConfigError, ResponseFlag
+from meshd.exchange import Exchange, Next, Reply, Response
+from meshd.net.http.headers import RequestHead, ResponseHead
+from meshd.policy.headers.edits import check_host, compile_request, compile_response
+from meshd.policy.matchers import RequestPredicate, compile_rest
+from meshd.policy.rewrites import compile_rewrite, https_location, redirector
+from meshd.protocol.snapshot.chains import other_owner
+from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.matching import (
+    NoRoute,
+    Predicate,
+    compile_string,
+    host_of,
+    nobody_for,
+    none_matches,
+    select_table,
+    text,
+)
+from meshd.protocol.snapshot.route import (
+    DirectResponse,
+    Forward,
+    Redirect,
+    Route,
+    RouteTable,
+    VirtualHost,
+    WeightedCluster,
+)
+from meshd.proxy.http.retries import RetryPlan
+
+# The compiled behaviour of a route: filters, action, timeout and retries.
+
+
+@attrs.frozen(eq=False)
+class RoutePlan:
+    """The compiled behaviour of a route, stored in ``RouteEntry.plan``."""
+
+    run: Next
+    """Runs the filters of the route, and then its action."""
+    timeout: float = 0.0
+    retry: RetryPlan | None = None
+    missing_cluster_status: int = 503
+    kept: tuple[Hashable, ...] = ()
+    """The state of its filters that later snapshots keep (``filter_state.py``)."""
+    timeout_status: int = 504
+    """The status of the response after the timeout."""
+    limited: bool = False
+    """Whether the route has any timeout. Not an argument."""
+    reads_heads: bool = False
+    """Whether the headers of a response, and not only its status, decide about a retry. Not an argument."""
+
+    def __attrs_post_init__(self) -> None:
+        retry = self.retry
+        limited = bool(self.timeout) or (retry is not None and bool(retry.per_try_timeout))
+        object.__setattr__(self, "limited", limited)
+        object.__setattr__(self, "reads_heads", retry is not None and retry.reads_heads)
+
+
+def is_final(plan: RoutePlan, exchange: Exchange, head: ResponseHead) -> bool:
+    """Whether this response is forwarded without a check for a retry."""
+    retry = plan.retry
+    if retry is None:
+        return True
+    status = head.status
+    if status in retry.suspects or (status >= 500 and retry.server_errors) or plan.reads_heads:
+        return False
+    return not exchange.grpc or b"grpc-status" not in head.headers
+
+
+async def _unplanned(exchange: Exchange) -> Response:
+    raise AssertionError(f"route {exchange.route} was not compiled")
+
+
+UNPLANNED: Final = RoutePlan(_unplanned)
+"""The plan of a route while its snapshot is being compiled."""
+
+
+# One compiled route: its destinations, its changes to requests, and its own responses.
+
+
+_WITH_BACKENDS: Final = frozenset(("HTTPRoute", "GRPCRoute", "Ingress"))
+PREFLIGHT: Final = "cors_response"
+"""The detail of responses to preflight requests (``policy/cors.py``)."""
+
+
+class Randomness(Protocol):
+    """The part of ``random.Random`` that is needed to pick a destination."""
+
+    def random(self) -> float: ...
+
+
+class Target:
+    """One weighted cluster of a route with its header changes."""
+
+    __slots__ = (
+        "_host",
+        "_path",
+        "_request_edits",
+        "_response_edits",
+        "_route_host",
+        "cluster",
+        "edits_requests",
+        "edits_responses",
+    )
+
+    def __init__(self, route: Route, forward: Forward, weighted: WeightedCluster) -> None:
+        check_host(weighted.host_rewrite)
+        check_host(forward.rewrite.host)
+        self.cluster = weighted.cluster
+        self._host = weighted.host_rewrite.encode()
+        self._route_host = forward.rewrite.host.encode()
+        self._path = compile_rewrite(route.match, forward.rewrite)
+        requests = (compile_request(weighted.request_headers), compile_request(route.request_headers))
+        self._request_edits = tuple(edit for edit in requests if edit is not None)
+        responses = (compile_response(weighted.response_headers), compile_response(route.response_headers))
+        self._response_edits = tuple(edit for edit in responses if edit is not None)
+        # Whether the two methods change anything. For most routes they do not, and the calls can be omitted.
+        self.edits_requests = bool(self._host or self._route_host or self._path or self._request_edits)
+        self.edits_responses = bool(self._response_edits)
+
+    def edit_request(self, exchange: Exchange, head: RequestHead) -> None:
+        """Edit the request: headers of the cluster, headers of the route, then host and path.
+
+        The original path and host are kept in ``x-envoy-original-path`` and ``x-envoy-original-host``. The new host
+        is ``rewrite.host``, otherwise the host header of the route, otherwise that of the cluster.
+        """
+        authority = head.authority
+        if self._host:
+            head.authority = self._host
+        for edit in self._request_edits:
+            edit(exchange, head)
+        if self._route_host:
+            head.authority = self._route_host
+        if head.authority != authority:
+            head.headers.set(b"x-envoy-original-host", authority)
+        if self._path is not None:
+            original = head.target
+            head.target = self._path(original)
+            if head.target != original:
+                head.headers.set(b"x-envoy-original-path", original)
+                if not exchange.original_path:
+                    exchange.original_path = original
+
+    def edit_response(self, exchange: Exchange, head: ResponseHead) -> None:
+        """Edit the response: headers of the cluster, then those of the route."""
+        for edit in self._response_edits:
+            edit(exchange, head)
+
+
+class RouteEntry:
+    """One compiled route.
+
+    ``forward`` is None for redirects and direct responses. ``plan`` is set after the snapshot is compiled; an equal
+    route of the next snapshot keeps it.
+    """
+
+    __slots__ = (
+        "_bounds",
+        "_edit",
+        "_reply",
+        "forward",
+        "only",
+        "plan",
+        "route",
+        "service",
+        "targets",
+        "virtual_host",
+    )
+
+    def __init__(self, virtual_host: VirtualHost, route: Route) -> None:
+        self.route = route
+        self.virtual_host = virtual_host.name
+        self.service = virtual_host.service
+        self.plan = UNPLANNED
+        self.forward: Forward | None = None
+        self.targets: tuple[Target, ...] = ()
+        self.only: Target | None = None
+        """The only destination, when the route has one."""
+        self._bounds: list[int] = []
+        self._edit = compile_response(route.response_headers)
+        self._reply: Callable[[Exchange], Reply] | None = None
+        action = route.action
+        match action:
+            case Forward():
+                self.forward = action
+                self.targets = tuple(Target(route, action, weighted) for weighted in action.clusters)
+                self._bounds = list(accumulate(weighted.weight for weighted in action.clusters))
+                if not self.targets or (len(self.targets) > 1 and self._bounds[-1] <= 0):
+                    raise ConfigError(
+                        f"route {route.name} forwards requests, but has no destination with a weight above zero"
+                    )
+                self.only = self.targets[0] if len(self.targets) == 1 else None
+            case Redirect():
+                self._reply = redirector(route.match, action, f"{_rule(route)} redirects this request")
+            case DirectResponse():
+                self._reply = _direct(action, action.reason or _direct_reason(route))
+
+    def pick(self, rng: Randomness) -> Target:
+        """A destination, selected by weight. A single destination is used whatever its weight is."""
+        if self.only is not None:
+            return self.only
+        return self.targets[bisect_right(self._bounds, int(rng.random() * self._bounds[-1]))]
+
+    def edit_informational(self, exchange: Exchange, head: ResponseHead) -> None:
+        """The header changes of the selected destination, for informational responses."""
+        for target in self.targets:
+            if target.cluster == exchange.cluster:
+                target.edit_response(exchange, head)
+                return
+
+    def reply(self, exchange: Exchange) -> Reply:
+        """The response of a redirect or a direct response. Only when ``forward`` is None."""
+        assert self._reply is not None
+        return self._reply(exchange)
+
+    def edit_response(self, exchange: Exchange, head: ResponseHead) -> None:
+        """The header changes of the route, for responses that no destination sent."""
+        if self._edit is not None:
+            self._edit(exchange, head)
+
+    def edit_refusal(self, exchange: Exchange, head: ResponseHead, rng: Randomness) -> None:
+        """Select the destination of a request that the proxy itself answers, and change the headers as for its responses.
+
+        Envoy selects the destination together with the route. It does not change the responses to preflight requests.
+        """
+        if self.forward is None:
+            return
+        selected = (target for target in self.targets if target.cluster == exchange.cluster)
+        target = self.only or next(selected, None) or self.pick(rng)
+        exchange.cluster = target.cluster
+        if exchange.detail != PREFLIGHT:
+            target.edit_response(exchange, head)
+
+
+def _rule(route: Route) -> str:
+    """The rule of a route that responds itself, for the reason of its responses."""
+    origin = route.origin
+    return f"{origin.resource} rule {origin.rule}" if origin.resource else f"the route {route.name or 'without a name'}"
+
+
+def _direct_reason(route: Route) -> str:
+    if route.origin.resource.partition(" ")[0] in _WITH_BACKENDS:
+        # These kinds have no direct responses.
+        return f"{_rule(route)} has no backend that it may use: add a backend, or correct its name and namespace"
+    return f"{_rule(route)} sends this response itself (directResponse)"
+
+
+def _direct(action: DirectResponse, reason: str) -> Callable[[Exchange], Reply]:
+    body = action.body.encode()
+    return lambda _exchange: Reply(action.status, body=body, detail="direct_response", reason=reason)
+
+
+# Compiled route tables.
+
+__all__ = ["CompiledTable", "CompiledVirtualHost", "RouteEntry", "Router", "Selector"]
+
+_REMEMBERED_AUTHORITIES: Final = 1024
+"""Maximum number of remembered authorities per table, so that a repeated Host header needs one look-up."""
+
+_LONGEST_REMEMBERED: Final = 255
+"""Maximum bytes of a remembered authority. Host names are never longer (RFC 1035), but clients may send longer values."""
+
+Selector = Callable[[RequestHead], RouteEntry | Reply]
+
+
+class CompiledVirtualHost:
+    """The routes of a virtual host in order: (path condition, other conditions, entry). None means "always true"."""
+
+    __slots__ = ("_entries", "name", "require_tls", "virtual_host")
+
+    def __init__(self, virtual_host: VirtualHost) -> None:
+        self.virtual_host = virtual_host
+        self.name = virtual_host.name
+        self.require_tls = virtual_host.require_tls
+        self._entries: list[tuple[Predicate | None, RequestPredicate | None, RouteEntry]] = []
+        for index, route in enumerate(virtual_host.routes):
+            try:
+                match = route.match
+                path = compile_string(match.path) if match.path is not None else None
+                self._entries.append((path, compile_rest(match), RouteEntry(virtual_host, route)))
+            except ConfigError as error:
+                origin = route.origin.resource or f"virtual host {virtual_host.name}"
+                raise ConfigError(error.message, origin=origin, path=f"routes[{index}]") from error
+
+    def select(self, request: RequestHead) -> RouteEntry | Reply:
+        """The first route that matches, or the reply."""
+        if self.require_tls and request.scheme != b"https":
+            return _https_reply(request)
+        path = request.target.partition(b"?")[0]
+        for path_holds, rest_holds, entry in self._entries:
+            if (path_holds is None or path_holds(path)) and (rest_holds is None or rest_holds(request)):
+                return entry
+        return _not_found(f"{none_matches(len(self._entries), self.name)} {describe_request(request)}")
+
+    def entries(self) -> Iterator[RouteEntry]:
+        """All routes of the virtual host."""
+        return (entry for _, _, entry in self._entries)
+
+
+class CompiledTable:
+    """A route table.
+
+    Order of the hosts: exact, then the longest ``*.suffix``, then the longest ``prefix.*``, then ``*``. When two
+    virtual hosts have the same domain, the first one gets it.
+    """
+
+    __slots__ = ("_default", "_exact", "_prefixes", "_remembered", "_suffixes", "_table", "name", "virtual_hosts")
+
+    def __init__(self, table: RouteTable, before: Mapping[str, CompiledVirtualHost] = MappingProxyType({})) -> None:
+        self._table = table
+        self.name = table.name
+        self.virtual_hosts: dict[str, CompiledVirtualHost] = {}
+        for virtual_host in reversed(table.virtual_hosts):
+            kept = before.get(virtual_host.name)
+            same = kept is not None and kept.virtual_host == virtual_host
+            self.virtual_hosts[virtual_host.name] = kept if kept and same else CompiledVirtualHost(virtual_host)
+        self._exact: dict[bytes, CompiledVirtualHost] = {}
+        self._suffixes: dict[int, dict[bytes, CompiledVirtualHost]] = {}
+        self._prefixes: dict[int, dict[bytes, CompiledVirtualHost]] = {}
+        self._default: CompiledVirtualHost | None = None
+        # The only mutable state: known spellings of authorities (port, case) with their virtual hosts.
+        self._remembered: dict[bytes, CompiledVirtualHost | None] = {}
+        for virtual_host in table.virtual_hosts:
+            for domain in virtual_host.domains:
+                self._claim(domain.lower().encode(), self.virtual_hosts[virtual_host.name])
+        self._suffixes = dict(sorted(self._suffixes.items(), reverse=True))
+        self._prefixes = dict(sorted(self._prefixes.items(), reverse=True))
+
+    def _claim(self, domain: bytes, virtual_host: CompiledVirtualHost) -> None:
+        if domain == b"*":
+            self._default = self._default or virtual_host
+        elif domain.startswith(b"*"):
+            self._suffixes.setdefault(len(domain) - 1, {}).setdefault(domain[1:], virtual_host)
+        elif domain.endswith(b"*"):
+            self._prefixes.setdefault(len(domain) - 1, {}).setdefault(domain[:-1], virtual_host)
+        else:
+            self._exact.setdefault(domain, virtual_host)
+
+    def find(self, authority: bytes) -> CompiledVirtualHost | None:
+        """The virtual host for an authority."""
+        remembered = self._remembered
+        if authority in remembered:
+            return remembered[authority]
+        found = self._find(host_of(authority))
+        if len(authority) > _LONGEST_REMEMBERED:
+            return found
+        if len(remembered) >= _REMEMBERED_AUTHORITIES:
+            remembered.clear()
+        remembered[authority] = found
+        return found
+
+    def _find(self, host: bytes) -> CompiledVirtualHost | None:
+        found = self._exact.get(host)
+        if found is not None:
+            return found
+        for length, suffixes in self._suffixes.items():
+            if length < len(host) and (found := suffixes.get(host[-length:])) is not None:
+                return found
+        for length, prefixes in self._prefixes.items():
+            if length < len(host) and (found := prefixes.get(host[:length])) is not None:
+                return found
+        return self._default
+
+    def select(self, request: RequestHead) -> RouteEntry | Reply:
+        """Find the virtual host, then its route."""
+        found = self.find(request.authority)
+        if found is None:
+            return _not_found(nobody_for(self._table, request.authority))
+        return found.select(request)
+
+
+class Router:
+    """All route tables of a snapshot. Created by ``compile``."""
+
+    def __init__(self, tables: Mapping[str, RouteTable], compiled: Mapping[str, CompiledTable]) -> None:
+        self._tables = tables
+        self._compiled = compiled
+        # The only mutable state: the table for each known authority at the explicit outbound port.
+        self._chosen: dict[bytes, CompiledTable | NoRoute] = {}
+
+    @classmethod
+    def compile(cls, tables: Iterable[RouteTable], before: Router | None = None) -> Router:
+        """Compile route tables.
+
+        Args:
+            tables: The tables to compile.
+            before: The router of the previous version. Equal virtual hosts are reused with everything that was
+                compiled for them.
+
+        Raises:
+            ConfigError: a regular expression, rewrite or header change is invalid; the error names the route.
+        """
+        named: dict[str, RouteTable] = {}
+        for table in tables:
+            if table.name in named:
+                raise ConfigError("two route tables have the same name", origin=f"route table {table.name}")
+            named[table.name] = table
+        compiled: dict[str, CompiledTable] = {}
+        for name, table in named.items():
+            kept = before._compiled.get(name) if before is not None else None
+            compiled[name] = CompiledTable(table, kept.virtual_hosts if kept is not None else {})
+        return cls(named, compiled)
+
+    def entries(self) -> Iterator[RouteEntry]:
+        """All routes of all tables."""
+        for table in self._compiled.values():
+            for virtual_host in table.virtual_hosts.values():
+                yield from virtual_host.entries()
+
+    def selector(self, manager: HttpManager) -> Selector:
+        """The function that finds the routes for the requests of one filter chain.
+
+        Raises:
+            ConfigError: the chain names a table or virtual host that does not exist.
+        """
+        if manager.route_by_port:
+            return self._select_by_port
+        table = self._compiled.get(manager.route_table)
+        if table is None:
+            raise ConfigError(f"the route table {manager.route_table!r} does not exist")
+        if not manager.virtual_host:
+            return table.select
+        virtual_host = table.virtual_hosts.get(manager.virtual_host)
+        if virtual_host is None:
+            raise ConfigError(f"the route table {table.name} has no virtual host {manager.virtual_host!r}")
+        return virtual_host.select
+
+    def _select_by_port(self, request: RequestHead) -> RouteEntry | Reply:
+        authority = request.authority
+        table = self._chosen.get(authority)
+        if table is None:
+            chosen = select_table(self._tables, _BY_PORT, authority)
+            table = chosen if isinstance(chosen, NoRoute) else self._compiled[chosen.name]
+            if len(self._chosen) >= _REMEMBERED_AUTHORITIES:
+                self._chosen.clear()
+            if len(authority) <= _LONGEST_REMEMBERED:
+                self._chosen[authority] = table
+        return _not_found(table.reason) if isinstance(table, NoRoute) else table.select(request)
+
+
+_BY_PORT: Final = HttpManager(route_by_port=True)
+
+
+def describe_request(request: RequestHead) -> str:
+    """A short description of a request, for reasons."""
+    return f"{text(request.method)} {text(request.target.partition(b'?')[0])}"
+
+
+def _not_found(reason: str) -> Reply:
+    return Reply(404, flags=(ResponseFlag.NO_ROUTE,), detail="route_not_found", reason=reason)
+
+
+def _https_reply(request: RequestHead) -> Reply:
+    location = https_location(request)
+    return Reply(
+        301,
+        headers=((b"location", location),),
+        detail="direct_response",
+        reason="this gateway server redirects plaintext requests to https",
+    )
+
+
+# Refuses requests for another server than the one of their TLS connection.
+
+REMEMBERED: Final = 1024
+"""Maximum number of remembered authorities per chain, so that a repeated one needs only one look-up."""
+LONGEST_REMEMBERED: Final = 255
+"""Maximum bytes of a remembered authority (host names are never longer, RFC 1035)."""
+
+
+def is_shared(listener: Listener, chain: FilterChain) -> bool:
+    """Whether the listener has other servers, so that a request could be for one of them."""
+    gateway = listener.direction is Direction.GATEWAY
+    others = any(other is not chain and other.match != chain.match for other in listener.every_chain)
+    return gateway and chain.tls is not None and others
+
+
+def reject_misdirected_requests(
+    select: Selector, listener: Listener, chain: FilterChain, count: Callable[[], None]
+) -> Selector:
+    """A selector that responds with 421 to requests for hosts of other servers of a listener.
+
+    Args:
+        select: Finds the route of a request.
+        listener: The listener of a gateway.
+        chain: The filter chain of the connection.
+        count: Called for each refused request.
+    """
+    # The only mutable state: the known authorities with their results.
+    remembered: dict[bytes, Reply | None] = {}
+
+    def find(request: RequestHead) -> RouteEntry | Reply:
+        authority = request.authority
+        try:
+            refusal = remembered[authority]
+        except KeyError:
+            refusal = misdirected(listener, chain, authority)
+            if len(authority) <= LONGEST_REMEMBERED:
+                if len(remembered) >= REMEMBERED:
+                    remembered.clear()
+                remembered[authority] = refusal
+        if refusal is None:
+            return select(request)
+        count()
+        return refusal
+
+    return find
+
+
+def misdirected(listener: Listener, chain: FilterChain, authority: bytes) -> Reply | None:
+    """The response to a request for a host of another server. None when the host belongs to this one."""
+    host = text(host_of(authority))
+    if not is_shared(listener, chain):
+        return None
+    owner = other_owner(listener, chain, host)
+    if owner is None:
+        return None
+    return Reply(
+        421,
+        b"Misdirected Request",
+        flags=(ResponseFlag.NO_ROUTE,),
+        detail="misdirected_request",
+        reason=f"{host!r} belongs to {owner.name}, but this connection was made to {chain.name}: "
+        "open a connection with that server name",
+    )

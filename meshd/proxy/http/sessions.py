@@ -1,0 +1,153 @@
+"""Sends all requests of a session to the same endpoint. Only proxies with such routes load this module.
+
+If a request names a host of its destination, it goes to this host. Other requests are balanced, and the response
+names the selected host. A request is also balanced when its host no longer exists, is not healthy, or fails at the
+first attempt.
+
+Source: Envoy's ``sessions.py`` filter, not strict, as Istio configures it; the Gateway API's GEP-1619, by which
+a session also selects among weighted destinations.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from meshd.exchange import Exchange, Next, Response
+from meshd.net.http.headers import RequestHead, ResponseHead
+from meshd.protocol.snapshot.route import Session
+from meshd.proxy.config import CompiledSnapshot
+from meshd.proxy.http.attempts import UpstreamAttempts, apply_header_overrides
+from meshd.proxy.http.forwarder import apply_response_edits, forward, respond_missing_cluster, run_upstream_attempts
+from meshd.proxy.http.request import ProxyExchange
+from meshd.proxy.http.router import RouteEntry, RoutePlan, Target
+from meshd.proxy.http.upload import count_requests, count_responses
+from meshd.proxy.passthrough import wait_for_dns_resolution
+from meshd.proxy.upstream import affinity
+from meshd.proxy.upstream.affinity import cookie_value
+from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
+from meshd.proxy.upstream.endpoint import Host
+
+
+def make_sticky_forwarder(session: Session, wall_clock: Callable[[], float]) -> Next:
+    """The last step of a route with sessions: the same as ``forward``, except for the selection of the host."""
+    sessions = _Sessions(session, wall_clock)
+
+    def go_on(exchange: Exchange) -> Awaitable[Response]:
+        assert isinstance(exchange, ProxyExchange)
+        entry, live = exchange.entry, exchange.live
+        assert entry is not None
+        if not sessions.concerns(exchange.request):
+            return forward(exchange)
+        wanted = sessions.host_of(exchange.request)
+        plan = entry.plan
+        if exchange.overrides and entry.forward is not None:
+            plan = apply_header_overrides(plan, entry.forward, exchange.request.headers)
+        target = entry.only or _with_host(entry, live, wanted) or entry.pick(live.rng)
+        exchange.cluster = target.cluster
+        requests = count_requests(exchange) if exchange.grpc else None
+        if target.edits_requests:
+            target.edit_request(exchange, exchange.request)
+        upstream = live.upstreams.get(target.cluster)
+        if upstream is None:
+            response = respond_missing_cluster(exchange, target, plan)
+        else:
+            response = run_upstream_attempts(_Tries(exchange, upstream, plan, sessions, wanted), None)
+        if requests is not None:
+            response = count_responses(exchange, requests, response)
+        return apply_response_edits(exchange, target, response) if target.edits_responses else response
+
+    return go_on
+
+
+class _Sessions:
+    """The compiled sessions of one route."""
+
+    __slots__ = ("_attributes", "_cookie", "_guarded", "_header", "_lifetime", "_path", "_wall_clock")
+
+    def __init__(self, session: Session, wall_clock: Callable[[], float]) -> None:
+        self._cookie = session.cookie.encode()
+        self._header = session.header.encode()
+        self._path = session.path.encode()
+        self._lifetime = session.lifetime
+        self._wall_clock = wall_clock
+        attributes = [b"Max-Age=%d" % max(1, session.lifetime)] if session.permanent and session.lifetime else []
+        attributes += [b"Path=" + self._path, b"HttpOnly"]
+        if session.guarded:
+            # The Gateway API recommends Strict. But then a client that follows a link from another site would lose its
+            # session.
+            attributes.append(b"SameSite=Lax")
+        self._guarded = session.guarded
+        self._attributes = b"; ".join(attributes)
+
+    def concerns(self, request: RequestHead) -> bool:
+        """Whether the client would send the cookie with this request."""
+        if not self._cookie:
+            return True
+        path, asked = self._path, request.path
+        return asked.startswith(path) and (path[-1:] == b"/" or asked[len(path) : len(path) + 1] in (b"", b"/"))
+
+    def host_of(self, request: RequestHead) -> str:
+        """The host in a request, or ""."""
+        headers = request.headers
+        token = cookie_value(headers, self._cookie) if self._cookie else headers.get(self._header)
+        return affinity.read(token, self._wall_clock()) if token else ""
+
+    def tell(self, response: ResponseHead, host: str, *, tls: bool) -> None:
+        """Add the host for the next requests of the client to a response."""
+        expires = int(self._wall_clock() + self._lifetime) if self._lifetime else 0
+        token = affinity.write(host, expires, bare=not self._cookie)
+        if not self._cookie:
+            response.headers.set(self._header, token)
+            return
+        secure = b"; Secure" if tls and self._guarded else b""
+        response.headers.add(b"set-cookie", b'%b="%b"; %b%b' % (self._cookie, token, self._attributes, secure))
+
+
+class _Tries(UpstreamAttempts):
+    """The attempts of a request that belongs to a session. The first one goes to the host of the session."""
+
+    __slots__ = ("_sessions", "_wanted")
+
+    def __init__(
+        self, exchange: ProxyExchange, upstream: Upstream, plan: RoutePlan, sessions: _Sessions, wanted: str
+    ) -> None:
+        super().__init__(exchange, upstream, plan)
+        self._sessions = sessions
+        self._wanted = wanted
+
+    async def _choose(self) -> Host:
+        # An attempt that failed because its connection was closing says nothing about the host.
+        if self._wanted and self.exchange.attempts - self.repeated == 1:
+            if not self.upstream.known:
+                await wait_for_dns_resolution(self.exchange, self.upstream)
+            host = _host_at(self.upstream, self._wanted)
+            if host is not None:
+                return host
+        return await super()._choose()
+
+    def _hand_out_cookies(self, response: ResponseHead) -> None:
+        super()._hand_out_cookies(response)
+        if self.host is not None and self.host.name != self._wanted:
+            self._sessions.tell(response, self.host.name, tls=self.exchange.connection.tls)
+
+
+def _with_host(entry: RouteEntry, live: CompiledSnapshot, wanted: str) -> Target | None:
+    """The destination of the host in a request. A session stays there, whatever the current weights are."""
+    if not wanted:
+        return None
+    for target in entry.targets:
+        upstream = live.upstreams.get(target.cluster)
+        if upstream is not None and _host_at(upstream, wanted) is not None:
+            return target
+    return None
+
+
+def _host_at(upstream: Upstream, name: str) -> Host | None:
+    """The host with this address, if it belongs to the cluster and is healthy."""
+    if isinstance(upstream, PassthroughUpstream):
+        # The hosts of this cluster are the original destinations of clients.
+        return None
+    # A view has the name of its host, but no health of its own.
+    return next(
+        (host for host in upstream.hosts.values() if host.base is None and host.name == name and host.healthy), None
+    )

@@ -1,0 +1,356 @@
+"""Requests that the proxy itself sends: copies of requests for mirrors, and callouts of filters to services of the mesh.
+
+*Mirrors.* A copy is an exchange of its own, without a client. The load balancing, limits and TLS of its cluster apply
+as usual. It has one attempt, its response is read and discarded, and it appears neither in the access log nor in the
+metrics of requests. Its failures count for outlier detection.
+
+No request waits for a copy. Copies run in the nursery of the upstream connections, so they may last longer than their
+request, and end with the proxy. The body is copied as it arrives. A copy that is too slow, or exceeds a limit, is
+dropped and counted.
+
+Source: Envoy's ``request_mirror_policies`` as Istio configures them: the Host header does not change
+(``disable_shadow_host_suffix_append``).
+
+*Callouts.* The request of a filter is an exchange of its own without a client, like the copy for a mirror. The load
+balancing, limits, outlier detection and mutual TLS of its cluster apply as usual. It has one attempt, and appears
+neither in the access log nor in the metrics of requests.
+
+The filter waits for the response. When the client disconnects, the filter is cancelled, and so is the request here.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Awaitable
+from typing import TYPE_CHECKING, Final, cast
+
+import attrs
+import trio
+
+from meshd.callout import Answer, Question
+from meshd.errors import DeadlineExceeded, MeshdError, ResponseFlag, strip_traceback
+from meshd.exchange import ConnectionInfo, Exchange, Next, Response
+from meshd.net.http.abc import Body, ServerStream
+from meshd.net.http.body import NO_BODY_HERE
+from meshd.net.http.headers import RequestHead, ResponseHead
+from meshd.policy.context import FilterContext
+from meshd.policy.faults import sampler
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.route import Forward, Mirror
+from meshd.proxy.config import CompiledSnapshot
+from meshd.proxy.http.attempts import UpstreamAttempts
+from meshd.proxy.http.forwarder import attempt, run_upstream_attempts
+from meshd.proxy.http.headers import FORWARDED_FOR
+from meshd.proxy.http.mirror import CopiedBody, MirrorBuffer, MirroredBody
+from meshd.proxy.http.replies import from_error, name_host
+from meshd.proxy.http.request import ProxyExchange
+from meshd.proxy.http.retries import failed_on_closing_connection
+from meshd.proxy.http.router import UNPLANNED, RoutePlan
+from meshd.proxy.limits import MIB, SECONDS
+from meshd.proxy.metrics import ProxyCounters
+from meshd.proxy.upstream.balancer import RequestSource
+from meshd.proxy.upstream.cluster import Upstream
+from meshd.telemetry.metrics.prometheus import Counter
+
+if TYPE_CHECKING:
+    from meshd.proxy.config import CompiledConnectionManager
+
+
+# The client side of a request that the proxy creates itself.
+
+_STEP: Final = 32 * MIB
+
+
+class CalloutStream:
+    """The part of ``ServerStream`` that sending a request needs."""
+
+    __slots__ = ("_looks", "body", "request")
+    response_started = False
+
+    def __init__(self, request: RequestHead, body: Body) -> None:
+        self.request = request
+        self.body = body
+        self._looks = 0
+
+    @property
+    def bytes_received(self) -> int:
+        """Grows with each read, so that the request itself is never treated as a slow client."""
+        self._looks += 1
+        return self._looks * _STEP
+
+    async def send_informational(self, head: ResponseHead) -> None:
+        """Does nothing, because there is no client."""
+
+
+# Mirrors: copies of requests to other clusters. Loaded only by proxies whose routes have mirrors.
+
+MOST_COPIES: Final = 1024
+"""Maximum number of running copies of one mirror (Envoy's default for the requests of a cluster, which Istio removes)."""
+MOST_HELD: Final = 32 * MIB
+"""Maximum bytes of bodies in memory for all copies of one mirror."""
+MOST_BEHIND: Final = 8 * MIB
+"""Maximum bytes that one copy may be behind its request. In a test with 300 MB/s to two equally fast servers, the copy
+was 5 MiB behind while its connection was opened."""
+PATIENCE: Final = 60 * SECONDS
+"""Maximum time for the response, from the end of the request, when the route has no ``timeout``."""
+
+_INTERNAL: Final = b"x-envoy-internal"
+
+_log = logging.getLogger(__name__)
+
+
+def make_mirroring_forwarder(forward: Forward, last: Next, context: FilterContext) -> Next:
+    """The last step of a route with mirrors: send copies of randomly selected requests.
+
+    Args:
+        forward: The mirrors.
+        last: Sends the request itself. It edits the request head before its result is awaited.
+        context: Randomness and metrics.
+    """
+    plan = RoutePlan(last, timeout=forward.timeout)
+    mirrors = tuple(_Mirror(each, plan, context) for each in forward.mirrors)
+
+    def go_on(exchange: Exchange) -> Awaitable[Response]:
+        assert isinstance(exchange, ProxyExchange)
+        request = exchange.request
+        chosen = [mirror for mirror in mirrors if mirror.strikes()]
+        if not chosen or request.upgrade or request.method == b"CONNECT":
+            return last(exchange)
+        if exchange.nursery is None:
+            coming = last(exchange)
+            for mirror in chosen:
+                mirror.copy(exchange, None)
+            return coming
+        heard = exchange.stream.body
+        bodies = [CopiedBody(heard, mirror.room, MOST_BEHIND) for mirror in chosen]
+        exchange.overheard = overheard = MirroredBody(heard, bodies)
+        exchange.nursery.start_soon(overheard.watch)
+        coming = last(exchange)
+        for mirror, body in zip(chosen, bodies, strict=True):
+            mirror.copy(exchange, body)
+        return coming
+
+    return go_on
+
+
+class _Mirror:
+    """One mirror of a route. The whole mutable state is the number of running copies and their bytes."""
+
+    def __init__(self, mirror: Mirror, plan: RoutePlan, context: FilterContext) -> None:
+        self._cluster = mirror.cluster
+        self._plan = plan
+        self.strikes = sampler(mirror.percent, context.rng)
+        counted = context.registry.counter(
+            "meshd_mirrored_requests_total",
+            "Copies of requests to mirrors, by result: answered, failed, or dropped (limit reached or request aborted).",
+            ("cluster", "outcome"),
+        )
+        self._answered = counted.labels(mirror.cluster, "answered")
+        self._failed = counted.labels(mirror.cluster, "failed")
+        self._dropped = counted.labels(mirror.cluster, "dropped")
+        self._bugs = ProxyCounters(context.registry).bugs
+        self._under_way = 0
+        self._reported = False
+        """Whether the log contains the missing destination. It does so once for each configuration."""
+        self.room = MirrorBuffer(MOST_HELD)
+
+    def copy(self, exchange: ProxyExchange, body: CopiedBody | None) -> None:
+        """Send a copy of a request whose head is complete; ``body`` follows ``exchange.body``."""
+        upstream = exchange.live.upstreams.get(self._cluster)
+        nursery = upstream.connector.nursery if upstream is not None else None
+        if upstream is None or nursery is None:
+            self._failed.inc()
+            if upstream is None and not self._reported:
+                self._reported = True
+                _report_missing(exchange, self._cluster)
+        elif self._under_way >= MOST_COPIES or not self.room.take(len(exchange.body)):
+            self._dropped.inc()
+        else:
+            self._under_way += 1
+            nursery.start_soon(self._run, _copy_of(exchange, body or NO_BODY_HERE), upstream, self._scope(body), body)
+            return
+        if body is not None:
+            body.forget()
+
+    def _scope(self, body: CopiedBody | None) -> trio.CancelScope:
+        """Ends a copy whose body is incomplete, or whose response takes too long after the end of the request."""
+        scope = trio.CancelScope()
+        patience = self._plan.timeout or PATIENCE
+
+        def ended() -> None:
+            scope.deadline = trio.current_time() + patience
+
+        if body is None or body.ended:
+            ended()
+        else:
+            body.on_end, body.on_loss = ended, scope.cancel
+        return scope
+
+    async def _run(
+        self, copy: ProxyExchange, upstream: Upstream, scope: trio.CancelScope, body: CopiedBody | None
+    ) -> None:
+        size = len(copy.body)
+        outcome = self._failed
+        try:
+            with scope:
+                if body is None:
+                    outcome = await self._send(copy, upstream)
+                else:
+                    # This nursery runs the upload, which raises nothing, as for any request.
+                    async with trio.open_nursery() as nursery:
+                        copy.nursery = nursery
+                        outcome = await self._send(copy, upstream)
+                        nursery.cancel_scope.cancel()
+        finally:
+            self._under_way -= 1
+            self.room.held -= size
+            if body is not None:
+                outcome = self._dropped if body.lost else outcome
+                body.forget()
+        outcome.inc()
+
+    async def _send(self, copy: ProxyExchange, upstream: Upstream) -> Counter:
+        """Read the response to its end, and return the result."""
+        try:
+            response = await run_upstream_attempts(UpstreamAttempts(copy, upstream, self._plan), None)
+            if response.local:
+                return self._dropped if ResponseFlag.UPSTREAM_OVERFLOW in copy.flags else self._failed
+            while not response.body.ended:
+                await response.body.receive()
+        except (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError):
+            return self._failed
+        except Exception as error:  # noqa: BLE001 - a bug ends its copy and nothing else
+            self._bugs.inc()
+            upstream.connector.log_limit.log(_log, logging.ERROR, "a bug in meshd", error=error)
+            return self._failed
+        finally:
+            copy.release()
+        return self._answered
+
+
+def _report_missing(exchange: ProxyExchange, cluster: str) -> None:
+    """Log that a mirror does not exist. Clients do not notice this, because they get the response to their own request."""
+    from meshd.proxy.reasons import missing_destination_reason
+
+    reason = missing_destination_reason(exchange.live.snapshot.clusters, cluster, ())
+    _log.warning("mirrored requests are lost", extra={"cluster": cluster, "reason": reason})
+
+
+def _copy_of(exchange: ProxyExchange, body: Body) -> ProxyExchange:
+    """The same request, marked as created by a proxy."""
+    head = exchange.request.copy()
+    headers = head.headers
+    headers.set(_INTERNAL, b"true")
+    own = _own_address(exchange.connection)
+    if own:
+        before = headers.get(FORWARDED_FOR)
+        headers.set(FORWARDED_FOR, b"%b,%b" % (before, own) if before else own)
+    copy = ProxyExchange(
+        exchange.connection, cast("ServerStream", CalloutStream(head, body)), exchange.live, exchange.manager
+    )
+    copy.body = exchange.body
+    copy.grpc = exchange.grpc
+    copy.remote_host = exchange.remote_host
+    copy.request_id = exchange.request_id
+    return copy
+
+
+def _own_address(connection: ConnectionInfo) -> bytes:
+    """The address of this machine on the connection. b"" for loopback, where the application of a sidecar is."""
+    host = connection.peer.host if connection.direction is Direction.OUTBOUND else connection.local.host
+    return b"" if host.startswith("127.") or host == "::1" else host.encode()
+
+
+# Requests of filters to services of the mesh. Loaded only by proxies whose filters send such requests.
+
+_LOST: Final = Answer(failure="the connection ended before the response")
+"""The reason when a connection was closed by chance. The filter may repeat the request."""
+
+
+async def send_callout_request(live: CompiledSnapshot, connection: ConnectionInfo, question: Question) -> Answer:
+    """Send a request and return the response, or the reason why there is none. Raises only what ends the filter.
+
+    Args:
+        live: The configuration with the clusters.
+        connection: The connection of the client for which the filter works.
+        question: The request to send.
+    """
+    upstream = live.upstreams.get(question.cluster)
+    if upstream is None:
+        return Answer(failure=f"the cluster {question.cluster} does not exist")
+    if question.opaque:
+        return await _deliver(connection, question, upstream)
+    began = live.now()
+    answer = await _try(live, connection, question, upstream)
+    if answer is _LOST:
+        # This happens within the first second, so there is time for another attempt.
+        left = question.timeout and max(0.001, question.timeout - (live.now() - began))
+        answer = await _try(live, connection, attrs.evolve(question, timeout=left), upstream)
+    return answer
+
+
+async def _deliver(connection: ConnectionInfo, question: Question, upstream: Upstream) -> Answer:
+    """A TCP connection that sends bytes and expects no response."""
+    asker = RequestSource(Exchange(connection, question.head, 0.0))
+    with trio.move_on_after(question.timeout or math.inf):
+        try:
+            await upstream.wait_ready()
+            host = upstream.only or upstream.pick(asker)
+            stream = await upstream.open_tcp(host)
+        except (MeshdError, OSError) as error:
+            return Answer(failure=str(error))
+        try:
+            await stream.send(question.body)
+            await stream.aclose()
+        except (MeshdError, OSError) as error:
+            return Answer(failure=str(error))
+        else:
+            return Answer()
+        finally:
+            stream.close()
+            upstream.closed_tcp(host)
+    return Answer(failure=f"the service did not accept the data within {question.timeout:g} s")
+
+
+async def _try(live: CompiledSnapshot, connection: ConnectionInfo, question: Question, upstream: Upstream) -> Answer:
+    # The protocol of the client is not needed, because this exchange has neither a route nor an idle timer.
+    manager = cast("CompiledConnectionManager", None)
+    stream = cast("ServerStream", CalloutStream(question.head.copy(), NO_BODY_HERE))
+    exchange = ProxyExchange(connection, stream, live, manager)
+    exchange.body = question.body
+    exchange.grpc = question.grpc
+    tries = UpstreamAttempts(exchange, upstream, RoutePlan(UNPLANNED.run, timeout=question.timeout))
+    try:
+        head = await tries.run(attempt)
+        assert exchange.lease is not None
+        return await _read(head.status, Answer(head), exchange.lease.stream.body, question)
+    except (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError) as error:
+        reused = exchange.lease is not None and exchange.lease.pooled.client.requests > 1
+        # Such a request may be repeated, whatever the method of the client's request is.
+        lost = failed_on_closing_connection(error, method=b"GET", reused=reused, after=live.now() - exchange.started)
+        answer = _LOST if lost else Answer(failure=_why(error, exchange, question))
+        strip_traceback(error)
+        return answer
+    finally:
+        tries.settle()
+        exchange.release()
+
+
+async def _read(status: int, begun: Answer, body: Body, question: Question) -> Answer:
+    data = b""
+    while not body.ended:
+        data += await body.receive()
+        if len(data) > question.most:
+            return Answer(failure=f"the response (status {status}) has more than {question.most} bytes")
+    return Answer(begun.head, data, body.trailers)
+
+
+def _why(error: Exception, exchange: ProxyExchange, question: Question) -> str:
+    if isinstance(error, DeadlineExceeded):
+        return f"the service did not respond within {question.timeout:g} s"
+    reply = from_error(error if isinstance(error, MeshdError) else MeshdError(str(error)))
+    if reply.status == 500:
+        return str(error)
+    name_host(reply, exchange.upstream_host, own=False)
+    return reply.reason

@@ -1,0 +1,364 @@
+"""The request body on its way upstream: buffered for filters and retries, limited in time for slow clients, and counted for gRPC.
+
+*Slow clients* (``SlowBody``). Only the time in which the proxy waited for the client counts, because a slow server
+must not cause the status 408. Bodies that may pause for long (gRPC, HTTP/2 without a length, tunnels) have only the
+stream idle timeout.
+
+*Filters that need the whole body* (``hold_body``). The exchange keeps the data that was read. When the body is
+complete, the request continues with all of it, so it can be retried. When the body is too long, the proxy first sends
+the data that was read, and then the rest as it arrives.
+
+*Upload* (``RequestUpload``). One task reads from the client and writes to the server of the current attempt. It keeps
+the data up to a limit, so that another attempt can send it again. When the body is longer than the limit, no further
+attempt is possible.
+
+*gRPC messages* (``count_requests``). The messages are counted between the filters of a route and its server, where
+gRPC-Web is already converted to gRPC. The metrics grow during a call, because a stream may last for days. Their
+labels are known only when the response head arrives; the messages before it are added then.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+from typing import Final, Protocol
+
+import attrs
+import trio
+
+from meshd.errors import DeadlineExceeded, MeshdError, ProtocolError, UpstreamError
+from meshd.exchange import Exchange, Response
+from meshd.net.http.abc import Body, ClientStream
+from meshd.net.http.headers import Headers, RequestHead
+from meshd.net.http.relay import LONG, splice_body
+from meshd.net.timers import Timer
+from meshd.proxy.http.replies import ClientGone, StreamIdle
+from meshd.proxy.http.request import ProxyExchange
+from meshd.telemetry.metrics.istio import MessageCounter
+
+# A body whose data is also passed to another function while it is sent.
+
+
+class PassedBody:
+    """Reads another ``Body`` and calls ``pass_on`` for each piece."""
+
+    __slots__ = ("_body", "_pass_on")
+
+    def __init__(self, body: Body, pass_on: Callable[[bytes], bytes]) -> None:
+        self._body = body
+        self._pass_on = pass_on
+
+    @property
+    def ended(self) -> bool:
+        """See ``Body``."""
+        return self._body.ended
+
+    @property
+    def trailers(self) -> Headers | None:
+        """See ``Body``."""
+        return self._body.trailers
+
+    async def receive(self) -> bytes:
+        """See ``Body``."""
+        return self._pass_on(await self._body.receive())
+
+    def receive_nowait(self) -> bytes:
+        """See ``Body``."""
+        return self._pass_on(self._body.receive_nowait())
+
+
+# Ends requests whose bodies arrive too slowly (status 408).
+
+
+class ClientWaitTime(Protocol):
+    """How long the proxy waited for a client."""
+
+    waiting_since: float
+    waited: float
+
+
+@attrs.define(eq=False)
+class SlowBody:
+    """Monitors one upload. Created by ``watch``; the caller ends it."""
+
+    upload: ClientWaitTime
+    exchange: ProxyExchange
+    timeout: float
+    least: float
+    """Minimum bytes per second."""
+    # The whole mutable state: the bytes and the waiting time at the last check, and the next check.
+    _received: int = 0
+    _waited: float = 0.0
+    _timer: Timer | None = None
+
+    @classmethod
+    def watch(cls, upload: ClientWaitTime, exchange: ProxyExchange) -> SlowBody | None:
+        """Start monitoring, if there is a limit that applies to this body."""
+        limits = exchange.live.limits
+        if not limits.body_timeout or exchange.grpc or not _foreseeable(exchange):
+            return None
+        found = cls(upload, exchange, limits.body_timeout, limits.body_rate, exchange.stream.bytes_received)
+        found._timer = exchange.live.timers.after(limits.body_timeout, found._look)
+        return found
+
+    def end(self) -> None:
+        """Stop, because the body is complete or no longer needed."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _look(self) -> None:
+        exchange, upload = self.exchange, self.upload
+        received = exchange.stream.bytes_received
+        waited = upload.waited + max(0.0, exchange.live.now() - upload.waiting_since)
+        more, longer = received - self._received, waited - self._waited
+        # A client is too slow if the proxy mostly waited for it, and it sent less than the minimum in this time.
+        # A client that waits for the server's 100 response is not slow.
+        waits = exchange.stream.expectation_forwarded and not received
+        if longer > self.timeout / 2 and more < self.least * longer and not waits:
+            self._timer = None
+            exchange.live.slow_bodies(exchange.connection.listener)
+            exchange.abort(
+                ProtocolError("the request body arrived too slowly", status=408, detail="request_body_timeout")
+            )
+            return
+        self._received, self._waited = received, waited
+        self._timer = exchange.live.timers.after(self.timeout, self._look)
+
+
+def _foreseeable(exchange: ProxyExchange) -> bool:
+    request = exchange.request
+    if request.upgrade or request.method == b"CONNECT":
+        return False
+    return request.length is not None or request.version != "HTTP/2"
+
+
+# Holds a request until its body is complete, for filters that need the whole body.
+
+
+class _Reader:
+    """The wait for the client, in the form that ``SlowBody`` monitors."""
+
+    def __init__(self) -> None:
+        self.waiting_since = math.inf
+        self.waited = 0.0
+
+
+async def hold_body(exchange: Exchange, most: int, part: bool = False) -> bytes | None:  # noqa: FBT001, FBT002 - called by ``ControlPlaneRequest`` alone
+    """See ``ControlPlaneRequest.hold_body``."""
+    assert isinstance(exchange, ProxyExchange)
+    if exchange.nursery is not None:
+        if exchange.attempts:
+            return None  # The client has disconnected, or the exchange is ending.
+        await _read(exchange, most - 1 if part else most)
+    whole = exchange.nursery is None or exchange.stream.body.ended
+    return exchange.body if part or (whole and len(exchange.body) <= most) else None
+
+
+async def _read(exchange: ProxyExchange, most: int) -> None:
+    """Read until the end of the body, or until the limit.
+
+    Raises:
+        MeshdError: the client disconnected, sent an invalid body, or sent nothing for too long.
+    """
+    body, now, reader = exchange.stream.body, exchange.live.now, _Reader()
+    read = bytearray(exchange.body)
+    watch = SlowBody.watch(reader, exchange)
+    try:
+        while not body.ended and len(read) <= most:
+            reader.waiting_since = now()
+            read += await body.receive()
+            reader.waited += now() - reader.waiting_since
+            reader.waiting_since = math.inf
+            exchange.touch()
+    except DeadlineExceeded:
+        raise StreamIdle from None
+    except ProtocolError:
+        raise
+    except (MeshdError, trio.ClosedResourceError, trio.BrokenResourceError) as error:
+        raise ClientGone(str(error)) from error
+    finally:
+        if watch is not None:
+            watch.end()
+    exchange.body = bytes(read)
+    # Only an upload can send trailers.
+    if body.ended and body.trailers is None:
+        exchange.nursery = None
+
+
+# Sends a request body to the server, and keeps its beginning for retries.
+
+_GONE: Final = (MeshdError, trio.ClosedResourceError, trio.BrokenResourceError)
+"""The exceptions of a connection that the peer or this process has ended."""
+
+
+class RequestUpload:
+    """The upload of one exchange for all its attempts."""
+
+    def __init__(self, body: Body, first: bytes, *, keep: int, done: Callable[[], None]) -> None:
+        """``first`` was already read; ``done`` is called once when the client has sent everything."""
+        self._body = body
+        self._keep = keep
+        self._done = done
+        # The whole mutable state: the kept beginning (None when it became too long), the piece that no server has
+        # received yet, whether any was sent, and the running task.
+        self._kept: bytearray | None = bytearray(first)
+        self._fresh = first
+        self._untouched = True
+        self._announced = False
+        self._scope: trio.CancelScope | None = None
+        self._stopped: trio.Event | None = None
+        self.waiting_since = math.inf
+        """When the current wait for the client began (trio's clock)."""
+        self.waited = 0.0
+        """Total seconds of all finished waits for the client."""
+        self._forget_if_long()
+
+    @property
+    def replayable(self) -> bool:
+        """Whether another attempt can send the body from the beginning."""
+        return self._kept is not None or self._untouched
+
+    @property
+    def read(self) -> bool:
+        """Whether the client has sent everything."""
+        return self._announced
+
+    async def begin(self, stream: ClientStream, head: RequestHead, exchange: ProxyExchange) -> None:
+        """Send the head with the available data, and send the rest in ``exchange.nursery``."""
+        prefix, rest = bytes(self._kept) if self._kept is not None else self._fresh, b""
+        if len(prefix) > LONG:
+            # The server may respond while it reads, so its response must be read at the same time.
+            prefix, rest = prefix[:LONG], prefix[LONG:]
+        self._untouched = False
+        ended, trailers = _end_of(self._body)
+        whole = ended and trailers is None and not rest
+        try:
+            await stream.send_head(head, prefix, end=whole)
+        except UpstreamError as error:
+            self._untouched = not error.sent
+            raise
+        self._fresh = b""
+        if ended and trailers is None:
+            self._announce()
+        if whole:
+            return
+        assert exchange.nursery is not None
+        self._scope = trio.CancelScope()
+        self._stopped = trio.Event()
+        exchange.nursery.start_soon(self._run, stream, exchange, rest)
+
+    async def stop(self) -> None:
+        """End the current task, so that another attempt can read from the client."""
+        if self._scope is not None and self._stopped is not None:
+            self._scope.cancel()
+            await self._stopped.wait()
+        self._scope = None
+
+    async def _run(self, stream: ClientStream, exchange: ProxyExchange, rest: bytes) -> None:
+        scope, stopped = self._scope, self._stopped
+        assert scope is not None
+        assert stopped is not None
+        watch = SlowBody.watch(self, exchange)
+        try:
+            with scope:
+                if not rest or await self._send_rest(stream, rest):
+                    await self._pump(stream, exchange)
+        finally:
+            if watch is not None:
+                watch.end()
+            stopped.set()
+
+    async def _send_rest(self, stream: ClientStream, rest: bytes) -> bool:
+        """Send the kept data that did not fit with the head. Returns False when the server accepts no more."""
+        ended, trailers = _end_of(self._body)
+        try:
+            await stream.send(rest, end=ended and trailers is None)
+        except _GONE:
+            return False
+        return True
+
+    async def _pump(self, stream: ClientStream, exchange: ProxyExchange) -> None:
+        body, now = self._body, exchange.live.now
+        while not body.ended:
+            try:
+                self.waiting_since = now()
+                data = await body.receive()
+                self.waited += now() - self.waiting_since
+                self.waiting_since = math.inf
+            except DeadlineExceeded:
+                exchange.abort(StreamIdle())
+                return
+            except ProtocolError as error:
+                # The client sent an invalid body. The server never sees its end; a response that has begun may still
+                # finish.
+                if not exchange.stream.response_started:
+                    exchange.abort(error)
+                return
+            except _GONE as error:
+                # The client disconnected, so the exchange is over.
+                exchange.abort(ClientGone(str(error)))
+                return
+            exchange.touch()
+            if data:
+                self._remember(data)
+            ended, trailers = _end_of(body)
+            if ended:
+                self._announce()
+            try:
+                await stream.send(data, end=ended and trailers is None)
+                if len(data) >= LONG and self._kept is None and not ended:
+                    await splice_body(body, stream, exchange.live.pipes, exchange.touch)
+            except _GONE:
+                # The server accepts no more data, or has responded and closed the connection. The code that reads the
+                # response decides which.
+                return
+        if body.trailers is not None:
+            self._announce()
+            try:
+                await stream.send_trailers(body.trailers)
+            except _GONE:
+                return
+
+    def _remember(self, data: bytes) -> None:
+        if self._kept is not None:
+            self._kept += data
+            self._forget_if_long()
+
+    def _forget_if_long(self) -> None:
+        if self._kept is not None and len(self._kept) > self._keep:
+            self._kept = None
+
+    def _announce(self) -> None:
+        if not self._announced:
+            self._announced = True
+            self._done()
+
+
+def _end_of(body: Body) -> tuple[bool, Headers | None]:
+    """Whether a body has ended, and with which trailers."""
+    return body.ended, body.trailers
+
+
+# Counts the messages of gRPC calls between the filters of a route and its server.
+
+
+def count_requests(exchange: ProxyExchange) -> MessageCounter:
+    """Count the messages of the client, beginning before the first attempt. Messages that are sent again count once."""
+    messages = MessageCounter()
+    messages.pass_on(exchange.body)
+    if exchange.nursery is not None:
+        exchange.overheard = PassedBody(getattr(exchange, "overheard", exchange.stream.body), messages.pass_on)
+    return messages
+
+
+async def count_responses(exchange: ProxyExchange, requests: MessageCounter, coming: Awaitable[Response]) -> Response:
+    """Count the messages of the server, and publish the numbers of both directions."""
+    response = await coming
+    sent, received = exchange.live.message_metrics.series(exchange)
+    requests.count_with(sent)
+    if not response.local:
+        messages = MessageCounter()
+        messages.count_with(received)
+        response.body = PassedBody(response.body, messages.pass_on)
+    return response

@@ -1,0 +1,306 @@
+"""The limits of the data plane, and the objects that apply them to client connections. Also the memory and the readiness of the process.
+
+Settings of a cluster or a listener override these limits. The limits of heads, bodies and streams are in
+``net/http/limits.py``.
+
+When the limit of the proxy or of a listener is reached, ``proxy/downstream/eviction.py`` makes room. At the
+limit of a client, its new connections are refused immediately. A client is an address. For IPv6 it is the /64
+network, because one client usually owns such a network and may use all of its addresses.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Protocol
+
+import attrs
+
+from meshd.exchange import client_address_key
+from meshd.filter_state import OneProcess, Processes
+
+if TYPE_CHECKING:
+    # The help of a command loads this module, but neither Trio nor an HTTP server.
+    from meshd.net.http.handler import Drain
+    from meshd.proxy.downstream.eviction import ConnectionCapacity
+
+# Limits and timeouts of the data plane.
+
+SECONDS = 1.0
+KIB = 1024
+MIB = 1024 * KIB
+
+
+@attrs.frozen
+class ProxyLimits:
+    """The limits of the process. Each one is an option of the commands in ``modes``."""
+
+    connections: int = 20_000
+    """Connections from clients, for the whole proxy. At this number, the proxy closes idle connections. If there are
+    none, new clients wait (``connection_wait``)."""
+    connections_per_listener: int = 10_000
+    """Connections from clients at one listener. At this number, the proxy does the same as for ``connections``."""
+    connection_wait: float = 1 * SECONDS
+    """How long new clients wait until another connection ends, if a limit for connections is reached. If none ends in
+    this time, the proxy refuses new connections until one ends (Envoy refuses immediately; nginx lets clients wait
+    without a limit)."""
+    connections_per_source: int = 10_000
+    """Connections from one client address (for IPv6: from one /64 network, which one client usually owns). The proxy
+    closes further ones immediately. The default is half of all, so that a single client cannot use all of them (Envoy
+    and nginx: no limit). 0: no limit."""
+    connection_age: float = 0.0
+    """Maximum age of an HTTP connection from a client, with a random part of 10 %. It then ends after its current
+    request (Envoy's max_connection_duration, also off). 0: no limit."""
+    memory: int = 0
+    """Maximum resident memory of the process in bytes. Above it, requests are refused (503, flag OM) until the memory is
+    10 % below the limit. 0: the process uses 90 % of the limit of its cgroup."""
+    sniff_timeout: float = 15 * SECONDS
+    """Maximum time to wait for the first bytes of a client, if they select the filter chain (Envoy's
+    listener_filters_timeout)."""
+    server_first_timeout: float = 1 * SECONDS
+    """Maximum time to wait for a TLS handshake at an inbound port that is declared as TCP and also accepts plain text.
+    If the server sends first, clients without a sidecar wait this long. A handshake that begins later fails, so the
+    default allows for two lost packets."""
+    max_proxy_header: int = 4 * KIB
+    """Bytes of a PROXY protocol header. Its addresses need 52 at most, and clouds add a few dozen. The header must
+    arrive within ``sniff_timeout``."""
+    handshake_timeout: float = 10 * SECONDS
+    """Maximum time for the TLS handshake of a client (Envoy: transport_socket_connect_timeout, off; nginx 60 s)."""
+    body_timeout: float = 0.0
+    """Maximum time to wait for more data of a request body; then the response is 408. It does not apply to gRPC, tunnels
+    and HTTP/2 bodies without a length, because their end is unknown. Gateways use 60 s (nginx client_body_timeout).
+    0: no limit, as Envoy."""
+    body_rate: int = 240
+    """Minimum bytes per second of a request body during ``body_timeout`` (as Kestrel's MinRequestBodyDataRate)."""
+    replay_bytes: int = 1 * MIB
+    """Bytes of a request body that the proxy keeps for a retry (Envoy's per_connection_buffer_limit_bytes)."""
+    dns_refresh: float = 60 * SECONDS
+    """Time between two DNS queries for a name when the DNS server sends no TTL (Istio's dnsRefreshRate)."""
+    dns_retry: float = 2 * SECONDS
+    """Time until the next DNS query after a failed one. It doubles with each failure up to ``dns_refresh``."""
+    destinations: int = 1024
+    """Maximum number of different addresses outside the mesh to which the proxy has connections at the same time."""
+    drain_timeout: float = 30 * SECONDS
+    """Time in which current requests can finish when the proxy stops or a listener is removed. Then the proxy aborts
+    them. Set it with the flag --drain-timeout, without --limit."""
+    drain_grace: float = 0.0
+    """How long a draining proxy still accepts connections while it already reports "not ready"."""
+    tcp_half_close_timeout: float = 60 * SECONDS
+    """Maximum time without data in one direction of a TCP connection after the other direction has ended."""
+    relay_pipes: int = 64
+    """Pipes through which the kernel transfers bytes between two connections without TLS, without a copy (Linux). A fast
+    transfer uses one pipe (two file descriptors) while its receiver is slower. Further transfers are copied, which
+    needs 2.5 times the processor time. Linux allows a user to fill 64 pipes (pipe-user-pages-soft). 0: copy
+    everything."""
+    recorded: int = 1 * MIB
+    """Bytes for the last requests and connections that each process remembers for `meshd tap` and `meshd why`. One
+    record needs 0.9 KiB plus its headers, so about 750 fit, and never more than 1,150. Up to half of the space is
+    reserved for failures. At more than about 300 records a second, some are left out. Bodies are never recorded. 0:
+    no records.
+    """
+    connect: bool = True
+    """Whether clients of a sidecar's outbound port may open tunnels with CONNECT, as programs with ``HTTPS_PROXY`` do.
+    They reach the same destinations as captured connections. Gateways and inbound listeners never accept CONNECT."""
+    refuse_misdirected: bool = True
+    """Whether a gateway responds with 421 to requests for a host of another server than the one of their TLS connection
+    (RFC 9110 section 15.5.20; Envoy accepts such requests)."""
+
+
+@attrs.frozen
+class DnsLimits:
+    """The limits of a sidecar's DNS proxy (``--dns``)."""
+
+    dns_questions: int = 512
+    """Forwarded DNS queries at the same time. Further ones get an error immediately."""
+    dns_connections: int = 64
+    """TCP connections of clients. Further ones are closed immediately."""
+    dns_timeout: float = 5 * SECONDS
+    """Maximum time for a response of the machine's DNS servers (Istio's value)."""
+    dns_idle: float = 10 * SECONDS
+    """Maximum time until the next query on a TCP connection."""
+
+
+# Counts the connections of each client.
+
+
+class ConnectionsByClient:
+    """The connections by source. The whole mutable state is the dictionary of sources that have connections."""
+
+    __slots__ = ("_open", "most")
+
+    def __init__(self, most: int) -> None:
+        """``most``: maximum number of connections of one source. With 0 there is no limit, and nothing is counted."""
+        self.most = most
+        self._open: dict[str, int] = {}
+
+    def enter(self, host: str) -> str | None:
+        """Count a connection.
+
+        Returns:
+            The value for ``leave``. None when the source has reached its limit.
+        """
+        if not self.most:
+            return ""
+        source = client_address_key(host)
+        count = self._open.get(source, 0)
+        if count >= self.most:
+            return None
+        self._open[source] = count + 1
+        return source
+
+    def leave(self, source: str) -> None:
+        """A counted connection has ended."""
+        if not source:
+            return
+        count = self._open[source] - 1
+        if count:
+            self._open[source] = count
+        else:
+            del self._open[source]
+
+    def __len__(self) -> int:
+        """The number of sources with connections."""
+        return len(self._open)
+
+
+# The other processes of the same proxy, as far as an engine needs them.
+
+
+class OtherWorkers(Processes, Protocol):
+    """The connections of other processes. Limits apply to the whole proxy, so each process adds these numbers."""
+
+    def connections(self, listener: str) -> int:
+        """The number of open connections of other processes at a listener; with "", at all listeners."""
+        ...
+
+
+class NoOtherWorkers(OneProcess):
+    """``OtherWorkers`` for a proxy with a single process."""
+
+    def connections(self, listener: str) -> int:  # noqa: ARG002 - at none
+        """See ``OtherWorkers``."""
+        return 0
+
+
+# Limits of connections: for the whole proxy, for a listener, and for a client.
+
+
+class ConnectionAcceptor(Protocol):
+    """The acceptor of a connection, as far as the limits need it."""
+
+    name: str
+    open: int
+    """The number of its connections."""
+    drain_signal: Drain
+
+
+class ConnectionLimits:
+    """Counts connections. Created by the engine, used by its acceptors."""
+
+    def __init__(
+        self,
+        limits: ProxyLimits,
+        others: OtherWorkers,
+        *,
+        refused: Callable[[str, str], None],
+        ended: Callable[[int], None],
+    ) -> None:
+        """``refused`` counts a refused connection with its listener and the reason, ``ended`` the ended idle ones."""
+        self._limits = limits
+        self._others = others
+        self._refused = refused
+        self._ended = ended
+        # The whole mutable state: the number of open connections, their clients, the acceptors whose idle connections
+        # may be ended, and those that wait for room, since the first time that a limit was reached.
+        self.open = 0
+        self.sources = ConnectionsByClient(limits.connections_per_source)
+        self.entrances: Sequence[ConnectionAcceptor] = ()
+        self._room: ConnectionCapacity | None = None
+
+    def full(self, entrance: ConnectionAcceptor) -> str:
+        """The limit that a new connection would exceed, or ""."""
+        limits, others = self._limits, self._others
+        if entrance.open + others.connections(entrance.name) >= limits.connections_per_listener:
+            return "listener_limit"
+        return "limit" if self.open + others.connections("") >= limits.connections else ""
+
+    async def make_room(self, entrance: ConnectionAcceptor) -> bool:
+        """Wait for room for one more connection, see ``ConnectionCapacity``.
+
+        Later connections wait in the kernel's queue during this time.
+        """
+        limits = self._limits
+        reason = self.full(entrance)
+        own = reason == "listener_limit"
+        entrances = (entrance,) if own else self.entrances
+        most = limits.connections_per_listener if own else limits.connections
+        if self._room is None:
+            from meshd.proxy.downstream.eviction import ConnectionCapacity
+
+            self._room = ConnectionCapacity(limits.connection_wait, self._ended)
+        made = await self._room.wait(lambda: self.full(entrance), most, [each.drain_signal for each in entrances])
+        if not made:
+            self._refused(entrance.name, reason)
+        return made
+
+    def enter(self, entrance: ConnectionAcceptor, client: str | None) -> str | None:
+        """Count a new connection, unless its client has too many.
+
+        Args:
+            entrance: The acceptor of the connection.
+            client: The client address. None when a PROXY protocol header will contain it.
+
+        Returns:
+            The source of the connection, for ``leave``. None when the connection is refused.
+        """
+        source = self.sources.enter(client) if client is not None else ""
+        if source is None:
+            self._refused(entrance.name, "source_limit")
+            return None
+        entrance.open += 1
+        self.open += 1
+        return source
+
+    def leave(self, entrance: ConnectionAcceptor, source: str) -> None:
+        """A connection has ended."""
+        entrance.open -= 1
+        self.open -= 1
+        self.sources.leave(source)
+        if self._room is not None:
+            self._room.left()
+
+
+# Access to the memory use of the process.
+
+
+@attrs.frozen(eq=False)
+class Memory:
+    """``used`` returns the resident bytes; ``shrink`` returns free memory to the system. Both are fast."""
+
+    used: Callable[[], int]
+    shrink: Callable[[], None]
+
+
+# The readiness and the current numbers of an engine.
+
+
+@attrs.frozen
+class Readiness:
+    """Whether the proxy can accept traffic. True when there is no ``reason`` against it."""
+
+    reason: str = ""
+
+    def __bool__(self) -> bool:
+        return not self.reason
+
+
+@attrs.frozen
+class EngineStatistics:
+    """The current numbers of an engine."""
+
+    version: str
+    listeners: int
+    connections: int
+    clusters: int
+    upstream_connections: int
+    requests_active: int
+    draining: bool

@@ -1,0 +1,126 @@
+"""The metrics of the data plane itself (meshd_...), and those of circuit breakers.
+
+Only configured limits of circuit breakers have metrics. Other breakers never open, and a mesh has many clusters.
+
+Source: Envoy's cluster statistics, ``circuit_breakers.default.*_open`` and ``upstream_*_overflow``, with the label
+that Istio uses.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+from typing import Final
+
+from meshd.net.tcp import Pipes
+from meshd.protocol.snapshot.cluster import THRESHOLDS
+from meshd.proxy.upstream.breakers import Usage
+from meshd.proxy.upstream.cluster import Upstream
+from meshd.telemetry.metrics.prometheus import Registry
+
+# The metrics of the data plane itself (CONTRACT section 8: ``meshd_...``). Labels are resolved here once.
+
+
+class ProxyCounters:
+    """Metrics about connections, refusals and bugs of one engine."""
+
+    def __init__(self, registry: Registry) -> None:
+        self.accepted = registry.counter("meshd_downstream_connections_total", "Connections accepted.", ("listener",))
+        self.open = registry.gauge("meshd_downstream_connections", "Connections that are open now.", ("listener",))
+        self.refused = registry.counter(
+            "meshd_downstream_connections_refused_total",
+            "Connections that the proxy closed before their first request, by reason.",
+            ("listener", "reason"),
+        )
+        self.bugs = registry.counter("meshd_bugs_total", "Unexpected exceptions. Each one is a bug in meshd.").labels()
+        self.broken_requests = registry.counter(
+            "meshd_downstream_protocol_errors_total", "Requests that violated the protocol.", ("listener",)
+        )
+        self.misdirected = registry.counter(
+            "meshd_downstream_misdirected_requests_total",
+            "Requests for a host of another server than the one of their TLS connection (status 421).",
+            ("listener",),
+        )
+        self.overloaded = registry.counter(
+            "meshd_overload_requests_refused_total",
+            "Requests refused because the proxy had not enough memory (status 503, flag OM).",
+            ("listener",),
+        )
+        self.overload = registry.gauge(
+            "meshd_overload_active", "Whether the proxy refuses requests because it has not enough memory: 1 or 0."
+        ).labels()
+        self.aged = registry.counter(
+            "meshd_downstream_connections_aged_total",
+            "Connections that the proxy asked to end because they reached the maximum age.",
+            ("listener",),
+        )
+        self.made_room = registry.counter(
+            "meshd_downstream_idle_connections_ended_total", "Idle connections that the proxy ended to accept new ones."
+        ).labels()
+        self.slow_bodies = registry.counter(
+            "meshd_downstream_slow_bodies_total", "Request bodies that arrived too slowly (status 408).", ("listener",)
+        )
+        self._pipes = registry.gauge(
+            "meshd_relay_pipes", "Open pipes, which transfer the bytes of TCP connections without a copy."
+        )
+        self._pipes_refused = registry.counter(
+            "meshd_relay_pipes_refused_total",
+            "How often bytes of TCP connections were copied because no pipe was free.",
+        )
+
+    def follow_pipes(self, pipes: Pipes) -> None:
+        """Read the numbers of the pipes whenever the metrics page is rendered."""
+        self._pipes.labels().follow(lambda: pipes.open)
+        self._pipes_refused.labels().follow(lambda: pipes.refused)
+
+
+# The state of the circuit breakers in Envoy's format: which are open, and how many requests they refused.
+
+SERIES: Final = {
+    "max_connections": ("cx_open", "upstream_cx_overflow", "connections"),
+    "max_pending_requests": ("rq_pending_open", "upstream_rq_pending_overflow", "requests that wait for a connection"),
+    "max_requests": ("rq_open", "upstream_rq_active_overflow", "requests"),
+    "max_retries": ("rq_retry_open", "upstream_rq_retry_overflow", "retries"),
+}
+"""By limit: the breaker, its metric for refusals, and the limited objects."""
+
+
+def thresholds(upstream: Upstream) -> dict[str, int]:
+    """The configured limits of a cluster, and which breakers are open (1), by Envoy's names."""
+    limits = upstream.cluster.limits.whole
+    return {name: getattr(limits, name) for name in THRESHOLDS} | open_circuit_breakers(upstream.usage)
+
+
+def open_circuit_breakers(usage: Usage) -> dict[str, int]:
+    """Which breakers are open (1)."""
+    limits = usage.limits
+    return {
+        "cx_open": int(usage.connections >= limits.max_connections),
+        "rq_pending_open": int(usage.pending >= limits.max_pending_requests),
+        "rq_open": int(usage.active >= limits.max_requests),
+        "rq_retry_open": int(usage.retries >= usage.most_retries),
+    }
+
+
+def export_circuit_breaker_metrics(upstreams: Iterable[Upstream], registry: Registry) -> None:
+    """Show these clusters on the metrics page. They replace those of an earlier call."""
+    for upstream in upstreams:
+        usage, cluster = upstream.usage, upstream.cluster
+        limits = cluster.limits.breakers()
+        for limit, (breaker, refused, what) in SERIES.items():
+            if limit not in limits and (limit != "max_retries" or "retry_percent" not in limits):
+                continue
+            text = f"Whether the cluster has reached its limit of {what}: 1 or 0."
+            gauge = registry.gauge(f"envoy_cluster_circuit_breakers_default_{breaker}", text, ("cluster_name",))
+            gauge.labels(cluster.name).follow(partial(_is_open, usage, breaker))
+            text = f"Refused by a circuit breaker: {what}."
+            counter = registry.counter(f"envoy_cluster_{refused}", text, ("cluster_name",))
+            counter.labels(cluster.name).follow(partial(_refused, usage, limit))
+
+
+def _is_open(usage: Usage, breaker: str) -> int:
+    return open_circuit_breakers(usage)[breaker]
+
+
+def _refused(usage: Usage, limit: str) -> int:
+    return usage.refused.get(limit, 0)

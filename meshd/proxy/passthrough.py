@@ -1,0 +1,222 @@
+"""Finds the endpoint for a request or connection to a host outside the mesh: its original destination, or the host that it names.
+
+For a captured connection, the endpoint is its original destination. Without capture, the endpoint is the host in the
+request, such as ``Host: example.com:8080`` at the outbound port; this module resolves the name. It refuses
+destinations that are this proxy, because such requests would run in an endless loop.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Sequence
+
+import trio
+
+from meshd.errors import ConfigError, ConnectionLost, ResponseFlag, UpstreamError
+from meshd.exchange import ConnectionInfo
+from meshd.net.address import Address, is_loopback
+from meshd.net.http.headers import RequestHead
+from meshd.protocol.snapshot.matches import Direction
+from meshd.proxy.config import CompiledSnapshot
+from meshd.proxy.http.request import ProxyExchange
+from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
+from meshd.proxy.upstream.endpoint import Host
+from meshd.proxy.upstream.inbound import capture_source
+
+
+def connection_destination(connection: ConnectionInfo) -> Address:
+    """The destination of a connection. Inbound connections without capture go to the application of this proxy."""
+    if connection.direction is Direction.INBOUND and not connection.captured:
+        return Address("127.0.0.1", connection.destination_port)
+    return connection.local
+
+
+def application_host(upstream: PassthroughUpstream, connection: ConnectionInfo, live: CompiledSnapshot) -> Host:
+    """The host for a declared port of the application (``Cluster.captured_port``), at the address that the caller used.
+
+    Raises:
+        UpstreamError: as for ``host_at``.
+    """
+    called = connection.local.host
+    host = upstream.called.get(called)
+    if host is None:
+        host = host_at(upstream, connection, Address(called, upstream.cluster.port), live)
+        if not is_loopback(called):
+            upstream.called[called] = host
+    return host
+
+
+def host_at(
+    upstream: PassthroughUpstream, connection: ConnectionInfo, address: Address, live: CompiledSnapshot
+) -> Host:
+    """The host at an IP address, for one connection of a client.
+
+    Captured inbound connections continue from a special source address. By this address the kernel's rules recognise
+    that they are already inbound. No other connection may reach applications that listen only on loopback.
+
+    Raises:
+        UpstreamError: the address is this proxy or a virtual address (UH), or too many destinations are in use (UO).
+    """
+    came_in = upstream.cluster.captured_port or (connection.captured and connection.direction is Direction.INBOUND)
+    # The kernel redirects a packet before it checks the destination, so another machine can name a loopback address.
+    if came_in and is_loopback(address.host) and not is_loopback(connection.peer.host):
+        raise _nowhere(f"only programs on this machine may connect to {address}")
+    # A wildcard listener of this proxy receives connections to all addresses of this machine.
+    if live.is_own(address) or (came_in and live.is_own(Address("127.0.0.1", address.port))):
+        without = (
+            "" if connection.captured else "; without capture, the proxy does not know the destination of the client"
+        )
+        raise _nowhere(f"{address} is this proxy itself{without}")
+    if why := live.why_nowhere(address):
+        raise _nowhere(why)
+    return upstream.host_for(address, capture_source(address.host) if came_in else "")
+
+
+def host_found(
+    upstream: PassthroughUpstream,
+    connection: ConnectionInfo,
+    addresses: Sequence[str],
+    port: int,
+    live: CompiledSnapshot,
+) -> Host:
+    """The host for a resolved name. When its address is unreachable, an address of the other family may work.
+
+    Raises:
+        UpstreamError: as for ``host_at``.
+    """
+    first, *others = (Address(each, port) for each in addresses)
+    host = host_at(upstream, connection, first, live)
+    if not host.fallbacks.issubset(addresses):
+        upstream.forget_host(host)
+        host = host_at(upstream, connection, first, live)
+    beside = [each for each in others if (":" in each.host) != (":" in first.host) and not live.is_own(each)]
+    host.dial = (lambda: (first, *beside)) if beside else None
+    return host
+
+
+def requested_address(exchange: ProxyExchange) -> Address:
+    """The address that a request asks for.
+
+    Raises:
+        UpstreamError: the authority of the request is not an address.
+    """
+    connection = exchange.connection
+    if connection.captured or connection.direction is Direction.INBOUND:
+        return connection_destination(connection)
+    try:
+        return parse_authority_address(exchange.request)
+    except ConfigError as error:
+        raise _nowhere(str(error)) from error
+
+
+def parse_authority_address(request: RequestHead) -> Address:
+    """The address in a request.
+
+    Raises:
+        ConfigError: the authority of the request is not an address.
+    """
+    authority = request.authority.decode("ascii", "replace")
+    default = 443 if request.scheme == b"https" else 80
+    if authority.startswith("[") and authority.endswith("]"):
+        return Address(authority[1:-1], default)
+    return Address.parse(authority) if ":" in authority else Address(authority, default)
+
+
+def dns_cluster_address(exchange: ProxyExchange, upstream: PassthroughUpstream) -> Address:
+    """The address in a request, for clusters that resolve names.
+
+    The default port is that of TLS when the proxy starts TLS itself.
+    """
+    try:
+        wanted = parse_authority_address(exchange.request)
+    except ConfigError as error:
+        raise _nowhere(str(error)) from error
+    if upstream.cluster.tls is not None and b":" not in exchange.request.authority.rpartition(b"]")[2]:
+        return Address(wanted.host, 443)
+    return wanted
+
+
+async def host_for_server_name(
+    connection: ConnectionInfo, upstream: PassthroughUpstream, live: CompiledSnapshot
+) -> Host:
+    """The host for the server name in a client's TLS handshake, for clusters that resolve names.
+
+    Raises:
+        UpstreamError: the handshake has no server name (UH), or DNS does not know the name (DF).
+    """
+    name = connection.server_name
+    if not name:
+        raise _nowhere(
+            "the client's TLS handshake has no server name (SNI), which the proxy needs to find the destination"
+        )
+    cause = "the name has no address"
+    limit = upstream.cluster.limits.connect_timeout
+    with trio.move_on_after(limit) as scope:
+        try:
+            if addresses := await live.resolver.resolve(name):
+                return host_found(upstream, connection, addresses, upstream.cluster.port, live)
+        except ConnectionLost as error:
+            cause = str(error)
+    if scope.cancelled_caught:
+        cause = f"DNS did not answer within {limit:g} s"
+    raise UpstreamError("dns resolution failure", ResponseFlag.DNS_FAILURE, cause=f"{name}: {cause}")
+
+
+async def passthrough_host(exchange: ProxyExchange, upstream: PassthroughUpstream) -> Host:
+    """The host for an exchange whose destination is in the request.
+
+    Raises:
+        UpstreamError: the name is unknown (DF), or the destination is this proxy or a service of the mesh (UH).
+    """
+    live, connection = exchange.live, exchange.connection
+    if upstream.cluster.captured_port:
+        return application_host(upstream, connection, live)
+    wanted = dns_cluster_address(exchange, upstream) if upstream.cluster.dynamic_dns else requested_address(exchange)
+    try:
+        ip = str(ipaddress.ip_address(wanted.host))
+    except ValueError:
+        if cause := live.why_not_there(wanted):
+            raise _nowhere(cause) from None
+        addresses = await _resolve(exchange, wanted.host, upstream)
+        return host_found(upstream, connection, addresses, wanted.port, live)
+    return host_at(upstream, connection, Address(ip, wanted.port), live)
+
+
+async def wait_for_dns_resolution(exchange: ProxyExchange, upstream: Upstream) -> None:
+    """Wait until a cluster has resolved its names for the first time. The end of the exchange ends the wait."""
+    with trio.CancelScope() as scope:
+        outer, exchange.scope = exchange.scope, scope
+        try:
+            await upstream.wait_ready()
+        finally:
+            exchange.scope = outer
+    if exchange.failure is not None:
+        raise exchange.failure
+
+
+async def _resolve(exchange: ProxyExchange, name: str, upstream: PassthroughUpstream) -> tuple[str, ...]:
+    limit = upstream.cluster.limits.connect_timeout
+    addresses: tuple[str, ...] = ()
+    cause = f"DNS did not answer within {limit:g} s"
+    with trio.CancelScope(deadline=trio.current_time() + limit) as scope:
+        outer, exchange.scope = exchange.scope, scope
+        try:
+            addresses = await exchange.live.resolver.resolve(name)
+            cause = "the name has no address"
+        except ConnectionLost as error:
+            cause = str(error)
+        finally:
+            exchange.scope = outer
+    if exchange.failure is not None:
+        raise exchange.failure
+    if not addresses:
+        # Loaded here because only requests to unknown hosts need it.
+        from meshd.proxy.capture.records import services_like
+
+        cause = f"{name}: {cause}{services_like(exchange.live.snapshot.clusters, name)}"
+        raise UpstreamError("dns resolution failure", ResponseFlag.DNS_FAILURE, cause=cause)
+    return addresses
+
+
+def _nowhere(cause: str) -> UpstreamError:
+    return UpstreamError("no healthy upstream", ResponseFlag.NO_HEALTHY_UPSTREAM, cause=cause)

@@ -1,0 +1,101 @@
+"""Explains why a request or connection has no destination: a wrong host, port or subset, or a blocked host. Pure.
+
+The proxy loads this module only after a request or connection has failed. ``meshd explain`` uses the same texts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from meshd.errors import ConfigError
+from meshd.exchange import ConnectionInfo
+from meshd.net.address import Address
+from meshd.net.http.headers import RequestHead
+from meshd.protocol.snapshot.cluster import Cluster
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import parse_cluster_name
+from meshd.proxy.capture.records import OUTBOUND, listed_ports, services_like, unreachable_port_reason
+from meshd.proxy.passthrough import parse_authority_address
+
+OWN_PORT: Final = "virtualOutbound-blackhole"
+"""Istio's name of the filter chain for connections to the outbound port itself that are not HTTP."""
+BIND: Final = "bind_"
+"""The names of the listeners for ``--bind SERVICE:PORT=ADDRESS`` are ``bind_SERVICE_PORT``."""
+
+
+def missing_destination_reason(clusters: Iterable[Cluster], cluster: str, missing: Iterable[tuple[str, str]]) -> str:
+    """Why the destination of a route does not exist, and how to correct it.
+
+    Args:
+        clusters: All clusters of the proxy.
+        cluster: The name of the missing one.
+        missing: The reasons from the control plane (``Forward.missing``). Older control planes send none.
+    """
+    if known := dict(missing).get(cluster):
+        return known
+    found = parse_cluster_name(cluster)
+    if found is None:
+        return f"the route's destination {cluster} does not exist: correct the destination"
+    _, port, subset, host = found
+    clusters = tuple(clusters)
+    own = [each for each in clusters if each.service == host and each.name.startswith(OUTBOUND)]
+    if own and subset and any(str(each.port) == port for each in own):
+        return (
+            f"{host} exists, but no DestinationRule defines its subset {subset}: define the subset, or correct the"
+            " destination of the route"
+        )
+    if own:
+        return (
+            f"{host} exists, but it has no port {port}; its ports are {listed_ports(sorted({each.port for each in own}))}: correct the port of the"
+            " route's destination"
+        )
+    return (
+        f"the route's destination {host} does not exist: no Service or ServiceEntry that this proxy can use has this"
+        f" host{services_like(clusters, host)}. Correct the host, or add the service"
+    )
+
+
+def blocked_host_reason(clusters: Iterable[Cluster], request: RequestHead, namespace: str) -> str:
+    """Why a request to an unknown host is refused (``outboundTrafficPolicy: REGISTRY_ONLY``), and how to allow it."""
+    clusters = tuple(clusters)
+    try:
+        wanted = parse_authority_address(request)
+    except ConfigError:
+        wanted = Address(request.authority.decode("ascii", "replace"), 80)
+    return unreachable_port_reason(clusters, wanted.host, wanted.port, namespace, external=True) or _not_registered(
+        wanted.host, services_like(clusters, wanted.host)
+    )
+
+
+def closed_connection_reason(clusters: Iterable[Cluster], info: ConnectionInfo, namespace: str) -> str:
+    """Why a connection has no destination (Istio's ``BlackHoleCluster``), and how to change that."""
+    clusters = tuple(clusters)
+    if info.listener.startswith(BIND):
+        host, _, port = info.listener.removeprefix(BIND).rpartition("_")
+        return _bound(clusters, host, int(port), namespace)
+    if info.direction is Direction.INBOUND:
+        return f"port {info.destination_port} is a port of this proxy itself: connect to the port of the application"
+    if info.chain.startswith(OWN_PORT):
+        return (
+            "the outbound port of this proxy is an HTTP proxy, and the client did not send HTTP: for other protocols,"
+            " start the sidecar with --bind SERVICE:PORT=ADDRESS, and connect to this address"
+        )
+    return _not_registered(info.server_name or str(info.local), "")
+
+
+def _bound(clusters: Iterable[Cluster], host: str, port: int, namespace: str) -> str:
+    clusters = tuple(clusters)
+    if why := unreachable_port_reason(clusters, host, port, namespace, external=True):
+        return f"{why}: correct --bind {host}:{port}"
+    return (
+        f"--bind {host}:{port} names a service that does not exist{services_like(clusters, host)}: correct --bind, or"
+        " add the service"
+    )
+
+
+def _not_registered(host: str, alike: str) -> str:
+    return (
+        f"{host} is not a service of the mesh{alike}, and outboundTrafficPolicy is REGISTRY_ONLY: add a ServiceEntry"
+        " for this host"
+    )

@@ -1,0 +1,409 @@
+"""TLS handshakes with clients and with upstream servers, and the certificates for them."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Callable, Iterator, Mapping
+from typing import TYPE_CHECKING
+
+import attrs
+
+from meshd.certs.spiffe.svid import IdentitySource, Secret
+from meshd.certs.tls.contexts import Credential, TlsSettings
+from meshd.certs.tls.peers import verify_names, verify_spiffe, verify_under
+from meshd.certs.tls.servers import gateway_server, mesh_server
+from meshd.errors import IdentityError
+from meshd.net.abc import Connection
+from meshd.net.tls.connection import TlsConnection, Verify, wrap_client, wrap_server
+from meshd.net.tls.context import VerifyingSslContext
+from meshd.protocol.snapshot.cluster import Endpoint, TlsMode, UpstreamTls, names_of
+from meshd.protocol.snapshot.listener import DownstreamTls
+from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD, single_secrets
+from meshd.protocol.snapshot.root import ACME_CERTIFICATE, certificate_files, revocation_list_file, root_file
+
+if TYPE_CHECKING:
+    from meshd.certs.tls.contexts import TlsContexts
+
+
+# The certificates and keys for both sides of the proxy's TLS.
+
+
+@attrs.frozen(eq=False)
+class TlsKeys:
+    """The current certificates."""
+
+    contexts: TlsContexts
+    source: IdentitySource
+    secrets: Mapping[str, Secret]
+    """The secrets by name, as in ``DownstreamTls`` and ``UpstreamTls``."""
+    read_file: Callable[[str], str]
+    """Reads files that a DestinationRule names; raises OSError."""
+
+    @property
+    def local_uri(self) -> str:
+        """The SPIFFE ID of the workload. "" before it has a certificate."""
+        current = self.source.current
+        return current.spiffe_id if current is not None else ""
+
+    @property
+    def other_domains(self) -> tuple[str, ...]:
+        """Other trust domains whose root certificates are known."""
+        current = self.source.current
+        if current is None or not current.foreign_pem:
+            return ()
+        from meshd.certs.spiffe.federation import read_federated_roots
+
+        return tuple(read_federated_roots(current.foreign_pem))
+
+    def missing(self, certificate: str) -> str:
+        """Why no certificate is available under this name yet, or ""."""
+        if certificate == WORKLOAD:
+            return "" if self.source.current is not None else "the workload has no certificate yet"
+        return "" if certificate in self.secrets else f"the secret {certificate} is missing"
+
+    def credential(self, name: str) -> Credential:
+        """The certificate and the key of a secret.
+
+        Raises:
+            IdentityError: the secret is missing.
+        """
+        try:
+            secret = self.secrets[name]
+        except KeyError as error:
+            secret, why = None, error.__cause__
+            if isinstance(why, OSError):
+                # The name of such a secret consists of the names of its files.
+                raise IdentityError(f"{why.filename} cannot be read: {(why.strerror or str(why)).lower()}") from error
+        if secret is None and name.startswith(ACME_CERTIFICATE):
+            host = name.removeprefix(ACME_CERTIFICATE)
+            raise IdentityError(f"there is no certificate for {host} yet; `meshd cert list` shows the reason")
+        if secret is None or not secret.certificate_pem:
+            raise IdentityError(f"the secret {name} is missing: create it, or allow this gateway to read it")
+        from meshd.certs.tls.contexts import Credential
+
+        return Credential(secret.certificate_pem, secret.key_pem)
+
+    def roots(self, name: str) -> str:
+        """The certificate authorities in one secret, or in several secrets separated by commas.
+
+        Raises:
+            IdentityError: the secret is missing or has no certificate authorities.
+        """
+        found = "\n".join(secret.ca_pem for secret in self._named(name) if secret.ca_pem)
+        if not found:
+            raise IdentityError(f"the secret {name} is missing or has no certificates of authorities (ca.crt)")
+        return found
+
+    def lists(self, name: str) -> str:
+        """The revocation lists in one secret, or in several secrets separated by commas; or ""."""
+        return "\n".join(secret.crl_pem for secret in self._named(name) if secret.crl_pem)
+
+    def revocations(self, name: str) -> str:
+        """The revocation lists, which are required.
+
+        Raises:
+            IdentityError: there are none.
+        """
+        found = self.lists(name)
+        if not found:
+            raise IdentityError(f"the secret {name} is missing or has no revocation lists")
+        return found
+
+    def _named(self, names: str) -> Iterator[Secret]:
+        found = (self.secrets.get(name) for name in single_secrets(names))
+        return (secret for secret in found if secret is not None)
+
+    def file(self, path: str) -> str:
+        """The content of a file that the configuration names.
+
+        Raises:
+            IdentityError: the file cannot be read.
+        """
+        try:
+            return self.read_file(path)
+        except OSError as error:
+            raise IdentityError(f"{path} cannot be read: {error.strerror or error}") from error
+
+
+# The client side of the proxy's TLS: handshakes with servers inside and outside the mesh.
+
+_SYSTEM = frozenset({"", "system"})
+"""The value of ``caCertificates`` for the certificate authorities of this machine (Istio)."""
+
+
+def check_client_settings(keys: TlsKeys, tls: UpstreamTls) -> str:
+    """See ``TlsSide.examine``."""
+    if tls.mode not in {TlsMode.SIMPLE, TlsMode.MUTUAL}:
+        return ""
+    try:
+        credential = _credential(keys, tls)
+        roots, lists = ("", "") if tls.insecure_skip_verify else (_server_roots(keys, tls), _revocations(keys, tls))
+        if lists:
+            from meshd.certs.x509.crl import read_lists
+
+            read_lists(lists)
+    except IdentityError as error:
+        return str(error)
+    fault = keys.contexts.fault_of(credential) if credential is not None else ""
+    return fault or (keys.contexts.fault_of_roots(roots) if roots else "")
+
+
+async def _connect_in_mesh(
+    keys: TlsKeys,
+    connection: Connection,
+    tls: UpstreamTls,
+    endpoint: Endpoint,
+    *,
+    alpn: tuple[str, ...],
+    server_name: str,
+) -> TlsConnection:
+    # Certificates with the old trust domain stay valid after the trust domain changes.
+    own = names_of(endpoint.identity, tls.trust_domains) if endpoint.identity else ()
+    known = tls.subject_alt_names or own
+    # As in Istio, an explicit ISTIO_MUTUAL without names for the server also accepts other trust domains. Automatic
+    # mutual TLS accepts only the own mesh, so that no server from elsewhere can take the place of a workload.
+    others = keys.other_domains if not known and tls.mode is TlsMode.ISTIO_MUTUAL else ()
+    verify = verify_spiffe(ids=known) if known else verify_spiffe(trust_domains=(*tls.trust_domains, *others))
+    context = keys.contexts.mesh_client(alpn=alpn)
+    return await wrap_client(
+        connection, context, server_hostname=server_name or None, verify=verify, local_uri=keys.local_uri
+    )
+
+
+async def connect(
+    keys: TlsKeys,
+    connection: Connection,
+    tls: UpstreamTls,
+    endpoint: Endpoint,
+    *,
+    mutual: bool,
+    alpn: tuple[str, ...],
+    server_name: str,
+    own_name: str = "",
+) -> TlsConnection:
+    """See ``TlsSide.connect``."""
+    if mutual:
+        return await _connect_in_mesh(keys, connection, tls, endpoint, alpn=alpn, server_name=server_name)
+    sans, pattern = tls.subject_alt_names, ""
+    if server_name.startswith("*"):
+        server_name, pattern = "", server_name
+    elif own_name and own_name != server_name and not sans:
+        sans = (server_name, own_name)
+    context = keys.contexts.web_client(
+        alpn=tuple(name for name in alpn if not name.startswith("istio")),
+        roots_pem=_server_roots(keys, tls),
+        credential=_credential(keys, tls),
+        # As in Istio: without a server name and without SANs, only the certificate chain is verified.
+        verify_host=bool(server_name) and not sans,
+        insecure_skip_verify=tls.insecure_skip_verify,
+        minimum_version=tls.minimum_version,
+        cipher_suites=tls.cipher_suites,
+        ecdh_curves=tls.ecdh_curves,
+        crl_pem="" if tls.insecure_skip_verify else _revocations(keys, tls),
+    )
+    names = None
+    if not tls.insecure_skip_verify and (sans or pattern):
+        names = verify_names(sans) if sans else verify_under(pattern)
+    return await wrap_client(connection, context, server_hostname=server_name or None, verify=names)
+
+
+def _server_roots(keys: TlsKeys, tls: UpstreamTls) -> str | None:
+    """The certificate authorities that may have signed the server's certificate. None: those of the system."""
+    if tls.validation:
+        secret = keys.secrets.get(tls.validation)
+        # A Secret may contain only a certificate for the client. Then the system's authorities verify the server.
+        return (
+            None if secret is not None and secret.certificate_pem and not secret.ca_pem else keys.roots(tls.validation)
+        )
+    if tls.ca_certificates in _SYSTEM:
+        return None
+    kept = keys.secrets.get(root_file(tls.ca_certificates))
+    return kept.ca_pem if kept is not None and kept.ca_pem else keys.file(tls.ca_certificates)
+
+
+def _revocations(keys: TlsKeys, tls: UpstreamTls) -> str:
+    """The revocation lists for the server's certificate, or ""."""
+    if tls.validation:
+        return keys.lists(tls.validation)
+    if not tls.revocations:
+        return ""
+    kept = keys.secrets.get(revocation_list_file(tls.revocations))
+    found = kept.crl_pem if kept is not None else keys.file(tls.revocations)
+    if not found.strip():
+        raise IdentityError(f"{tls.revocations} has no revocation lists")
+    return found
+
+
+def _credential(keys: TlsKeys, tls: UpstreamTls) -> Credential | None:
+    if tls.mode is not TlsMode.MUTUAL:
+        return None
+    if tls.credential:
+        return keys.credential(tls.credential)
+    # While only one of the two files is replaced, this secret keeps the last valid pair, as for a gateway's certificate.
+    name = certificate_files(tls.client_certificate, tls.private_key)
+    if name in keys.secrets:
+        return keys.credential(name)
+    return Credential(keys.file(tls.client_certificate), keys.file(tls.private_key))
+
+
+# The server side of the proxy's TLS: handshakes with clients, with the current certificates.
+
+
+def check_server_settings(keys: TlsKeys, tls: DownstreamTls) -> str:
+    """See ``TlsSide.examine``. The agent checks the certificate of the workload."""
+    faults = []
+    if tls.certificate.startswith(ACME_CERTIFICATE) and tls.certificate not in keys.secrets:
+        # The log contains the state of the order.
+        return ""
+    try:
+        if tls.certificate != WORKLOAD:
+            faults = [keys.contexts.fault_of(keys.credential(each)) for each in (tls.certificate, *tls.certificates)]
+        if tls.validation not in {"", MESH_ROOTS} and not tls.trust_anyone:
+            faults.append(keys.contexts.fault_of_roots(keys.roots(tls.validation)))
+        if tls.revocations:
+            from meshd.certs.x509.crl import read_lists
+
+            read_lists(keys.revocations(tls.revocations))
+    except IdentityError as error:
+        return str(error)
+    return next((fault for fault in faults if fault), "")
+
+
+async def accept(keys: TlsKeys, connection: Connection, tls: DownstreamTls, server_name: str) -> TlsConnection:
+    """See ``TlsSide.accept``."""
+    if len(tls.ecdh_curves) > 1:
+        tls = attrs.evolve(tls, ecdh_curves=await _curves(connection, tls.ecdh_curves))
+    context = _mesh(keys, tls) if tls.of_the_mesh else _gateway(keys, tls, server_name)
+    verify = _verify(tls)
+    if tls.trust_anyone:
+        return await _anyone(connection, context, verify, server_name)
+    local_uri = keys.local_uri if tls.of_the_mesh else ""
+    return await wrap_server(connection, context, verify=verify, server_name=server_name, local_uri=local_uri)
+
+
+async def _curves(connection: Connection, configured: tuple[str, ...]) -> tuple[str, ...]:
+    """The curves for one client, because older versions of Python can set only one (``certs/tls/curves.py``)."""
+    from meshd.certs.tls.curves import curves_for_client
+    from meshd.net.sniffing import inspect
+
+    hello = (await inspect(connection, tls=True, http=False)).hello
+    return configured if hello is None else curves_for_client(configured, hello.curves)
+
+
+def _mesh(keys: TlsKeys, tls: DownstreamTls) -> ssl.SSLContext:
+    """Context with the workload's own certificate."""
+    if tls.revocations or tls.trust_anyone:
+        return mesh_server(
+            keys.contexts,
+            TlsSettings(tls.alpn, tls.minimum_version, tls.maximum_version, tls.cipher_suites),
+            require_client_certificate=tls.require_client_certificate,
+            revocations_pem=_lists(keys, tls),
+            anyone=tls.trust_anyone,
+        )
+    return keys.contexts.mesh_server(
+        alpn=tls.alpn,
+        require_client_certificate=tls.require_client_certificate,
+        minimum_version=tls.minimum_version,
+        maximum_version=tls.maximum_version,
+        cipher_suites=tls.cipher_suites,
+    )
+
+
+def _gateway(keys: TlsKeys, tls: DownstreamTls, server_name: str) -> ssl.SSLContext:
+    """Context with certificates of the operator."""
+    return gateway_server(
+        keys.contexts,
+        *_credentials(keys, tls, server_name),
+        alpn=tls.alpn,
+        client_roots_pem=_client_roots(keys, tls),
+        require_client_certificate=tls.require_client_certificate,
+        revocations_pem=_lists(keys, tls),
+        anyone=tls.trust_anyone,
+        minimum_version=tls.minimum_version,
+        maximum_version=tls.maximum_version,
+        cipher_suites=tls.cipher_suites,
+        ecdh_curves=tls.ecdh_curves,
+    )
+
+
+def _credentials(keys: TlsKeys, tls: DownstreamTls, server_name: str) -> tuple[Credential, ...]:
+    """The certificates for this client. If there are several, those for the requested server name."""
+    if tls.certificate == WORKLOAD:
+        identity = keys.contexts.identity()
+        return (Credential(identity.chain_pem, identity.key_pem),)
+    if not tls.certificates:
+        return (keys.credential(tls.certificate),)
+    from meshd.certs.tls.pinning import for_name
+
+    here = [each for each in (tls.certificate, *tls.certificates) if each in keys.secrets]
+    return for_name([keys.credential(each) for each in here or [tls.certificate]], server_name)
+
+
+def _client_roots(keys: TlsKeys, tls: DownstreamTls) -> str:
+    """The certificate authorities that client certificates need. "" when no client certificate is requested."""
+    if not tls.validation:
+        return ""
+    if tls.validation == MESH_ROOTS:
+        current = keys.source.current
+        if current is None:
+            raise IdentityError("the proxy has neither a certificate nor the root certificates of the mesh yet")
+        return current.bundle_pem
+    try:
+        return keys.roots(tls.validation)
+    except IdentityError:
+        if tls.trust_anyone:
+            return ""
+        raise
+
+
+def _lists(keys: TlsKeys, tls: DownstreamTls) -> str:
+    return keys.revocations(tls.revocations) if tls.revocations and not tls.trust_anyone else ""
+
+
+def _verify(tls: DownstreamTls) -> Verify | None:
+    """The check of the client's identity, in addition to the check of its certificate authority."""
+    optional = not tls.require_client_certificate
+    names: Verify | None = None
+    if tls.of_the_mesh:
+        names = verify_spiffe(ids=tls.subject_alt_names, trust_domains=tls.trust_domains, optional=optional)
+    elif tls.subject_alt_names:
+        names = verify_names(tls.subject_alt_names, optional=optional)
+    if not tls.certificate_hashes and not tls.key_hashes:
+        return names
+    from meshd.certs.tls.pinning import check_hashes
+
+    def verify(peer: ssl.SSLObject) -> str:
+        shown = peer.getpeercert(binary_form=True)
+        if shown is not None:
+            check_hashes(shown, tls.certificate_hashes, tls.key_hashes)
+        return names(peer) if names is not None else ""
+
+    return verify
+
+
+async def _anyone(
+    connection: Connection, context: ssl.SSLContext, verify: Verify | None, server_name: str
+) -> TlsConnection:
+    """A handshake that accepts all clients.
+
+    Only clients that a strict check would accept have an identity afterwards.
+    """
+    from meshd.certs.tls.untrusted import is_client_chain_verified
+
+    vouched = False
+
+    def judge(peer: ssl.SSLObject) -> str:
+        nonlocal vouched
+        vouched = is_client_chain_verified(peer)
+        try:
+            if vouched and isinstance(context, VerifyingSslContext) and context.recognise is not None:
+                context.recognise(peer)
+            return verify(peer) if vouched and verify is not None else ""
+        except IdentityError:
+            vouched = False
+            return ""
+
+    secured = await wrap_server(connection, context, verify=judge, server_name=server_name)
+    if secured.tls is not None and not vouched:
+        secured.tls = attrs.evolve(secured.tls, vouched=False)
+    return secured

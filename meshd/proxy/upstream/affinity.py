@@ -1,0 +1,221 @@
+"""The values that tie a request to one endpoint: the hash of a header, cookie or address, and the token of a session. Pure.
+
+The hash is XXH64. Sources: the algorithm's specification (XXH64, Yann Collet), and Envoy's route ``hash_policy``.
+
+The token of a session is neither a secret nor a permission. The proxy only searches the address among the hosts of
+the request's own destination, so the token gives access to nothing else.
+
+Source of the token: Envoy's ``proxy/http/sessions.py``: base64 of the message ``{string address = 1; uint64 expires = 2}``,
+or of the address alone. Proxies of both kinds accept each other's values, except for expiry times, which Envoy counts
+with a clock of its own.
+"""
+
+from __future__ import annotations
+
+import binascii
+from collections.abc import Iterable
+from ipaddress import ip_address
+from struct import iter_unpack, unpack_from
+from typing import Final
+
+from meshd.exchange import ConnectionInfo, Exchange
+from meshd.net.http.headers import Headers, RequestHead
+from meshd.protocol.snapshot.cluster import HashCookie, Hashing
+from meshd.protocol.snapshot.matching import query_value
+
+# The 64-bit xxHash of short strings, which Envoy uses for its hash tables.
+
+_MASK_64 = 0xFFFFFFFFFFFFFFFF
+_P1 = 0x9E3779B185EBCA87
+_P2 = 0xC2B2AE3D27D4EB4F
+_P3 = 0x165667B19E3779F9
+_P4 = 0x85EBCA77C2B2AE63
+_P5 = 0x27D4EB2F165667C5
+
+
+def xxhash64(data: bytes, seed: int = 0) -> int:
+    """The hash, from 0 to 2**64 - 1."""
+    size = len(data)
+    striped = size & ~31
+    state = _stripes(data[:striped], seed) if striped else seed + _P5
+    state = (state + size) & _MASK_64
+    at = striped
+    while at + 8 <= size:
+        (lane,) = unpack_from("<Q", data, at)
+        lane = lane * _P2 & _MASK_64
+        state ^= ((lane << 31 | lane >> 33) & _MASK_64) * _P1 & _MASK_64
+        state = (((state << 27 | state >> 37) & _MASK_64) * _P1 + _P4) & _MASK_64
+        at += 8
+    if at + 4 <= size:
+        (lane,) = unpack_from("<I", data, at)
+        state ^= lane * _P1 & _MASK_64
+        state = (((state << 23 | state >> 41) & _MASK_64) * _P2 + _P3) & _MASK_64
+        at += 4
+    for byte in data[at:]:
+        state ^= byte * _P5 & _MASK_64
+        state = ((state << 11 | state >> 53) & _MASK_64) * _P1 & _MASK_64
+    state = (state ^ state >> 33) * _P2 & _MASK_64
+    state = (state ^ state >> 29) * _P3 & _MASK_64
+    return state ^ state >> 32
+
+
+def _stripes(data: bytes, seed: int) -> int:
+    """The hash of all complete 32-byte blocks: four parallel sums, then combined."""
+    sums = [(seed + _P1 + _P2) & _MASK_64, (seed + _P2) & _MASK_64, seed & _MASK_64, (seed - _P1) & _MASK_64]
+    for lanes in iter_unpack("<4Q", data):
+        sums = [_round(each, lane) for each, lane in zip(sums, lanes, strict=True)]
+    state = sum(_rotated(each, bits) for each, bits in zip(sums, (1, 7, 12, 18), strict=True)) & _MASK_64
+    for each in sums:
+        state = ((state ^ _round(0, each)) * _P1 + _P4) & _MASK_64
+    return state
+
+
+def _round(sum_: int, lane: int) -> int:
+    return _rotated((sum_ + lane * _P2) & _MASK_64, 31) * _P1 & _MASK_64
+
+
+def _rotated(value: int, bits: int) -> int:
+    return (value << bits | value >> (64 - bits)) & _MASK_64
+
+
+# The hash of a request for load balancing, and the cookie for clients without one.
+
+_LARGEST_HASH = 2**64 - 1
+_HOST = ("host", ":authority")
+
+
+def key_of(hashed: Iterable[Hashing], exchange: Exchange) -> int | None:
+    """The hash that selects a host. None when the request has none of the hashed values.
+
+    A route with several destinations has one hash for all of them, combined from the settings of each (Istio).
+    """
+    key = None
+    for each in hashed:
+        found = _key(each, exchange)
+        if found is not None:
+            # Rotated, because two equal hashes would otherwise cancel each other.
+            key = found if key is None else (key << 1 & _LARGEST_HASH | key >> 63) ^ found
+    return key
+
+
+def new_cookies(hashed: Iterable[Hashing], exchange: Exchange) -> bytes:
+    """The header lines that set the cookies of a client. b"" when it has them already, or needs none."""
+    cookies = dict.fromkeys(each.cookie for each in hashed if each.cookie is not None)
+    return b"".join(_line(cookie, exchange) for cookie in cookies if _lacks(cookie, exchange))
+
+
+def _lacks(cookie: HashCookie, exchange: Exchange) -> bool:
+    return cookie.ttl is not None and not cookie_value(exchange.request.headers, cookie.name.encode())
+
+
+def _line(cookie: HashCookie, exchange: Exchange) -> bytes:
+    parts = [f'{cookie.name}="{_made(exchange.connection).decode()}"']
+    if cookie.ttl:
+        parts.append(f"Max-Age={cookie.ttl}")
+    if cookie.path:
+        parts.append(f"Path={cookie.path}")
+    parts += [f"{name}={value}" if value else name for name, value in cookie.attributes]
+    parts.append("HttpOnly")
+    return f"set-cookie: {'; '.join(parts)}\r\n".encode()
+
+
+def _key(hashing: Hashing, exchange: Exchange) -> int | None:
+    request, connection = exchange.request, exchange.connection
+    if hashing.header:
+        return _header(hashing.header, request)
+    if hashing.cookie is not None:
+        cookie = hashing.cookie
+        value = _made(connection) if _lacks(cookie, exchange) else cookie_value(request.headers, cookie.name.encode())
+        return xxhash64(value) if value else None
+    if hashing.query:
+        found = query_value(request.query, hashing.query.encode())
+        return None if found is None else xxhash64(found)
+    if hashing.source:
+        host = exchange.remote_host or connection.peer.host
+        return xxhash64((str(ip_address(host)) if ":" in host else host).encode())
+    return None
+
+
+def cookie_value(headers: Headers, name: bytes) -> bytes:
+    """The first cookie with this name, without quotes; b"" when there is none."""
+    for line in headers.get_all(b"cookie"):
+        for pair in line.split(b";"):
+            found, equals, value = pair.partition(b"=")
+            if equals and found.lstrip(b" ") == name:
+                quoted = len(value) >= 2 and value.startswith(b'"') and value.endswith(b'"')
+                return value[1:-1] if quoted else value
+    return b""
+
+
+def _header(name: str, request: RequestHead) -> int | None:
+    values = [request.authority] if name.lower() in _HOST else request.headers.get_all(name.lower().encode())
+    if not values:
+        return None
+    key = 0
+    # Sorted, so that the order of the parameters does not matter.
+    for value in sorted(values):
+        key = xxhash64(value, key)
+    return key
+
+
+def _made(connection: ConnectionInfo) -> bytes:
+    """The value of a new cookie.
+
+    It is the same for all requests of a connection, so that they use the same host from the first request.
+    """
+    return b"%016x" % xxhash64(f"{connection.peer}{connection.local}".encode())
+
+
+# The value that a client repeats to stay with one server: the server's address and an expiry time.
+
+_ADDRESS: Final = 0x0A
+_EXPIRES: Final = 0x10
+_LONGEST: Final = 127
+"""Maximum bytes of an address, so that its length fits into one byte."""
+
+
+def write(address: str, expires: int, *, bare: bool) -> bytes:
+    """Create a value.
+
+    Args:
+        address: The server's address, such as ``10.0.0.3:9080``.
+        expires: Seconds since the epoch; 0 for never.
+        bare: The format for headers: only the address, unless it expires.
+    """
+    text = address.encode()
+    if expires or not bare:
+        text = bytes((_ADDRESS, len(text))) + text
+    if expires:
+        text += bytes((_EXPIRES,)) + _number(expires)
+    return binascii.b2a_base64(text, newline=False)
+
+
+def read(token: bytes, now: float) -> str:
+    """The address in a value. "" when it is invalid or has expired."""
+    try:
+        data = binascii.a2b_base64(token, strict_mode=True)
+    except binascii.Error:
+        return ""
+    if data[:1] != bytes((_ADDRESS,)):
+        return data.decode("latin-1")
+    if len(data) < 2 or data[1] > _LONGEST:
+        return ""
+    end = 2 + data[1]
+    address, rest = data[2:end], data[end:]
+    if rest and (rest[0] != _EXPIRES or _value(rest[1:]) <= now):
+        return ""
+    return address.decode("latin-1")
+
+
+def _number(value: int) -> bytes:
+    """An integer in the format of protocol buffers: seven bits per byte, the lowest first."""
+    found = bytearray()
+    while value > _LONGEST:
+        found.append(value & _LONGEST | 0x80)
+        value >>= 7
+    found.append(value)
+    return bytes(found)
+
+
+def _value(data: bytes) -> int:
+    return sum((byte & _LONGEST) << 7 * place for place, byte in enumerate(data[:10]))

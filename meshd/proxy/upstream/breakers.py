@@ -1,0 +1,137 @@
+"""The circuit breakers of a cluster: its current load, and the limits for connections, requests and retries.
+
+``RecentRequests`` counts requests for retry budgets with a ``budgetInterval``. The interval is divided into parts. A
+request counts until the part in which it began is older than the interval. So the number is accurate to a tenth of the
+interval. Source: Envoy's ``budget_interval``.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+import trio
+
+from meshd.errors import ResponseFlag, UpstreamError
+from meshd.protocol.snapshot.cluster import Cluster
+
+_ADVICE: Final = {
+    "max_requests": "raise http2MaxRequests in its DestinationRule, or start more workloads",
+    "max_pending_requests": "raise http1MaxPendingRequests in its DestinationRule, or start more workloads",
+    "max_connections": "raise maxConnections in its DestinationRule, or start more workloads",
+    "destinations": "raise --limit destinations",
+    "names": "the clients must use fewer host names at the same time",
+}
+"""The advice for each limit."""
+
+PARTS: Final = 10
+
+
+class RecentRequests:
+    """The recent requests of one cluster. The whole mutable state is the parts: their start and their requests."""
+
+    __slots__ = ("_length", "_parts", "interval")
+
+    def __init__(self, interval: float) -> None:
+        self.interval = interval
+        self._length = interval / PARTS
+        self._parts: deque[tuple[float, int]] = deque()
+
+    def add(self, now: float) -> None:
+        """Count a request."""
+        parts = self._parts
+        if parts and now < parts[-1][0] + self._length:
+            parts[-1] = (parts[-1][0], parts[-1][1] + 1)
+        else:
+            self._forget(now)
+            parts.append((now, 1))
+
+    def count(self, now: float) -> int:
+        """The number of requests that began within the interval."""
+        self._forget(now)
+        return sum(count for _, count in self._parts)
+
+    def _forget(self, now: float) -> None:
+        while self._parts and self._parts[0][0] + self.interval <= now:
+            self._parts.popleft()
+
+
+class Usage:
+    """The numbers of one upstream. The code that starts and ends a request or connection updates them."""
+
+    __slots__ = (
+        "active",
+        "cluster",
+        "connections",
+        "limits",
+        "most_requests",
+        "pending",
+        "recent",
+        "refused",
+        "retries",
+    )
+
+    def __init__(self, cluster: Cluster) -> None:
+        # The whole mutable state.
+        self.connections = 0
+        """Connections of all kinds, including those being opened."""
+        self.active = 0
+        """Streams in use."""
+        self.pending = 0
+        """Requests that wait for a stream."""
+        self.retries = 0
+        """Retries that are running, or wait for their back-off time."""
+        self.refused: dict[str, int] = {}
+        """How often each limit refused something."""
+        self.recent: RecentRequests | None = None
+        """Recent requests, when the limit of retries is a share of them."""
+        self.adopt(cluster)
+
+    def adopt(self, cluster: Cluster) -> None:
+        """Apply the current limits of the cluster."""
+        self.cluster = cluster.name
+        self.limits = limits = cluster.limits
+        if limits.retry_percent is None or not limits.retry_interval:
+            self.recent = None
+        elif self.recent is None or self.recent.interval != limits.retry_interval:
+            self.recent = RecentRequests(limits.retry_interval)
+        self.refresh()
+
+    def refresh(self) -> None:
+        """Store the limit that is compared for every request. If others share the value, they see the change."""
+        self.most_requests = self.limits.max_requests
+
+    @property
+    def most_retries(self) -> int:
+        """The current value of a limit."""
+        limits = self.limits
+        if limits.retry_percent is None:
+            return limits.max_retries
+        requests = self.active + self.pending
+        if self.recent is not None:
+            requests = max(requests, self.recent.count(trio.current_time()))
+        return max(int(requests * limits.retry_percent / 100), limits.least_retries)
+
+    def may_retry(self, *, counted: bool) -> bool:
+        """Whether one more retry is allowed. ``counted``: ``retries`` already includes it."""
+        if self.retries - counted < self.most_retries:
+            return True
+        self._count("max_retries")
+        return False
+
+    def overflow(self, limit: str, value: int) -> UpstreamError:
+        """The error when a limit is reached."""
+        self._count(limit)
+        # Loaded here because most proxies reach no limit.
+        from meshd.protocol.snapshot.names import cluster_text
+
+        cause = f"{cluster_text(self.cluster)} is at its limit {limit}={value}: {_ADVICE[limit]}"
+        return UpstreamError("overflow", ResponseFlag.UPSTREAM_OVERFLOW, cause=cause)
+
+    @property
+    def overflows(self) -> int:
+        """How often any limit refused something."""
+        return sum(self.refused.values())
+
+    def _count(self, limit: str) -> None:
+        self.refused[limit] = self.refused.get(limit, 0) + 1

@@ -1,0 +1,287 @@
+"""Clusters whose endpoints come from DNS, and clusters of headless services, whose endpoints clients address one by one.
+
+*DNS.* The types are those of Envoy: with STRICT_DNS, every address of every name is a host. With LOGICAL_DNS
+(``Cluster.logical_dns``), a name is one host; each new connection uses its next address, and open connections stay.
+
+A host of STRICT_DNS may connect to an address of the other family. When DNS drops this address, the host is replaced.
+
+When no DNS server responds, the last addresses stay in use. When the response is that a name has no address, its
+hosts are removed; a logical host keeps its old addresses. In both cases the name is soon resolved again.
+
+*Headless services.* Clients find a workload by its name (``db-0.db``) or address and need exactly this one, because
+others have other data. Therefore the host is the one in the request, otherwise the original destination of the
+connection. Only requests with neither are balanced.
+
+Source: in Istio, headless services have ORIGINAL_DST clusters. Here the endpoints are known, so each can get mutual
+TLS.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+import attrs
+import trio
+
+from meshd.errors import ConnectionLost, ResponseFlag, UpstreamError
+from meshd.exchange import ConnectionInfo
+from meshd.net.abc import NameService, Resolver
+from meshd.net.address import Address, is_ip_literal
+from meshd.net.happy_eyeballs import interleaved
+from meshd.protocol.snapshot.cluster import Cluster, Endpoint
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.matching import host_of
+from meshd.proxy.upstream.cluster import Upstream
+from meshd.proxy.upstream.endpoint import Host
+from meshd.proxy.upstream.pool import Connector
+
+# Clusters whose hosts are DNS names. The names are resolved again when their TTL ends.
+
+_log = logging.getLogger(__name__)
+
+JITTER: Final = 0.1
+"""Maximum random delay in seconds, because a TTL ends for all proxies at the same time (Istio's
+PILOT_DNS_JITTER_DURATION)."""
+
+
+class DnsUpstream(Upstream):
+    """Resolves the names of its endpoints in the engine's nursery, from ``start`` until the cluster is removed."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        connector: Connector,
+        uniform: Callable[[], float],
+        *,
+        resolver: Resolver,
+        refresh: float,
+        retry: float,
+    ) -> None:
+        """``refresh``: seconds between queries without a TTL; ``retry``: seconds after a failed query."""
+        super().__init__(cluster, connector, uniform)
+        self._resolver = resolver
+        self._default_refresh = refresh
+        self._retry = retry
+        # The whole mutable state, besides the hosts: the names, their last valid addresses, the reasons of failed
+        # queries, the cancel scope of all queries, and the next address of logical hosts.
+        self._names: tuple[Endpoint, ...] = ()
+        self._known: dict[str, tuple[str, ...]] = {}
+        self._faults: dict[str, str] = {}
+        self._scope: trio.CancelScope | None = None
+        self._resolved = trio.Event()
+        self._turn = 0
+        self.known = False
+
+    def set_endpoints(self, endpoints: Sequence[Endpoint]) -> None:
+        """Use these names. Names that stay keep their addresses."""
+        if tuple(endpoints) == self._names:
+            # The load balancing settings may have changed.
+            self._publish()
+            return
+        self._names = tuple(endpoints)
+        names = {endpoint.host for endpoint in endpoints}
+        self._known = {name: found for name, found in self._known.items() if name in names}
+        self._faults = {name: why for name, why in self._faults.items() if name in names}
+        self._publish()
+        self._restart()
+
+    def start(self) -> None:
+        """Start resolving names. Called when the engine's nursery is open."""
+        super().start()
+        self._restart()
+
+    def retire(self) -> None:
+        """Stop resolving names; see ``Upstream.retire``."""
+        super().retire()
+        if self._scope is not None:
+            self._scope.cancel()
+        self._resolved.set()
+
+    async def wait_ready(self) -> None:
+        """Wait until an address is known, or the queries for all names have failed."""
+        await self._resolved.wait()
+        await super().wait_ready()
+
+    def _restart(self) -> None:
+        nursery = self.connector.nursery
+        if nursery is None or self.retired:
+            return
+        if self._scope is not None:
+            self._scope.cancel()
+        self._scope = trio.CancelScope()
+        nursery.start_soon(self._run, self._scope)
+
+    async def _run(self, scope: trio.CancelScope) -> None:
+        """Resolve each name in a task of its own, because a silent DNS server delays a query for up to 30 s."""
+        if not self._names:
+            self._settle()
+        # ``_look_up`` reports expected failures. Any other exception is a bug and ends the process, as in all tasks
+        # here.
+        with scope:
+            async with trio.open_nursery() as name_nursery:
+                for name in dict.fromkeys(endpoint.host for endpoint in self._names):
+                    name_nursery.start_soon(self._follow, name)
+
+    async def _follow(self, name: str) -> None:
+        patience = self._retry
+        while True:
+            found = await self._look_up(name)
+            if is_ip_literal(name):
+                return
+            refresh = self.cluster.dns_refresh or self._default_refresh
+            if found:
+                patience = self._retry
+                wait = (await self._lifetime(name) or refresh) + JITTER * self._uniform()
+            else:
+                wait = patience
+                patience = max(self._retry, min(patience * 2, refresh))
+            await trio.sleep(wait)
+
+    async def _look_up(self, name: str) -> bool:
+        """Resolve a name once and use its addresses immediately. Returns False when there are none."""
+        resolver = self._resolver
+        try:
+            fresh = resolver.look_up if isinstance(resolver, NameService) else resolver.resolve
+            addresses = await fresh(name)
+        except ConnectionLost as error:
+            self._failed(name, f"{name} cannot be resolved: {error}")
+            return False
+        if not addresses:
+            if not self.cluster.logical_dns:
+                self._known.pop(name, None)
+            self._failed(name, f"{name} has no address")
+            return False
+        self._faults.pop(name, None)
+        # DNS servers change the order of the addresses with each response.
+        changed = set(addresses) != set(self._known.get(name, ()))
+        if changed:
+            self._known[name] = addresses
+        # A connection that was being opened during the last change may also lead to a dropped address.
+        if changed or self._outdated():
+            self._publish()
+        self._settle()
+        return True
+
+    async def _lifetime(self, name: str) -> float:
+        return await self._resolver.lifetime(name) if isinstance(self._resolver, NameService) else 0.0
+
+    def _failed(self, name: str, why: str) -> None:
+        _log.warning("name not resolved", extra={"cluster": self.cluster.name, "host": name, "reason": why})
+        self._faults[name] = why
+        self._publish()
+        if all(endpoint.host in self._faults for endpoint in self._names):
+            self._settle()
+        self.trouble = why
+
+    def _settle(self) -> None:
+        """Allow requests with the addresses that are known so far."""
+        self.trouble = next(iter(self._faults.values()), "")
+        if not self.known:
+            # Load balancing by hash also needs a table.
+            self.known = self.coming is None
+            self.simple = self.is_simple()
+            self._resolved.set()
+
+    # Converting names to hosts.
+
+    def _outdated(self) -> list[Host]:
+        """The hosts with connections to addresses that DNS has dropped."""
+        current = {address for addresses in self._known.values() for address in addresses}
+        return [host for host in self._present if not host.fallbacks <= current]
+
+    def _publish(self) -> None:
+        known = self._known
+        if self.cluster.logical_dns:
+            super().set_endpoints([endpoint for endpoint in self._names if known.get(endpoint.host)])
+            for host in self._present:
+                # A removed host may still open connections for its waiting requests, so it keeps its old addresses.
+                host.dial = partial(self._next, known[host.address.host], host.address.port)
+            return
+        found: dict[tuple[str, int, bool, str], Endpoint] = {}
+        beside: dict[tuple[str, int, bool, str], tuple[str, ...]] = {}
+        for endpoint in self._names:
+            addresses = known.get(endpoint.host, ())
+            for address in addresses:
+                one = attrs.evolve(endpoint, host=address)
+                key = Host.key(one)
+                if key in found:
+                    # Two names have this address, so the host gets the weights of both.
+                    one = attrs.evolve(found[key], weight=max(1, found[key].weight) + max(1, one.weight))
+                found[key] = one
+                beside[key] = tuple(other for other in addresses if (":" in other) != (":" in address))
+        for outdated in self._outdated():
+            self.forget_host(outdated)
+        super().set_endpoints(list(found.values()))
+        for key, others in beside.items():
+            host = self.hosts[key]
+            host.dial = partial(_either, host.address, others) if others else None
+
+    def _next(self, addresses: Sequence[str], port: int) -> Sequence[Address]:
+        """The addresses of a logical host for a new connection.
+
+        Its next one comes first, then the others, alternating IPv4 and IPv6.
+        """
+        preferred = [each for each in addresses if (":" in each) == (":" in addresses[0])]
+        others = [each for each in addresses if each not in preferred]
+        at = self._turn % len(preferred)
+        self._turn += 1
+        return [Address(each, port) for each in interleaved([*preferred[at:], *preferred[:at], *others])]
+
+
+def _either(address: Address, others: Sequence[str]) -> Sequence[Address]:
+    """The address of a host, followed by the addresses of its name in the other family.
+
+    Only these may be reachable.
+    """
+    return [address, *(Address(other, address.port) for other in others)]
+
+
+# Headless services, whose workloads clients address individually, such as databases and queues.
+
+
+class HeadlessUpstream(Upstream):
+    """The cluster of a headless service. Created by ``clusters.py``."""
+
+    def is_simple(self) -> bool:
+        """Always False, because clients select the host."""
+        return False
+
+    def review(self) -> None:
+        """See ``SearchableList``. The addresses that clients may use change too."""
+        super().review()
+        hosts = [host for host in self.hosts.values() if host.base is None]
+        self._named = {host.endpoint.hostname: host for host in hosts if host.endpoint.hostname}
+        # When several hosts have one address, the intended one is unknown.
+        shared = Counter(host.endpoint.host for host in hosts)
+        self._at = {host.endpoint.host: host for host in hosts if shared[host.endpoint.host] == 1}
+
+    def meant(self, client: ConnectionInfo, authority: bytes = b"") -> Host | None:
+        """See ``Upstream``."""
+        if client.direction is not Direction.OUTBOUND:
+            return None
+        name = workload_name(self.cluster, authority) if authority else ""
+        host = self._named.get(name)
+        if host is None and client.captured:
+            host = self._at.get(client.local.host)
+        if host is None and name:
+            flag = ResponseFlag.NO_HEALTHY_UPSTREAM
+            raise UpstreamError("no healthy upstream", flag, cause=unknown_endpoint_reason(self.cluster, name))
+        return host
+
+
+def workload_name(cluster: Cluster, authority: bytes) -> str:
+    """The name ``db-0`` in ``db-0.db`` and its longer forms. "" when a request names the service itself or another host."""
+    called = host_of(authority).decode("ascii", "replace").rstrip(".")
+    # Each name of a service is the beginning of its full name.
+    service = f"{cluster.service.lower()}."
+    name, _, rest = called.partition(".")
+    return name if rest and service.startswith(f"{rest}.") and not service.startswith(f"{called}.") else ""
+
+
+def unknown_endpoint_reason(cluster: Cluster, name: str) -> str:
+    """Why the workload that a client named does not exist."""
+    return f"no endpoint of {cluster.service} is called {name}"

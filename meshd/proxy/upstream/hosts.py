@@ -1,0 +1,318 @@
+"""The endpoints of a cluster, with the choice of the next one.
+
+A change of the hosts replaces the balancer in one assignment. A removed host is ``retired``: its running requests
+finish as usual, and its connections close when they become free.
+
+Most clusters have one group of hosts, the healthy ones. Other features have their own modules, which are loaded when
+needed: ``weights.py`` (priorities, localities, zones, panic mode, slow start, the load that endpoints report)
+and ``hashing.py`` (hashes).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from meshd.errors import ResponseFlag, UpstreamError
+from meshd.protocol.snapshot.cluster import Balancing, Cluster, Endpoint
+from meshd.proxy.upstream.balancer import Balancer, RequestSource, balancer_for
+from meshd.proxy.upstream.endpoint import Host
+
+if TYPE_CHECKING:
+    from meshd.proxy.upstream.hashing import Consistent
+    from meshd.proxy.upstream.outliers.abc import Watcher
+
+# The hosts of a cluster: adds and removes them, and selects the next one. Does not wait.
+
+NO_HOST: Final[Sequence[Host]] = ()
+
+
+def no_endpoints_reason(cluster: Cluster) -> str:
+    """Why a cluster has no endpoint, as far as the configuration shows."""
+    if not cluster.service:
+        return cluster.unwell or f"{cluster.name} has no endpoint"
+    if cluster.unwell:
+        return f"{cluster.service} has no healthy endpoint: {cluster.unwell}"
+    if cluster.external and not cluster.subset:
+        return f"{cluster.service} has no endpoints: add `endpoints` to its ServiceEntry"
+    if cluster.subset:
+        return f"no endpoint of {cluster.service} has the labels of subset {cluster.subset}"
+    return f"{cluster.service} has no endpoints: none of its workloads is running and healthy (`meshd proxy-status` shows the reasons)"
+
+
+def _activity(host: Host) -> int:
+    return host.active
+
+
+class Members:
+    """The hosts of one cluster. ``Upstream`` adds their connections."""
+
+    def __init__(self, cluster: Cluster, uniform: Callable[[], float]) -> None:
+        self.cluster = cluster
+        self._uniform = uniform
+        # The whole mutable state follows.
+        self.hosts: dict[tuple[str, int, bool, str], Host] = {}
+        self._present: tuple[Host, ...] = ()
+        """The hosts of the endpoints, in order."""
+        self._balancer: Balancer[Host] | None = None
+        self._graded = False
+        """Whether priorities, localities or zones are used."""
+        self._elsewhere: dict[frozenset[int], Balancer[Host] | None] = {}
+        """The balancers for requests that have failed at some priorities."""
+        self.coming: Consistent[Host] | None = None
+        """The balancer for the current hosts whose tables are still being built."""
+        self._ready: trio.Event | None = None
+        """Set when the first table is ready."""
+        self._reporting = False
+        """Whether the hosts keep reports about their load."""
+        self.only: Host | None = None
+        """The only host, when there is just one."""
+        self.leaving: set[Host] = set()
+        self.retired = False
+        """Whether the cluster was removed."""
+        self.simple = False
+        """Whether ``pick`` can return a host without any preparation, such as DNS, hash tables or the request itself.
+        Clusters that use the client's HTTP version (``Cluster.client_protocol``) have a view for HTTP/2."""
+        self.by_name = False
+        """Whether connections depend on the host name in the request: see ``cluster.py``."""
+        self.known = True
+        """Whether the hosts are known. Otherwise ``wait_ready`` waits for DNS or the first hash table."""
+        self.trouble = ""
+        """Why there is no host, if there is a better explanation than "no endpoint"."""
+        self.outliers: Watcher | None = None
+        """Outlier detection for the hosts, if the cluster has it."""
+
+    async def wait_ready(self) -> None:
+        """Wait until a host can be selected. This may need a hash table; see also ``discovery.py``."""
+        ready = self._ready
+        if ready is not None:
+            if not ready.statistics().tasks_waiting:
+                self.make_tables(at_once=True)
+            await ready.wait()
+
+    def set_endpoints(self, endpoints: Sequence[Endpoint]) -> None:
+        """Replace the hosts. Those that stay keep their connections and state."""
+        before = self.hosts
+        hosts: dict[tuple[str, int, bool, str], Host] = {}
+        for endpoint in endpoints:
+            key = Host.key(endpoint)
+            host = before.get(key)
+            if host is None:
+                host = Host(endpoint)
+                if self.cluster.warmup is not None:
+                    host.since = trio.current_time()
+            else:
+                host.adopt(endpoint)
+            hosts[key] = host
+        self._present = tuple(hosts.values())
+        self.hosts = hosts
+        self._graded = self.cluster.zones is not None or any(
+            endpoint.priority or endpoint.locality_weight for endpoint in endpoints
+        )
+        self.review()
+        for key, host in before.items():
+            if key in hosts:
+                continue
+            base = host.base
+            if base is not None and hosts.get(Host.key(base.endpoint)) is base:
+                host.adopt(base.endpoint)
+                hosts[key] = host
+            else:
+                self.retire_host(host)
+        if self._reporting or self.cluster.utilization is not None:
+            from meshd.proxy.upstream.weights import record_reports
+
+            self._reporting = self.cluster.utilization is not None
+            record_reports(hosts.values(), self.cluster.utilization)
+        if self.outliers is not None:
+            self.outliers.watch(self._present)
+
+    def review(self) -> None:
+        """Create a new balancer. Called when the hosts or their ``healthy`` have changed."""
+        if self._elsewhere:
+            self._elsewhere.clear()
+        cluster, present = self.cluster, self._present
+        if cluster.hashing is not None and present:
+            self._expect(self._hashed())
+            return
+        self.coming = None
+        self._be_ready()
+        able = tuple(host for host in present if host.healthy)
+        if self._graded or (len(able) < len(present) and cluster.outlier_detection is not None):
+            self._use(self._by_level())
+        else:
+            self._use(self._balance(able) if able else None)
+
+    def _use(self, balancer: Balancer[Host] | None) -> None:
+        self._balancer = balancer
+        self.only = balancer.hosts[0] if balancer is not None and len(balancer.hosts) == 1 else None
+
+    def _balance(self, hosts: Sequence[Host]) -> Balancer[Host]:
+        """The balancer for one group of hosts."""
+        cluster, uniform = self.cluster, self._uniform
+        if cluster.utilization is not None:
+            from meshd.proxy.upstream.weights import UtilizationBalancer
+
+            return UtilizationBalancer(hosts, cluster.utilization, uniform, trio.current_time)
+        warmup = cluster.warmup
+        if warmup is None or len(hosts) == 1 or cluster.balancing is Balancing.RANDOM:
+            return balancer_for(cluster.balancing, hosts, uniform)
+        from meshd.proxy.upstream.weights import SlowStart
+
+        by_load = cluster.balancing is Balancing.LEAST_REQUEST
+        return SlowStart(
+            hosts,
+            warmup,
+            uniform,
+            trio.current_time,
+            lambda: balancer_for(cluster.balancing, hosts, uniform),
+            by_load=by_load,
+        )
+
+    def _by_level(self, tried: frozenset[int] = frozenset()) -> Balancer[Host] | None:
+        from meshd.proxy.upstream.weights import balancer_of, levels_of
+
+        return balancer_of(levels_of(self._present, self.cluster, tried), self._balance, self._uniform)
+
+    # Hashes: the previous balancer is used until the new tables are ready.
+
+    def _hashed(self) -> Consistent[Host] | None:
+        from meshd.proxy.upstream.hashing import Consistent
+        from meshd.proxy.upstream.weights import levels_of
+
+        hashing, before = self.cluster.hashing, self._balancer
+        assert hashing is not None
+        levels = [(level.share, level.groups) for level in levels_of(self._present, self.cluster)]
+        known = before if isinstance(before, Consistent) else None
+        return Consistent(levels, hashing, self._uniform, known) if levels else None
+
+    def _expect(self, coming: Consistent[Host] | None) -> None:
+        """Use a balancer as soon as its tables are ready."""
+        if coming is None or coming.ready:
+            self.coming = None
+            self._use(coming)
+            self._be_ready()
+            return
+        self.coming = coming
+        if not self._serves(self._balancer):
+            self._use(coming)
+        self.make_tables()
+
+    def _serves(self, balancer: Balancer[Host] | None) -> bool:
+        """Whether a balancer with tables for other hosts can be used for now. It skips removed hosts."""
+        from meshd.proxy.upstream.hashing import Consistent
+
+        if not isinstance(balancer, Consistent) or not balancer.ready or self.coming is None:
+            return False
+        return balancer.pass_over(set(balancer.hosts) - set(self.coming.hosts))
+
+    def make_tables(self, *, at_once: bool = False) -> None:
+        """Start to build the tables of ``coming``; then call ``made``. In this class, the first pick builds them.
+
+        Args:
+            at_once: Requests wait for the tables, so they are more urgent than those of other clusters.
+        """
+        del at_once
+        if self.coming is not None:
+            self.made(self.coming)
+
+    def expect_tables(self) -> None:
+        """The tables are being built in the background, and ``made`` will be called.
+
+        Until then ``wait_ready`` waits, unless the previous balancer can be used.
+        """
+        if self._balancer is self.coming:
+            self.known = False
+            if self._ready is None:
+                self._ready = trio.Event()
+
+    def made(self, balancer: Consistent[Host]) -> None:
+        """The tables of a balancer are ready. The hosts may have changed in the meantime."""
+        if balancer is self.coming:
+            self.coming = None
+        elif not self._serves(balancer):
+            return
+        self._use(balancer)
+        self._be_ready()
+
+    def _be_ready(self) -> None:
+        if self._ready is not None:
+            self.known = True
+            self._ready.set()
+            self._ready = None
+
+    def retire_host(self, host: Host) -> None:
+        """Remove a host."""
+        host.retired = True
+        if host.busy:
+            self.leaving.add(host)
+
+    def settle(self, host: Host) -> None:
+        """A request or a connection of a host has ended. If it was the last one, a retired host is removed."""
+        if host.retired and not host.busy:
+            self.leaving.discard(host)
+
+    def pick(self, asker: RequestSource | None = None, avoid: Collection[Host] = NO_HOST, tries: int = 1) -> Host:
+        """The host for the next attempt.
+
+        Args:
+            asker: The request. Not needed when ``simple`` is True.
+            avoid: Hosts that have already failed this request.
+            tries: Number of picks to find another host. After that, the least busy other host is used, if there is
+                one.
+
+        Raises:
+            UpstreamError: there is no host (UH).
+        """
+        balancer = self._balancer
+        if balancer is None:
+            raise UpstreamError(
+                "no healthy upstream",
+                ResponseFlag.NO_HEALTHY_UPSTREAM,
+                cause=(self.outliers and self.outliers.why_nobody())
+                or self.trouble
+                or no_endpoints_reason(self.cluster),
+            )
+        host = balancer.pick(asker)
+        if avoid:
+            again = 0
+            while host in avoid and again < tries:
+                again += 1
+                host = balancer.pick(asker, again)
+            if host in avoid:
+                # A failing host has few running requests, so least request would select it again and again.
+                others = (each for each in balancer.hosts if not (each.retired or each in avoid))
+                return min(others, key=_activity, default=host)
+        return host
+
+    def pick_elsewhere(self, past: Sequence[Host]) -> Host | None:
+        """A host of another priority than those that have failed. None when ``pick`` should select as usual.
+
+        As Istio configures Envoy, this begins with every second attempt.
+        """
+        tried = frozenset(host.endpoint.priority for host in past[: len(past) // 2 * 2])
+        if not tried or not self._graded or self.cluster.hashing is not None:
+            return None
+        if tried not in self._elsewhere:
+            self._elsewhere[tried] = self._by_level(tried)
+        balancer = self._elsewhere[tried]
+        return balancer.pick() if balancer is not None else None
+
+
+# Builds hash tables in the background, one after the other, with pauses after each millisecond.
+
+
+async def make_tables(members: Members, turns: trio.Lock | None) -> None:
+    """Build the tables of a cluster, and again if its hosts have changed in the meantime.
+
+    Args:
+        members: The hosts of the cluster.
+        turns: Shared by all clusters, so that only one works at a time. None when requests wait for the tables.
+    """
+    async with trio.Lock() if turns is None else turns:
+        while (coming := members.coming) is not None:
+            for _ in coming.work:
+                await trio.lowlevel.checkpoint()
+            members.made(coming)

@@ -1,0 +1,78 @@
+"""The addresses from which and to which a sidecar connects to its application. Pure.
+
+Applications trust callers from 127.0.0.1, and protect ports by listening only there. So a sidecar with captured
+traffic connects to the address that the caller used, from 127.0.0.6. Only ``defaultEndpoint`` of a Sidecar resource
+leads to loopback.
+
+The sidecar changes its snapshot itself, so this also works with a control plane of an older release.
+
+Source: Istio since 1.10, ``buildInboundCluster`` in ``pilot/pkg/networking/core/cluster_builder.go``.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import attrs
+
+from meshd.net.address import is_loopback
+from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND
+from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import Snapshot
+
+SOURCE_IPV4: Final = "127.0.0.6"
+SOURCE_IPV6: Final = "::6"
+"""The rules of ``meshd capture`` let connections from these addresses pass. They also add the second one to the machine."""
+CALLED_HOST: Final = "0.0.0.0"  # noqa: S104 - never bound
+"""The application's host that a sidecar with captured traffic registers. It stands for the address that a caller used."""
+
+
+def capture_source(host: str) -> str:
+    """The source address for a connection to this address of the application."""
+    return SOURCE_IPV6 if ":" in host else SOURCE_IPV4
+
+
+def with_original_destinations(snapshot: Snapshot) -> Snapshot:
+    """The snapshot for captured traffic, in which inbound clusters lead to the address that the caller used."""
+    applications = {group.cluster: group.endpoints[0] for group in snapshot.endpoints if _leads_inward(group)}
+    own_ports = {
+        listener.port
+        for listener in snapshot.listeners
+        if listener.direction is Direction.INBOUND and listener.name != VIRTUAL_INBOUND
+    }
+    changed: dict[str, Cluster] = {}
+    groups: dict[str, tuple[Endpoint, ...]] = {}
+    for cluster in snapshot.clusters:
+        endpoint = applications.get(cluster.name)
+        if endpoint is None or is_loopback(endpoint.host):
+            continue
+        if endpoint.host != CALLED_HOST:
+            changed[cluster.name] = attrs.evolve(cluster, source_address=capture_source(endpoint.host))
+        elif endpoint.port in own_ports:
+            # With `captureMode: NONE`, the sidecar itself listens at the address that the caller used.
+            changed[cluster.name] = attrs.evolve(cluster, source_address=SOURCE_IPV4)
+            groups[cluster.name] = (attrs.evolve(endpoint, host="127.0.0.1"),)
+        else:
+            changed[cluster.name] = attrs.evolve(cluster, discovery=Discovery.ORIGINAL_DESTINATION, port=endpoint.port)
+            groups[cluster.name] = ()
+    return attrs.evolve(
+        snapshot,
+        clusters=tuple(changed.get(cluster.name, cluster) for cluster in snapshot.clusters),
+        endpoints=tuple(
+            EndpointGroup(group.cluster, groups[group.cluster]) if group.cluster in groups else group
+            for group in snapshot.endpoints
+        ),
+    )
+
+
+def with_source_address(snapshot: Snapshot, source: str) -> Snapshot:
+    """The snapshot in which all connections to the application come from ``source``."""
+    clusters = (
+        attrs.evolve(cluster, source_address=source) if cluster.inbound else cluster for cluster in snapshot.clusters
+    )
+    return attrs.evolve(snapshot, clusters=tuple(clusters))
+
+
+def _leads_inward(group: EndpointGroup) -> bool:
+    return group.cluster.startswith("inbound|") and bool(group.endpoints)

@@ -1,0 +1,1 @@
+"""Outlier detection: ejects the endpoints that fail."""

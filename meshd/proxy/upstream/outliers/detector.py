@@ -1,0 +1,183 @@
+"""Runs outlier detection for the endpoints of a cluster.
+
+``rules.py`` decides about ejections and their length. This module is loaded when the first cluster
+needs it.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from math import ceil
+
+import trio
+
+from meshd.net.timers import Timer
+from meshd.protocol.snapshot.cluster import OutlierDetection
+from meshd.proxy.dependencies import ProxyDependencies
+from meshd.proxy.upstream.endpoint import ConsecutiveErrors, Host
+from meshd.proxy.upstream.hosts import Members
+from meshd.proxy.upstream.outliers.rules import Detector, Record
+
+_log = logging.getLogger(__name__)
+
+NAMED = 3
+"""Number of hosts in the error message when all are ejected."""
+
+
+class Outliers:
+    """Outlier detection for one upstream (its ``Watcher``). Created and ended by ``Upstreams``.
+
+    A default for the whole mesh creates one for every cluster, and most clusters never fail. So the object is small,
+    and has metrics only after a failure.
+    """
+
+    __slots__ = ("_detector", "_hosts", "_members", "_timer", "_world")
+
+    def __init__(self, members: Members, settings: OutlierDetection, world: ProxyDependencies) -> None:
+        self._members = members
+        self._world = world
+        self._detector = Detector(settings, trio.current_time)
+        # The rest of the mutable state: the monitored hosts, and the time of the next check.
+        self._hosts: dict[Record, Host] = {}
+        self._timer: Timer | None = None
+
+    @property
+    def settings(self) -> OutlierDetection:
+        """See ``Watcher``."""
+        return self._detector.settings
+
+    def watch(self, hosts: Sequence[Host]) -> None:
+        """See ``Watcher``."""
+        present = set(hosts)
+        self._forget([record for record, host in self._hosts.items() if host not in present])
+        known = set(self._hosts.values())
+        for host in hosts:
+            if host not in known:
+                record = self._detector.add(host.outcomes, self._found)
+                self._hosts[record] = host
+                host.outcomes = record
+        self._tell_views()
+
+    def end(self) -> None:
+        """See ``Watcher``."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        for record, host in self._hosts.items():
+            host.healthy, host.ejection = True, None
+            host.outcomes = record.plain()
+        self._tell_views()
+        self._forget(list(self._hosts))
+
+    def _forget(self, records: Sequence[Record]) -> None:
+        ejected = len(self._detector.ejected)
+        for record in records:
+            host = self._hosts.pop(record)
+            if record in self._detector.ejected:
+                self._world.on_ejection(self._members.cluster.name, host.name, None)
+            self._detector.forget(record)
+        if len(self._detector.ejected) < ejected:
+            self._show()
+
+    def _tell_views(self) -> None:
+        """Results of a view count for its host."""
+        for view in self._members.hosts.values():
+            if view.base is not None:
+                view.outcomes = view.base.outcomes
+
+    # Results of hosts.
+
+    def cut(self, name: str) -> None:
+        """See ``Watcher``."""
+        record = self._record(name)
+        if record is not None:
+            record.cut()
+
+    def eject(self, name: str, row: ConsecutiveErrors) -> None:
+        """See ``Watcher``."""
+        record = self._record(name)
+        if record is not None and self._detector.eject(record, row):
+            self._leave(record)
+
+    def _record(self, name: str) -> Record | None:
+        return next((record for record, host in self._hosts.items() if host.name == name), None)
+
+    def _found(self, record: Record, row: ConsecutiveErrors) -> None:
+        """A host has enough consecutive errors."""
+        ejected = self._detector.eject(record, row)
+        if ejected is None:
+            return
+        host, cluster, registry = self._hosts[record], self._members.cluster.name, self._world.registry
+        if not ejected:
+            registry.counter(
+                "meshd_outlier_ejections_refused_total",
+                "Failing hosts that were not ejected, because maxEjectionPercent of the cluster's hosts were already ejected.",
+                ("cluster",),
+            ).labels(cluster).inc()
+            most = f"maxEjectionPercent is {self.settings.max_ejection_percent}, and the cluster has {len(self._hosts)} hosts"
+            self._tell(logging.INFO, "failing host not ejected", host, reason=row.value, most=most)
+            return
+        registry.counter(
+            "meshd_outlier_ejections_total",
+            "Hosts ejected by outlier detection, by kind of error.",
+            ("cluster", "reason"),
+        ).labels(cluster, row.value).inc()
+        self._leave(record)
+        assert host.ejection is not None
+        seconds = round(host.ejection.until - trio.current_time(), 1)
+        self._tell(logging.WARNING, "host ejected", host, reason=host.ejection.why, seconds=seconds)
+        self._world.on_ejection(cluster, host.name, host.ejection)
+
+    def _leave(self, record: Record) -> None:
+        host = self._hosts[record]
+        host.healthy, host.ejection = False, record.ejection
+        self._changed()
+
+    def _look(self) -> None:
+        """An interval has ended."""
+        self._timer = None
+        back = self._detector.look()
+        for record in back:
+            host = self._hosts[record]
+            host.healthy, host.ejection = True, None
+            self._tell(logging.INFO, "ejected host in use again", host)
+        if back:
+            self._changed()
+        else:
+            self._wake()
+
+    def _changed(self) -> None:
+        self._show()
+        self._members.review()
+        self._wake()
+
+    def _wake(self) -> None:
+        due = self._detector.due() if self._timer is None else None
+        if due is not None:
+            self._timer = self._world.timers.at(due, self._look)
+
+    # Explanations and metrics.
+
+    def why_nobody(self) -> str:
+        """See ``Watcher``."""
+        now = trio.current_time()
+        out = [
+            f"{host.name} after {host.ejection.why}, for {max(1, ceil(host.ejection.until - now))} s more"
+            for host in self._hosts.values()
+            if host.ejection is not None
+        ]
+        if not out:
+            return ""
+        named = "; ".join(out[:NAMED]) + ("; ..." if len(out) > NAMED else "")
+        return f"{len(out)} of {len(self._hosts)} hosts are ejected: {named}"
+
+    def _show(self) -> None:
+        family = self._world.registry.gauge(
+            "meshd_outlier_ejected_hosts", "Hosts that are currently ejected.", ("cluster",)
+        )
+        family.labels(self._members.cluster.name).set(len(self._detector.ejected))
+
+    def _tell(self, level: int, message: str, host: Host, **more: object) -> None:
+        kind = {"cluster": self._members.cluster.name}
+        self._world.log_limit.log(_log, level, message, kind=kind, extra={"host": host.name, **more})

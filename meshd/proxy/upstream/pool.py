@@ -1,0 +1,499 @@
+"""Opens connections to endpoints (TCP and TLS), keeps them for further requests, and closes idle ones.
+
+Automatic mutual TLS is decided here for each endpoint: endpoints of the mesh get mutual TLS, others plaintext. The
+TLS side checks the server's identity before the first byte of a request is sent. A wrong identity is a connection
+failure.
+
+The connections are opened in the nursery of the engine and not in the task of a request. So a client that disconnects
+does not waste a handshake.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from meshd.errors import (
+    ConfigError,
+    ConnectionLost,
+    IdentityError,
+    ProtocolError,
+    ResponseFlag,
+    UpstreamError,
+    upstream_protocol_error,
+)
+from meshd.net.abc import Acknowledged, Connection, Network
+from meshd.net.address import is_ip_literal
+from meshd.net.http.abc import ClientConnection
+from meshd.net.http.h1.client import H1ClientConnection
+from meshd.net.http.limits import HttpLimits
+from meshd.net.log_limit import LogLimit
+from meshd.net.tcp import SocketConnection
+from meshd.net.timers import Timer, Timers
+from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
+from meshd.proxy.tls.abc import TlsSide
+from meshd.proxy.upstream.breakers import Usage
+from meshd.proxy.upstream.endpoint import Host, Pooled
+from meshd.proxy.upstream.hosts import Members
+
+if TYPE_CHECKING:
+    from meshd.net.http.h2.client import H2ClientConnection
+
+
+# Opens connections to hosts: TCP, TLS if the cluster or the endpoint needs it, and the HTTP version.
+
+LOOK: Final = 5.0
+"""Seconds between two checks of busy connections."""
+INBOUND: Final = "inbound|"
+"""Prefixes of clusters that lead to the application of this proxy."""
+
+ISTIO_H2: Final = ("istio-h2", "istio", "h2")
+ISTIO_HTTP1: Final = ("istio-http/1.1", "istio", "http/1.1")
+ISTIO_TCP: Final = ("istio-peer-exchange", "istio")
+"""The ALPN names that workloads offer. With them, a PERMISSIVE server distinguishes TLS of the mesh from TLS of the
+application."""
+
+
+def endpoint_uses_mesh_mtls(cluster: Cluster, endpoint: Endpoint) -> bool:
+    """Whether mutual TLS of the mesh applies to this endpoint."""
+    tls = cluster.tls
+    if tls is None:
+        return False
+    return tls.mode is TlsMode.ISTIO_MUTUAL or (tls.mode is TlsMode.AUTO and endpoint.mtls)
+
+
+def endpoint_uses_tls(cluster: Cluster, endpoint: Endpoint) -> bool:
+    """Whether any kind of TLS is used for this endpoint."""
+    tls = cluster.tls
+    if tls is None or tls.mode is TlsMode.DISABLE:
+        return False
+    return tls.mode is not TlsMode.AUTO or endpoint.mtls
+
+
+class Connector:
+    """Opens the connections for all upstreams of an engine.
+
+    When the machine of a server loses its power or network, its connections do not end. Their requests would wait
+    until the TCP timeout, about 15 minutes. Therefore this class checks busy connections regularly, and ends those
+    where the peer no longer acknowledges data. Their requests can then be retried, as after any connection that ends
+    without a response.
+    """
+
+    def __init__(self, network: Network, tls: TlsSide, timers: Timers, http_limits: HttpLimits, log: LogLimit) -> None:
+        self.network = network
+        self.tls = tls
+        self.timers = timers
+        self.http_limits = http_limits
+        self.log_limit = log
+        # The whole mutable state.
+        self.nursery: trio.Nursery | None = None
+        """Runs connection attempts and HTTP/2 connections, because both last longer than the exchange that needed
+        them."""
+        self.turns = trio.Lock()
+        """Shared by the tasks that build hash tables: see ``hosts.py``."""
+        self.pooled: dict[Pooled, Callable[[], None]] = {}
+        """All connections of the pools, with the function to call when the host no longer responds."""
+        self._looking = False
+
+    def watch(self, pooled: Pooled, on_forsaken: Callable[[], None]) -> None:
+        """Monitor a connection until it is removed from ``pooled``."""
+        self.pooled[pooled] = on_forsaken
+        if not self._looking:
+            self._looking = True
+            self.timers.after(LOOK, self._look)
+
+    def _look(self) -> None:
+        for pooled, on_forsaken in tuple(self.pooled.items()):
+            connection = pooled.client.connection
+            if not pooled.client.is_idle() and isinstance(connection, Acknowledged) and connection.forsaken():
+                on_forsaken()
+                connection.abort(ConnectionLost("the machine no longer acknowledges data"))
+        self._looking = bool(self.pooled)
+        if self._looking:
+            self.timers.after(LOOK, self._look)
+
+    async def open(self, cluster: Cluster, host: Host) -> ClientConnection:
+        """An HTTP connection to a host, within the connect timeout of the cluster (which includes TLS, as in Envoy).
+
+        Raises:
+            UpstreamError: no connection was possible; flag UF.
+        """
+        http2 = cluster.http2 or host.http2
+        with _failing_after(cluster.limits.connect_timeout):
+            connection = await self._dial(cluster, host, ISTIO_H2 if http2 else ISTIO_HTTP1)
+            try:
+                return await self._speak(cluster, connection, http2=http2)
+            except BaseException:
+                connection.close()
+                raise
+        raise AssertionError("unreachable: the block returns or raises")
+
+    async def open_tcp(self, cluster: Cluster, host: Host) -> Connection:
+        """A TCP connection to a host, within the connect timeout of the cluster.
+
+        Raises:
+            UpstreamError: no connection was possible; flag UF.
+        """
+        with _failing_after(cluster.limits.connect_timeout):
+            if cluster.tunnel is None:
+                return await self._dial(cluster, host, ISTIO_TCP)
+            client = await self.open(cluster, host)
+            # Loaded here because few clusters use a tunnel.
+            from meshd.proxy.upstream.tunnel import tunnel_through
+
+            try:
+                return await tunnel_through(client, cluster.tunnel)
+            except BaseException:
+                client.close()
+                raise
+        raise AssertionError("unreachable: the block returns or raises")
+
+    async def _speak(self, cluster: Cluster, connection: Connection, *, http2: bool) -> ClientConnection:
+        if not http2:
+            return H1ClientConnection(connection, limits=self.http_limits)
+        assert self.nursery is not None
+        try:
+            # Only clusters with HTTP/2 need these libraries, which cost a sidecar 70 ms.
+            from meshd.net.http.h2.client import connect_h2
+
+            client = await connect_h2(connection, self.nursery, timers=self.timers, limits=self.http_limits)
+        except ConnectionLost as error:
+            raise _failed("remote connection failure", str(error)) from error
+        except ProtocolError as error:
+            # Envoy sends the request without waiting for the settings of the server. Another attempt would not help.
+            raise upstream_protocol_error(str(error)) from error
+        client.most_streams = min(cluster.limits.max_concurrent_streams or client.most_streams, client.most_streams)
+        if any(cluster.pings):
+            from meshd.net.http.h2.connection import KeepAlive
+
+            client.keep_alive = KeepAlive(client.engine, self.timers, *cluster.pings)
+        return client
+
+    async def _dial(self, cluster: Cluster, host: Host, alpn: tuple[str, ...]) -> Connection:
+        try:
+            connection = await self._reach(host, host.source or cluster.source_address)
+        except (ConnectionLost, OSError) as error:
+            own = f"the application beside this proxy is not at {host.address}: "
+            cause = f"{own if cluster.name.startswith(INBOUND) else ''}{error}"
+            raise _failed("remote connection failure", cause) from error
+        if isinstance(connection, SocketConnection):
+            connection.keep_alive(*cluster.keepalive)
+        if host.greeting:
+            await _greet(connection, host.greeting)
+        if not endpoint_uses_tls(cluster, host.endpoint):
+            return connection
+        assert cluster.tls is not None
+        try:
+            return await self.tls.connect(
+                connection,
+                cluster.tls,
+                host.endpoint,
+                mutual=endpoint_uses_mesh_mtls(cluster, host.endpoint),
+                alpn=alpn,
+                server_name=host.server_name or cluster.tls.sni or cluster.service,
+                own_name=cluster.service if host.server_name and not cluster.service.startswith("*") else "",
+            )
+        except (ConnectionLost, ProtocolError, IdentityError, ConfigError) as error:
+            connection.close()
+            where = (
+                " during the TLS handshake: the log of the server has the reason"
+                if type(error) is ConnectionLost
+                else ""
+            )
+            raise _failed("remote connection failure", f"TLS: {error}{where}") from error
+        except BaseException:
+            connection.close()
+            raise
+
+    async def _reach(self, host: Host, source: str) -> Connection:
+        base = host.base or host
+        dial = base.dial
+        if dial is None:
+            return await self.network.connect(host.address, source=source)
+        # Only names from DNS have several addresses.
+        from meshd.net.happy_eyeballs import connect_first
+
+        connection = await connect_first(self.network, dial(), source=source)
+        if is_ip_literal(base.address.host) and connection.peer.host != base.address.host:
+            base.fallbacks |= {connection.peer.host}
+        return connection
+
+
+async def _greet(connection: Connection, greeting: bytes) -> None:
+    """Send the PROXY protocol header with the client's address before any TLS, as load balancers do."""
+    try:
+        await connection.send(greeting)
+    except ConnectionLost as error:
+        connection.close()
+        raise _failed("remote connection failure", str(error)) from error
+    except BaseException:
+        connection.close()
+        raise
+
+
+def _failed(reason: str, cause: str) -> UpstreamError:
+    return UpstreamError(reason, ResponseFlag.UPSTREAM_CONNECTION_FAILURE, cause=cause)
+
+
+@contextmanager
+def _failing_after(seconds: float) -> Iterator[None]:
+    """The same as ``trio.fail_after``, but raises an error of meshd."""
+    with trio.move_on_after(seconds) as scope:
+        yield
+    if scope.cancelled_caught:
+        raise _failed("connection timeout", f"no connection within {seconds:g} s")
+
+
+# Opens connections of a cluster when requests wait for them, keeps them for later requests, and closes old ones.
+
+_log = logging.getLogger(__name__)
+
+PATIENCE: Final = 1.0
+"""Seconds that a request waits for a new connection when other hosts have open ones. The connection is still opened, for
+later requests."""
+MOST_STREAMS: Final = 2**31 - 1
+"""Streams of an HTTP/2 connection before its peer announces a limit (Istio). One connection is opened first, and
+announces how many it accepts."""
+
+
+class RepeatedCall:
+    """Calls a function repeatedly until it reports the end."""
+
+    __slots__ = ("_lost", "_timer", "_timers")
+
+    def __init__(self, timers: Timers, lost: Callable[[], None]) -> None:
+        self._timers = timers
+        self._lost = lost
+        self._timer = timers.after(PATIENCE, self._lose)
+
+    def _lose(self) -> None:
+        self._timer = self._timers.after(PATIENCE, self._lose)
+        self._lost()
+
+    def end(self) -> None:
+        """Stop the calls."""
+        self._timer.cancel()
+
+
+class Connections:
+    """The connections of one upstream. The whole mutable state is the timer, and the pools of the hosts."""
+
+    def __init__(
+        self,
+        members: Members,
+        usage: Usage,
+        connector: Connector,
+        serve: Callable[[Host], None],
+        divert: Callable[[Host, str], None],
+    ) -> None:
+        """``serve`` gives free connections of a host to its waiting requests; ``divert`` lets these use another host."""
+        self._members = members
+        self._usage = usage
+        self._connector = connector
+        self._serve = serve
+        self._divert = divert
+        self._sweep: Timer | None = None
+        self._idle_timeout = math.inf
+        self.wears = False
+        """Whether the cluster limits the requests or the age of a connection."""
+        self.adopt()
+
+    def adopt(self) -> None:
+        """Apply changed settings of the cluster."""
+        limits = self._usage.limits
+        self._idle_timeout = limits.idle_timeout or math.inf
+        self.wears = limits.max_requests_per_connection > 0 or limits.max_connection_duration > 0
+
+    def grow(self, host: Host) -> None:
+        """Open connections for the waiting requests, as far as the limits of the cluster allow."""
+        pool = host.pool
+        usage = self._usage
+        http2 = self._members.cluster.http2 or host.http2
+        limits = usage.limits
+        streams = min(limits.max_concurrent_streams or MOST_STREAMS, limits.max_requests_per_connection or MOST_STREAMS)
+        wanted = pool.wanted(streams if http2 else 1)
+        nursery = self._connector.nursery
+        while wanted > 0:
+            if usage.connections >= usage.limits.max_connections and not self._make_room(host):
+                return
+            if nursery is None:
+                raise RuntimeError("an upstream was used before its engine runs")
+            usage.connections += 1
+            pool.connecting += 1
+            wanted -= 1
+            nursery.start_soon(self._connect, host)
+
+    def rest(self, host: Host, pooled: Pooled) -> None:
+        """Return a free HTTP/1.1 connection so that the next request uses it first."""
+        host.pool.idle.append(pooled)
+        if self._sweep is None:
+            self._sweep_later()
+
+    def worn(self, pooled: Pooled) -> bool:
+        """Whether a connection has reached the cluster's limit of requests or age."""
+        limits = self._usage.limits
+        most, duration = limits.max_requests_per_connection, limits.max_connection_duration
+        return (most > 0 and pooled.client.requests >= most) or (
+            duration > 0 and trio.current_time() - pooled.born >= duration
+        )
+
+    def drop(self, host: Host, pooled: Pooled) -> None:
+        """Close a connection.
+
+        If the limit of connections was reached, requests that wait at any host may now open one.
+        """
+        self._close(host, pooled)
+        usage = self._usage
+        if usage.connections + 1 >= usage.limits.max_connections:
+            for other in self._members.hosts.values():
+                if other.pool.waiters:
+                    self.grow(other)
+
+    def drop_free(self, host: Host) -> None:
+        """Close the idle connections of a removed host. The others are closed when they become free."""
+        for pooled in list(host.pool.idle):
+            self.drop(host, pooled)
+        for pooled in list(host.pool.multiplexed):
+            if pooled.client.is_idle():
+                self.drop(host, pooled)
+
+    def stop_sweeping(self) -> None:
+        """The cluster was removed: close connections as they become free."""
+        if self._sweep is not None:
+            self._sweep.cancel()
+            self._sweep = None
+
+    def _make_room(self, host: Host) -> bool:
+        """At the limit of connections, find the connection that makes room.
+
+        Closes a free one of another host, or allows a first one for a host without any (Envoy).
+        """
+        for other in self._members.hosts.values():
+            if other is not host and other.pool.idle:
+                self._close(other, other.pool.idle[0])
+                return True
+        return host.pool.open + host.pool.connecting == 0
+
+    async def _connect(self, host: Host) -> None:
+        pool = host.pool
+        cluster = self._members.cluster
+        patience = RepeatedCall(self._connector.timers, partial(self._lose_patience, host))
+        try:
+            client = await self._connector.open(cluster, host)
+        except UpstreamError as error:
+            self._usage.connections -= 1
+            pool.connecting -= 1
+            host.outcomes.connect_failures += 1
+            self._connector.log_limit.log(
+                _log,
+                logging.INFO,
+                "connection failed",
+                kind={"cluster": cluster.name},
+                extra={"host": host.name, "reason": str(error)},
+            )
+            # All waiting requests fail together, as in Envoy. Each may be retried with another host.
+            while (waiter := pool.next_waiter()) is not None:
+                waiter.abort(error)
+            self._members.settle(host)
+            return
+        except BaseException:
+            self._usage.connections -= 1
+            pool.connecting -= 1
+            raise
+        finally:
+            patience.end()
+        pool.connecting -= 1
+        pool.open += 1
+        host.outcomes.connections += 1
+        self._keep(host, Pooled(client, trio.current_time(), mtls=endpoint_uses_mesh_mtls(cluster, host.endpoint)))
+
+    def _lose_patience(self, host: Host) -> None:
+        """The connection attempt takes long.
+
+        The waiting requests were not sent yet, so hosts with open connections may serve them.
+        """
+        others = self._members.hosts.values()
+        if any(other.pool.open and other.healthy and other is not host for other in others):
+            self._divert(host, "does not accept the connection in time")
+
+    def _keep(self, host: Host, pooled: Pooled) -> None:
+        """A connection is open: give it to waiting requests."""
+        self._connector.watch(pooled, partial(self.drop_free, host))
+        if pooled.multiplexed:
+            host.pool.multiplexed.append(pooled)
+            if TYPE_CHECKING:
+                assert isinstance(pooled.client, H2ClientConnection)
+            pooled.client.on_closed = lambda: self._ended(host, pooled)
+            self._sweep_later()
+        else:
+            pooled.client.connection.on_hangup = lambda: self._hung_up(host, pooled)
+            self.rest(host, pooled)
+        if host.retired and not host.pool.waiters:
+            self.drop(host, pooled)
+        else:
+            self._serve(host)
+
+    def _hung_up(self, host: Host, pooled: Pooled) -> None:
+        """The peer closed a connection. If it is in use, its exchange notices that itself."""
+        if pooled in host.pool.idle:
+            self.drop(host, pooled)
+
+    def _ended(self, host: Host, pooled: Pooled) -> None:
+        """An HTTP/2 connection has ended. While the engine stops, this needs no accounting."""
+        if self._connector.nursery is not None:
+            self.drop(host, pooled)
+
+    def _close(self, host: Host, pooled: Pooled) -> None:
+        if pooled.dropped:
+            # This was the last of several streams on a connection that has ended.
+            return
+        pooled.dropped = True
+        del self._connector.pooled[pooled]
+        host.pool.remove(pooled)
+        pooled.client.connection.on_hangup = None
+        pooled.client.close()
+        host.pool.open -= 1
+        self._usage.connections -= 1
+        self._members.settle(host)
+
+    # Closing idle connections.
+
+    def _sweep_later(self) -> None:
+        if self._sweep is None and not self._members.retired:
+            after = min(self._idle_timeout, self._usage.limits.max_connection_duration or math.inf)
+            self._sweep_at(trio.current_time() + after)
+
+    def _sweep_at(self, deadline: float) -> None:
+        if deadline < math.inf:
+            self._sweep = self._connector.timers.at(deadline, self._sweep_now)
+
+    def _sweep_now(self) -> None:
+        self._sweep = None
+        idle, duration = self._idle_timeout, self._usage.limits.max_connection_duration
+        now = trio.current_time()
+        members = self._members
+        hosts = (*members.hosts.values(), *members.leaving)
+        for host in hosts:
+            for pooled in list(host.pool.overdue(now, idle, duration)):
+                self.drop(host, pooled)
+        earliest = min((_next_expiry(host, idle, duration, now) for host in hosts), default=math.inf)
+        if not members.retired:
+            self._sweep_at(earliest)
+
+
+def _next_expiry(host: Host, idle: float, duration: float, now: float) -> float:
+    """When to check the connections of a host again."""
+    pool = host.pool
+    return min(
+        (
+            pool.expires(pooled, idle, duration) if pooled.client.is_idle() else now + min(idle, duration or idle)
+            for pooled in (*pool.idle, *pool.multiplexed)
+        ),
+        default=math.inf,
+    )

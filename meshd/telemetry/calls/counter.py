@@ -1,0 +1,281 @@
+"""Counts the kinds of calls of one proxy, for the record of the control plane. Pure.
+
+The sidecar of a service counts the calls to it. A gateway also counts the requests from outside the mesh. The sidecar
+of a caller counts only the calls that no sidecar of a service sees: to other hosts, and those that it could not send.
+
+Requests must not become slower. Therefore a request that looks like an earlier one costs one search in a dictionary,
+and its duration is only stored. For others, the kind must be computed. There is a limit for each second, above which
+requests with new paths are not counted. New callers, methods and results are always counted.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from operator import length_hint
+from typing import Any, Final
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.exchange import ConnectionInfo, Exchange
+from meshd.protocol.messages.calls import LONGEST, CallKind, ComparedNames, Pairs, RecordedCalls
+from meshd.protocol.messages.graph import NOT_SENT, REFUSALS, upper_bound
+from meshd.protocol.snapshot.cluster import Peer
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.matching import host_of
+from meshd.telemetry.calls.paths import fold_path, fold_value
+from meshd.telemetry.calls.service import called_service, other_host
+from meshd.telemetry.metrics.labels import intended_cluster
+from meshd.telemetry.observers import ObserverContext, Reader
+
+MOST_COMPUTED: Final = 300
+"""New requests in one second whose kinds are computed. This takes about 0.5 % of the time of a processor."""
+MOST_KNOWN: Final = 4_000
+"""The maximum number of different requests whose kinds are remembered."""
+MOST_KINDS: Final = 2_000
+"""The maximum number of kinds between two reports."""
+
+MOST_DURATIONS: int = 50_000
+"""The maximum number of durations that are stored until they are counted. They need 2 MB."""
+
+DENIALS: Final = (
+    "rbac_access_denied", "ext_authz_", "jwt_authn_access_denied", "access_list_denied", "mixer_denied",
+    "filter_chain_not_found",
+)  # fmt: skip
+"""The details of refusals. The status is not enough: it is 200 for gRPC, 302 for a login, and 0 for TCP."""
+
+_BUCKETS: Final = 24
+"""Durations are counted by their number of bits in milliseconds; the last bucket also has all longer ones."""
+_ORIGINAL_PATH: Final = b"x-envoy-original-path"
+
+Store = Callable[[float], None]
+"""Stores the duration of a call in seconds."""
+_IGNORE: Final[Store] = deque[float](maxlen=0).append
+"""For calls that another proxy counts."""
+
+
+@attrs.define(eq=False)
+class _Calls:
+    """The calls of one kind since the last report."""
+
+    example: str
+    """The ID of one of the requests."""
+    new: list[float] = attrs.Factory(list)
+    """Durations in seconds that are not counted yet."""
+    buckets: dict[int, int] = attrs.Factory(dict)
+
+    def count(self) -> None:
+        """Count the stored durations. This is faster for many together."""
+        for bits, number in Counter(map(int.bit_length, map(int, map((1000.0).__mul__, self.new)))).items():
+            bucket = min(bits, _BUCKETS - 1)
+            self.buckets[bucket] = self.buckets.get(bucket, 0) + number
+        self.new.clear()
+
+
+@attrs.frozen(eq=False)
+class _Place:
+    """The proxy in one configuration."""
+
+    node: Peer
+    served: Mapping[str, str]
+    """The called services by the clusters of the application's ports."""
+
+
+class CallCounter:
+    """The calls since the last report.
+
+    Args:
+        wall_clock: Seconds since the epoch.
+    """
+
+    def __init__(self, wall_clock: Callable[[], float]) -> None:
+        self._wall_clock = wall_clock
+        self.names: ComparedNames | None = None
+        """What to record of requests; None: nothing is counted."""
+        # The other mutable state: the calls by kind, how to store their durations by the properties of earlier requests,
+        # these properties without the path, the number of stored durations, the time of the last report, and how many kinds
+        # were computed in the present second.
+        self._kinds: dict[CallKind, _Calls] = {}
+        self._known: dict[tuple[object, ...], Store] = {}
+        self._others: set[tuple[object, ...]] = set()
+        self._stored = 0
+        self._since = wall_clock()
+        self._second, self._computed = 0, 0
+
+    def observe(self, context: ObserverContext) -> Reader:
+        """The observer for one configuration, see ``telemetry/observers.py``."""
+        telemetry = context.telemetry
+        served = {port.cluster: port.service for port in telemetry.served}
+        return Reader(partial(self._read, _Place(telemetry.node, served)))
+
+    def want(self, names: ComparedNames | None) -> None:
+        """Begin or end to count. Kinds with other names are not compared with earlier ones."""
+        if names != self.names:
+            self.names = names
+            self._forget()
+            if names is None:
+                self._kinds.clear()
+
+    def take(self) -> tuple[RecordedCalls, ...]:
+        """The calls since the last report, which are then forgotten."""
+        now, since = self._wall_clock(), self._since
+        self._count()
+        found = tuple(
+            RecordedCalls(kind, sum(calls.buckets.values()), since, now, *_times(calls.buckets), calls.example)
+            for kind, calls in self._kinds.items()
+            if calls.buckets
+        )
+        self._since = now
+        if len(self._kinds) > MOST_KINDS // 2:
+            self._kinds.clear()
+            self._forget()
+        for calls in self._kinds.values():
+            # Earlier requests still lead to these objects, so that their kinds need not be computed again.
+            calls.buckets.clear()
+        return found
+
+    def _count(self) -> None:
+        for calls in self._kinds.values():
+            if calls.new:
+                calls.count()
+        self._stored = 0
+
+    def _forget(self) -> None:
+        self._known.clear()
+        self._others.clear()
+
+    def _read(self, place: _Place, exchanges: Iterator[Exchange], now: float) -> None:
+        names = self.names
+        if names is None:
+            return
+        if int(now) != self._second:
+            self._second, self._computed = int(now), 0
+        self._stored += length_hint(exchanges)
+        if self._stored > MOST_DURATIONS:
+            self._count()
+        headers = [name.encode() for name in names.headers]
+        known, claims = self._known, names.claims
+        for exchange in exchanges:
+            request, connection = exchange.request, exchange.connection
+            key: tuple[object, ...] = (
+                request.target, connection.principal, exchange.status, request.method, exchange.cluster,
+                connection.server_name, request.authority, exchange.answered_by or exchange.detail,
+            )  # fmt: skip
+            if headers:
+                key = (*key, *map(request.headers.get, headers))
+            if claims:
+                key = (*key, _claims(request, claims))
+            store = known.get(key) or self._compute(place, exchange, names, key)
+            store(exchange.ended - exchange.started)
+
+    def _compute(self, place: _Place, exchange: Exchange, names: ComparedNames, key: tuple[object, ...]) -> Store:
+        """How to store the duration of a call. It is ignored if there is no time or no space for the kind."""
+        others = key[1:]
+        if self._computed >= MOST_COMPUTED and others in self._others:
+            return _IGNORE
+        self._computed += 1
+        if len(self._known) >= MOST_KNOWN:
+            self._forget()
+        self._others.add(others)
+        kind = kind_of(place.node, place.served, exchange, names)
+        if kind is None:
+            self._known[key] = _IGNORE
+            return _IGNORE
+        found = self._kinds.get(kind)
+        if found is None:
+            if len(self._kinds) >= MOST_KINDS:
+                return _IGNORE
+            example = exchange.request_id.decode("ascii", "replace")[:LONGEST]
+            found = self._kinds[kind] = _Calls(example if example.isprintable() else "")
+        store = self._known[key] = found.new.append
+        return store
+
+
+def _times(buckets: Mapping[int, int]) -> tuple[tuple[float, ...], tuple[int, ...]]:
+    """The upper bounds and the counts of ``RecordedCalls``."""
+    found: dict[float, int] = {}
+    for bits in sorted(buckets):
+        upto = upper_bound(1 << bits)
+        found[upto] = found.get(upto, 0) + buckets[bits]
+    return tuple(found), tuple(found.values())
+
+
+def kind_of(node: Peer, served: Mapping[str, str], exchange: Exchange, names: ComparedNames) -> CallKind | None:
+    """The kind of a call; None if another proxy counts it.
+
+    Args:
+        node: The workload of this proxy.
+        served: The called services by the clusters of the application's ports.
+        exchange: The call.
+        names: What to record of requests.
+    """
+    request, connection = exchange.request, exchange.connection
+    cluster = exchange.cluster or intended_cluster(exchange)
+    host = host_of(request.authority).decode("latin-1")
+    caller, gateway = connection.principal, ""
+    if connection.direction is Direction.INBOUND:
+        service, port = called_service(connection.server_name) or (
+            served.get(cluster, host),
+            connection.destination_port,
+        )
+    elif connection.direction is Direction.GATEWAY:
+        service, port, caller, gateway = host, _server_port(connection), "", f"{node.namespace}/{node.workload}"
+    elif exchange.upstream_mtls and NOT_SENT.isdisjoint(flag.value for flag in exchange.flags):
+        return None
+    else:
+        service, port = called_service(cluster) or (host, connection.local.port)
+        caller = node.principal.removeprefix("spiffe://")
+    path = request.headers.get(_ORIGINAL_PATH) or exchange.original_path or request.target
+    try:
+        return CallKind(
+            service,
+            port,
+            caller,
+            request.method.decode("latin-1"),
+            fold_path(path.decode("latin-1")) if request.method else "",
+            other_host(host, service),
+            gateway,
+            _headers(exchange, names.headers),
+            _claims(request, names.claims),
+            exchange.status,
+            _refused(exchange),
+        )
+    except ConfigError:
+        # The client used a host or a method that is too long.
+        return None
+
+
+def _refused(exchange: Exchange) -> bool:
+    if exchange.detail.startswith(DENIALS) or (exchange.status in REFUSALS and exchange.answered_by):
+        return True
+    # A connection without a destination ended in the proxy, for example in the TLS handshake.
+    return not (exchange.request.method or exchange.cluster)
+
+
+def _server_port(connection: ConnectionInfo) -> int:
+    """The port of a gateway's listener in the configuration. The process may listen on another one (``--port 80=:8080``)."""
+    named = connection.listener.rpartition("_")[2]
+    return int(named) if named.isascii() and named.isdigit() else connection.local.port
+
+
+def _headers(exchange: Exchange, names: Sequence[str]) -> Pairs:
+    values = ((name, exchange.request.headers.get(name.encode()) or b"") for name in names)
+    return tuple((name, _short(value.decode("latin-1"))) for name, value in values)
+
+
+def _claims(request: object, names: Sequence[str]) -> Pairs:
+    if not names:
+        return ()
+    # Only few proxies verify tokens.
+    from meshd.protocol.snapshot.claims import claims_of
+
+    claims: Mapping[str, Any] = claims_of(request) or {}
+    found = ((name, claims.get(name)) for name in names)
+    return tuple((name, _short(value) if isinstance(value, str) else "") for name, value in found)
+
+
+def _short(value: str) -> str:
+    folded = fold_value(value)
+    return folded if folded.isprintable() else "*"

@@ -1,0 +1,386 @@
+"""Compiles a CEL expression to a Python function, and holds CEL's operators and built-in functions. Pure.
+
+The values are Python's own. Signed and unsigned integers are one type of 64 bits here. Integers and floating-point
+numbers can be compared, but not used together in a calculation.
+
+Supported are attributes and their members, literals, lists, all operators, ``has``, ``matches``, and the functions
+that this module defines. Anything else raises a ``CelError`` at compile time, not during a request. As in CEL, a
+missing attribute is an error of the evaluation. ``&&`` and ``||`` ignore this error if their other side decides the
+result.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable, Mapping
+from datetime import datetime, timedelta
+from functools import partial, reduce
+from typing import Any, Final
+
+from meshd.durations import parse_duration
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.regex import search
+from meshd.telemetry.cel.parser import CelError, Node, parse
+
+# The operators and functions of CEL, and the conversion of values to text.
+
+
+class NoValue(Exception):
+    """An evaluation has no result: a value is missing or has the wrong type."""
+
+
+def require_boolean(value: Any) -> bool:
+    """The value of a condition, which must be a boolean."""
+    if value is True or value is False:
+        return bool(value)
+    raise NoValue("the value is neither true nor false")
+
+
+def _type(value: Any) -> type:
+    found = type(value)
+    return str if issubclass(found, str) else found
+
+
+def _kind(value: Any) -> type:
+    """The type for comparisons; integers and floating-point numbers count as one type."""
+    found = _type(value)
+    return float if found is int else found
+
+
+def find_member(within: Any, key: Any) -> Any:
+    """A member of a map or a list; None if it does not exist."""
+    if isinstance(within, list):
+        return within[key] if type(key) is int and 0 <= key < len(within) else None
+    get = getattr(within, "get", None)
+    if get is None or not isinstance(key, str):
+        raise NoValue("only maps and lists have members")
+    return get(key)
+
+
+def member(within: Any, key: Any) -> Any:
+    """A member of a map or a list that must exist."""
+    value = find_member(within, key)
+    if value is None:
+        raise NoValue(f"there is no member {key}")
+    return value
+
+
+def _equal(one: Any, other: Any) -> bool:
+    return _kind(one) is _kind(other) and bool(one == other)
+
+
+def _among(value: Any, within: Any) -> bool:
+    if isinstance(within, list):
+        return any(_equal(value, each) for each in within)
+    return find_member(within, value) is not None
+
+
+_ORDERED: Final = (float, str, bytes, bool, datetime, timedelta)
+
+
+def _ordered(compare: Callable[[Any, Any], bool]) -> Callable[[Any, Any], bool]:
+    def run(one: Any, other: Any) -> bool:
+        if _kind(one) is not _kind(other) or _kind(one) not in _ORDERED:
+            raise NoValue("values of these types cannot be compared")
+        return compare(one, other)
+
+    return run
+
+
+_LEAST, _MOST = -(2**63), 2**64 - 1
+"""Signed and unsigned integers are one type here."""
+
+
+def _calculated(calculate: Callable[[Any, Any], Any], *kinds: type) -> Callable[[Any, Any], Any]:
+    def run(one: Any, other: Any) -> Any:
+        if _type(one) is not _type(other) or _type(one) not in kinds:
+            raise NoValue("the operator does not support values of these types")
+        try:
+            found = calculate(one, other)
+        except (ArithmeticError, ValueError) as error:
+            raise NoValue(str(error)) from error
+        if type(found) is int and not _LEAST <= found <= _MOST:
+            raise NoValue("the number does not fit into 64 bits")
+        return found
+
+    return run
+
+
+def _divided(one: Any, other: Any) -> Any:
+    if type(one) is float:
+        return one / other
+    found = abs(one) // abs(other)
+    return found if (one < 0) is (other < 0) else -found
+
+
+def negated(value: Any) -> Any:
+    """The number with the opposite sign."""
+    if type(value) not in {int, float}:
+        raise NoValue("only a number can be negated")
+    return -value
+
+
+def _not(value: Any) -> bool:
+    return not require_boolean(value)
+
+
+OPERATORS: Final[Mapping[str, Callable[..., Any]]] = {
+    "!": _not,
+    "[]": member,
+    "==": _equal,
+    "!=": lambda one, other: not _equal(one, other),
+    "in": _among,
+    "<": _ordered(operator.lt),
+    "<=": _ordered(operator.le),
+    ">": _ordered(operator.gt),
+    ">=": _ordered(operator.ge),
+    "+": _calculated(operator.add, int, float, str, bytes, list, timedelta),
+    "-": _calculated(operator.sub, int, float, timedelta),
+    "*": _calculated(operator.mul, int, float),
+    "/": _calculated(_divided, int, float),
+    "%": _calculated(lambda one, other: one - other * _divided(one, other), int),
+}
+
+
+def _of_texts(function: Callable[..., Any]) -> Callable[..., Any]:
+    def run(*texts: Any) -> Any:
+        if not all(isinstance(text, str) for text in texts):
+            raise NoValue("the function needs strings")
+        return function(*texts)
+
+    return run
+
+
+def matcher(pattern: str) -> Callable[[Any], bool]:
+    """Return a function that tells whether the pattern matches a part of a string.
+
+    Raises:
+        CelError: the pattern is not valid RE2.
+    """
+    try:
+        found = search(pattern)
+    except ConfigError as error:
+        raise CelError(error.message) from error
+    return partial(_matched, found)
+
+
+def _matched(found: Callable[[bytes], object], text: Any) -> bool:
+    if not isinstance(text, str):
+        raise NoValue("only strings can match a pattern")
+    return bool(found(text.encode("utf-8", "surrogateescape")))
+
+
+def _size(value: Any) -> int:
+    if not isinstance(value, str | bytes | list):
+        raise NoValue("a value of this type has no size")
+    return len(value)
+
+
+def _whole(value: Any) -> int:
+    if isinstance(value, bool) or not isinstance(value, int | float | str):
+        raise NoValue("the value cannot be converted to an integer")
+    try:
+        found = int(value) if not isinstance(value, str) or len(value) <= 24 else _MOST + 1
+    except (ValueError, OverflowError) as error:
+        raise NoValue("the string is not an integer") from error
+    return int(_calculated(operator.add, int)(found, 0))
+
+
+def _broken(value: Any) -> float:
+    if isinstance(value, bool) or not isinstance(value, int | float | str):
+        raise NoValue("the value cannot be converted to a number")
+    try:
+        return float(value)
+    except ValueError as error:
+        raise NoValue("the string is not a number") from error
+
+
+def _duration(value: Any) -> timedelta:
+    if isinstance(value, timedelta):
+        return value
+    try:
+        return timedelta(seconds=parse_duration(value))
+    except (ValueError, TypeError, OverflowError) as error:
+        raise NoValue("the string is not a duration") from error
+
+
+def as_text(value: Any) -> str:
+    """The text of a value in a label, in the same form as Envoy writes it."""
+    match value:
+        case str():
+            return value
+        case bool():
+            return "true" if value else "false"
+        case bytes():
+            return value.decode("utf-8", "surrogateescape")
+        case int() | float():
+            return f"{value:g}" if isinstance(value, float) else str(value)
+        case datetime():
+            return value.isoformat()
+        case timedelta():
+            return f"{value.total_seconds():g}s"
+        case None:
+            return "NULL"
+    raise NoValue("a list or a map cannot be converted to a string")
+
+
+FUNCTIONS: Final[Mapping[str, tuple[int, Callable[..., Any]]]] = {
+    "string": (1, as_text),
+    "int": (1, _whole),
+    "uint": (1, _whole),
+    "double": (1, _broken),
+    "size": (1, _size),
+    "duration": (1, _duration),
+}
+"""The number of arguments and the implementation of each function. The compiler itself implements ``matches`` and
+``has``."""
+METHODS: Final[Mapping[str, tuple[int, Callable[..., Any]]]] = {
+    "contains": (2, _of_texts(operator.contains)),
+    "startsWith": (2, _of_texts(str.startswith)),
+    "endsWith": (2, _of_texts(str.endswith)),
+    "size": (1, _size),
+}
+"""The same for methods. The first argument is the value that has the method."""
+
+
+# The compiler that turns a CEL expression into a Python function.
+
+Run = Callable[[Any], Any]
+"""Computes a value from the subject, for example from a request."""
+Vocabulary = Mapping[str, Run]
+"""The known attributes by their dotted names. A function returns None if the subject lacks the attribute."""
+
+
+def compile_cel(text: str, vocabulary: Vocabulary) -> Run:
+    """Return a function that evaluates an expression. This function raises only ``NoValue``.
+
+    Raises:
+        CelError: the text is not a valid expression, or uses something that is not supported.
+    """
+    return _Compiler(vocabulary).run(parse(text))
+
+
+class _Compiler:
+    """Compiles expressions for one vocabulary."""
+
+    def __init__(self, vocabulary: Vocabulary) -> None:
+        self._vocabulary = vocabulary
+        self._groups = {name[:at] for name in vocabulary for at, mark in enumerate(name) if mark == "."}
+
+    def run(self, node: Node) -> Run:
+        """The function that computes the value of the node."""
+        match node.kind:
+            case "literal":
+                value = node.value
+                return lambda _: value
+            case "name" | "field":
+                return self._attribute(node)
+            case "?:":
+                which, yes, no = map(self.run, node.parts)
+                return lambda subject: yes(subject) if require_boolean(which(subject)) else no(subject)
+            case "&&" | "||":
+                return _decided(tuple(map(self.run, node.parts)), by=node.kind == "||")
+            case "call" | "method":
+                return self._called(node)
+            case "list":
+                members = tuple(map(self.run, node.parts))
+                return lambda subject: [member(subject) for member in members]
+            case "map" | "message":
+                raise CelError("maps and messages are not supported")
+        parts = tuple(map(self.run, node.parts))
+        if node.kind == "-" and len(parts) == 1:
+            return _applied(negated, parts)
+        return _applied(OPERATORS[node.kind], parts)
+
+    def _attribute(self, node: Node) -> Run:
+        name = _path(node)
+        read = self._vocabulary.get(name)
+        if read is not None:
+            known = read
+
+            def needed(subject: Any) -> Any:
+                value = known(subject)
+                if value is None:
+                    raise NoValue(name)
+                return value
+
+            return needed
+        if not node.parts or name in self._groups or _path(node.parts[0]) in self._groups:
+            raise CelError(self._unknown(name))
+        return _applied(member, (self.run(node.parts[0]), lambda _: node.value))
+
+    def _unknown(self, name: str) -> str:
+        from difflib import get_close_matches
+
+        names, first = sorted(self._vocabulary), name.partition(".")[0]
+        if near := get_close_matches(name, names, 1, 0.8):
+            return f"there is no attribute {name}; did you mean {near[0]}?"
+        known = [each for each in names if each.startswith(f"{first}.")]
+        return f"there is no attribute {name}; known attributes are {', '.join(known or sorted({each.partition('.')[0] for each in names}))}"
+
+    def _called(self, node: Node) -> Run:
+        if node.kind == "call" and node.value == "has":
+            return self._has(node.parts[0])
+        if node.value == "matches" and len(node.parts) == 2:
+            text, pattern = node.parts
+            if pattern.kind != "literal" or not isinstance(pattern.value, str):
+                raise CelError("the pattern of matches must be a string in quotes")
+            return _applied(matcher(pattern.value), (self.run(text),))
+        found = (METHODS if node.kind == "method" else FUNCTIONS).get(node.value)
+        if found is None:
+            raise CelError(f"the function {node.value} is not supported")
+        count, function = found
+        if len(node.parts) != count:
+            own = node.kind == "method"
+            raise CelError(f"{node.value} takes {count - own} arguments, not {len(node.parts) - own}")
+        return _applied(function, tuple(map(self.run, node.parts)))
+
+    def _has(self, node: Node) -> Run:
+        read = self._vocabulary.get(_path(node))
+        if read is not None:
+            known = read
+            return lambda subject: known(subject) is not None
+        if node.kind == "field" and _path(node.parts[0]) in self._groups:
+            raise CelError(self._unknown(_path(node)))
+        within = self.run(node.parts[0])
+        key = self.run(node.parts[1]) if node.kind == "[]" else lambda _: node.value
+        return _applied(lambda one, other: find_member(one, other) is not None, (within, key))
+
+
+def _path(node: Node) -> str:
+    """The dotted name, such as ``request.headers``; "" if the node is more than names."""
+    if node.kind == "name":
+        return str(node.value)
+    before = _path(node.parts[0]) if node.kind == "field" else ""
+    return f"{before}.{node.value}" if before else ""
+
+
+def _applied(function: Callable[..., Any], parts: tuple[Run, ...]) -> Run:
+    if len(parts) == 1:
+        (only,) = parts
+        return lambda subject: function(only(subject))
+    if len(parts) == 2:
+        one, other = parts
+        return lambda subject: function(one(subject), other(subject))
+    return lambda subject: reduce(function, [part(subject) for part in parts])
+
+
+def _decided(parts: tuple[Run, ...], *, by: bool) -> Run:
+    """``||`` (decided by True) or ``&&`` (by False).
+
+    If one side decides the result, errors of the other side are ignored.
+    """
+
+    def run(subject: Any) -> bool:
+        failed: NoValue | None = None
+        for part in parts:
+            try:
+                if require_boolean(part(subject)) is by:
+                    return by
+            except NoValue as error:
+                failed = error
+        if failed is not None:
+            raise failed
+        return not by
+
+    return run

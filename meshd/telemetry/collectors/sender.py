@@ -1,0 +1,259 @@
+"""Sends spans and access logs to collectors in batches from a bounded queue.
+
+If a collector does not respond or reports a temporary error, the batch is sent again for up to a minute, which is
+longer than a restart. New data waits in the meantime. When a collector fails for longer, rejects data or is too slow,
+data is lost. The losses are counted, and logged once a minute. Requests never wait for a collector.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from typing import Final, Protocol
+
+import attrs
+import trio
+
+from meshd.callout import Answer, Question
+from meshd.exchange import Exchange
+from meshd.net.backoff import Backoff
+from meshd.telemetry.collectors.otlp import pause_before_retry
+from meshd.telemetry.metrics.prometheus import Registry
+
+_log = logging.getLogger(__name__)
+
+MIB: Final = 1024 * 1024
+MOST_BYTES: Final = 4 * MIB
+"""Maximum bytes that are waiting or being sent. A typical span has 1 KB, a log entry half of that."""
+BATCH: Final = 512
+"""Maximum number of spans or logs in one batch. Source: OpenTelemetry's batch processors."""
+BATCH_BYTES: Final = MIB
+"""Maximum bytes of a batch, because gRPC servers accept no message above 4 MiB. A single item may be longer."""
+PATIENCE: Final = 1.0
+"""Maximum seconds that an item waits for others."""
+REPEAT: Final = 60.0
+"""Seconds after the first failure during which failed batches are sent again. Then each batch has one attempt, until the
+collector works again."""
+PAUSES: Final = Backoff(first=0.5, most=5.0)
+"""The pauses between the attempts, unless the collector demands longer ones."""
+MOST_PAUSE: Final = 300.0
+"""The longest pause in seconds that a collector can demand."""
+SILENCE: Final = 60.0
+"""Minimum seconds between two log messages."""
+TOGETHER: Final = 32
+"""Number of exchanges that are encoded together, which costs less than encoding each one between requests (as in
+``telemetry/logs/writer.py``)."""
+
+
+@attrs.frozen
+class Kind:
+    """The kind of the sent data."""
+
+    name: str
+    """The plural, for messages."""
+    metric: str
+    told: str
+    """The help text of the metric."""
+    most: int
+    """Maximum number of waiting items."""
+
+
+SPANS: Final = Kind("spans", "meshd_spans_total", "Spans for trace collectors, by result: sent or lost.", 2048)
+"""Source of this limit: OpenTelemetry's batch span processor."""
+LOGS: Final = Kind(
+    "logs", "meshd_collected_logs_total", "Access log entries for collectors, by result: sent or lost.", 8192
+)
+
+Encode = Callable[[Exchange, float, float], bytes]
+"""Encodes a finished exchange for a batch. The numbers are trio's time and the wall clock at its end."""
+EncodeAll = Callable[[Exchange, float, float], bytes | list[bytes]]
+"""The same, when an exchange may create several items."""
+
+
+class Batches(Protocol):
+    """The protocol of one collector."""
+
+    def question(self, told: Sequence[bytes]) -> Question:
+        """The request with a batch."""
+        ...
+
+    def lost(self, answer: Answer, sent: int) -> tuple[int, str]:
+        """How many items of a batch the collector did not accept, and why."""
+        ...
+
+
+class Sender:
+    """Sends data to one collector. It lasts longer than a configuration. Its task runs only while there is data.
+
+    Args:
+        batches: The protocol of the collector.
+        provider: The name of the collector for metrics and the log.
+        registry: Counts the results.
+        kind: The kind of the data.
+    """
+
+    def __init__(self, batches: Batches, provider: str, registry: Registry, kind: Kind) -> None:
+        self._batches = batches
+        self._provider = provider
+        self._kind = kind
+        counted = registry.counter(kind.metric, kind.told, ("provider", "outcome"))
+        self._sent, self._lost = counted.labels(provider, "sent"), counted.labels(provider, "lost")
+        # The whole mutable state: the exchanges to encode; the waiting items; their bytes, including those being sent;
+        # the exchange whose connections are used for sending; the state of the task; and the losses since the last log
+        # message, with their reason and the time of the next message.
+        self._pending: list[tuple[EncodeAll, Exchange, float, float]] = []
+        self._waiting: list[bytes] = []
+        self._bytes = 0
+        self._latest: Exchange | None = None
+        self._enough = trio.Event()
+        self._running = self._asking = self._hurried = False
+        self._ended = trio.Event()
+        self._untold, self._why, self._tell_at = 0, "", 0.0
+        # Also: since when the collector fails (None: it works), the number of failures since then, and the time before
+        # which it wants no request.
+        self._failing_since: float | None = None
+        self._failures, self._not_before = 0, 0.0
+
+    def add_later(self, encode: EncodeAll, exchange: Exchange, now: float, wall: float) -> None:
+        """Send the result of ``encode`` for a finished exchange. It is encoded soon, together with others."""
+        pending = self._pending
+        pending.append((encode, exchange, now, wall))
+        if not self._running:
+            self._start(exchange)
+        elif len(pending) >= TOGETHER:
+            if self._asking:
+                # The task is busy, and unencoded exchanges need more memory than their encoded form.
+                self._encode()
+            else:
+                self._enough.set()
+
+    def _encode(self) -> None:
+        pending, self._pending = self._pending, []
+        for encode, exchange, now, wall in pending:
+            try:
+                told = encode(exchange, now, wall)
+            except Exception:  # noqa: BLE001 - one exchange's bug costs what would be told of it
+                self._fail()
+                self._lose(1, "a bug in meshd")
+            else:
+                for each in [told] if isinstance(told, bytes) else told:
+                    self.add(each, exchange)
+
+    def add(self, told: bytes, exchange: Exchange) -> None:
+        """Send an item soon. ``exchange``: the exchange that it describes, whose proxy sends the item."""
+        if len(self._waiting) >= self._kind.most or self._bytes + len(told) > MOST_BYTES:
+            self._lose(1, "the collector is slower than the incoming data")
+            return
+        self._waiting.append(told)
+        self._bytes += len(told)
+        self._latest = exchange
+        if not self._running:
+            self._start(exchange)
+        elif len(self._waiting) >= BATCH:
+            self._enough.set()
+
+    async def finish(self) -> None:
+        """The proxy is ending: send everything immediately. Returns when all data is sent or lost."""
+        self._hurried = True
+        while self._running:
+            self._enough.set()
+            await self._ended.wait()
+
+    def _start(self, exchange: Exchange) -> None:
+        self._running, self._ended = True, trio.Event()
+        exchange.beside(self._run)
+
+    async def _run(self) -> None:
+        try:
+            while self._pending or self._waiting:
+                with trio.move_on_after(PATIENCE):
+                    while len(self._waiting) < BATCH and not self._hurried:
+                        self._enough = trio.Event()
+                        await self._enough.wait()
+                        self._encode()
+                self._encode()
+                if self._waiting:
+                    await self._send()
+                self._tell()
+        finally:
+            self._running = False
+            self._latest = None
+            self._ended.set()
+
+    def _take(self) -> tuple[list[bytes], int]:
+        """The next batch, and its size in bytes."""
+        count = size = 0
+        for told in self._waiting[:BATCH]:
+            if count and size + len(told) > BATCH_BYTES:
+                break
+            count += 1
+            size += len(told)
+        batch, self._waiting = self._waiting[:count], self._waiting[count:]
+        return batch, size
+
+    async def _send(self) -> None:
+        batch, size = self._take()
+        self._asking = True
+        try:
+            lost, why = self._batches.lost(await self._ask(self._batches.question(batch)), len(batch))
+        except Exception:  # noqa: BLE001 - a bug costs what was to be told and nothing else
+            self._fail()
+            lost, why = len(batch), "a bug in meshd"
+        finally:
+            self._asking = False
+            self._bytes -= size
+        self._sent.inc(len(batch) - lost)
+        if lost:
+            self._lose(lost, why)
+
+    async def _ask(self, question: Question) -> Answer:
+        """Send a batch, and repeat it after temporary errors. Return the last response."""
+        while True:
+            await self._wait_until(self._not_before)
+            last = self._hurried
+            exchange = self._latest
+            assert exchange is not None
+            answer = await exchange.ask(question)
+            pause = pause_before_retry(answer, grpc=question.grpc)
+            if pause is None:
+                self._failing_since, self._failures = None, 0
+                return answer
+            now = trio.current_time()
+            if self._failing_since is None:
+                self._failing_since = now
+                fields = {"provider": self._provider, "reason": self._batches.lost(answer, 1)[1]}
+                _log.warning(
+                    "a collector does not accept %s; they are sent again for a minute", self._kind.name, extra=fields
+                )
+            self._failures += 1
+            late = now - self._failing_since >= REPEAT
+            # The fraction of the clock is different in each proxy, so they do not return at the same time.
+            usual = 0.0 if late else PAUSES.after(self._failures, now % 1)
+            self._not_before = now + max(usual, min(pause, MOST_PAUSE))
+            if late or last:
+                return answer
+
+    async def _wait_until(self, time: float) -> None:
+        """Wait, but not while the proxy is ending."""
+        with trio.move_on_at(time):
+            while not self._hurried and trio.current_time() < time:
+                self._enough = trio.Event()
+                await self._enough.wait()
+
+    def _fail(self) -> None:
+        extra = {"provider": self._provider}
+        _log.exception("a bug while sending to a collector: %s are lost", self._kind.name, extra=extra)
+
+    def _lose(self, count: int, why: str) -> None:
+        self._lost.inc(count)
+        self._untold += count
+        self._why = why
+
+    def _tell(self) -> None:
+        now = trio.current_time()
+        if not self._untold or now < self._tell_at:
+            return
+        self._tell_at = now + SILENCE
+        fields = {"provider": self._provider, self._kind.name: self._untold, "reason": self._why}
+        self._untold = 0
+        _log.warning("%s were lost, because their collector did not accept them", self._kind.name, extra=fields)

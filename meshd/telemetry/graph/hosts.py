@@ -1,0 +1,136 @@
+"""Finds the hosts of calls that belong to no service of the mesh, for the service graph. Pure.
+
+Metrics have no label for such hosts, because an application may call any number of them. The request recorder has the
+hosts of the last requests. If it does not have all requests of a report, the calls are divided in the same proportion.
+
+Only proxies with such calls load this module.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final
+
+import attrs
+
+from meshd.protocol.messages.graph import LONGEST, SERVER, Seen
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.route import Forward, Route
+from meshd.telemetry.graph.reporter import Told
+from meshd.telemetry.metrics.labels import BLACK_HOLE, BLOCK_ALL
+from meshd.telemetry.recorder.entry import Entry
+from meshd.telemetry.recorder.observer import Recorder
+
+PASSTHROUGH: Final = "PassthroughCluster"
+"""Istio's name for the cluster of unknown hosts."""
+NO_SERVICE: Final = frozenset({"", PASSTHROUGH, BLACK_HOLE})
+BLOCKED: Final = "blocked: "
+NO_ROUTE: Final = "no route: "
+MOST_HOSTS: Final = 20
+"""The highest number of hosts for one row of a report. The calls to all others stay together."""
+
+
+def is_nameless(seen: Seen) -> bool:
+    """Whether a row is about calls to an unknown service."""
+    return seen.way != SERVER and not seen.workload and seen.service in NO_SERVICE
+
+
+@attrs.define(eq=False)
+class UnknownHosts:
+    """Adds hosts to the reports of one proxy."""
+
+    _recorder: Recorder
+    # The whole mutable state: the number of the newest record that an earlier report has used.
+    _used: int = attrs.field(default=0, init=False)
+
+    def name(self, told: Sequence[Told]) -> tuple[Told, ...]:
+        """Return the rows of a report, those about unknown services divided by host."""
+        called: dict[tuple[str, bool], Counter[str]] = {}
+        newest = self._used
+        for record in self._recorder.newest_first():
+            entry = Entry(*record)
+            if entry.number <= self._used:
+                break
+            newest = max(newest, entry.number)
+            if entry.connection.direction is Direction.OUTBOUND:
+                label, host = destination_of(entry)
+                if host:
+                    called.setdefault((label, not entry.method), Counter())[host] += 1
+        self._used = newest
+        return tuple(part for each in told for part in _divided(each, called))
+
+
+def _divided(told: Told, called: dict[tuple[str, bool], Counter[str]]) -> Iterator[Told]:
+    seen, done = told
+    hosts = called.get((seen.service, seen.protocol == "tcp")) if is_nameless(seen) else None
+    if not hosts:
+        yield told
+        return
+    for host, part in divide(seen, hosts):
+        yield attrs.evolve(part, service=host), done
+
+
+def divide(seen: Seen, hosts: Counter[str]) -> Iterator[tuple[str, Seen]]:
+    """Divide the calls of a row between hosts. The parts add up to the row."""
+    most = hosts.most_common(MOST_HOSTS)
+    total, before, begin = hosts.total(), 0, 0.0
+    rest = total - sum(count for _, count in most)
+    for host, count in (*most, *(((seen.service, rest),) if rest else ())):
+        before += count
+        # Only whole requests can be divided. The other numbers follow them. A connection may send bytes for days.
+        end = int(seen.requests * before / total + 0.5) / seen.requests if seen.requests else before / total
+        if end > begin:
+            yield (
+                host,
+                attrs.evolve(
+                    seen,
+                    requests=_part(seen.requests, begin, end),
+                    errors=_part(seen.errors, begin, end),
+                    refused=_part(seen.refused, begin, end),
+                    bytes=_part(seen.bytes, begin, end),
+                    counts=tuple(_part(each, begin, end) for each in seen.counts),
+                ),
+            )
+        begin = end
+
+
+def _part(count: int, begin: float, end: float) -> int:
+    return int(count * end + 0.5) - int(count * begin + 0.5)
+
+
+def destination_of(entry: Entry) -> tuple[str, str]:
+    """Return the service name of a recorded call in metrics, and a name for the graph ("" if it has a service)."""
+    cluster = entry.cluster or (BLACK_HOLE if entry.virtual_host == BLOCK_ALL else _intended(entry.route))
+    if cluster.startswith("outbound|"):
+        # Metrics know only clusters that exist. This one does not, or the service has its own name.
+        return "", cluster.rpartition("|")[2] if not entry.upstream_host else ""
+    host = _host(entry)
+    if not host or cluster not in NO_SERVICE:
+        return "", ""
+    if cluster == BLACK_HOLE:
+        return cluster, f"{BLOCKED}{host}"
+    # The tunnel of a CONNECT request succeeds without a cluster, and so does a redirect.
+    known = cluster == PASSTHROUGH or 0 < entry.status < 400
+    return cluster, host if known else f"{NO_ROUTE}{host}"
+
+
+def _intended(route: Route | None) -> str:
+    action = route.action if route is not None else None
+    return action.clusters[0].cluster if isinstance(action, Forward) and action.clusters else ""
+
+
+def _host(entry: Entry) -> str:
+    """The host of a call without its port; for a connection, its server name or its destination."""
+    connection: Any = entry.connection
+    text = entry.authority.decode("ascii", "replace").lower()
+    if not text:
+        text = connection.server_name or (str(connection.local) if connection.captured else "")
+    elif not text.endswith("]"):
+        text = text.rpartition(":")[0] or text
+    return "".join(each if each.isprintable() else "?" for each in text)[: LONGEST - len(NO_ROUTE)]
+
+
+def any_nameless(told: Iterable[Told]) -> bool:
+    """Whether a report has rows about unknown services."""
+    return any(is_nameless(seen) for seen, _ in told)

@@ -1,0 +1,155 @@
+"""Collects from Istio's metrics the calls since the last report, for the service graph of the control plane. Pure.
+
+Reading the calls from existing metrics costs requests no additional time, and includes all workers. Metrics and
+labels that a Telemetry resource disables are missing in the report.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from operator import sub
+from typing import Any, Final
+
+import attrs
+
+from meshd.exchange import namespace_of
+from meshd.protocol.messages.graph import CLIENT, HELD, LONGEST, LOST, SERVER, TIMES, Seen
+from meshd.telemetry.metrics.labels import REQUEST_LABELS, TCP_LABELS, UNKNOWN
+from meshd.telemetry.metrics.prometheus import OVERFLOW, Counter, Histogram, Named, Registry
+
+SLICE: Final = 100
+"""Number of series that are checked in one step."""
+_NEVER_THERE: Final = frozenset(("UH", "UF", "UO", "NR", "NC", "RL", "RLSE", "UAEX", "FI", "OM", "DF"))
+"""Response flags of requests that the caller's proxy did not send."""
+_DELAYED: Final = "DI"
+_OF_SERVERS: Final = frozenset(("2", "4", "12", "13", "14", "15"))
+"""gRPC statuses for failures of the server. Source: OpenTelemetry's conventions for RPC."""
+
+_REFUSALS: Final = frozenset(("401", "403", "429"))
+"""Statuses for a missing token, a missing permission, or too many requests, from a policy or the application."""
+_GRPC_REFUSALS: Final = frozenset(("7", "8", "16"))
+"""The same for gRPC: PERMISSION_DENIED, RESOURCE_EXHAUSTED, UNAUTHENTICATED."""
+
+_METRICS: Final = (
+    ("istio_requests_total", REQUEST_LABELS, "requests"),
+    ("istio_request_duration_milliseconds", REQUEST_LABELS, "times"),
+    ("istio_request_bytes", REQUEST_LABELS, "bytes"),
+    ("istio_response_bytes", REQUEST_LABELS, "bytes"),
+    ("istio_tcp_connections_opened_total", TCP_LABELS, "requests"),
+    ("istio_tcp_received_bytes_total", TCP_LABELS, "bytes"),
+    ("istio_tcp_sent_bytes_total", TCP_LABELS, "bytes"),
+)
+"""The metrics with their usual labels, and the field of ``RecordedReads`` for each. With Telemetry resources, series have their
+own labels."""
+
+_BOUNDS: Final = (*TIMES, 2 * TIMES[-1])
+"""The last one stands for "no upper bound"."""
+
+Labels = tuple[str, ...] | Named
+Marks = dict[Counter | Histogram, tuple[int, ...]]
+"""Earlier values of counters."""
+Who = tuple[str, str, str, str, str, str, bool]
+"""The first fields of ``RecordedReads``."""
+Told = tuple[Seen, Callable[[], None]]
+"""A report, and the function to call when the control plane has received it."""
+
+
+@attrs.define
+class _Sum:
+    """The sum of all series about the same calls."""
+
+    requests: int = 0
+    errors: int = 0
+    refused: int = 0
+    bytes: int = 0
+    times: list[int] = attrs.field(factory=lambda: [0] * (len(TIMES) + 1))
+    marks: Marks = attrs.field(factory=dict)
+
+    def add(self, what: str, grown: Sequence[int], outcome: str) -> None:
+        if what == "times":
+            self.times = [sum(both) for both in zip(self.times, grown, strict=True)]
+        elif what == "bytes":
+            self.bytes += grown[0]
+        else:
+            self.requests += grown[0]
+            if outcome == "failed":
+                self.errors += grown[0]
+            elif outcome == "refused":
+                self.refused += grown[0]
+
+    def seen(self, who: Who) -> Seen:
+        times = tuple(bound for bound, count in zip(_BOUNDS, self.times, strict=True) if count)
+        counts = tuple(filter(None, self.times))
+        return Seen(*who, self.requests, self.errors, self.bytes, times, counts, self.refused)
+
+
+class ServiceGraphReporter:
+    """Creates the reports of a proxy for its control plane."""
+
+    def __init__(self, registry: Callable[[], Registry]) -> None:
+        """``registry``: returns the registry with all metrics."""
+        self._registry = registry
+        # The whole mutable state: the value of each counter in the last report.
+        self._marks: Marks = {}
+
+    def look(self) -> Iterator[tuple[Told, ...]]:
+        """The new data: empty steps, between which other tasks can run, and then the whole report."""
+        sums: dict[Who, _Sum] = {}
+        present: Marks = {}
+        families = {family.name: family for family in self._registry().families}
+        for name, names, what in _METRICS:
+            children: Mapping[Labels, Any] = families[name].children if name in families else {}
+            for number, (labels, child) in enumerate(tuple(children.items())):
+                now = child.counts if what == "times" else (int(_total(child)),)
+                before = present[child] = self._marks.get(child, (0,) * len(now))
+                if now != before:
+                    who, outcome = _judge(_named(labels, names))
+                    found = sums.setdefault(who, _Sum())
+                    found.add(what, tuple(map(sub, now, before)), outcome)
+                    found.marks[child] = now
+                if number % SLICE == SLICE - 1:
+                    yield ()
+        # Removed series are forgotten.
+        self._marks = present
+        yield tuple((found.seen(who), partial(present.update, found.marks)) for who, found in sums.items())
+
+
+def _total(child: Counter | Histogram) -> float:
+    return child.total if isinstance(child, Histogram) else child.value
+
+
+def _named(labels: Labels, names: tuple[str, ...]) -> Mapping[str, str]:
+    # Series with labels of a Telemetry resource contain their names.
+    pairs: Iterable[Any] = zip(names, labels, strict=True) if labels and isinstance(labels[0], str) else labels
+    return {name: value[:LONGEST] for name, value in pairs if value not in (UNKNOWN, OVERFLOW)}
+
+
+def _judge(labels: Mapping[str, str]) -> tuple[Who, str]:
+    """The calls of a series, and whether they were ``failed``, ``refused`` or successful ("")."""
+    get = labels.get
+    protocol, flags = get("request_protocol", "http"), get("response_flags", "-").split(",")
+    inbound = get("reporter") == "destination"
+    end = "source" if inbound else "destination"
+    workload, namespace = get(f"{end}_workload", ""), get(f"{end}_workload_namespace", "")
+    principal = get(f"{end}_principal", "")
+    if inbound and not workload and principal:
+        # The caller has an identity, but no proxy that sends metadata.
+        workload, namespace = principal.rpartition("/")[2], namespace_of(principal.removeprefix("spiffe://"))
+    service = get("destination_service") or get("destination_service_name", "")
+    secure = get("connection_security_policy") == "mutual_tls" if inbound else bool(principal)
+    way = SERVER if inbound else CLIENT
+    if not inbound and not _NEVER_THERE.isdisjoint(flags):
+        way = LOST
+    elif not inbound and _DELAYED in flags:
+        way = HELD
+    return (way, protocol, workload, namespace, get(f"{end}_version", ""), service, secure), _outcome(labels, flags)
+
+
+def _outcome(labels: Mapping[str, str], flags: list[str]) -> str:
+    if labels.get("request_protocol") == "tcp":
+        return "failed" if flags != ["-"] else ""
+    status, grpc = labels.get("response_code", "200"), labels.get("grpc_response_status", "")
+    if grpc in _GRPC_REFUSALS or status in _REFUSALS:
+        return "refused"
+    return "failed" if status[:1] in ("5", "0") or grpc in _OF_SERVERS else ""

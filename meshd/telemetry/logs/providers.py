@@ -1,0 +1,135 @@
+"""Access logs that Telemetry resources configure: a filter expression and one or more providers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import groupby
+
+import attrs
+
+from meshd.exchange import Exchange
+from meshd.protocol.snapshot.root import AccessLog, BothAccessLogs, LogTarget
+from meshd.telemetry.attributes import Ended, vocabulary
+from meshd.telemetry.cel.compiler import NoValue, Run, compile_cel
+from meshd.telemetry.cel.parser import CelError
+from meshd.telemetry.logs.writer import LogWriter
+from meshd.telemetry.observers import Observe, ObserverContext, Read, Reader, is_server_side
+
+Render = Callable[..., bytes]
+Compile = Callable[..., Render]
+"""``access_log_formatter.compile_format``."""
+MakeReader = Callable[[Render, LogWriter, Callable[[], float]], Read]
+"""``access_log_formatter.read_by``."""
+
+
+@attrs.frozen(eq=False)
+class _Target:
+    """One destination of log lines."""
+
+    render: Render
+    append_later: Callable[..., None]
+    holds: Run | None
+    """The condition. None: all exchanges."""
+    writer: LogWriter | None = None
+    """The writer. None for a collector."""
+
+
+def make_configured_log_observer(
+    wanted: BothAccessLogs,
+    context: ObserverContext,
+    writer: LogWriter | None,
+    compile_format: Compile,
+    make_reader: MakeReader,
+) -> Observe | Reader | None:
+    """The observer for the logs that Telemetry resources configure; None when nothing is logged.
+
+    Without a writer, only collectors receive logs.
+    """
+    client, server = (
+        tuple(
+            _target(each, context, writer, compile_format)
+            for each in side
+            if writer is not None or each.collector is not None
+        )
+        for side in (wanted.client, wanted.server)
+    )
+    if not client and not server:
+        return None
+    wall_clock = context.wall_clock
+    if context.telemetry.mixer is None and all(target.writer is not None for target in (*client, *server)):
+        readers = [_reader(side, wall_clock, make_reader) for side in (client, server)]
+
+        def read(exchanges: Iterator[Exchange], now: float) -> None:
+            for inbound, some in groupby(exchanges, is_server_side):
+                readers[inbound](some, now)
+
+        return Reader(read)
+
+    # Collectors need the exchanges soon, and lines of a rule of Istio 1.4 (Mixer) follow those of their requests.
+    def observe(exchange: Exchange, now: float) -> None:
+        wall = wall_clock()
+        for target in server if is_server_side(exchange) else client:
+            if target.holds is None or _holds(target.holds, Ended(exchange, now, wall)):
+                target.append_later(target.render, exchange, now, wall)
+
+    return observe
+
+
+def _reader(targets: tuple[_Target, ...], wall_clock: Callable[[], float], make_reader: MakeReader) -> Read:
+    """The function that writes the logs of one side."""
+    if len(targets) == 1 and targets[0].holds is None:
+        (target,) = targets
+        assert target.writer is not None
+        return make_reader(target.render, target.writer, wall_clock)
+
+    def read(exchanges: Iterator[Exchange], now: float) -> None:
+        epoch = wall_clock() - now
+        for exchange in exchanges:
+            ended = Ended(exchange, exchange.ended, epoch + exchange.ended)
+            for target in targets:
+                if target.writer is not None and (target.holds is None or _holds(target.holds, ended)):
+                    target.writer.append(target.render(*ended))
+
+    return read
+
+
+def _holds(condition: Run, ended: Ended) -> bool:
+    try:
+        return condition(ended) is True
+    except NoValue:
+        # As in Envoy, a condition that cannot be evaluated is false.
+        return False
+
+
+def _target(target: LogTarget, context: ObserverContext, writer: LogWriter | None, compile_format: Compile) -> _Target:
+    condition = _condition(target.condition, context)
+    if target.collector is not None:
+        # Loaded here because few meshes have conditions.
+        from meshd.telemetry.collectors.logs import export_access_logs
+
+        return _Target(*export_access_logs(target.collector, target.layout, context, compile_format), condition)
+    assert writer is not None
+    settings = context.telemetry.access_log
+    if target.encoding:
+        settings = AccessLog(encoding=target.encoding, layout=target.layout)
+    make = partial(compile_format, settings, omit_empty=target.omit_empty)
+    render = context.kept.find(("access-log", settings, target.omit_empty), make)
+    if target.path:
+        path, leave = target.path, partial(_leave, writer, target.path)
+        writer = context.kept.find(("access-log-file", path), partial(writer.beside, path), leave)
+    return _Target(render, writer.append_later, condition, writer)
+
+
+def _leave(writer: LogWriter, path: str, _: LogWriter) -> None:
+    writer.leave(path)
+
+
+def _condition(text: str, context: ObserverContext) -> Run | None:
+    if not text:
+        return None
+    try:
+        return compile_cel(text, vocabulary(context.telemetry.node))
+    except CelError:
+        # The resource already has a warning. An unnecessary line is better than a missing one.
+        return None

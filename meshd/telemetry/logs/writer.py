@@ -1,0 +1,450 @@
+"""Writes access log lines to files and standard output from a bounded buffer, without a delay for requests.
+
+Lines are added to a list. One task writes them once a second, or immediately when there are 64 KiB. When the kernel
+cannot accept data immediately, a thread writes it. Lines that the sink cannot accept in time are dropped and counted,
+so a full disk or a slow reader never delays requests. Only the sink (``Sink``) uses the machine; tests use their own.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+import select
+import stat
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final, Protocol
+
+import attrs
+import trio
+
+from meshd.errors import StartError
+
+# The destinations of access log lines: files and file descriptors of this machine.
+
+_LINE_FEED = 10
+_NOT_WAITING: Final = getattr(os, "RWF_NOWAIT", 0)
+"""Linux's flag for a single write that never waits. It does not change the descriptor, which other programs may share."""
+_NOT_SO: Final = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS, errno.ESPIPE})
+"""Errors of kernels that do not support the flag: for terminals, and for pipes before Linux 6.4."""
+
+
+class Sink(Protocol):
+    """A destination of log lines."""
+
+    async def write(self, data: bytes) -> None:
+        """Write all data.
+
+        Raises:
+            OSError: some data could not be written.
+        """
+        ...
+
+    def reopen(self) -> None:
+        """Open the path again before the next write, because the file may have been renamed (log rotation)."""
+        ...
+
+    def close(self) -> None:
+        """No more data will be written."""
+        ...
+
+
+def open_sink(target: str) -> Sink:
+    """A sink for a path, or for stdout (``-``).
+
+    Raises:
+        StartError: the file cannot be opened for appending.
+    """
+    if target == "-":
+        return _Descriptor(1)
+    sink = _File(target)
+    sink.open()
+    return sink
+
+
+def named_sink(path: str) -> Sink:
+    """A sink for a path in a resource. The file is opened for the first line."""
+    return _Descriptor(2) if path == "/dev/stderr" else _NamedFile(path)
+
+
+class _Descriptor:
+    """A file descriptor that other programs may share.
+
+    Data that the kernel can accept immediately is written directly. Only the rest (for a full pipe or a stopped
+    terminal) is written by a thread. Files and ``/dev/null`` are always ready, and a thread would cost more time.
+    """
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+        # The number of written bytes of the current batch, and whether the last batch ended inside a line.
+        self._done = 0
+        self._broken_line = False
+
+    async def write(self, data: bytes) -> None:
+        if self._broken_line:
+            data = b"\n" + data
+        self._done = 0
+        try:
+            self._write_at_once(data)
+            if self._done < len(data):
+                await trio.to_thread.run_sync(self._write_patiently, data, abandon_on_cancel=True)
+        finally:
+            if self._done:
+                self._broken_line = self._done < len(data) and data[self._done - 1] != _LINE_FEED
+
+    def _write_at_once(self, data: bytes) -> None:
+        """Write until the descriptor would block."""
+        rest, is_file = memoryview(data), stat.S_ISREG(os.fstat(self._descriptor).st_mode)
+        if not is_file and self._write_without_waiting(rest):
+            return
+        piece = len(data) if is_file else select.PIPE_BUF
+        readiness = select.poll()
+        readiness.register(self._descriptor, select.POLLOUT)
+        while self._done < len(data) and readiness.poll(0):
+            try:
+                self._done += os.write(self._descriptor, rest[self._done : self._done + piece])
+            except BlockingIOError:
+                return
+
+    def _write_without_waiting(self, data: memoryview) -> bool:
+        """Write as much as possible without waiting. Returns False when the kernel does not support this."""
+        if not _NOT_WAITING:
+            return False
+        try:
+            while self._done < len(data):
+                self._done += os.pwritev(self._descriptor, (data[self._done :],), -1, _NOT_WAITING)
+        except BlockingIOError:
+            pass
+        except OSError as error:
+            if error.errno in _NOT_SO:
+                return False
+            raise
+        return True
+
+    def _write_patiently(self, data: bytes) -> None:
+        """Write all data in a thread, and wait as long as necessary."""
+        rest = memoryview(data)
+        while self._done < len(data):
+            try:
+                self._done += os.write(self._descriptor, rest[self._done :])
+            except BlockingIOError:
+                readiness = select.poll()
+                readiness.register(self._descriptor, select.POLLOUT)
+                readiness.poll()
+
+    def reopen(self) -> None:
+        pass
+
+    def close(self) -> None:
+        pass
+
+
+class _File(_Descriptor):
+    """A log file that is opened for appending, and opened again after a rotation."""
+
+    def __init__(self, path: str) -> None:
+        super().__init__(-1)
+        self._path = path
+        self._stale = False
+
+    def open(self) -> None:
+        try:
+            self._descriptor = self._open()
+        except OSError as error:
+            raise StartError(
+                f"cannot write the access log {self._path}: {error.strerror}; use another path, - (standard output) or off"
+            ) from error
+
+    def _open(self) -> int:
+        return os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o640)
+
+    async def write(self, data: bytes) -> None:
+        if self._stale:
+            # The new file is opened before the old one is closed. If that fails, the old file stays in use.
+            fresh = self._open()
+            os.close(self._descriptor)
+            self._descriptor, self._stale, self._broken_line = fresh, False, False
+        await super().write(data)
+
+    def reopen(self) -> None:
+        self._stale = True
+
+    def close(self) -> None:
+        if self._descriptor >= 0:
+            os.close(self._descriptor)
+            self._descriptor = -1
+
+
+class _NamedFile(_Descriptor):
+    """A file for a path in a resource. It is opened for its first line, and again when the path has another file."""
+
+    def __init__(self, path: str) -> None:
+        super().__init__(-1)
+        self._path = path
+
+    async def write(self, data: bytes) -> None:
+        if self._descriptor < 0 or not self._is_there():
+            # Opening a pipe without a reader would block, so it is an error.
+            flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NONBLOCK
+            fresh = os.open(self._path, flags, 0o640)
+            self.close()
+            self._descriptor, self._broken_line = fresh, False
+        await super().write(data)
+
+    def _is_there(self) -> bool:
+        try:
+            found, own = Path(self._path).stat(), os.fstat(self._descriptor)
+        except OSError:
+            return False
+        return (found.st_dev, found.st_ino) == (own.st_dev, own.st_ino)
+
+    def close(self) -> None:
+        if self._descriptor >= 0:
+            os.close(self._descriptor)
+            self._descriptor = -1
+
+
+# Buffers access log lines, with limited memory, and writes them without delaying requests.
+
+_log = logging.getLogger(__name__)
+
+KIB = 1024
+FLUSH_BYTES = 64 * KIB
+"""Envoy's buffer for a log file (``access_log_flush_interval`` and its 64 KiB)."""
+FLUSH_INTERVAL = 1.0
+BATCH = 32
+"""Number of lines that are rendered together. Each line then costs 6 instead of 12 microseconds (measured), because the
+necessary code and data stay in the processor's caches. Larger batches save no more, and would delay requests."""
+MOST_PENDING = 16 * BATCH
+"""Number of waiting lines at which they are rendered immediately, even without a free moment."""
+BUFFER_LIMIT = 4096 * KIB
+"""Maximum bytes in the buffer: about ten thousand lines in Istio's format."""
+MOST_FILES = 16
+"""Maximum number of files besides the proxy's own log. Each may have a buffer of this size."""
+
+
+@attrs.frozen
+class LogStatistics:
+    """The number of buffered bytes, and of written and dropped lines."""
+
+    buffered: int
+    written: int
+    dropped: int
+
+
+class LogWriter:
+    """The buffer of a sink. ``run`` belongs in the nursery of the process.
+
+    The creator must call ``flush`` at the end.
+
+    Args:
+        sink: The destination of the lines.
+        flush_bytes: Buffered bytes at which lines are written immediately.
+        flush_interval: Maximum seconds that a line waits.
+        limit: Maximum bytes in the buffer; further lines are dropped.
+    """
+
+    def __init__(
+        self,
+        sink: Sink,
+        *,
+        flush_bytes: int = FLUSH_BYTES,
+        flush_interval: float = FLUSH_INTERVAL,
+        limit: int = BUFFER_LIMIT,
+    ) -> None:
+        self._sink = sink
+        self._flush_bytes = flush_bytes
+        self._flush_interval = flush_interval
+        self._limit = limit
+        self.catch_up: Callable[[], None] = lambda: None
+        """Called before the buffer is written or counted, because it may add more lines (``telemetry/observers.py``)."""
+        # The whole mutable state: the lines with their size, those to render, the two wake-ups, and the counts.
+        self._lines: list[bytes] = []
+        self._pending: list[tuple[Callable[..., bytes], tuple[object, ...]]] = []
+        self._size = 0
+        self._some = trio.Event()
+        self._enough = trio.Event()
+        self._batch = trio.Event()
+        self._written = 0
+        self._dropped = 0
+        self._failing = False
+        self._broken = False
+        """Whether a line could not be rendered. This is logged only once."""
+        self._writing = trio.Lock()
+        # The writers of other files by path, and the nursery of their tasks.
+        self._files: dict[str, LogWriter] = {}
+        self._nursery: trio.Nursery | None = None
+        self._ended = trio.CancelScope()
+
+    def beside(self, path: str) -> LogWriter:
+        """The writer for another file. Each path has a single one; ``leave`` ends it.
+
+        It runs, is flushed and is closed together with this one. The file is opened for its first line, and opened
+        again after a rotation. If there are too many files, this writer is returned instead.
+        """
+        if path in self._files:
+            return self._files[path]
+        if len(self._files) >= MOST_FILES:
+            _log.warning(
+                "too many access log files: the lines for this path are written to the proxy's own access log",
+                extra={"path": path},
+            )
+            return self
+        sink = named_sink(path)
+        made = self._files[path] = LogWriter(
+            sink, flush_bytes=self._flush_bytes, flush_interval=self._flush_interval, limit=self._limit
+        )
+        if self._nursery is not None:
+            self._nursery.start_soon(made.run)
+        return made
+
+    def leave(self, path: str) -> None:
+        """This file gets no more lines. The existing ones are written."""
+        found = self._files.pop(path, None)
+        if found is None:
+            return
+        if self._nursery is None:
+            found.close()
+        else:
+            self._nursery.start_soon(found.end)
+
+    async def end(self) -> None:
+        """Write the buffer and stop.
+
+        Cancellation: as ``flush``; the sink is closed in every case.
+        """
+        try:
+            await self.flush()
+        finally:
+            self._ended.cancel()
+            self.close()
+
+    def expect(self) -> None:
+        """``catch_up`` will add lines, so it must be called soon."""
+        self._some.set()
+
+    def append_later(self, render: Callable[..., bytes], *given: object) -> None:
+        """Add a line that ``render(*given)`` returns. It is rendered soon, together with others."""
+        pending = self._pending
+        if not pending:
+            self._some.set()
+        pending.append((render, given))
+        # Not rendered here, because the last response may not have been sent yet (``net/poller.py``).
+        if len(pending) == BATCH:
+            self._batch.set()
+        elif len(pending) >= MOST_PENDING:
+            self._render()
+
+    def _render(self) -> None:
+        pending, self._pending = self._pending, []
+        if self._batch.is_set():
+            self._batch = trio.Event()
+        try:
+            lines = [render(*given) for render, given in pending]
+        except Exception:  # noqa: BLE001 - one line's bug costs that line: the others are rendered again, one by one
+            lines = [line for each in pending if (line := self._attempt(*each))]
+        self.extend(lines)
+
+    def _attempt(self, render: Callable[..., bytes], given: tuple[object, ...]) -> bytes:
+        """Render a line; b"" when this fails."""
+        try:
+            return render(*given)
+        except Exception:  # noqa: BLE001 - as above
+            self._dropped += 1
+            if not self._broken:
+                _log.exception("a bug in meshd: an access log line cannot be rendered")
+            self._broken = True
+            return b""
+
+    def extend(self, lines: Sequence[bytes]) -> None:
+        """Add as many of these lines as fit into the buffer."""
+        size = sum(map(len, lines))
+        if self._size + size > self._limit:
+            for line in lines:
+                self.append(line)
+        elif lines:
+            self._take(lines, size)
+
+    def append(self, line: bytes) -> None:
+        """Add a line (with its line feed), or drop it when the buffer is full."""
+        if self._size >= self._limit:
+            self._dropped += 1
+            return
+        self._take((line,), len(line))
+
+    def _take(self, lines: Sequence[bytes], size: int) -> None:
+        if not self._lines:
+            self._some.set()
+        self._lines += lines
+        self._size += size
+        if self._size >= self._flush_bytes:
+            self._enough.set()
+
+    async def run(self) -> None:
+        """Write lines until cancelled or ended. Sleeps while there are none."""
+        with self._ended:
+            # A failure in this nursery is a bug and ends the process, as in this task.
+            async with trio.open_nursery() as nursery:
+                self._nursery = nursery
+                for each in self._files.values():
+                    nursery.start_soon(each.run)
+                nursery.start_soon(self._keep_rendering)
+                try:
+                    await self._keep_flushing()
+                finally:
+                    self._nursery = None
+
+    async def _keep_rendering(self) -> None:
+        while True:
+            await self._batch.wait()
+            self._render()
+
+    async def _keep_flushing(self) -> None:
+        while True:
+            await self._some.wait()
+            with trio.move_on_after(self._flush_interval):
+                await self._enough.wait()
+            await self.flush()
+
+    async def flush(self) -> None:
+        """Write the buffer.
+
+        Cancellation: it is unknown whether lines that were passed to the sink have been written.
+        """
+        self.catch_up()
+        for each in tuple(self._files.values()):
+            await each.flush()
+        async with self._writing:
+            self.catch_up()
+            self._render()
+            lines, self._lines, self._size = self._lines, [], 0
+            if self._some.is_set():
+                self._some, self._enough = trio.Event(), trio.Event()
+            if not lines:
+                return
+            try:
+                await self._sink.write(b"".join(lines))
+            except OSError as error:
+                self._dropped += len(lines)
+                if not self._failing:
+                    _log.warning("the access log cannot be written", extra={"reason": error.strerror or str(error)})
+                self._failing = True
+            else:
+                self._written += len(lines)
+                self._failing = False
+
+    def reopen(self) -> None:
+        """Open the file again after a rotation."""
+        self._sink.reopen()
+
+    def close(self) -> None:
+        """Close the sink, after the last ``flush``."""
+        for each in self._files.values():
+            each.close()
+        self._sink.close()
+
+    def statistics(self) -> LogStatistics:
+        """The counts so far."""
+        self.catch_up()
+        return LogStatistics(len(self._lines) + len(self._pending), self._written, self._dropped)

@@ -1,0 +1,404 @@
+"""Istio's standard metrics for requests, TCP connections and gRPC messages. Pure.
+
+The names, the order of the labels and the value ``unknown`` are those of Istio, so that its dashboards work. Each
+snapshot has its own objects. They find the metrics of a request by a key of the values that differ, and render labels
+only once.
+
+Metrics last longer than a configuration, so that counters continue. When the last configuration with a metric is
+released, the old series are removed. So a metric that was disabled, or has other labels now, does not show old
+series.
+
+To count gRPC messages, the proxy reads only the five bytes before each message, so the memory does not depend on the
+length of a call. Bodies are forwarded unchanged.
+
+Sources: Istio's standard metrics; buckets as Envoy's; gRPC over HTTP/2, "Length-Prefixed-Message".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from operator import attrgetter
+from struct import Struct
+from typing import TYPE_CHECKING, Final
+
+import attrs
+
+from meshd.exchange import Exchange
+from meshd.filter_state import FilterStateClaim
+from meshd.protocol.messages.graph import TIMES
+from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import BothMeasures, Telemetry
+from meshd.telemetry.metrics.labels import REQUEST_LABELS, TCP_LABELS, Callers, PeerLabels, intended_cluster
+from meshd.telemetry.metrics.prometheus import Counter, Family, Histogram, Named, Registry
+from meshd.telemetry.observers import ObserverContext, Reader
+
+if TYPE_CHECKING:
+    from meshd.telemetry.metrics.overrides import Side
+
+
+# Removes series that the configuration no longer has.
+
+REPORTERS: Final = ("source", "destination")
+"""The values of the first label, ``reporter``, for a client and a server."""
+
+
+def keep_series(
+    kept: FilterStateClaim,
+    family: Family[Counter] | Family[Histogram],
+    reporter: str,
+    names: tuple[str, ...] | None = None,
+) -> None:
+    """Keep the series of a metric for one configuration.
+
+    Args:
+        kept: The claim of the configuration.
+        family: The metric.
+        reporter: The side of the series; "" when their labels do not contain it.
+        names: The names of the labels; None for the usual ones.
+    """
+    # After the end of a proxy, its metrics are reported once more.
+    key = ("series", family.name, reporter, names)
+    kept.find(key, lambda: family, partial(_forget, reporter, names), stays=True)
+
+
+def _forget(reporter: str, names: tuple[str, ...] | None, family: Family[Counter] | Family[Histogram]) -> None:
+    def matches(labels: tuple[str, ...] | Named) -> bool:
+        named = dict(each for each in labels if isinstance(each, tuple))
+        if names is None:
+            return bool(labels) and labels[0] == reporter
+        return tuple(named) == names and len(labels) == len(named) and reporter in {"", named.get("reporter")}
+
+    family.forget(matches)
+
+
+# Counts the messages in a gRPC call.
+
+_PREFIX: Final = 5
+"""Bytes before each message: one for flags, and four for the length."""
+_read_length: Final[Callable[[bytes, int], tuple[int]]] = Struct(">xI").unpack_from
+
+
+class MessageCounter:
+    """Counts the messages of one direction by their prefixes."""
+
+    __slots__ = ("_head", "_left", "_series", "count")
+
+    def __init__(self) -> None:
+        # The whole mutable state: the number of messages and its metric, the remaining bytes of the current message, and
+        # an incomplete prefix.
+        self.count = 0
+        self._series: Counter | None = None
+        self._left = 0
+        self._head = b""
+
+    def pass_on(self, data: bytes) -> bytes:
+        """Count the messages in a piece of the body. Returns the piece unchanged."""
+        seen = self._head + data if self._head else data
+        at, end, count = self._left, len(seen), 0
+        while at + _PREFIX <= end:
+            at += _PREFIX + _read_length(seen, at)[0]
+            count += 1
+        self._head = seen[at:] if at < end else b""
+        self._left = max(0, at - end)
+        self.count += count
+        if count and self._series is not None:
+            self._series.value += count
+        return data
+
+    def count_with(self, series: Counter) -> None:
+        """Use a metric from now on, and add the number so far."""
+        if self.count:
+            series.value += self.count
+        self._series = series
+
+
+# Istio's standard metrics with their names, labels and meaning.
+
+
+@attrs.define
+class RequestSeries:
+    """The four metrics of one combination of labels for requests."""
+
+    total: Counter
+    duration: Histogram
+    request_bytes: Histogram
+    response_bytes: Histogram
+
+
+@attrs.define
+class TcpSeries:
+    """The four metrics of one combination of labels for TCP connections."""
+
+    opened: Counter
+    closed: Counter
+    received: Counter
+    sent: Counter
+
+
+def count_requests(context: ObserverContext) -> Reader | None:
+    """See ``telemetry/registry.py``."""
+    telemetry = context.telemetry
+    if not telemetry.metrics:
+        return None
+    requests = RequestMetrics(context.registry, telemetry, context.clusters)
+    if telemetry.measures is not None:
+        return _count_chosen(context, telemetry.measures, requests)
+    for family in (*requests.families, *tcp_families(context.registry), *message_families(context.registry)):
+        for reporter in REPORTERS:
+            keep_series(context.kept, family, reporter)
+    return Reader(requests.read)
+
+
+def _count_chosen(context: ObserverContext, measures: BothMeasures, requests: RequestMetrics) -> Reader | None:
+    # Loaded here because few meshes change Istio's metrics.
+    from meshd.telemetry.metrics.overrides import ChosenRequests, Side, by_side
+
+    node, sides = context.telemetry.node, []
+    growing = (*tcp_families(context.registry), *message_families(context.registry))
+    connections = [(family, TCP_LABELS) for family in growing]
+    for reporter, each in zip(REPORTERS, (measures.client, measures.server), strict=True):
+        side = Side(each, [(family, REQUEST_LABELS) for family in requests.families], node)
+        for shape in (*side.shapes, *Side(each, connections, node).shapes):
+            if shape is not None:
+                keep_series(context.kept, shape.family, reporter if shape.tells_side else "", shape.names)
+        chosen = requests.read if side.usual else ChosenRequests(side, requests.labels, context.wall_clock).read
+        sides.append(None if each.disabled else chosen)
+    return by_side(*sides)
+
+
+_Group = tuple[RequestSeries, list[float], list[int], list[int]]
+"""Requests that are counted together: the metrics, the durations in milliseconds, and the bytes of both bodies."""
+
+
+class RequestMetrics:
+    """``istio_requests_total`` and the related metrics for one snapshot."""
+
+    def __init__(self, registry: Registry, telemetry: Telemetry, clusters: Iterable[Cluster]) -> None:
+        self._ends = PeerLabels(telemetry, clusters)
+        self._total = registry.counter("istio_requests_total", "Requests that the proxy processed.", REQUEST_LABELS)
+        self._duration = registry.histogram(
+            "istio_request_duration_milliseconds",
+            "Milliseconds from the request head to the last byte of the response.",
+            REQUEST_LABELS,
+            finer=TIMES,
+        )
+        self._request_bytes = registry.histogram("istio_request_bytes", "Bytes of request bodies.", REQUEST_LABELS)
+        self._response_bytes = registry.histogram("istio_response_bytes", "Bytes of response bodies.", REQUEST_LABELS)
+        # The whole mutable state: the metrics by the values that distinguish requests, and the labels for other users.
+        self._series: dict[tuple[object, ...], RequestSeries] = {}
+        self._labels: dict[tuple[object, ...], tuple[str, ...]] = {}
+
+    @property
+    def families(self) -> tuple[Family[Counter] | Family[Histogram], ...]:
+        """The families for requests, durations, and the bytes of both bodies."""
+        return self._total, self._duration, self._request_bytes, self._response_bytes
+
+    def read(self, exchanges: Iterator[Exchange], _now: float) -> None:
+        """Count finished requests. Requests with the same labels are counted together."""
+        groups: dict[tuple[object, ...], _Group] = {}
+        last: tuple[object, ...] = ()
+        times, received, sent = list[float](), list[int](), list[int]()
+        try:
+            for exchange in exchanges:
+                connection, flags = exchange.connection, exchange.flags
+                key = (
+                    exchange.cluster or intended_cluster(exchange),
+                    exchange.upstream_host,
+                    exchange.status,
+                    exchange.upstream_mtls,
+                    exchange.grpc_status if exchange.grpc else None,
+                    connection.direction,
+                    connection.principal,
+                    exchange.downstream_peer,
+                    tuple(flags) if flags else None,
+                )
+                # Most requests have the same labels as the previous one, and comparing identical objects is faster than
+                # hashing.
+                if key != last:
+                    group = groups.get(key)
+                    if group is None:
+                        group = groups[key] = (self._series.get(key) or self._resolve(key, exchange), [], [], [])
+                    _, times, received, sent = group
+                    last = key
+                times.append((exchange.ended - exchange.started) * 1000.0)
+                received.append(exchange.bytes_received)
+                sent.append(exchange.bytes_sent)
+        finally:
+            for series, times, received, sent in groups.values():
+                series.total.value += len(times)
+                series.duration.observe_all(times)
+                series.request_bytes.observe_all(received)
+                series.response_bytes.observe_all(sent)
+
+    def _resolve(self, key: tuple[object, ...], exchange: Exchange) -> RequestSeries:
+        if len(self._series) >= KEPT:
+            # This only clears a cache. The metrics themselves are in their families.
+            self._series.clear()
+        labels = self._made(exchange)
+        series = self._series[key] = RequestSeries(
+            total=self._total.labels(*labels),
+            duration=self._duration.labels(*labels),
+            request_bytes=self._request_bytes.labels(*labels),
+            response_bytes=self._response_bytes.labels(*labels),
+        )
+        return series
+
+    def labels(self, exchange: Exchange) -> tuple[str, ...]:
+        """The values of ``REQUEST_LABELS``."""
+        key = (exchange.cluster or intended_cluster(exchange), _DISTINCT(exchange), tuple(exchange.flags))
+        found = self._labels.get(key)
+        if found is None:
+            if len(self._labels) >= KEPT:
+                self._labels.clear()
+            found = self._labels[key] = self._made(exchange)
+        return found
+
+    def _made(self, exchange: Exchange) -> tuple[str, ...]:
+        return (
+            *self._ends.labels(exchange),
+            "grpc" if exchange.grpc else "http",
+            str(exchange.status),
+            str(exchange.grpc_status) if exchange.grpc and exchange.grpc_status >= 0 else "",
+            _flags(exchange),
+            self._ends.security(exchange),
+        )
+
+
+_DISTINCT: Final = attrgetter(
+    "upstream_host",
+    "status",
+    "upstream_mtls",
+    "grpc",
+    "grpc_status",
+    "connection.direction",
+    "connection.principal",
+    "connection.mtls",
+    "downstream_peer",
+    "upstream_peer",
+)
+"""The values on which the labels depend, besides the cluster."""
+
+KEPT: Final = 20_000
+"""Maximum number of remembered combinations for each snapshot, because upstream addresses and peers change."""
+
+
+def _flags(exchange: Exchange) -> str:
+    return ",".join(flag.value for flag in exchange.flags) or "-"
+
+
+def tcp_families(registry: Registry) -> tuple[Family[Counter], ...]:
+    """The families for opened and closed connections, and for received and sent bytes."""
+    return (
+        registry.counter("istio_tcp_connections_opened_total", "TCP connections that were opened.", TCP_LABELS),
+        registry.counter("istio_tcp_connections_closed_total", "TCP connections that were closed.", TCP_LABELS),
+        registry.counter(
+            "istio_tcp_received_bytes_total", "Bytes that were received from clients over TCP.", TCP_LABELS
+        ),
+        registry.counter("istio_tcp_sent_bytes_total", "Bytes that were sent to clients over TCP.", TCP_LABELS),
+    )
+
+
+def message_families(registry: Registry) -> tuple[Family[Counter], ...]:
+    """The families for the messages of gRPC calls, from clients and to them."""
+    return (
+        registry.counter("istio_request_messages_total", "gRPC messages from clients.", TCP_LABELS),
+        registry.counter("istio_response_messages_total", "gRPC messages to clients.", TCP_LABELS),
+    )
+
+
+class _Growing:
+    """Counters of one snapshot that grow during a connection or call. Observers only see exchanges at their end."""
+
+    def __init__(
+        self,
+        families: Callable[[Registry], tuple[Family[Counter], ...]],
+        registry: Registry,
+        telemetry: Telemetry,
+        clusters: Iterable[Cluster],
+    ) -> None:
+        self._ends = PeerLabels(telemetry, clusters)
+        # Without metrics in the configuration, the counters are not part of the registry.
+        self._families = families(registry if telemetry.metrics else Registry())
+        self._chosen: dict[bool, Side] = {}
+        if telemetry.measures is not None:
+            from meshd.telemetry.metrics.overrides import Side
+
+            usual = [(family, TCP_LABELS) for family in self._families]
+            for inbound, measures in ((False, telemetry.measures.client), (True, telemetry.measures.server)):
+                self._chosen[inbound] = Side(measures, usual, telemetry.node)
+
+    def children(self, exchange: Exchange, protocol: str) -> tuple[Counter, ...]:
+        labels = (*self._ends.labels(exchange), protocol, _flags(exchange), self._ends.security(exchange))
+        side = self._chosen.get(exchange.connection.direction is Direction.INBOUND)
+        if side is None:
+            return tuple([family.labels(*labels) for family in self._families])
+        return side.counters(exchange, labels)
+
+
+class TcpMetrics:
+    """``istio_tcp_*`` for one snapshot. They grow during a connection, which may last for days."""
+
+    def __init__(
+        self,
+        registry: Registry,
+        telemetry: Telemetry,
+        clusters: Iterable[Cluster],
+        endpoints: Iterable[EndpointGroup] = (),
+    ) -> None:
+        """``endpoints`` are used to identify callers."""
+        self._growing = _Growing(tcp_families, registry, telemetry, clusters)
+        self._callers = Callers(endpoints)
+
+    def series(self, exchange: Exchange) -> TcpSeries:
+        """The metrics for a TCP connection."""
+        connection = exchange.connection
+        if connection.direction is Direction.INBOUND and exchange.downstream_peer is None:
+            exchange.downstream_peer = self._callers.find(connection.principal, connection.peer.host)
+        opened, closed, received, sent = self._growing.children(exchange, "tcp")
+        return TcpSeries(opened=opened, closed=closed, received=received, sent=sent)
+
+    def count_failed(self, exchange: Exchange) -> None:
+        """Count a connection that reached no server, with its response flags.
+
+        Otherwise the metrics would not show these attempts.
+        """
+        series = self.series(exchange)
+        series.opened.inc()
+        series.closed.inc()
+
+
+class MessageMetrics:
+    """``istio_request_messages_total`` and ``istio_response_messages_total`` for one snapshot.
+
+    They have no label for the status of a call, because it is unknown during the call (as in Istio).
+    """
+
+    def __init__(self, registry: Registry, telemetry: Telemetry, clusters: Iterable[Cluster]) -> None:
+        self._growing = _Growing(message_families, registry, telemetry, clusters)
+        self._usual = telemetry.measures is None
+        # The whole mutable state: the metrics by the values that distinguish calls, and the last entry that was used.
+        self._series: dict[tuple[object, ...], tuple[Counter, ...]] = {}
+        self._last_key: tuple[object, ...] = ()
+        self._last: tuple[Counter, ...] = ()
+
+    def series(self, exchange: Exchange) -> tuple[Counter, ...]:
+        """The metrics for a call whose server is known: for request and response messages."""
+        if not self._usual:
+            return self._growing.children(exchange, "grpc")
+        connection = exchange.connection
+        key: tuple[object, ...] = (
+            exchange.cluster, tuple(exchange.flags), exchange.upstream_host, exchange.upstream_mtls,
+            connection.direction, connection.principal, connection.mtls, exchange.downstream_peer,
+            exchange.upstream_peer,
+        )  # fmt: skip
+        # As in ``RequestMetrics.read``, comparing identical objects is faster than hashing.
+        if key != self._last_key:
+            found = self._series.get(key)
+            if found is None:
+                if len(self._series) >= KEPT:
+                    self._series.clear()
+                found = self._series[key] = self._growing.children(exchange, "grpc")
+            self._last_key, self._last = key, found
+        return self._last

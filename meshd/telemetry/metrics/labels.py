@@ -1,0 +1,167 @@
+"""The source and destination labels of Istio's metrics, and how a proxy finds the workload of a caller from its identity. Pure.
+
+Requests contain metadata about the caller (``telemetry/peers.py``). For a TCP connection, only the certificate and the
+address are known. The sidecar finds the rest among the workloads that it may call. Otherwise Kiali would show each
+such caller twice, once as unknown.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from meshd.exchange import Exchange
+from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, Peer
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import Telemetry
+from meshd.protocol.snapshot.route import Forward
+
+# Finds the workload of a TCP client by its identity, because TCP connections transfer no metadata.
+
+_AGREED: Final = ("workload", "namespace", "app", "version", "canonical_service", "canonical_revision", "cluster")
+
+
+class Callers:
+    """The workloads of one snapshot by identity. Collected when first needed."""
+
+    def __init__(self, endpoints: Iterable[EndpointGroup]) -> None:
+        self._endpoints = endpoints
+        self._known: dict[str, dict[tuple[str, Peer], None]] | None = None
+
+    def find(self, principal: str, host: str) -> Peer | None:
+        """The workload with this identity. If there are several, their common properties.
+
+        Args:
+            principal: The identity of the connection without ``spiffe://``.
+            host: The client's address.
+
+        Returns:
+            None when no workload of the mesh has this identity.
+        """
+        if not principal:
+            return None
+        if self._known is None:
+            self._known = self._by_identity()
+        places = self._known.get(principal, {})
+        near = dict.fromkeys(peer for place, peer in places if place == host)
+        return _common(tuple(near or dict.fromkeys(peer for _, peer in places)))
+
+    def _by_identity(self) -> dict[str, dict[tuple[str, Peer], None]]:
+        found: dict[str, dict[tuple[str, Peer], None]] = {}
+        for group in self._endpoints:
+            for endpoint in group.endpoints:
+                if endpoint.peer.principal:
+                    found.setdefault(endpoint.peer.principal.removeprefix("spiffe://"), {})[
+                        endpoint.host, endpoint.peer
+                    ] = None
+        return found
+
+
+def _common(peers: tuple[Peer, ...]) -> Peer | None:
+    """When several workloads are possible, use the name of their service."""
+    if len(peers) < 2:
+        return peers[0] if peers else None
+    agreed = {name: values.pop() for name in _AGREED if len(values := {getattr(peer, name) for peer in peers}) == 1}
+    workload = agreed.get("workload") or agreed.get("canonical_service") or peers[0].principal.rpartition("/")[2]
+    return Peer(**{**agreed, "workload": workload}, principal=peers[0].principal)
+
+
+# The labels of Istio's metrics that describe the two ends of a request.
+
+UNKNOWN: Final = "unknown"
+
+ENDS: Final = (
+    "reporter",
+    "source_workload", "source_canonical_service", "source_canonical_revision", "source_workload_namespace",
+    "source_principal", "source_app", "source_version", "source_cluster",
+    "destination_workload", "destination_workload_namespace", "destination_principal", "destination_app",
+    "destination_version", "destination_service", "destination_canonical_service",
+    "destination_canonical_revision", "destination_service_name", "destination_service_namespace",
+    "destination_cluster",
+)  # fmt: skip
+_NOBODY: Final = Peer()
+REQUEST_LABELS: Final = (
+    *ENDS,
+    "request_protocol",
+    "response_code",
+    "grpc_response_status",
+    "response_flags",
+    "connection_security_policy",
+)
+TCP_LABELS: Final = (*ENDS, "request_protocol", "response_flags", "connection_security_policy")
+
+
+class PeerLabels:
+    """The labels about the two workloads, which requests and TCP connections share."""
+
+    def __init__(self, telemetry: Telemetry, clusters: Iterable[Cluster]) -> None:
+        self._node = telemetry.node
+        self._called = {
+            cluster.name: (cluster.service, cluster.service_name or cluster.name, cluster.service_namespace)
+            for cluster in clusters
+        }
+        self._served = {port.cluster: (port.service, port.name, port.namespace) for port in telemetry.served}
+
+    def labels(self, exchange: Exchange) -> tuple[str, ...]:
+        """The values of the labels ``ENDS``."""
+        connection = exchange.connection
+        inbound = connection.direction is Direction.INBOUND
+        if inbound:
+            source, destination, secure = exchange.downstream_peer or _NOBODY, self._node, connection.mtls
+            source_principal, destination_principal = connection.principal, self._node.principal
+        else:
+            source, destination, secure = self._node, exchange.upstream_peer or _NOBODY, exchange.upstream_mtls
+            source_principal, destination_principal = self._node.principal, destination.principal
+        services, unnamed = (self._served, destination.canonical_service) if inbound else (self._called, "")
+        known = services.get(exchange.cluster or intended_cluster(exchange), ("", unnamed, ""))
+        service, service_name, service_namespace = known
+        return (
+            "destination" if inbound else "source",
+            source.workload or UNKNOWN,
+            source.canonical_service or UNKNOWN,
+            source.canonical_revision or ("latest" if source.canonical_service else UNKNOWN),
+            source.namespace or UNKNOWN,
+            _principal(source_principal, secure=secure),
+            source.app or UNKNOWN,
+            source.version or UNKNOWN,
+            source.cluster or UNKNOWN,
+            destination.workload or UNKNOWN,
+            destination.namespace or UNKNOWN,
+            _principal(destination_principal, secure=secure),
+            destination.app or UNKNOWN,
+            destination.version or UNKNOWN,
+            service or UNKNOWN,
+            destination.canonical_service or UNKNOWN,
+            destination.canonical_revision or ("latest" if destination.canonical_service else UNKNOWN),
+            service_name or UNKNOWN,
+            service_namespace or destination.namespace or UNKNOWN,
+            destination.cluster or UNKNOWN,
+        )
+
+    def security(self, exchange: Exchange) -> str:
+        """Only the server's side knows this (Istio): ``mutual_tls``, ``none``, or ``unknown``."""
+        if exchange.connection.direction is not Direction.INBOUND:
+            return UNKNOWN
+        return "mutual_tls" if exchange.connection.mtls else "none"
+
+
+BLACK_HOLE: Final = "BlackHoleCluster"
+BLOCK_ALL: Final = "block_all"
+"""Istio's names for the cluster that drops connections, and for the virtual host that refuses requests to unknown hosts."""
+
+
+def intended_cluster(exchange: Exchange) -> str:
+    """The intended destination of a request that a proxy answered itself (refused, rate limited, a fault).
+
+    It counts for this service. Requests to hosts that the mesh blocks count for ``BLACK_HOLE``, as in Istio.
+    """
+    if exchange.virtual_host == BLOCK_ALL:
+        return BLACK_HOLE
+    action = exchange.route.action if exchange.route is not None else None
+    return action.clusters[0].cluster if isinstance(action, Forward) and action.clusters else ""
+
+
+def _principal(principal: str, *, secure: bool) -> str:
+    if not secure or not principal:
+        return UNKNOWN
+    return principal if principal.startswith("spiffe://") else f"spiffe://{principal}"

@@ -1,0 +1,194 @@
+"""Adds up the metrics of several worker processes for one metrics page. Pure.
+
+A process without a metrics page regularly reports what its counters have gained since the last report
+(``WorkerMetrics``). The process with the page adds this to its own registry (``Totals``). So counters never decrease,
+even when a process ends. Gauges are current values: those of a process that has ended are removed.
+
+A report is JSON. It contains the names of families and series only once. Later reports use their numbers, in the
+order of the names.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.telemetry.metrics.prometheus import Counter, Gauge, Histogram, Named, Registry
+
+SLICE_SERIES: Final = 100
+"""Number of series that are checked in one step: this takes a millisecond when all of them are new, and a thirtieth of
+that without changes."""
+HIGHEST: Final = frozenset(
+    {
+        "meshd_overload_active",
+        "meshd_outlier_ejected_hosts",
+        *(f"envoy_cluster_circuit_breakers_default_{each}_open" for each in ("cx", "rq_pending", "rq", "rq_retry")),
+    }
+)
+"""Gauges for which every process measures the same value. The page shows their maximum, and the sum for all other
+gauges."""
+
+
+@attrs.frozen
+class _Rows:
+    """A report that is being created."""
+
+    families: list[tuple[str, str, str, tuple[str, ...], tuple[float, ...], tuple[float, ...], bool]] = attrs.field(
+        factory=list
+    )
+    """Kind, name, help, label names, buckets, hidden buckets, and whether a configuration defines the family."""
+    series: list[tuple[int, tuple[str, ...] | Named]] = attrs.field(factory=list)
+    """The number of the family, and the label values, or names and values."""
+    numbers: list[tuple[int, float]] = attrs.field(factory=list)
+    """The number of the series; the increase of a counter, or the value of a gauge."""
+    buckets: list[tuple[int, list[int], float]] = attrs.field(factory=list)
+    """The number of the series; the increase of a histogram."""
+
+    def encode(self) -> bytes:
+        """The report in JSON; b"" when there is nothing to report."""
+        parts = (self.families, self.series, self.numbers, self.buckets)
+        return json.dumps(parts, separators=(",", ":")).encode() if any(parts) else b""
+
+
+class WorkerMetrics:
+    """Reports the metrics of one registry to another process. This registry then has no page of its own."""
+
+    def __init__(self, registry: Registry) -> None:
+        self._registry = registry
+        # The whole mutable state: the numbers of families and series, and the last reported values of gauges.
+        self._families: dict[object, int] = {}
+        self._series: dict[Counter | Histogram, int] = {}
+        self._gauges: dict[Counter, float] = {}
+
+    def reports(self) -> Iterator[bytes]:
+        """The changes, in steps between which other tasks can run. A step may be empty."""
+        rows = _Rows()
+        looked = 0
+        for family in self._registry.families:
+            children: Mapping[tuple[str, ...] | Named, Counter | Histogram] = family.children
+            for values, child in list(children.items()):
+                number = self._series.get(child)
+                if number is None:
+                    # Not identified by name, because a new configuration may define another family with the same name.
+                    if family not in self._families:
+                        self._families[family] = len(self._families)
+                        bounds, finer = (child.bounds, child.finer) if isinstance(child, Histogram) else ((), ())
+                        what = (family.kind, family.name, family.help, family.label_names)
+                        rows.families.append((*what, bounds, finer, family.lent is not None))
+                    number = self._series[child] = len(self._series)
+                    rows.series.append((self._families[family], values))
+                self._look(number, child, rows)
+                looked += 1
+                if looked % SLICE_SERIES == 0:
+                    yield rows.encode()
+                    rows = _Rows()
+        yield rows.encode()
+
+    def _look(self, number: int, child: Counter | Histogram, rows: _Rows) -> None:
+        if isinstance(child, Histogram):
+            grown = child.take()
+            if grown is not None:
+                rows.buckets.append((number, *grown))
+        elif isinstance(child, Gauge):
+            value = child.read()
+            if value != self._gauges.get(child):
+                self._gauges[child] = value
+                rows.numbers.append((number, value))
+        elif more := child.take():
+            rows.numbers.append((number, more))
+
+
+@attrs.frozen
+class _Told:
+    """The families and series that one process has named so far."""
+
+    families: list[Any] = attrs.field(factory=list)
+    series: list[Counter | Histogram] = attrs.field(factory=list)
+
+
+class Totals:
+    """Adds the metrics of other processes to the registry with the page."""
+
+    def __init__(self, registry: Registry) -> None:
+        self._registry = registry
+        # The whole mutable state: the names from each process, and the values of its gauges.
+        self._told: dict[int, _Told] = {}
+        self._gauges: dict[Counter, dict[int, float]] = {}
+        self._highest: set[Counter] = set()
+
+    def add(self, process: int, report: bytes) -> None:
+        """Add a report.
+
+        Args:
+            process: The process. Its reports must arrive in order. After ``forget``, the next report must come from a
+                new process.
+            report: The report from ``WorkerMetrics``.
+
+        Raises:
+            ConfigError: the report is invalid.
+        """
+        told = self._told.setdefault(process, _Told())
+        try:
+            families, series, numbers, buckets = json.loads(report)
+            told.families.extend(self._family(*each) for each in families)
+            for family, values in series:
+                self._name(told, family, values)
+            for number, value in numbers:
+                self._count(process, told.series[number], value)
+            for number, counts, total in buckets:
+                _histogram(told.series[number]).add(counts, total)
+        except (ValueError, TypeError, IndexError, RecursionError) as error:
+            raise ConfigError(f"the report of metrics is invalid: {error!s:.200}") from error
+
+    def forget(self, process: int) -> None:
+        """A process has ended: keep its counters, and remove its gauges."""
+        self._told.pop(process, None)
+        for gauge, values in self._gauges.items():
+            if values.pop(process, None) is not None:
+                self._show(gauge, values)
+
+    def _family(self, kind: str, name: str, text: str, labels: list[str], *more: Any) -> Any:
+        buckets, finer, lent = more
+        registry = self._registry
+        if lent:
+            return registry.lend(kind, name, text, tuple(labels), tuple(buckets))
+        match kind:
+            case "counter":
+                return registry.counter(name, text, tuple(labels))
+            case "gauge":
+                return registry.gauge(name, text, tuple(labels))
+            case "histogram":
+                return registry.histogram(name, text, tuple(labels), buckets=buckets, finer=finer)
+        raise ValueError(kind)
+
+    def _name(self, told: _Told, family: int, values: list[Any]) -> None:
+        found = told.families[family]
+        own = len(values) != len(found.label_names) or isinstance(next(iter(values), ""), list)
+        child = found.named(tuple((str(name), str(value)) for name, value in values)) if own else found.labels(*values)
+        told.series.append(child)
+        if found.name in HIGHEST:
+            self._highest.add(child)
+
+    def _count(self, process: int, child: Counter | Histogram, value: float) -> None:
+        if isinstance(child, Gauge):
+            values = self._gauges.setdefault(child, {})
+            values[process] = value
+            self._show(child, values)
+        elif isinstance(child, Counter):
+            child.inc(value)
+        else:
+            raise TypeError(value)
+
+    def _show(self, gauge: Counter, values: dict[int, float]) -> None:
+        assert isinstance(gauge, Gauge)
+        gauge.set(max(values.values(), default=0) if gauge in self._highest else sum(values.values()))
+
+
+def _histogram(child: Counter | Histogram) -> Histogram:
+    if not isinstance(child, Histogram):
+        raise TypeError(child)
+    return child

@@ -1,0 +1,192 @@
+"""Istio's metrics with the overrides of Telemetry resources: disabled metrics and changed labels. Pure.
+
+Source: Istio's stats filter. A label whose expression has no value is ``unknown``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import groupby
+from typing import Any, Final
+
+import attrs
+
+from meshd.exchange import Exchange
+from meshd.protocol.snapshot.cluster import Peer
+from meshd.protocol.snapshot.root import Measures, Tag
+from meshd.telemetry.attributes import Ended, vocabulary
+from meshd.telemetry.cel.compiler import NoValue, Run, Vocabulary, as_text, compile_cel
+from meshd.telemetry.cel.parser import CelError
+from meshd.telemetry.metrics.prometheus import Counter, Family, Histogram
+from meshd.telemetry.observers import Read, Reader, is_server_side
+
+UNKNOWN: Final = "unknown"
+KEPT: Final = 4096
+"""Maximum number of remembered combinations of labels for each side and snapshot."""
+LONGEST: Final = 256
+"""Maximum characters of a label from an expression, because clients may choose the value, and there are thousands of
+series."""
+_NOT_IN_NAMES: Final = re.compile(r"[^a-zA-Z0-9_]")
+
+
+def label_name(tag: str) -> str:
+    """The label name for a tag.
+
+    Histograms need ``le`` themselves, and Prometheus reserves names with two underscores.
+    """
+    name = _NOT_IN_NAMES.sub("_", tag)
+    return f"tag{name}" if name == "le" or name.startswith("__") or name[:1].isdecimal() else name
+
+
+@attrs.frozen(eq=False)
+class Shape:
+    """The labels of one metric."""
+
+    family: Family[Counter] | Family[Histogram]
+    usual: tuple[str, ...]
+    """The label names without a Telemetry resource."""
+    tags: tuple[tuple[str, int | None], ...] | None
+    """The changed labels by name: the number of an expression, or None for a removed label. None: no changes."""
+
+    @property
+    def names(self) -> tuple[str, ...] | None:
+        """The names of the labels; None: the usual ones."""
+        if self.tags is None:
+            return None
+        changed = dict(self.tags)
+        kept = [name for name in self.usual if changed.get(name, 0) is not None]
+        return (*kept, *(name for name, number in self.tags if name not in self.usual and number is not None))
+
+    @property
+    def tells_side(self) -> bool:
+        """Whether the label ``reporter`` has its usual value."""
+        return self.tags is None or all(name != "reporter" for name, _ in self.tags)
+
+    def child(self, labels: tuple[str, ...], values: Sequence[str]) -> Any:
+        """The series for the usual labels and the values of all expressions."""
+        if self.tags is None:
+            return self.family.labels(*labels)
+        found: dict[str, str] = dict(zip(self.usual, labels, strict=True))
+        for name, number in self.tags:
+            if number is None:
+                found.pop(name, None)
+            else:
+                found[name] = values[number]
+        return self.family.named(tuple(found.items()))
+
+
+class Side:
+    """The metrics of one side: a ``RegexParts`` for each metric that is not disabled."""
+
+    def __init__(
+        self,
+        measures: Measures,
+        families: Iterable[tuple[Family[Counter] | Family[Histogram], tuple[str, ...]]],
+        node: Peer,
+    ) -> None:
+        known = vocabulary(node)
+        numbers: dict[str, int] = {}
+        changes = {change.metric: change for change in measures.changes}
+        self.shapes: list[Shape | None] = []
+        for family, usual in families:
+            change = changes.get(family.name)
+            if measures.disabled or (change is not None and change.disabled):
+                self.shapes.append(None)
+            else:
+                tags = _numbered(change.tags, numbers) if change is not None else None
+                self.shapes.append(Shape(family, usual, tags))
+        self._runs = tuple(_value(text, known) for text in numbers)
+
+    @property
+    def usual(self) -> bool:
+        """Whether there are no changes."""
+        return all(shape is not None and shape.tags is None for shape in self.shapes)
+
+    def children(self, labels: tuple[str, ...], values: Sequence[str]) -> tuple[Any, ...]:
+        """The series of each metric; None for disabled ones."""
+        return tuple([shape.child(labels, values) if shape is not None else None for shape in self.shapes])
+
+    def counters(self, exchange: Exchange, labels: tuple[str, ...]) -> tuple[Counter, ...]:
+        """All counters for a new TCP connection. For disabled metrics, they are not part of the registry."""
+        found = self.children(labels, self.values(Ended(exchange, exchange.started, 0.0)))
+        return tuple([Counter() if child is None else child for child in found])
+
+    def values(self, ended: Ended) -> tuple[str, ...]:
+        """The values of the expressions for an exchange."""
+        return tuple([run(ended) for run in self._runs])
+
+
+def _numbered(tags: Iterable[Tag], numbers: dict[str, int]) -> tuple[tuple[str, int | None], ...]:
+    """Replace the expressions of tags by numbers, so that each expression is evaluated only once."""
+    return tuple(
+        (label_name(tag.name), numbers.setdefault(tag.value, len(numbers)) if tag.value else None) for tag in tags
+    )
+
+
+def _value(text: str, known: Vocabulary) -> Callable[[Ended], str]:
+    try:
+        run: Run = compile_cel(text, known)
+    except CelError:
+        # The resource already has a warning.
+        return lambda _: UNKNOWN
+
+    def value(ended: Ended) -> str:
+        try:
+            return as_text(run(ended))[:LONGEST]
+        except NoValue:
+            return UNKNOWN
+
+    return value
+
+
+class ChosenRequests:
+    """The metrics of requests on one side, when some have changes."""
+
+    def __init__(
+        self, side: Side, labels: Callable[[Exchange], tuple[str, ...]], wall_clock: Callable[[], float]
+    ) -> None:
+        """``labels`` returns the usual labels."""
+        self._side = side
+        self._labels = labels
+        self._wall_clock = wall_clock
+        # The whole mutable state: the series by the values of which their labels consist.
+        self._series: dict[tuple[tuple[str, ...], tuple[str, ...]], tuple[Any, ...]] = {}
+
+    def read(self, exchanges: Iterator[Exchange], now: float) -> None:
+        """Count finished requests."""
+        epoch = self._wall_clock() - now
+        for exchange in exchanges:
+            self._count(exchange, Ended(exchange, exchange.ended, epoch + exchange.ended))
+
+    def _count(self, exchange: Exchange, ended: Ended) -> None:
+        key = (self._labels(exchange), self._side.values(ended))
+        series = self._series.get(key)
+        if series is None:
+            if len(self._series) >= KEPT:
+                # This only clears a cache.
+                self._series.clear()
+            series = self._series[key] = self._side.children(*key)
+        total, duration, received, sent = series
+        if total is not None:
+            total.inc()
+        if duration is not None:
+            duration.observe((exchange.ended - exchange.started) * 1000.0)
+        if received is not None:
+            received.observe(exchange.bytes_received)
+        if sent is not None:
+            sent.observe(exchange.bytes_sent)
+
+
+def by_side(client: Read | None, server: Read | None) -> Reader | None:
+    """One observer that passes each exchange to the metrics of its side."""
+    if client is None and server is None:
+        return None
+
+    def read(exchanges: Iterator[Exchange], now: float) -> None:
+        for inbound, some in groupby(exchanges, is_server_side):
+            side = server if inbound else client
+            if side is not None:
+                side(some, now)
+
+    return Reader(read)

@@ -1,0 +1,48 @@
+"""Metrics of every meshd process: its version, its configuration and its certificate. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from meshd.telemetry.metrics.prometheus import Registry
+
+
+class ProcessMetrics:
+    """The metrics about the process itself."""
+
+    def __init__(self, registry: Registry, *, version: str) -> None:
+        """``version`` is the version of meshd."""
+        build = registry.gauge("meshd_build_info", "Always 1. The label contains the version of meshd.", ("version",))
+        build.labels(version).set(1)
+        istio = registry.gauge(
+            "istio_build", "The same as meshd_build_info, for Istio's dashboards.", ("component", "tag")
+        )
+        istio.labels("proxy", version).set(1)
+        self._config = registry.gauge(
+            "meshd_config_version",
+            "Always 1. The label contains the version of the current configuration.",
+            ("version",),
+        )
+        self._expiry = registry.gauge(
+            "meshd_cert_expiry_timestamp_seconds", "When the current certificate expires, in seconds since the epoch."
+        )
+        self._rejected = registry.counter(
+            "meshd_config_rejected_total", "Rejected configurations. The previous configuration stays in use."
+        ).labels()
+
+    def config(self, version: str) -> None:
+        """The current configuration has changed."""
+        self._config.clear()
+        self._config.labels(version).set(1)
+
+    def certificate(self, not_after: float) -> None:
+        """The current certificate expires at ``not_after`` (seconds since the epoch)."""
+        self._expiry.labels().set(not_after)
+
+    def follow_certificate(self, not_after: Callable[[], float]) -> None:
+        """Read the expiry time of the current certificate whenever the page is rendered."""
+        self._expiry.labels().follow(not_after)
+
+    def rejected(self) -> None:
+        """A configuration was rejected."""
+        self._rejected.inc()

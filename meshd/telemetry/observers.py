@@ -1,0 +1,275 @@
+"""Observers read each request or connection after its end: the interface, the queue of finished requests, and the loop over all observers.
+
+An observer reads the record of an exchange once, after its end. TCP connections have a record, too. A failure of one
+observer affects neither the exchange, which is already over, nor the other observers.
+
+The queue passes exchanges to the observers in batches. In a batch, an exchange costs less than half of the time,
+because the necessary code and data stay in the processor's caches. The delay is not visible: code that shows results
+(the metrics page, the request recorder, the access log) first calls ``catch_up``. Exchanges for a trace collector are
+processed soon.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Final
+
+import attrs
+import trio
+
+from meshd.exchange import Exchange
+from meshd.filter_state import FilterStateClaim, FilterStateStore
+from meshd.protocol.snapshot.cluster import Cluster
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import Telemetry
+from meshd.telemetry.metrics.prometheus import Registry
+
+if TYPE_CHECKING:
+    from meshd.telemetry.logs.writer import LogWriter
+
+# The queue of finished requests.
+
+BATCH: Final = 64
+"""Exchanges in one batch, which takes a third of a millisecond. With half as many, each costs 1 µs more; with twice as
+many, the gain is small."""
+MOST: Final = 4 * BATCH
+"""Number of waiting exchanges at which they are processed immediately, even without a free moment."""
+
+PATIENCE: Final = 0.5
+"""Maximum seconds that an exchange for a trace collector may wait."""
+
+ReadBatch = Callable[[Sequence[Exchange], float], None]
+"""Processes finished exchanges; the number is trio's time now. Never raises."""
+
+
+class Backlog:
+    """The unprocessed exchanges of one proxy. Its ``run`` is in the engine's nursery.
+
+    Args:
+        expect: Called when the first exchange waits again, so that its readers know about it.
+    """
+
+    __slots__ = ("_exchanges", "_expect", "_full", "_patience", "_read")
+
+    def __init__(self, expect: Callable[[], None] = lambda: None) -> None:
+        self._expect = expect
+        # The whole mutable state: the waiting exchanges, the function that processes them, the wake-up for a full
+        # batch, and the cancel scope that ends this wait early for a trace collector.
+        self._exchanges: list[Exchange] = []
+        self._read: ReadBatch | None = None
+        self._full = trio.Event()
+        self._patience = trio.CancelScope()
+
+    def keeper(self, read: ReadBatch) -> Callable[[Exchange, float], None]:
+        """A function that stores the exchanges of one configuration.
+
+        Later it calls ``read`` with them, in the order of their ends.
+        """
+        exchanges, append = self._exchanges, self._exchanges.append
+
+        def keep(exchange: Exchange, now: float) -> None:
+            exchange.ended = now
+            # The lower-case copies of headers for searches use as much memory as the headers, and are rarely needed
+            # again. They are released now, so that the next request can use this memory while it is in the processor's
+            # caches.
+            exchange.request.headers.searchable = None
+            answer = exchange.response_headers
+            if answer is not None:
+                answer.searchable = None
+            if self._read is not read:
+                # Nothing waits, or only exchanges of another configuration.
+                self.catch_up()
+                self._read = read
+                self._expect()
+            append(exchange)
+            if not len(exchanges) % BATCH or exchange.trace is not None:
+                self._hurry()
+
+        return keep
+
+    def _hurry(self) -> None:
+        # Not processed here, because the last response may not have been sent yet (``net/poller.py``).
+        if len(self._exchanges) >= MOST:
+            self.catch_up()
+        elif len(self._exchanges) >= BATCH:
+            self._full.set()
+        elif self._patience.deadline == math.inf:
+            # This needs no task, because the batch is nearly always full earlier.
+            self._patience.deadline = trio.current_time() + PATIENCE
+
+    def catch_up(self) -> None:
+        """Process all waiting exchanges."""
+        exchanges = self._exchanges
+        if not exchanges:
+            return
+        waiting, read, self._read = exchanges[:], self._read, None
+        exchanges.clear()
+        assert read is not None
+        read(waiting, trio.current_time())
+
+    async def run(self) -> None:
+        """Process exchanges until cancelled."""
+        while True:
+            with self._patience:
+                while True:
+                    await self._full.wait()
+                    # By now the last response has been sent.
+                    self._full = trio.Event()
+                    self.catch_up()
+                    if self._patience.deadline != math.inf:
+                        self._patience.deadline = math.inf
+            self._patience = trio.CancelScope()
+            self.catch_up()
+
+
+# The interface of an observer.
+
+Observe = Callable[[Exchange, float], None]
+"""Called with a finished exchange and the time of its end on trio's clock. The exchange does not change any more, so it
+may be stored for a moment and processed later. This must be quick, because other requests wait."""
+
+
+Read = Callable[[Iterator[Exchange], float], None]
+
+
+def is_server_side(exchange: Exchange) -> bool:
+    """Whether this proxy is on the side of the server."""
+    return exchange.connection.direction is Direction.INBOUND
+
+
+@attrs.frozen(eq=False)
+class Reader:
+    """An observer whose results are needed only later, so that it can process many exchanges together."""
+
+    read: Read
+    """Process finished exchanges in the order of their ends (``Exchange.ended``); the number is trio's time now. After a
+    failure, it continues with the next one."""
+
+
+@attrs.frozen(eq=False)
+class ObserverContext:
+    """The values for observers when a snapshot is compiled."""
+
+    telemetry: Telemetry
+    """The telemetry settings of the snapshot."""
+    clusters: tuple[Cluster, ...]
+    registry: Registry
+    log_writer: LogWriter | None
+    """The writer of the access log. None: there is no access log."""
+    wall_clock: Callable[[], float]
+    kept: FilterStateClaim = attrs.field(factory=lambda: FilterStateStore().claim())
+    """State that lasts longer than the snapshot: ``context.kept.find(key, make)``."""
+    record: Reader | None = None
+    """The request recorder (``telemetry/recorder/observer.py``). None: there is none."""
+    backlog: Backlog | None = None
+    """Stores exchanges until they are processed in batches. None: they are processed immediately."""
+
+
+@attrs.frozen
+class Observer:
+    """An entry in the list of ``registry.py``: one kind of observer."""
+
+    name: str
+    """The name for log messages about failures."""
+    make: Callable[[ObserverContext], Observe | Reader | None]
+    """Creates the observer for a snapshot. None when the snapshot does not need it. May raise ``ConfigError``."""
+    connections: bool = True
+    """Whether it also processes TCP connections."""
+
+
+# Runs the observers of a snapshot.
+
+_log = logging.getLogger(__name__)
+
+
+@attrs.frozen(eq=False)
+class Observers:
+    """The observers of one snapshot as two functions: for requests and for TCP connections."""
+
+    request: Observe
+    connection: Observe
+
+
+def compile_observers(observers: Iterable[Observer], context: ObserverContext, on_bug: Callable[[], None]) -> Observers:
+    """Create the observers for a snapshot.
+
+    Args:
+        observers: ``OBSERVERS`` and additional ones.
+        context: The values for observers.
+        on_bug: Called for each failure.
+
+    Raises:
+        ConfigError: an observer cannot be created with the settings of the snapshot.
+    """
+    made = [(each, observe) for each in observers if (observe := each.make(context)) is not None]
+    # All failures are counted, but only the first one of each observer is logged, because every request might cause
+    # one.
+    untold = {observe: each.name for each, observe in made}
+
+    def failed(observe: Observe | Reader) -> None:
+        on_bug()
+        name = untold.pop(observe, None)
+        if name is not None:
+            _log.exception("a bug in an observer: its data for this exchange is lost", extra={"observer": name})
+
+    return Observers(
+        _together([observe for _, observe in made], context.backlog, failed),
+        # TCP connections are few, and end when all data was sent.
+        _together([observe for each, observe in made if each.connections], None, failed, before=context.backlog),
+    )
+
+
+def _together(
+    made: Sequence[Observe | Reader],
+    backlog: Backlog | None,
+    failed: Callable[[Observe | Reader], None],
+    before: Backlog | None = None,
+) -> Observe:
+    """Combine the observers into one function.
+
+    Args:
+        made: The observers.
+        backlog: Stores exchanges until they are processed in batches; None: they are processed immediately.
+        failed: Called for each failure.
+        before: Exchanges that must be processed first.
+    """
+    observers = tuple([each for each in made if not isinstance(each, Reader)])
+    readers = tuple([each for each in made if isinstance(each, Reader)])
+
+    def read(exchanges: Sequence[Exchange], now: float) -> None:
+        for reader in readers:
+            rest = iter(exchanges)
+            for _ in exchanges:
+                try:
+                    reader.read(rest, now)
+                except Exception:  # noqa: BLE001 - a bug costs what one observer would note of one exchange
+                    failed(reader)
+                else:
+                    break
+
+    def read_now(exchange: Exchange, now: float) -> None:
+        if before is not None:
+            before.catch_up()
+        exchange.ended = now
+        read((exchange,), now)
+
+    keep = backlog.keeper(read) if backlog is not None else read_now
+    if not observers:
+        return keep if readers else _ignore
+
+    def tell(exchange: Exchange, now: float) -> None:
+        for observe in observers:
+            try:
+                observe(exchange, now)
+            except Exception:  # noqa: BLE001 - a bug of one observer is its own
+                failed(observe)
+        if readers:
+            keep(exchange, now)
+
+    return tell
+
+
+def _ignore(exchange: Exchange, now: float) -> None:
+    """Does nothing."""

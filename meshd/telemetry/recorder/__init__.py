@@ -1,0 +1,1 @@
+"""The request recorder: the last requests and connections of a proxy."""

@@ -1,0 +1,60 @@
+"""One record of the request recorder. Pure values."""
+
+from __future__ import annotations
+
+import attrs
+
+from meshd.errors import ResponseFlag
+from meshd.exchange import ConnectionInfo
+from meshd.protocol.snapshot.cluster import Peer
+from meshd.protocol.snapshot.route import Route
+
+
+@attrs.frozen(eq=False)
+class Entry:
+    """One record. The recorder stores it as a tuple of all fields except the first, in this order."""
+
+    number: int
+    """The number of the record, beginning with 1 when the proxy starts."""
+    size: int
+    """The size, as the recorder counts it."""
+    ended: float
+    """The end on trio's clock, as ``started``."""
+    version: str
+    """The version of the configuration."""
+    method: bytes
+    """b"" for a TCP connection."""
+    target: bytes
+    authority: bytes
+    protocol: str
+    secrets: tuple[bytes, ...]
+    """The headers that their sender marked as secret (``RequestHead``)."""
+    head: bytes
+    """The request's header lines."""
+    answer: bytes
+    """The response's header lines."""
+    reason: str
+    # The other fields are as in ``ControlPlaneRequest``.
+    connection: ConnectionInfo
+    started: float
+    request_id: bytes
+    original_path: bytes
+    route: Route | None
+    virtual_host: str
+    cluster: str
+    upstream_host: str
+    upstream_mtls: bool
+    upstream_service_time_ms: int
+    downstream_peer: Peer | None
+    remote_host: str
+    attempts: int
+    tries: tuple[tuple[str, str, float], ...]
+    status: int
+    grpc_status: int
+    flags: list[ResponseFlag]
+    detail: str
+    answered_by: str
+    upstream_failure: str
+    bytes_received: int
+    bytes_sent: int
+    allowed_by: str

@@ -1,0 +1,202 @@
+"""The request recorder: the last requests and connections of a proxy, each with the decisions about it. Pure.
+
+The recorder stores the values of an exchange unchanged. ``json.py`` converts them to readable data
+only when a person requests it, which is rare. The recorder keeps no reference to the exchange itself, because that
+would keep old configurations in memory. All texts of a record are stored as one, because many small objects would
+slow down the next requests more than writing the record.
+
+With very many requests, most records would be replaced before anybody could read them. Then only the first requests
+of each second are recorded. The wall clock decides, so that all proxies record the same ones. Failures have their own
+space, which successful requests cannot use.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import deque
+from collections.abc import Callable, Iterator
+from functools import partial
+from operator import itemgetter, length_hint
+from typing import Any, Final
+
+from meshd.exchange import Exchange
+from meshd.telemetry.observers import BATCH, Reader
+
+FIXED: Final = 900
+"""Bytes that count for each record in addition to its texts: measured (tracemalloc) with one connection for each."""
+LONGEST: Final = 4096
+"""Maximum bytes of a head, a URL or a sentence, when the record has more than ``LONG`` bytes."""
+SHORT: Final = 256
+"""The same for a method, an id and a client's address."""
+LONG: Final = 8192
+"""Bytes above which the texts of a record are shortened, so that long heads of one client do not replace all other
+records."""
+WELL_LASTS: Final = 1.0
+"""Seconds for which successful requests are kept at a high rate, after a first burst that may use the whole space."""
+WRONG_LASTS: Final = 60.0
+"""The same for failures. This is enough time to notice and read them."""
+WRONG_SHARE: Final = 0.5
+"""The share of the space that failures may use."""
+_DIVIDER: Final = b"\0"
+_TEXTS: Final = 7
+_Record = tuple[Any, ...]
+"""The size, the number, and the other fields."""
+
+
+class _Shelf:
+    """Records of one kind, oldest first.
+
+    Args:
+        most: Maximum bytes of new records in a burst.
+        each: Maximum bytes of new records in every later second.
+    """
+
+    __slots__ = ("_each", "held", "most", "records", "room")
+
+    def __init__(self, most: float, each: float) -> None:
+        self.most = most
+        self._each = each
+        # The whole mutable state: the records, their bytes, and how many more bytes are allowed within this second.
+        self.records: deque[_Record] = deque()
+        self.held = 0
+        self.room = most
+
+    def pass_time(self, seconds: int) -> None:
+        """This number of seconds has passed."""
+        self.room = min(self.most, max(0.0, self.room) + seconds * self._each)
+
+    def add(self, record: _Record) -> None:
+        self.records.append(record)
+        self.held += record[0]
+        self.room -= record[0]
+
+    def drop(self) -> None:
+        """Remove the oldest record."""
+        self.held -= self.records.popleft()[0]
+
+
+class Recorder:
+    """The records of one process. It lasts longer than a configuration.
+
+    Args:
+        most: Maximum bytes of all records; with 0, nothing is recorded.
+        wall_clock: Seconds since the epoch.
+    """
+
+    __slots__ = ("_count", "_second", "_wall_clock", "_well", "_wrong", "catch_up", "most")
+
+    def __init__(self, most: int, wall_clock: Callable[[], float]) -> None:
+        self.most = most
+        self._wall_clock = wall_clock
+        self.catch_up: Callable[[], None] = lambda: None
+        """Called before the records are read."""
+        # The whole mutable state: the records of successes and failures, the number of all exchanges, and the second in
+        # which the last one was read.
+        self._well = _Shelf(most, most * (1.0 - WRONG_SHARE) / WELL_LASTS)
+        self._wrong = _Shelf(most * WRONG_SHARE, most * WRONG_SHARE / WRONG_LASTS)
+        self._count = 0
+        self._second = 0
+
+    @property
+    def count(self) -> int:
+        """The number of all exchanges so far, including those without a record."""
+        self.catch_up()
+        return self._count
+
+    def reader(self, version: str) -> Reader | None:
+        """The observer that records the exchanges of one configuration; None when nothing is recorded."""
+        return Reader(partial(self._read, version)) if self.most else None
+
+    def _read(self, version: str, exchanges: Iterator[Exchange], _now: float) -> None:
+        second = int(self._wall_clock())
+        if second != self._second:
+            # When the clock was set back, no record is removed.
+            passed, self._second = max(1, second - self._second), second
+            self._well.pass_time(passed)
+            self._wrong.pass_time(passed)
+        # These are the newest exchanges. They are processed in smaller batches, when the records are read or there is a
+        # pause.
+        newest = length_hint(exchanges) < BATCH
+        well, wrong, count = self._well, self._wrong, self._count
+        exchange = skipped = None
+        try:
+            for exchange in exchanges:
+                count += 1
+                failed = exchange.status >= 400 or exchange.flags or exchange.attempts > 1 or exchange.grpc_status > 0
+                shelf = wrong if failed and wrong.room > 0.0 else well
+                if newest or shelf.room > 0.0:
+                    self._add(shelf, _record(count, version, exchange))
+                else:
+                    skipped = exchange
+        finally:
+            self._count = count
+        if skipped is not None and skipped is exchange:
+            # The latest exchange is always recorded.
+            self._add(well, _record(count, version, skipped))
+
+    def _add(self, shelf: _Shelf, record: _Record) -> None:
+        shelf.add(record)
+        well, wrong = self._well, self._wrong
+        while wrong.held > wrong.most:
+            wrong.drop()
+        while well.held + wrong.held > self.most:
+            (well if well.records else wrong).drop()
+
+    def newest_first(self) -> Iterator[_Record]:
+        """All current records as the fields of ``recorded_request_entry.Entry``. New ones may be added during the iteration."""
+        self.catch_up()
+        shelves = [tuple(reversed(shelf.records)) for shelf in (self._well, self._wrong)]
+        return (_spread(*record) for record in heapq.merge(*shelves, key=itemgetter(1), reverse=True))
+
+
+def _record(number: int, version: str, exchange: Exchange) -> _Record:
+    request, answer = exchange.request, exchange.response_headers
+    reason, remote, secrets = exchange.reason, exchange.remote_host, request.secrets
+    texts = _DIVIDER.join((
+        request.method, request.target, request.authority, exchange.request_id, exchange.original_path,
+        request.headers.block, answer.block if answer is not None else b"",
+    ))  # fmt: skip
+    size = FIXED + len(texts) + len(reason)
+    if size > LONG or remote:
+        texts, reason, remote = _shortened(texts), reason[:LONGEST], remote[:SHORT]
+        size = FIXED + len(texts) + len(reason) + len(remote) + sum(map(len, secrets))
+    # fmt: off
+    return (
+        size, number, texts, exchange.ended, version, request.version, secrets, reason,
+        exchange.connection, exchange.started, exchange.route, exchange.virtual_host, exchange.cluster,
+        exchange.upstream_host, exchange.upstream_mtls, exchange.upstream_service_time_ms,
+        exchange.downstream_peer, remote, exchange.attempts, exchange.tries,
+        exchange.status, exchange.grpc_status, exchange.flags or None, exchange.detail,
+        exchange.answered_by, exchange.upstream_failure, exchange.bytes_received, exchange.bytes_sent,
+        exchange.allowed_by,
+    )
+    # fmt: on
+
+
+def _spread(size: int, number: int, texts: bytes, ended: float, version: str, *rest: Any) -> _Record:
+    protocol, secrets, reason, connection, started, *others = rest
+    method, target, authority, request_id, original, head, answer = _split(texts)
+    return (
+        number, size, ended, version, method, target, authority, protocol, secrets, head, answer, reason,
+        connection, started, request_id, original, *others[:12], others[12] or [], *others[13:],
+    )  # fmt: skip
+
+
+def _split(texts: bytes) -> list[bytes]:
+    found = texts.split(_DIVIDER)
+    # No codec accepts such a line. If there were one, its name could not be distinguished from a secret value.
+    return found if len(found) == _TEXTS else [b""] * _TEXTS
+
+
+def _shortened(texts: bytes) -> bytes:
+    """The shortened texts of a long record. The id may be as long as its header."""
+    method, target, authority, request_id, original, head, answer = _split(texts)
+    return _DIVIDER.join((
+        method[:SHORT], target[:LONGEST], authority[:LONGEST], request_id[:SHORT], original[:LONGEST],
+        _cut(head), _cut(answer),
+    ))  # fmt: skip
+
+
+def _cut(lines: bytes) -> bytes:
+    """As many complete header lines as fit."""
+    return lines if len(lines) <= LONGEST else lines[: lines.rfind(b"\n", 0, LONGEST) + 1]

@@ -1,0 +1,337 @@
+"""Creates the spans of a finished request, with the tags of Envoy and Istio, and hands them to the collector's sender.
+
+Values are limited, and never contain bodies. Tags contain no data that would be hidden in an access log.
+
+Sources: Envoy's ``finalizeDownstreamSpan`` and ``finalizeUpstreamSpan`` in ``source/common/tracing``, Istio's
+``buildServiceTags`` in ``pilot/pkg/networking/core/tracing.go``, and its ``getRouteOperation`` for the names.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from typing import Any, Final
+
+from meshd.exchange import Exchange
+from meshd.protocol.snapshot.cluster import Peer
+from meshd.protocol.snapshot.matches import MatchKind
+from meshd.protocol.snapshot.names import parse_cluster_name
+from meshd.protocol.snapshot.route import Forward, Route
+from meshd.protocol.snapshot.tracing import Naming, Tag, TagKind, Tracing
+from meshd.telemetry.collectors.sender import SPANS, Sender
+from meshd.telemetry.logs.operators import GRPC_STATUS_NAMES, LOG_OPERATORS, compile_format_parts, parse_format
+from meshd.telemetry.observers import ObserverContext, Reader
+from meshd.telemetry.tracing.encoding import Batches, Span
+from meshd.telemetry.tracing.headers import TRACESTATE
+from meshd.telemetry.tracing.tracer import RequestTrace
+
+# The tags of spans, with Envoy's and Istio's names.
+
+LONGEST: Final = 1024
+"""Maximum characters of one value, because clients choose many of them."""
+UNKNOWN: Final = "unknown"
+
+Read = Callable[[Exchange, float, float], str]
+"""The value of a tag for an exchange; "" for no tag. The numbers are trio's time and the wall clock at its end."""
+
+_RBAC: Final = "envoy.filters.http.rbac"
+DRY_RUN: Final = {
+    f"istio.authorization.dry_run.{action}_policy.{name}": f"istio_dry_run_{action}_shadow_{key}"
+    for action in ("allow", "deny")
+    for name, key in (("name", "effective_policy_id"), ("result", "engine_result"))
+}
+
+
+class Tags:
+    """The tags for the spans of one filter chain.
+
+    Args:
+        specification: The tracing settings of the chain.
+        node: The workload of the proxy.
+        environment: The environment variables of its process.
+
+    Raises (when created):
+        ConfigError: the format of a tag is invalid.
+    """
+
+    def __init__(self, specification: Tracing, node: Peer, environment: Mapping[str, str]) -> None:
+        self._specification = specification
+        self._always = {"component": "proxy", "node_id": f"{node.workload or UNKNOWN}.{node.namespace or UNKNOWN}"}
+        if specification.istio_tags:
+            self._always |= proxy_span_tags(specification, node)
+        self._own: list[tuple[str, Read]] = []
+        for tag in specification.tags:
+            fixed = _fixed(tag, environment)
+            if fixed is None:
+                self._own.append((tag.name, _reader(tag)))
+            elif fixed:
+                self._always[tag.name] = fixed[:LONGEST]
+
+    def of_request(self, exchange: Exchange, now: float, wall: float) -> dict[str, str]:
+        """The tags for the span of the whole exchange."""
+        request, connection = exchange.request, exchange.connection
+        headers = request.headers
+        path = _text(exchange.original_path or request.target)[: self._specification.longest_path]
+        tags = {
+            **self._always,
+            "guid:x-request-id": _text(exchange.request_id),
+            "http.url": f"{_text(request.scheme)}://{_text(request.authority)}{path}",
+            "http.method": _text(request.method),
+            "downstream_cluster": _text(headers.get(b"x-envoy-downstream-service-cluster") or b"-"),
+            "user_agent": _text(headers.get(b"user-agent") or b"-"),
+            "http.protocol": request.version,
+            "peer.address": (connection.direct or connection.peer).host,
+            "request_size": str(exchange.bytes_received),
+            "response_size": str(exchange.bytes_sent),
+            **response_span_tags(exchange.status, ",".join(exchange.flags)),
+            **upstream_span_tags(exchange.cluster, exchange.upstream_host),
+        }
+        if (by_client := headers.get(b"x-client-trace-id")) is not None:
+            tags["guid:x-client-trace-id"] = _text(by_client)
+        if exchange.grpc:
+            tags |= _of_call(exchange, path)
+        found = getattr(exchange, "metadata", None)
+        if found is not None and self._specification.istio_tags:
+            tags |= _dry_run(found.get(_RBAC, {}))
+        for name, read in self._own:
+            if value := read(exchange, now, wall):
+                tags[name] = value[:LONGEST]
+        return tags
+
+    def of_try(self, exchange: Exchange) -> dict[str, str]:
+        """The common tags for the spans of all attempts of an exchange."""
+        return {"component": "proxy", "http.protocol": exchange.request.version}
+
+
+def proxy_span_tags(specification: Tracing, node: Peer) -> dict[str, str]:
+    """Istio's tags for the proxy itself."""
+    return {
+        "istio.canonical_revision": node.canonical_revision or "latest",
+        "istio.canonical_service": node.canonical_service or UNKNOWN,
+        "istio.mesh_id": specification.mesh or UNKNOWN,
+        "istio.namespace": node.namespace or "default",
+        "istio.cluster_id": node.cluster or UNKNOWN,
+    }
+
+
+def response_span_tags(status: int, flags: str) -> dict[str, str]:
+    """Status 0: there was no response."""
+    tags = {"http.status_code": str(status), "response_flags": flags or "-"}
+    if not status or status >= 500:
+        tags["error"] = "true"
+    return tags
+
+
+def upstream_span_tags(cluster: str, host: str) -> dict[str, str]:
+    """Empty for values that are unknown because the exchange ended early."""
+    tags = {"upstream_cluster": cluster, "upstream_cluster.name": cluster, "upstream_address": host}
+    return {name: value for name, value in tags.items() if value}
+
+
+def _of_call(exchange: Exchange, path: str) -> dict[str, str]:
+    headers, status = exchange.request.headers, exchange.grpc_status
+    tags = {
+        "grpc.path": path,
+        "grpc.authority": _text(exchange.request.authority),
+        "grpc.content_type": _text(headers.get(b"content-type") or b""),
+    }
+    if (timeout := headers.get(b"grpc-timeout")) is not None:
+        tags["grpc.timeout"] = _text(timeout)
+    if status >= 0:
+        tags["grpc.status_code"] = str(status)
+    if status > 0:
+        tags["error"] = "true"
+        if status < len(GRPC_STATUS_NAMES):
+            tags["grpc.status"] = GRPC_STATUS_NAMES[status][1]
+    return tags
+
+
+def _dry_run(found: Mapping[str, Any]) -> dict[str, str]:
+    """The decisions of policies in dry-run mode."""
+    return {name: str(found[key]) for name, key in DRY_RUN.items() if key in found}
+
+
+def _fixed(tag: Tag, environment: Mapping[str, str]) -> str | None:
+    """The value of a tag that is the same for all requests; None for others."""
+    if tag.kind is TagKind.LITERAL:
+        return tag.value
+    return environment.get(tag.value, tag.default) if tag.kind is TagKind.ENVIRONMENT else None
+
+
+def _reader(tag: Tag) -> Read:
+    if tag.kind is TagKind.HEADER:
+        return partial(_header, tag.value.lower().encode(), tag.default)
+    return compile_format_parts(parse_format(tag.value, LOG_OPERATORS))
+
+
+def _header(name: bytes, default: str, exchange: Exchange, _now: float, _wall: float) -> str:
+    value = exchange.request.headers.get(name)
+    return default if value is None else _text(value)
+
+
+def _text(value: bytes) -> str:
+    return value[:LONGEST].decode("utf-8", "replace")
+
+
+# Creates the spans of finished exchanges. Pure, except that it passes them to a sender.
+
+LONGEST_NAME: Final = 256
+LONGEST_STATE: Final = 512
+"""Maximum characters of ``tracestate``. W3C requires at least this number."""
+
+
+def report_spans(
+    specifications: tuple[Tracing, ...], context: ObserverContext, environment: Mapping[str, str]
+) -> Reader:
+    """An observer for the filter chains with tracing. It ignores requests that are not sampled.
+
+    Args:
+        specifications: The tracing settings of all filter chains.
+        context: The values for observers.
+        environment: The environment variables of the process.
+
+    Raises:
+        ConfigError: a setting is invalid.
+    """
+    reporters = {each: Reporter(each, context, environment) for each in specifications}
+
+    def read(exchanges: Iterator[Exchange], now: float) -> None:
+        for exchange in exchanges:
+            trace = exchange.trace
+            if trace is not None and isinstance(trace, RequestTrace):
+                reporters[trace.tracer.specification].report(exchange, trace, now)
+
+    return Reader(read)
+
+
+class Reporter:
+    """Creates the spans for the requests of one filter chain."""
+
+    def __init__(self, specification: Tracing, context: ObserverContext, environment: Mapping[str, str]) -> None:
+        self._specification = specification
+        self._wall_clock = context.wall_clock
+        self._tags = Tags(specification, context.telemetry.node, environment)
+        resource = resource_of(specification, context.telemetry.node, environment)
+        collector = specification.collector
+        key = ("spans", specification.provider, collector, tuple(sorted(resource.items())))
+        self._batches = Batches(collector, resource, environment)
+        self._sender = context.kept.find(
+            key, lambda: Sender(self._batches, specification.provider, context.registry, SPANS)
+        )
+
+    def report(self, exchange: Exchange, trace: RequestTrace, now: float) -> None:
+        """Create the spans of a finished exchange. ``now``: trio's time."""
+        # Spans are encoded together, because they are rare, and the code and data would not be in the processor's
+        # caches.
+        encode = partial(self._encode, trace)
+        self._sender.add_later(encode, exchange, exchange.ended, self._wall_clock() - now + exchange.ended)
+
+    def _encode(self, trace: RequestTrace, exchange: Exchange, now: float, wall: float) -> list[bytes]:
+        return [self._batches.encode(span) for span in self._spans(exchange, trace, wall - now)]
+
+    def _spans(self, exchange: Exchange, trace: RequestTrace, epoch: float) -> Iterator[Span]:
+        specification, carried, wall = self._specification, trace.carried, epoch + exchange.ended
+        tags = self._tags.of_request(exchange, exchange.ended, wall)
+        name = specification.operation or operation(exchange, client=specification.client)
+        state = b"" if carried.b3 or not carried.span else exchange.request.headers.get(TRACESTATE) or b""
+        yield Span(
+            carried.trace,
+            trace.span,
+            carried.span,
+            name[:LONGEST_NAME],
+            client=specification.client,
+            began=epoch + exchange.started,
+            ended=wall,
+            tags=tags,
+            # Source: OpenTelemetry's conventions for HTTP: an error of the client is no failure of the server.
+            failed="error" in tags or (specification.client and exchange.status >= 400),
+            state=state.decode("ascii", "replace") if len(state) <= LONGEST_STATE else "",
+        )
+        if trace.upstream is not trace.span and exchange.attempts:
+            yield from self._tries(exchange, trace, epoch, wall)
+
+    def _tries(self, exchange: Exchange, trace: RequestTrace, epoch: float, wall: float) -> Iterator[Span]:
+        common = self._tags.of_try(exchange)
+        for number, each in enumerate(trace.tries):
+            tags = (
+                common
+                | response_span_tags(each.status, "")
+                | upstream_span_tags(exchange.cluster, each.host)
+                | _count(number)
+            )
+            if each.failure:
+                tags["error.message"] = each.failure[:LONGEST_NAME]
+            yield self._try(trace, each.span, tags, epoch + each.began, epoch + each.ended)
+        flags = ",".join(exchange.flags)
+        tags = (
+            common
+            | response_span_tags(exchange.status, flags)
+            | upstream_span_tags(exchange.cluster, exchange.upstream_host)
+        )
+        yield self._try(trace, trace.upstream, tags | _count(len(trace.tries)), epoch + trace.began, wall)
+
+    def _try(self, trace: RequestTrace, span: bytes, tags: dict[str, str], began: float, ended: float) -> Span:
+        name = f"router {tags.get('upstream_cluster', '')} egress"
+        failed = int(tags["http.status_code"]) >= 400 or "error" in tags
+        if host := tags.get("upstream_address"):
+            tags["peer.address"] = host
+        return Span(
+            trace.carried.trace,
+            span,
+            trace.span,
+            name[:LONGEST_NAME],
+            client=True,
+            began=began,
+            ended=ended,
+            tags=tags,
+            failed=failed,
+        )
+
+
+def _count(number: int) -> dict[str, str]:
+    """Envoy adds this tag to all attempts after the first."""
+    return {"retry.count": str(number)} if number else {}
+
+
+def operation(exchange: Exchange, *, client: bool) -> str:
+    """The name of a span: ``reviews.default.svc.cluster.local:9080/*``, when the route has one."""
+    route = exchange.route
+    if route is None or not isinstance(route.action, Forward):
+        host = exchange.request.authority.decode("utf-8", "replace")
+        return f"egress {host}" if client else "ingress"
+    cluster = route.action.clusters[0].cluster if len(route.action.clusters) == 1 else ""
+    found = parse_cluster_name(cluster)
+    place = f"{found.host}:{found.port}" if found is not None and found.host else exchange.virtual_host
+    return f"{place}{_path(route)}"
+
+
+def _path(route: Route) -> str:
+    path = route.match.path
+    if path is None:
+        return "/*"
+    return f"{path.value}*" if path.kind in {MatchKind.PREFIX, MatchKind.PATH_PREFIX} else path.value
+
+
+def resource_of(specification: Tracing, node: Peer, environment: Mapping[str, str]) -> dict[str, str]:
+    """The attributes of the proxy, with OpenTelemetry's names."""
+    found = {"service.name": specification.service or _service(specification.naming, node)}
+    if specification.environment:
+        # Source: OpenTelemetry's "Resource SDK", "Specifying resource information via an environment variable".
+        from urllib.parse import unquote
+
+        for pair in environment.get("OTEL_RESOURCE_ATTRIBUTES", "").split(","):
+            name, equals, value = pair.partition("=")
+            if equals and name.strip():
+                found[unquote(name.strip())] = unquote(value.strip())
+    return found
+
+
+def _service(naming: Naming, node: Peer) -> str:
+    """Istio's ``service cluster`` of a proxy."""
+    namespace = node.namespace or "default"
+    canonical = node.canonical_service or node.workload or "istio-proxy"
+    if naming is Naming.CANONICAL:
+        return canonical
+    if naming is Naming.CANONICAL_AND_NAMESPACE:
+        return f"{canonical}.{namespace}"
+    return f"{node.app or node.workload or 'istio-proxy'}.{namespace}"

@@ -1,0 +1,319 @@
+"""Continues or starts the trace of a request, decides whether it is sampled, and sets the trace headers for the next hop. Pure.
+
+For requests that are not sampled, the tracing filter is the only cost of tracing.
+
+The request ID contains the sampling decision, as in Envoy: a UUID has a digit for its version (4), and Envoy replaces
+it by a digit for the reason of the sampling.
+
+Sources: Envoy's ``source/extensions/request_id/uuid/config.cc`` and ``mutateTracingRequestHeader`` in
+``source/common/http/conn_manager_utility.cc``; Envoy's ``source/extensions/tracers/{opentelemetry,zipkin}``, as
+measured with 1.40; Istio's ``pilot/pkg/networking/core/tracing.go``. The differences are in
+``docs/reference/differences-from-envoy.md``.
+"""
+
+from __future__ import annotations
+
+from binascii import hexlify
+from itertools import repeat
+from typing import Final, Protocol
+
+import attrs
+
+from meshd.exchange import Exchange
+from meshd.net.http.headers import Headers, ResponseHead
+from meshd.protocol.snapshot.matches import Direction, Recorder, Step
+from meshd.protocol.snapshot.tracing import Propagation, Tracing
+from meshd.telemetry.tracing.headers import PropagatedTraceContext, read_b3, read_w3c, write_b3, write_w3c
+
+# Creates random ids of traces and spans, in batches.
+
+_BATCH: Final = 256
+_TRACE: Final = 32
+_DIGITS: Final = 48
+
+
+class Bits(Protocol):
+    """The part of ``random.Random`` that this module needs."""
+
+    def getrandbits(self, k: int, /) -> int:
+        """``k`` random bits."""
+        ...
+
+
+class Ids:
+    """Creates the ids. The whole mutable state is the rest of the current batch."""
+
+    def __init__(self, rng: Bits) -> None:
+        self._rng = rng
+        self._ready: list[bytes] = []
+
+    def take(self) -> bytes:
+        """48 hexadecimal digits: 32 for a trace, and 16 for its first span."""
+        if not self._ready:
+            size = _DIGITS * _BATCH
+            digits = hexlify(self._rng.getrandbits(4 * size).to_bytes(size // 2, "big"))
+            self._ready = [digits[at : at + _DIGITS] for at in range(0, size, _DIGITS)]
+        return self._ready.pop()
+
+    def lines(self, template: bytes) -> list[bytes]:
+        """Header lines for traces that are not sampled: copies of ``template`` with new ids of a trace and a span.
+
+        Half of the digits of a trace id belong to the trace, the other half to its batch.
+        """
+        before, between, after = template.split(b"%b")
+        shared, own, spans = self._digits(1), self._digits(_BATCH), self._digits(_BATCH)
+        pieces = zip(repeat(before + shared[0]), own, repeat(between), spans, repeat(after), strict=False)
+        return list(map(b"".join, pieces))
+
+    def _digits(self, count: int) -> list[bytes]:
+        """Random texts of 16 digits each."""
+        return hexlify(self._rng.getrandbits(64 * count).to_bytes(8 * count, "big"), b" ", 8).split()
+
+    def span(self) -> bytes:
+        """16 random digits."""
+        return self.take()[_TRACE:]
+
+
+# The sampling decision in ``x-request-id``.
+
+REQUEST_ID: Final = b"x-request-id"
+CLIENT_TRACE_ID: Final = b"x-client-trace-id"
+FORCE_TRACE: Final = b"x-envoy-force-trace"
+
+SAMPLED: Final = b"9"
+FORCED: Final = b"a"
+BY_CLIENT: Final = b"b"
+
+_PLACE: Final = 14
+ID_LENGTH: Final = 36
+_REASONS: Final = frozenset(SAMPLED + FORCED + BY_CLIENT)
+WHOLE: Final = 10_000
+"""The number of equal parts into which the request ids are divided."""
+
+
+def is_traced(request_id: bytes) -> bool:
+    """Whether an earlier proxy decided to sample this request."""
+    return len(request_id) == ID_LENGTH and request_id[_PLACE] in _REASONS
+
+
+def reason_for(request_id: bytes, headers: Headers, per_ten_thousand: int) -> bytes:
+    """The reason to sample a request without an earlier decision; b"" when it is not sampled.
+
+    Args:
+        request_id: All proxies with the same percentage decide alike, because they use its first digits. Ids that are
+            not a
+            UUID are never sampled.
+        headers: A client or an operator may request sampling here.
+        per_ten_thousand: How many of ten thousand requests are sampled.
+    """
+    try:
+        chance = int(request_id[:8], 16) % WHOLE
+    except ValueError:
+        return b""
+    if headers.mentions(b"-trace"):
+        if CLIENT_TRACE_ID in headers:
+            return BY_CLIENT
+        if FORCE_TRACE in headers:
+            return FORCED
+    return SAMPLED if chance < per_ten_thousand else b""
+
+
+def set_trace_reason(request_id: bytes, reason: bytes) -> bytes:
+    """The id with this reason. Unchanged when it is not a UUID."""
+    if len(request_id) != ID_LENGTH:
+        return request_id
+    return request_id[:_PLACE] + reason + request_id[_PLACE + 1 :]
+
+
+# The tracing filter: continues or starts a trace, decides about sampling, and sets trace headers.
+
+MOST_TRIES: Final = 16
+"""Maximum number of earlier attempts with their own span. If there are more, the first ones have one."""
+
+KEPT: Final = 4096
+LONGEST: Final = 1024
+"""Maximum number of connections for which the beginning of the head is cached, and its maximum bytes: 4 MiB in total."""
+
+_TRACED: Final = (b"trace", b"\r\nb3:", b"\r\nx-b3-")
+"""Parts of a head that show that it has trace headers."""
+_VERSION_4: Final = ord("4")
+_NOTHING: Final = PropagatedTraceContext(b"", b"", None)
+_QUIET: Final = {
+    Propagation.W3C: b"traceparent: 00-%b-%b-00\r\n",
+    Propagation.B3: b"x-b3-traceid: %b\r\nx-b3-spanid: %b\r\nx-b3-sampled: 0\r\n",
+}
+"""The headers for a new trace that is not sampled."""
+
+
+@attrs.frozen
+class Try:
+    """An attempt that was followed by another one."""
+
+    span: bytes
+    began: float
+    ended: float
+    host: str
+    status: int
+    """The status; 0 without a response. Then ``failure`` has the reason."""
+    failure: str
+
+
+class Tracer:
+    """The tracing filter of a filter chain."""
+
+    decides_only = True
+
+    def __init__(self, specification: Tracing, ids: Ids) -> None:
+        self.specification = specification
+        self._ids = ids
+        # When all traces are sampled, there is no random decision.
+        self._share = specification.per_ten_thousand if specification.by_request_id else WHOLE
+        self._b3 = specification.propagation is not Propagation.W3C
+        self._w3c = specification.propagation is not Propagation.B3
+        plain = specification.propagates and specification.long_ids
+        self._quiet = _QUIET.get(specification.propagation, b"") if plain else b""
+        # The whole mutable state: the beginning of heads without trace headers, by connection, up to the request id;
+        # and prepared header lines for traces that are not sampled.
+        self._openings: dict[bytes, bytes] = {}
+        self._lines: list[bytes] = []
+
+    def request(self, exchange: Exchange) -> None:
+        """See ``HeadFilter``."""
+        headers, request_id = exchange.request.headers, exchange.request_id
+        # Most clients send the same headers in every request, and a comparison takes a third of the time of a search.
+        opening = self._openings.get(exchange.connection.logged)
+        known = opening is not None and headers.block == b"".join((opening, request_id, b"\r\n"))
+        if not known and not self._is_new(exchange, first=opening is None):
+            carried = self._read(headers)
+            # A trace that is not sampled needs no new ids, so its headers are forwarded unchanged.
+            if carried.sampled is not False:
+                self._trace(exchange, carried)
+            return
+        # A faster version of the code below for most requests from outside.
+        if self._quiet and len(request_id) == ID_LENGTH and request_id[14] == _VERSION_4:
+            try:
+                unwanted = int(request_id[:8], 16) % WHOLE >= self._share
+            except ValueError:
+                unwanted = False
+            if unwanted:
+                if not self._lines:
+                    self._lines = self._ids.lines(self._quiet)
+                headers.append(self._lines.pop())
+                return
+        self._trace(exchange, _NOTHING)
+
+    def _is_new(self, exchange: Exchange, *, first: bool) -> bool:
+        """Whether a request has no trace headers. ``first``: store the beginning of its head for the connection."""
+        headers = exchange.request.headers
+        if headers.mentions_any(_TRACED):
+            return False
+        if first:
+            opening, before, _ = headers.render().rpartition(exchange.request_id + b"\r\n")
+            if len(self._openings) >= KEPT:
+                self._openings.clear()
+            self._openings[exchange.connection.logged] = opening if before and len(opening) <= LONGEST else b""
+        return True
+
+    def response(self, exchange: Exchange, response: ResponseHead) -> None:
+        """See ``HeadFilter``. Responses do not change."""
+
+    def explain(self, exchange: Exchange, record: Recorder) -> None:
+        """Explain whether this request would be sampled. The explanation itself belongs to no trace."""
+        record(Step("tracing", -1, matched=True, because=self._why(exchange), name=self.specification.provider))
+
+    def _why(self, exchange: Exchange) -> str:
+        """The decision of ``_trace`` in words."""
+        request_id, headers = exchange.request_id, exchange.request.headers
+        carried = self._read(headers)
+        believed = self._b3 or exchange.connection.direction is not Direction.GATEWAY
+        if carried.sampled is False:
+            return "not sampled: its trace headers say so"
+        if carried.sampled and believed:
+            return "sampled: its trace headers say so"
+        if is_traced(request_id) or CLIENT_TRACE_ID in headers or FORCE_TRACE in headers:
+            return "sampled: a header of the request asks for it"
+        share = f"{self._share * 100 / WHOLE:g} %"
+        if self._share in (0, WHOLE) or len(request_id) != ID_LENGTH:
+            return f"{share} of the requests without a trace are sampled"
+        told = reason_for(request_id, headers, self._share)
+        return f"{'' if told else 'not '}sampled: its x-request-id is {'' if told else 'not '}among the {share}"
+
+    def _trace(self, exchange: Exchange, carried: PropagatedTraceContext) -> None:
+        """Continue a trace, or start one."""
+        wanted = self._decide(exchange) if self.specification.by_request_id else True
+        # Clients outside the mesh cannot increase the sampling of a gateway (Envoy 1.40; but B3 headers are accepted
+        # even there).
+        believed = self._b3 or exchange.connection.direction is not Direction.GATEWAY
+        sampled = True if carried.sampled and believed else wanted
+        digits = self._ids.take()
+        trace = carried.trace or digits[: 32 if self.specification.long_ids else 16]
+        found = RequestTrace(self, carried._replace(trace=trace), digits[32:], exchange.started)
+        if sampled and self.specification.tries:
+            found.upstream = self._ids.span()
+        self.tell(exchange.request.headers, found, sampled=sampled)
+        if sampled:
+            exchange.trace = found
+
+    def next_span(self) -> bytes:
+        """An id for the span of another attempt."""
+        return self._ids.span()
+
+    def tell(self, headers: Headers, found: RequestTrace, *, sampled: bool) -> None:
+        """Write the trace headers for the next host."""
+        if not self.specification.propagates:
+            return
+        carried, span = found.carried, found.upstream
+        if self._w3c:
+            continued = bool(carried.span) and not carried.b3
+            write_w3c(headers, carried.trace, span, sampled=sampled, continued=continued)
+        if self._b3 or carried.b3:
+            parent = carried.span if span is found.span else found.span
+            write_b3(headers, carried.trace, span, sampled=sampled, parent=parent)
+
+    def _read(self, headers: Headers) -> PropagatedTraceContext:
+        first, second = (read_b3, read_w3c if self._w3c else None) if self._b3 else (read_w3c, read_b3)
+        return first(headers) or (second(headers) if second is not None else None) or _NOTHING
+
+    def _decide(self, exchange: Exchange) -> bool:
+        """Decide by the request id, which also passes the decision to the following proxies."""
+        request_id = exchange.request_id
+        if is_traced(request_id):
+            return True
+        headers = exchange.request.headers
+        reason = reason_for(request_id, headers, self._share)
+        if not reason:
+            return False
+        exchange.request_id = set_trace_reason(request_id, reason)
+        headers.set(REQUEST_ID, exchange.request_id)
+        return True
+
+
+class RequestTrace:
+    """The trace of one request: ``ControlPlaneRequest.trace``."""
+
+    __slots__ = ("began", "carried", "span", "tracer", "tries", "upstream")
+
+    def __init__(self, tracer: Tracer, carried: PropagatedTraceContext, span: bytes, began: float) -> None:
+        self.tracer = tracer
+        self.carried = carried
+        """The trace in the request headers, with the span of the caller."""
+        self.span = span
+        self.upstream = span
+        """The parent for the span of the next host: the current attempt, when attempts have their own spans."""
+        self.began = began
+        """When the current attempt began. The first one begins with the request."""
+        self.tries: list[Try] = []
+        """The earlier attempts."""
+
+    def again(
+        self, headers: Headers, host: str, outcome: ResponseHead | Exception | None, ended: float, now: float
+    ) -> None:
+        """See ``exchange.trace.Trace``."""
+        if self.upstream is self.span:
+            return
+        status = outcome.status if isinstance(outcome, ResponseHead) else 0
+        failure = str(outcome) if isinstance(outcome, Exception) else ""
+        if len(self.tries) < MOST_TRIES:
+            self.tries.append(Try(self.upstream, self.began, ended, host, status, failure))
+        self.began, self.upstream = now, self.tracer.next_span()
+        self.tracer.tell(headers, self, sampled=True)

@@ -1,0 +1,360 @@
+"""The fields of the kind ``MeshTest``, and the short forms that a file may use for them. Pure.
+
+``reader.py`` creates these values with the converter of ``meshd.config.kinds``. Fields have the same names as in the
+file.
+
+Short forms, such as a status for an answer, or a text for a list with one text, are expanded in the plain values
+before they are converted to types. Unknown forms stay unchanged, so that the converter reports them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.kinds.fields import Duration, Labels, Map
+from meshd.testing.responses import Text
+
+# The kind ``MeshTest``: the fields of a test file.
+
+API_VERSION = "meshd.dev/v1"
+KIND = "MeshTest"
+OUTSIDE = "outside"
+"""The caller in ``from`` that is outside of the mesh."""
+
+
+@attrs.frozen
+class Respond:
+    """The response of an application to one request."""
+
+    status: int = 200
+    body: str | None = None
+    headers: Labels = Map()
+    trailers: Labels = Map()
+    delay: Duration | None = None
+    hang: bool = False
+    """Accept the request and never respond."""
+    reset: bool = False
+    """Accept the request and reset the connection."""
+    echo: bool = False
+    """Respond with the request's own body."""
+
+
+@attrs.frozen
+class Service:
+    """A service with one application, or with one for each version.
+
+    Each list has the responses in order. The last one is repeated.
+    """
+
+    answers: tuple[Respond, ...] = ()
+    versions: Map[str, tuple[Respond, ...]] = Map()
+    namespace: str = "default"
+    account: str = ""
+    labels: Labels = Map()
+    port: int = 0
+    protocol: str = "http"
+    sidecar: bool = True
+
+
+@attrs.frozen
+class Given:
+    """The responses of a service in one case."""
+
+    answers: tuple[Respond, ...] = ()
+    versions: Map[str, tuple[Respond, ...]] = Map()
+
+
+@attrs.frozen
+class Gateway:
+    """A gateway: its labels for the selectors of Gateways, its namespace, and its service account.
+
+    The default for the service account is the name of the gateway.
+    """
+
+    labels: Labels = Map()
+    namespace: str = "istio-system"
+    account: str = ""
+
+
+@attrs.frozen
+class Span:
+    """A range of time, including its ends."""
+
+    atLeast: Duration | None = None
+    atMost: Duration | None = None
+    exactly: Duration | None = None
+    """This time, to the millisecond."""
+
+
+@attrs.frozen
+class Route:
+    """The expected rule."""
+
+    resource: str | None = None
+    """``VirtualService reviews``, ``VirtualService prod/reviews``."""
+    rule: int | None = None
+    """Its position in the resource, from 0."""
+    name: str | None = None
+
+
+@attrs.frozen
+class Retries:
+    """The expected settings for retries."""
+
+    attempts: int | None = None
+    retryOn: tuple[str, ...] | None = None
+
+
+@attrs.frozen
+class Status:
+    """The allowed statuses, or the percentage of each: ``{shares: {200: 90, 503: 10}}``."""
+
+    anyOf: tuple[int, ...] = ()
+    shares: Map[str, float] = Map()
+
+
+@attrs.frozen
+class Served:
+    """The workloads or services that may respond, or the percentage of responses from each."""
+
+    anyOf: tuple[str, ...] = ()
+    shares: Map[str, float] = Map()
+
+
+@attrs.frozen
+class Expect:
+    """The expected result. The first group is about the response, the second about the configuration's decisions."""
+
+    status: Status | None = None
+    servedBy: Served | None = None
+    within: float | None = None
+    """Allowed difference of shares in percentage points."""
+    hosts: tuple[str, ...] | None = None
+    attempts: int | None = None
+    flags: tuple[str, ...] | None = None
+    took: Span | None = None
+    body: Text | None = None
+    headers: Map[str, Text] = Map()
+    grpcStatus: int | None = None
+    error: Text | None = None
+    """The error that the caller gets instead of a response: a reset connection, or its own timeout."""
+    received: Map[str, Text] = Map()
+    """Header fields of the request that the application receives."""
+    receivedPath: Text | None = None
+
+    verdict: str | None = None
+    route: Route | None = None
+    virtualHost: str | None = None
+    cluster: str | None = None
+    destination: str | None = None
+    """``reviews``, ``reviews/v2``, ``reviews.prod/v2``: host and subset of the cluster."""
+    policy: str | None = None
+    """The AuthorizationPolicy that allows or denies the request: ``default/deny-all``."""
+    mtls: str | None = None
+    timeout: Duration | None = None
+    retries: Retries | None = None
+    path: str | None = None
+    """The path of the upstream request, after a rewrite."""
+    location: str | None = None
+    listener: str | None = None
+    filterChain: str | None = None
+    routeConfig: str | None = None
+
+
+@attrs.frozen
+class Case:
+    """A call, the number of its repetitions, and the expected result."""
+
+    name: str
+    call: str
+    expect: Expect
+    from_: str = ""
+    """A service or workload whose application sends the request, or ``outside``."""
+    through: str = ""
+    """A gateway that gets the request from outside the mesh."""
+    headers: Labels = Map()
+    claims: Map[str, Any] | None = None
+    """The claims in the caller's token."""
+    body: str = ""
+    protocol: str = "http"
+    times: int = 1
+    timeout: Duration | None = None
+    """The caller's time limit."""
+    given: Map[str, Given] = Map()
+
+
+@attrs.frozen
+class MeshTest:
+    """A document with cases, which share one mesh."""
+
+    cases: tuple[Case, ...]
+    config: tuple[str, ...] | None = None
+    """Files and directories, relative to the document. The default is the document's directory."""
+    services: Map[str, Service] = Map()
+    gateways: Map[str, Gateway] = Map()
+    names: Map[str, tuple[str, ...]] = Map()
+    """The addresses of names outside of the mesh: IP addresses, or services of the mesh."""
+    seed: int = 1
+
+
+BEHAVIOUR = (
+    "status",
+    "servedBy",
+    "hosts",
+    "attempts",
+    "flags",
+    "took",
+    "body",
+    "headers",
+    "grpcStatus",
+    "error",
+    "received",
+    "receivedPath",
+)
+"""Fields of ``Expect`` that need a real call."""
+DECISION = (
+    "verdict",
+    "route",
+    "virtualHost",
+    "cluster",
+    "destination",
+    "policy",
+    "mtls",
+    "timeout",
+    "retries",
+    "path",
+    "location",
+    "listener",
+    "filterChain",
+    "routeConfig",
+)
+"""Fields of ``Expect`` about the configuration's decisions, which need no call."""
+
+
+def fields_with_values(expect: Expect, names: tuple[str, ...]) -> tuple[str, ...]:
+    """The names of the fields that have a value."""
+    return tuple(name for name in names if getattr(expect, name) not in (None, Map()))
+
+
+# Expands the short forms of a test file, for example a single value in place of a list.
+
+Plain = dict[str, Any]
+
+LISTS: Final = ("hosts", "flags")
+WORDS: Final = ("body", "receivedPath", "error")
+FIELDS: Final = ("headers", "received")
+ANSWER: Final = frozenset({"status", "body", "headers", "trailers", "delay", "hang", "reset", "echo"})
+"""Fields of an answer. A mapping with one of them is an answer in the place of a service."""
+
+
+def written_out(document: Plain) -> Plain:
+    """Expand a whole document."""
+    made = dict(document)
+    _apply(made, "config", _listed)
+    _apply(made, "services", lambda services: _each(services, _service))
+    _apply(made, "names", lambda names: _each(names, _listed))
+    _apply(made, "gateways", lambda gateways: _each(gateways, lambda gateway: {} if gateway is None else gateway))
+    _apply(made, "cases", lambda cases: [_case(each) for each in cases] if isinstance(cases, list) else cases)
+    return made
+
+
+def _case(case: Any) -> Any:
+    if not isinstance(case, dict):
+        return case
+    made = dict(case)
+    _apply(made, "given", lambda given: _each(given, _service))
+    _apply(made, "expect", _expect)
+    return made
+
+
+def _service(service: Any) -> Any:
+    """Expand ``503``, ``text``, a list of answers, or the long form with ``versions`` or ``answers``."""
+    if service is None:
+        return {}
+    if not isinstance(service, dict) or service.keys() & ANSWER:
+        return {"answers": _script(service)}
+    made = dict(service)
+    _apply(made, "answers", _script)
+    _apply(made, "versions", lambda versions: _each(versions, _script))
+    return made
+
+
+def _script(script: Any) -> Any:
+    if script is None:
+        return []
+    return [_respond(each) for each in script] if isinstance(script, list) else [_respond(script)]
+
+
+def _respond(answer: Any) -> Any:
+    if isinstance(answer, int) and not isinstance(answer, bool):
+        return {"status": answer}
+    if answer in ("hang", "reset", "echo"):
+        return {answer: True}
+    return {"body": answer} if isinstance(answer, str) else answer
+
+
+def _expect(expect: Any) -> Any:
+    if not isinstance(expect, dict):
+        return expect
+    made = dict(expect)
+    for name in LISTS:
+        _apply(made, name, _listed)
+    for name in WORDS:
+        _apply(made, name, _words)
+    for name in FIELDS:
+        _apply(made, name, lambda fields: _each(fields, _words))
+    _apply(made, "status", _one_of)
+    _apply(made, "servedBy", _one_of)
+    _apply(made, "took", lambda took: {"exactly": took} if not isinstance(took, dict) else took)
+    _apply(made, "route", lambda route: {"resource": route} if isinstance(route, str) else route)
+    _apply(made, "retries", _retries)
+    return made
+
+
+def _one_of(value: Any) -> Any:
+    if not isinstance(value, dict):
+        return {"anyOf": _listed(value)}
+    if not value.keys() <= {"anyOf", "shares"}:
+        value = {"shares": value}
+    made = dict(value)
+    _apply(made, "shares", lambda shares: _each(shares, _percent))
+    return made
+
+
+def _retries(value: Any) -> Any:
+    if isinstance(value, int) and not isinstance(value, bool):
+        return {"attempts": value}
+    if isinstance(value, dict):
+        made = dict(value)
+        _apply(made, "retryOn", lambda on: on.split(",") if isinstance(on, str) else on)
+        return made
+    return value
+
+
+def _percent(value: Any) -> Any:
+    if isinstance(value, str) and value.endswith("%"):
+        try:
+            return float(value[:-1])
+        except ValueError:
+            return value
+    return value
+
+
+def _words(value: Any) -> Any:
+    return {"exact": value} if isinstance(value, str) else value
+
+
+def _listed(value: Any) -> Any:
+    return value if isinstance(value, list) else [value]
+
+
+def _each(value: Any, change: Callable[[Any], Any]) -> Any:
+    return {key: change(each) for key, each in value.items()} if isinstance(value, dict) else value
+
+
+def _apply(made: Plain, name: str, change: Callable[[Any], Any]) -> None:
+    if made.get(name) is not None:
+        made[name] = change(made[name])

@@ -1,0 +1,175 @@
+"""The configuration of a test's mesh: read from YAML files and kept in memory."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
+from pathlib import Path
+from typing import Any
+
+import attrs
+import trio
+
+from meshd.config.documents.source import Entry, SourceSet, read_entries, uncertain_files
+from meshd.config.kinds.problems import Level
+from meshd.config.model.findings import Finding
+from meshd.config.yaml.document import Document
+from meshd.config.yaml.loader import Loader
+from meshd.errors import ConfigError
+
+# Loads configuration files for a test mesh, and reports errors in them.
+
+SUFFIXES = (".yaml", ".yml")
+
+
+def read_all(paths: Iterable[str | Path], beside: Path | None) -> list[tuple[Path, bytes]]:
+    """The YAML files of these paths, with their texts.
+
+    Args:
+        paths: Files, and directories of them.
+        beside: An additional directory for relative paths.
+
+    Raises:
+        FileNotFoundError: a path does not exist.
+        ValueError: it is a YAML text instead of a path, or a directory without YAML.
+    """
+    found: list[tuple[Path, bytes]] = []
+    for each in paths:
+        if isinstance(each, str) and ("\n" in each or each.startswith("{")):
+            raise ValueError("load() takes paths; use apply() for YAML texts")
+        files = yaml_files(_locate(Path(each), beside))
+        if not files:
+            raise ValueError(f"{each}: there is no YAML file in this directory")
+        found += [(path, path.read_bytes()) for path in files]
+    return found
+
+
+def yaml_files(path: Path) -> list[Path]:
+    """A file, or the YAML files in a directory and its subdirectories, in order."""
+    if not path.is_dir():
+        return [path]
+    return sorted(each for each in path.rglob("*") if each.suffix in SUFFIXES and each.is_file())
+
+
+def refuse(findings: Sequence[Finding]) -> None:
+    """Raise an error for findings that make resources unusable.
+
+    The control plane logs the others, and pytest shows them when a test fails.
+
+    Raises:
+        ConfigError: at least one resource was rejected.
+    """
+    errors = [finding for finding in findings if finding.level is Level.ERROR]
+    if len(errors) == 1:
+        raise ConfigError(str(errors[0]))
+    if errors:
+        raise ConfigError("\n  ".join([f"{len(errors)} errors in the configuration:", *map(str, errors)]))
+
+
+def _locate(path: Path, beside: Path | None) -> Path:
+    if path.exists():
+        return path
+    if beside is not None and (beside / path).exists():
+        return beside / path
+    also = f", nor in the directory of the test, {beside}" if beside is not None and not path.is_absolute() else ""
+    raise FileNotFoundError(f"no file or directory {str(path)!r} in {Path.cwd()}{also}")
+
+
+class Settling:
+    """A change of the configuration.
+
+    ``await`` it to wait until all proxies run it. A call also waits for this.
+    """
+
+    def __init__(self, wait: Callable[[], Awaitable[None]]) -> None:
+        self._wait = wait
+
+    def __await__(self) -> Generator[Any, None, None]:
+        yield from self._wait().__await__()
+
+
+# A store in memory, which replaces a directory with files.
+
+
+@attrs.frozen
+class _Text:
+    entries: tuple[Entry, ...]
+
+    @property
+    def findings(self) -> tuple[Finding, ...]:
+        return tuple(finding for entry in self.entries for finding in entry.findings)
+
+
+class MemoryStore:
+    """The control plane's source of configuration (``Source``). It remains when the control plane stops."""
+
+    name = "files"
+
+    def __init__(self, wall_clock: Callable[[], float]) -> None:
+        self._wall_clock = wall_clock
+        self._loader = Loader()
+        # The whole mutable state: the files, the time of the newest, and the numbers of all changes and of those
+        # already read.
+        self._texts: dict[str, _Text] = {}
+        self._newest = 0.0
+        self._changes = 0
+        self._read = -1
+        self._changed = trio.Event()
+
+    @property
+    def clean(self) -> bool:
+        """Whether the control plane has read all changes."""
+        return self._read == self._changes
+
+    def put(self, name: str, text: str | bytes) -> tuple[Finding, ...]:
+        """Add or replace a file. Returns the findings about it."""
+        # If several files have the same resource, the newest file counts. So no two files can have the same time.
+        self._newest = max(self._wall_clock(), math.nextafter(self._newest, math.inf))
+        written = _Text(read_entries(self._loader, text, name, self._newest))
+        self._texts[name] = written
+        self._stir()
+        return written.findings
+
+    def put_documents(self, name: str, documents: Iterable[Document]) -> None:
+        """Add documents that are already parsed. They keep their positions in the original files."""
+        self._newest = max(self._wall_clock(), math.nextafter(self._newest, math.inf))
+        self._texts[name] = _Text(
+            tuple(Entry(each.key, each, rank=self._newest, file=each.origin.file) for each in documents)
+        )
+        self._stir()
+
+    def remove(self, name: str) -> None:
+        """Delete a file.
+
+        Raises:
+            KeyError: there is no file with this name.
+        """
+        del self._texts[name]
+        self._stir()
+
+    @property
+    def files(self) -> tuple[str, ...]:
+        """The names of all files."""
+        return tuple(self._texts)
+
+    @property
+    def documents(self) -> tuple[Document, ...]:
+        """All valid documents, ordered by file name."""
+        entries = (entry for _, text in sorted(self._texts.items()) for entry in text.entries)
+        return tuple(entry.document for entry in entries if entry.document is not None)
+
+    async def run(self, publish: Callable[[SourceSet], None]) -> None:
+        """See ``Source``."""
+        while True:
+            changed, self._read = self._changed, self._changes
+            publish(self._set())
+            await changed.wait()
+
+    def _set(self) -> SourceSet:
+        entries = tuple(entry for _, text in sorted(self._texts.items()) for entry in text.entries)
+        return SourceSet(self.name, entries, unsure=uncertain_files(entries))
+
+    def _stir(self) -> None:
+        self._changes += 1
+        self._changed.set()
+        self._changed = trio.Event()

@@ -1,0 +1,298 @@
+"""Derives the services, workloads and gateways of a test's mesh from names and configuration. Pure."""
+
+from __future__ import annotations
+
+import difflib
+import inspect
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
+
+import attrs
+
+from meshd.config.kinds.conversion import suggestion
+from meshd.config.kinds.kubernetes import Service as KubernetesService
+from meshd.config.kinds.networking.destination_rule import DestinationRule
+from meshd.config.kinds.networking.virtual_service import VirtualService
+from meshd.config.model.discovery.kubernetes import known_of, service_account_of
+from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.hosts import overlaps, resolve, service_host
+from meshd.config.yaml.document import Document
+
+if TYPE_CHECKING:
+    from meshd.testing.apps import Script
+    from meshd.testing.responses import Answer
+    from meshd.testing.workloads import Gateway, Part, Service, Workload
+
+PORT = 9080
+"""The default port of applications, the same as in Bookinfo."""
+PROTOCOLS = ("http", "http2", "grpc", "tcp")
+DNS_LABEL = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
+VERSION = re.compile(r"[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?")
+"""A label's value (Kubernetes)."""
+ACCOUNT = re.compile(r"[a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?")
+CONTROLLERS = frozenset({"Deployment", "StatefulSet", "DaemonSet", "ReplicaSet"})
+
+
+@attrs.frozen
+class Role:
+    """A service that the configuration declares.
+
+    ``known`` is False when it declares none; all other fields are then empty. ``labels`` are those of its selector.
+    ``versions`` come from its Deployments or subsets ("" for one without a version).
+    """
+
+    name: str
+    namespace: str
+    known: bool = True
+    labels: Mapping[str, str] = attrs.Factory(dict)
+    account: str = ""
+    port: int = 0
+    versions: tuple[str, ...] = ("",)
+
+
+def scripts(
+    name: str,
+    behaviour: Script,
+    versions: Mapping[str, Script] | None,
+    by_version: Mapping[str, Script],
+    method: Callable[..., object],
+) -> dict[str, Script]:
+    """The behaviour of each version.
+
+    Raises:
+        TypeError: a version looks like a misspelled option of ``method``, or is given twice.
+    """
+    options = [each for each in inspect.signature(method).parameters if each not in ("name", "by_version")]
+    for version in by_version:
+        close = difflib.get_close_matches(version, options, n=1, cutoff=0.8)
+        if close:
+            raise TypeError(
+                f"service({name!r}, {version}=...): did you mean {close[0]}=? For a version with this name,"
+                f" write versions={{{version!r}: ...}}"
+            )
+    twice = by_version.keys() & (versions or {}).keys()
+    if twice:
+        raise TypeError(f"service({name!r}): version {min(twice)} is given twice")
+    found = {**(versions or {}), **by_version}
+    return found or {"": behaviour}
+
+
+def check(part: Part, versions: Iterable[str], protocol: str, services: Mapping[str, Service]) -> None:
+    """Check whether a service can be added.
+
+    Raises:
+        ValueError: it cannot; the message has the reason.
+    """
+    name, namespace = part.service, part.namespace
+    wrong = misnamed(name, namespace, part.account, versions)
+    if wrong:
+        raise ValueError(wrong)
+    if protocol not in PROTOCOLS:
+        raise ValueError(f"{protocol!r} is not a protocol of a service: it must be one of {', '.join(PROTOCOLS)}")
+    if not 0 < part.port < 65536:
+        raise ValueError(f"{part.port} is not a port: expected 1 to 65535")
+    if any((each.name, each.namespace) == (name, namespace) for each in services.values()):
+        raise ValueError(
+            f"there is already a service {name!r} in namespace {namespace!r};"
+            " change its responses with .behave(...), give all its versions at once, or use another name for these workloads"
+            " with the labels that its Service selects"
+        )
+
+
+def misnamed(name: str, namespace: str, account: str, versions: Iterable[str]) -> str:
+    """The error for an invalid name of a service, "" when all are valid."""
+    named = [
+        ("a service", name, DNS_LABEL, "reviews"),
+        ("a namespace", namespace, DNS_LABEL, "default"),
+        ("a service account", account, ACCOUNT, "bookinfo-reviews"),
+        *(("a version", version, VERSION, "v1") for version in versions if version),
+    ]
+    return next(
+        (
+            f"{text!r} is not a valid name of {what}: expected letters, digits and dashes, as in {example}"
+            for what, text, pattern, example in named
+            if pattern.fullmatch(text) is None
+        ),
+        "",
+    )
+
+
+def workload_name(service: str, version: str) -> str:
+    """``reviews-v2``, or ``reviews`` without a version."""
+    return f"{service}-{version}" if version else service
+
+
+def as_version(part: Part, version: str) -> Part:
+    """A part with the label ``version``."""
+    if not version:
+        return part
+    return attrs.evolve(part, labels=tuple(sorted({**dict(part.labels), "version": version}.items())))
+
+
+def service_document(part: Part, protocol: str) -> str:
+    """A Service whose port has another protocol than HTTP/1.1.
+
+    A sidecar's registration does not support this yet.
+    """
+    ports = [(protocol, part.port), *([(f"{protocol}-80", 80)] if protocol != "tcp" else [])]
+    lines = [f"  - {{name: {name}, port: {port}, targetPort: {part.port}}}" for name, port in ports]
+    head = f"apiVersion: v1\nkind: Service\nmetadata: {{name: {part.service}, namespace: {part.namespace}}}\nspec:\n"
+    return f"{head}  selector: {{meshd.dev/service: {part.service}}}\n  ports:\n" + "\n".join(lines)
+
+
+def declared(name: str, namespace: str, documents: Iterable[Document]) -> Role:
+    """The declaration of a service in the configuration."""
+    documents = tuple(documents)
+    for document in documents:
+        if isinstance(document.resource, KubernetesService) and (document.name, document.namespace) == (
+            name,
+            namespace,
+        ):
+            return _role(document, document.resource, documents)
+    return Role(name, namespace, known=False)
+
+
+def role(caller: str, documents: Iterable[Document], services: Mapping[str, Service]) -> Role | None:
+    """The declared service of a caller that the test has not added: ``productpage``, ``productpage.shop``."""
+    name, _, namespace = caller.partition(".")
+    return next(
+        (
+            each
+            for each in roles(documents, services)
+            if each.name == name and each.namespace == (namespace or "default")
+        ),
+        None,
+    )
+
+
+def roles(documents: Iterable[Document], services: Mapping[str, Service]) -> tuple[Role, ...]:
+    """The declared services that the test has not added."""
+    documents = tuple(documents)
+    taken = {(each.name, each.namespace) for each in services.values()}
+    return tuple(
+        _role(document, document.resource, documents)
+        for document in documents
+        if isinstance(document.resource, KubernetesService)
+        and document.resource.selector
+        and (document.name, document.namespace) not in taken
+    )
+
+
+def needed(names: Iterable[str], documents: Sequence[Document], known: Sequence[Role]) -> tuple[Role, ...]:
+    """The declared services that are necessary for a call to (or from) these names.
+
+    Args:
+        names: Services, workloads or hosts: ``reviews``, ``ratings-v1``, ``shop.example.com``.
+        documents: The configuration.
+        known: The declared services that the test has not added.
+    """
+    hosts = {resolve(name, "default") for name in names}
+    wanted = set(hosts)
+    for name in names:
+        # The name of a workload consists of its service and a version.
+        wanted |= {service_host(each.name, each.namespace) for each in known if name in _workloads(each)}
+    for document in documents:
+        if isinstance(document.resource, VirtualService) and _concerns(document, hosts):
+            wanted |= {resolve(host, document.namespace) for host in _destinations(document.resource)}
+    return tuple(each for each in known if service_host(each.name, each.namespace) in wanted)
+
+
+def _workloads(role: Role) -> set[str]:
+    return {workload_name(role.name, version) for version in role.versions}
+
+
+def _concerns(document: Document, hosts: set[str]) -> bool:
+    """Whether a VirtualService is for one of these hosts. One without hosts may be a delegate of another."""
+    own = [resolve(host, document.namespace) for host in document.resource.hosts]
+    return not own or any(overlaps(host, each) for host in hosts for each in own)
+
+
+def _destinations(rule: VirtualService) -> Iterator[str]:
+    for http in rule.http:
+        yield from (each.destination.host for each in http.route)
+    for tcp in rule.tcp:
+        yield from (each.destination.host for each in tcp.route)
+    for tls in rule.tls:
+        yield from (each.destination.host for each in tls.route)
+
+
+def _role(document: Document, service: KubernetesService, documents: Sequence[Document]) -> Role:
+    first = service.ports[0] if service.ports else None
+    target = (first.targetPort or first.port) if first is not None else 0
+    pods = list(_pods(service, document.namespace, documents))
+    versions = tuple(dict.fromkeys(labels.get("version", "") for labels, _ in pods))
+    return Role(
+        document.name,
+        document.namespace,
+        labels=dict(service.selector),
+        account=pods[0][1] if pods else "",
+        port=target if isinstance(target, int) else first.port if first is not None else 0,
+        versions=versions or tuple(dict.fromkeys(_subset_versions(document, documents))) or ("",),
+    )
+
+
+def _pods(
+    service: KubernetesService, namespace: str, documents: Sequence[Document]
+) -> Iterator[tuple[Mapping[str, str], str]]:
+    """Labels and service account of the Deployments and similar resources that a Service selects."""
+    for document in documents:
+        known = known_of(document) if document.kind in CONTROLLERS and document.namespace == namespace else None
+        if known is not None and selects(service.selector.items(), known.labels):
+            yield known.labels, service_account_of(known.spec)
+
+
+def _subset_versions(service: Document, documents: Sequence[Document]) -> Iterator[str]:
+    host = service_host(service.name, service.namespace)
+    for document in documents:
+        rule = document.resource
+        if isinstance(rule, DestinationRule) and resolve(rule.host, document.namespace) == host:
+            yield from (subset.labels["version"] for subset in rule.subsets if "version" in subset.labels)
+
+
+def find(name: str, services: Mapping[str, Service]) -> Workload | None:
+    """A workload by its name, or the first one of a service (``reviews``, ``reviews.shop``); None if there is none."""
+    service = services.get(name) or next(
+        (each for each in services.values() if f"{each.name}.{each.namespace}" == name), None
+    )
+    if service is not None:
+        return service.workload
+    return next((workload for each in services.values() for workload in each if workload.name == name), None)
+
+
+def unknown_workload_error(name: str, services: Mapping[str, Service], gateways: Sequence[Gateway]) -> str:
+    """The error for an unknown name, with the existing names."""
+    known = [*services, *(workload.name for each in services.values() for workload in each)]
+    known = list(dict.fromkeys([*known, *(gateway.name for gateway in gateways)]))
+    hint = suggestion(name, known) if known else "; no service has been added yet"
+    if known and not hint:
+        hint = f"; there are {', '.join(sorted(known))}"
+    return f"no service or workload {name!r}{hint}: add it with mesh.service({name!r})"
+
+
+def _called(document: Document) -> set[str]:
+    """The first label of each host name of a resource's service."""
+    if document.kind == "Service":
+        return {document.name}
+    hosts: Iterable[str] = getattr(document.resource, "hosts", ())
+    return {host.partition(".")[0] for host in hosts}
+
+
+def hint(line: str, answer: Answer, services: Mapping[str, Service], documents: Iterable[Document]) -> str:
+    """A possible error in the test, when a call had no destination.
+
+    Services with other names may serve a Service of ``documents`` if it selects their labels.
+    """
+    if answer.status < 400 or not {"DF", "NR", "UH"} & set(answer.flags):
+        return ""
+    host = (urlsplit(line.partition(" ")[2]).hostname or "").lower()
+    name, _, rest = host.partition(".")
+    outside = "." in rest and not rest.endswith(".svc.cluster.local")
+    if outside or any(each.name == name for each in services.values()) or DNS_LABEL.fullmatch(name) is None:
+        return ""
+    if any(name in _called(document) for document in documents):
+        return ""
+    close: Any = suggestion(name, [each.name for each in services.values()])
+    close = close if "did you mean" in close else ""
+    return f"this mesh has no service {name!r}{close}"

@@ -1,0 +1,32 @@
+"""An istiod that fetches keys from every address."""
+
+from __future__ import annotations
+
+from meshd.analysis.analyzers.istio.jwks import blocked_addresses
+from tests.analysis.analyzers.istio.cases import ask, deployment, istio, join, said
+
+AUTHENTICATION = istio("RequestAuthentication", "r", "{jwtRules: [{issuer: x, jwksUri: 'https://a.b.c/k'}]}")
+
+
+def istiod(environment: str = "") -> str:
+    containers = f"containers: [{{name: d, image: d, env: [{environment}]}}]"
+    return deployment("istiod", "app: istiod", namespace="istio-system", spec=containers).replace(
+        "name: istiod,", "name: istiod, labels: {app: istiod},", 1
+    )
+
+
+def test_where_keys_may_be_fetched() -> None:
+    [finding] = ask(blocked_addresses, join(istiod(), AUTHENTICATION))
+    assert (finding.code, finding.resource) == ("IST0175", "Deployment istio-system/istiod")
+    assert "default/r" in finding.message
+    blocked = "{name: BLOCKED_CIDRS_IN_JWKS_URIS, value: 10.0.0.0/8}"
+    assert said(blocked_addresses, join(istiod(blocked), AUTHENTICATION)) == []
+    assert len(said(blocked_addresses, join(istiod(blocked.replace("10.0.0.0/8", "''")), AUTHENTICATION))) == 1
+    assert said(blocked_addresses, istiod()) == []
+    assert said(blocked_addresses, join(deployment("d", "a: b"), AUTHENTICATION)) == []
+
+
+def test_many_policies_are_counted() -> None:
+    many = [AUTHENTICATION.replace("name: r,", f"name: r{number},") for number in range(7)]
+    [finding] = ask(blocked_addresses, join(istiod(), *many))
+    assert "and 2 more" in finding.message

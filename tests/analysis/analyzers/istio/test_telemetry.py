@@ -1,0 +1,19 @@
+"""Access logging without a provider."""
+
+from __future__ import annotations
+
+from meshd.analysis.analyzers.istio.telemetry import telemetry_providers
+from tests.analysis.analyzers.istio.cases import istio, join, mesh, said
+
+
+def telemetry(logging: str) -> str:
+    return istio("Telemetry", "t", f"{{accessLogging: [{logging}]}}")
+
+
+def test_access_logs_to_nobody() -> None:
+    nobody = telemetry("{disabled: false}")
+    assert said(telemetry_providers, nobody) == ["IST0157 Telemetry default/t 4"]
+    assert said(telemetry_providers, telemetry("{providers: [{name: envoy}]}")) == []
+    assert said(telemetry_providers, telemetry("{disabled: true}")) == []
+    default = mesh("defaultProviders: {accessLogging: [envoy]}")
+    assert said(telemetry_providers, join(nobody, default)) == []

@@ -1,0 +1,52 @@
+"""Hosts that differ from a known one by a typing mistake, and hosts that are different on purpose."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.analysis.analyzers.meshd.routes.hosts import is_misspelt, misspelt_hosts, typing_mistakes
+from tests.analysis.analyzers.meshd.cases import findings, lines, service, virtual_service
+
+TO = "route: [{destination: {host: reviews}}]"
+KNOWN = (service("reviews", "{name: http, port: 80}"), service("db-1", "{name: tcp, port: 81}"))
+ENTRY = """
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: {name: e}
+spec: {hosts: [api.example.com], resolution: DNS, ports: [{number: 80, name: http, protocol: HTTP}]}
+"""
+
+
+@pytest.mark.parametrize(
+    ("host", "meant"),
+    [
+        ("revews", "reviews"),
+        ("reveiws", "reviews"),
+        ("reviewss", "reviews"),
+        ("reviews.defualt.svc.cluster.local", "reviews.default.svc.cluster.local"),
+        ("api.exmaple.com", "api.example.com"),
+    ],
+)
+def test_a_misspelt_host(host: str, meant: str) -> None:
+    [line] = lines(misspelt_hosts, virtual_service(TO, hosts=host), ENTRY, *KNOWN)
+    assert line == (
+        f'MD0144 5:11 no service has the host "{host}", so these routes have no effect; did you mean "{meant}"?'
+    )
+
+
+@pytest.mark.parametrize(
+    "host", ["reviews", "db-2", "ratings", "reviews-canary", "shop.example.com", "api.example.org", "'*.example.com'"]
+)
+def test_a_host_that_is_meant(host: str) -> None:
+    assert findings(misspelt_hosts, virtual_service(TO, hosts=host), ENTRY, *KNOWN) == []
+
+
+def test_routes_of_gateways_have_hosts_of_their_own() -> None:
+    assert findings(misspelt_hosts, virtual_service(TO, hosts="revews", more="gateways: [door]"), *KNOWN) == []
+
+
+def test_mistakes_are_counted() -> None:
+    pairs = {("abcd", "abcd"): 0, ("abdc", "abcd"): 1, ("abc", "abcd"): 1, ("xbcd", "abcd"): 1, ("badc", "abcd"): 2}
+    assert {pair: typing_mistakes(*pair) for pair in pairs} == pairs
+    assert not is_misspelt("a.b", "a.b.c")
+    assert not is_misspelt("web.shop", "wed.shop")

@@ -1,0 +1,52 @@
+"""Outlier detection that can never eject anybody."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.analysis.analyzers.meshd.destination_rules import never_ejected
+from tests.analysis.analyzers.meshd.cases import lines
+
+CART = """
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: {{name: cart}}
+spec:
+  hosts: [cart.example.com]
+  ports: [{{number: 80, name: http}}]
+  resolution: STATIC
+  endpoints: [{}]
+"""
+RULE = """
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: {{name: cart}}
+spec: {{host: cart.example.com, trafficPolicy: {{{}}}}}
+"""
+
+
+def of(policy: str, endpoints: int = 3) -> list[str]:
+    entry = CART.format(", ".join(f"{{address: 10.0.0.{at}}}" for at in range(1, endpoints + 1)))
+    return lines(never_ejected, RULE.format(policy), entry)
+
+
+def test_too_few_for_the_percentage() -> None:
+    [line] = of("outlierDetection: {}")
+    assert line.startswith("MD0094")
+    assert "without maxEjectionPercent, it is 10, which is less than one of 3 endpoints; set at least 34" in line
+    [line] = of("portLevelSettings: [{port: {number: 80}, outlierDetection: {maxEjectionPercent: 49}}]", 2)
+    assert "maxEjectionPercent is 49, which is less than one of 2 endpoints; set at least 50" in line
+
+
+@pytest.mark.parametrize(
+    ("policy", "endpoints"),
+    [
+        ("outlierDetection: {maxEjectionPercent: 34}", 3),
+        ("outlierDetection: {}", 10),
+        # The only one had better stay.
+        ("outlierDetection: {}", 1),
+        ("loadBalancer: {simple: RANDOM}", 3),
+    ],
+)
+def test_enough(policy: str, endpoints: int) -> None:
+    assert of(policy, endpoints) == []

@@ -1,0 +1,57 @@
+"""External authorizers that conflict or do not exist."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.analysis.analyzers.meshd.ext_authz import authorizers, missing_authorizers
+from tests.analysis.analyzers.meshd.cases import lines, policy
+from tests.config.validation.cases import text
+
+MATCH = "selector: {matchLabels: {app: a}}"
+
+
+def custom(name: str, provider: str, *, more: str = "", namespace: str = "default") -> str:
+    spec = f"{{action: CUSTOM, provider: {{name: {provider}}}, rules: [{{}}]{more}}}"
+    return policy("AuthorizationPolicy", spec, name=name, namespace=namespace)
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        custom("b", "two"),
+        custom("b", "two", more=f", {MATCH}"),
+        custom("b", "two", namespace="istio-system"),
+    ],
+)
+def test_two_authorizers(other: str) -> None:
+    found = lines(authorizers, custom("a", "one", more=f", {MATCH}"), other)
+    assert {line[:6] for line in found} == {"MD0060"}
+    assert "uses another provider than" in found[0]
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        custom("b", "one"),
+        custom("b", "two", namespace="other"),
+        custom("b", "two", more=", selector: {matchLabels: {app: b}}"),
+        policy("AuthorizationPolicy", "{rules: [{}]}", name="b"),
+    ],
+)
+def test_one_authorizer(other: str) -> None:
+    assert lines(authorizers, custom("a", "one", more=f", {MATCH}"), other) == []
+
+
+def test_nobody_to_ask() -> None:
+    settings = """apiVersion: v1
+kind: ConfigMap
+metadata: {name: istio, namespace: istio-system}
+data: {mesh: '{extensionProviders: [{name: one, envoyExtAuthzHttp: {service: auth.example, port: 80}}]}'}
+"""
+    entry = "{hosts: [auth.example], ports: [{number: 80, name: http, protocol: HTTP}], resolution: DNS}"
+    [line] = lines(missing_authorizers, custom("a", "two"), settings)
+    assert line.startswith("MD0097")
+    assert "no extensionProvider 'two'; it has one" in line
+    assert "there is no service auth.example" in lines(missing_authorizers, custom("a", "one"), settings)[0]
+    assert lines(missing_authorizers, custom("a", "one"), settings, text("ServiceEntry", entry)) == []

@@ -1,0 +1,40 @@
+"""Ingresses of a class that does not exist."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.analysis.analyzers.context import AnalyzerContext
+from meshd.analysis.analyzers.meshd.ingress import missing_classes
+from tests.config.model.documents import documents
+
+CLASS = """
+apiVersion: networking.k8s.io/v1
+kind: IngressClass
+metadata: {name: mesh}
+spec: {controller: istio.io/ingress-controller}
+---
+"""
+INGRESS = """
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: shop, annotations: {%s}}
+spec: {%s}
+"""
+
+
+@pytest.mark.parametrize(
+    ("before", "annotations", "spec", "found"),
+    [
+        (CLASS, "", "ingressClassName: mash", "Warning: use mesh"),
+        ("", "", "ingressClassName: mash", "Info: create it with the controller istio.io/ingress-controller"),
+        (CLASS, "", "ingressClassName: mesh", ""),
+        (CLASS, "kubernetes.io/ingress.class: nginx", "ingressClassName: mash", ""),
+        (CLASS, "", "", ""),
+    ],
+)
+def test_a_class_that_does_not_exist(before: str, annotations: str, spec: str, found: str) -> None:
+    findings = [*missing_classes(AnalyzerContext(documents(before + INGRESS % (annotations, spec))))]
+    assert [f"{each.level.value}: {each.message.rpartition('should, ')[2]}" for each in findings] == (
+        [found] if found else []
+    )

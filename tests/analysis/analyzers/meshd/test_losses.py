@@ -1,0 +1,63 @@
+"""The findings for configuration that meshd cannot carry out."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from meshd.analysis.analyzers.context import AnalyzerContext
+from meshd.analysis.analyzers.meshd.losses import ambient, unenforced
+from tests.config.compiler import test_closures as cases
+from tests.config.model.documents import documents
+
+WAYPOINT = """
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {name: waypoint}
+spec: {gatewayClassName: istio-waypoint, listeners: [{name: mesh, port: 15008, protocol: HBONE}]}
+---
+"""
+EXPERIMENTAL = {"rules": [{"when": [{"key": "experimental.envoy.filters.a[b]", "values": ["c"]}]}]}
+AMBIENT = {"istio.io/dataplane-mode": "ambient"}
+
+
+def namespace(labels: dict[str, str], **metadata: Any) -> str:
+    return cases.resource("v1", "Namespace", {}, labels=labels, **metadata)
+
+
+def deployment(labels: dict[str, str]) -> str:
+    return cases.resource("apps/v1", "Deployment", {"template": {"metadata": {"labels": labels}}})
+
+
+@pytest.mark.parametrize(
+    ("text", "found"),
+    [
+        (cases.SIDECARS["inbound"][0], "Error MD0160"),
+        (cases.SIDECARS["accepted"][0], "Info MD0161"),
+        (cases.SIDECARS["wasm"][0], "Error MD0160"),
+        (cases.SIDECARS["waypoint"][0], "Error MD0160"),
+        (cases.SIDECARS["waypoint, audit"][0], ""),
+        (cases.SIDECARS["old rbac"][0], "Error MD0160"),
+        (
+            WAYPOINT + cases.attached("AuthorizationPolicy", "Gateway", "waypoint", "security.istio.io/v1"),
+            "Error MD0160",
+        ),
+        (cases.security("AuthorizationPolicy", EXPERIMENTAL), "Error MD0160"),
+        (cases.ROUTES % ("", cases.EXTENSION), "Error MD0160"),
+        (cases.PLAIN + cases.attached("SecurityPolicy", "Gateway", "site"), "Error MD0160"),
+        (cases.PLAIN + cases.attached("BackendTrafficPolicy", "Gateway", "site"), "Warning MD0002"),
+        (cases.ingress("guard", "/", auth_url="http://login"), "Error MD0160"),
+        (cases.ingress("guard", "/", auth_url="http://login").replace('"istio"', '"nginx"'), ""),
+        (cases.ingress("guard", "/", rewrite_target="/"), "Warning MD0002"),
+        (namespace(AMBIENT), "Error MD0162"),
+        (namespace(AMBIENT, annotations=cases.ACCEPTED), "Info MD0161"),
+        (namespace({**AMBIENT, "istio-injection": "enabled"}), ""),
+        (deployment(AMBIENT), "Error MD0162"),
+        (deployment(AMBIENT) + namespace({"istio-injection": "enabled"}, name="default"), ""),
+    ],
+    ids=lambda value: value if len(value) < 20 else "resource",
+)
+def test_findings(text: str, found: str) -> None:
+    facts = AnalyzerContext(documents(text))
+    assert ", ".join(f"{each.level} {each.code}" for each in (*unenforced(facts), *ambient(facts))) == found

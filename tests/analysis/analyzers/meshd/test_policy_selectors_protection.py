@@ -1,0 +1,65 @@
+"""Security policies for workloads that are not there."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.analysis.analyzers.meshd.policies import unprotected
+from tests.analysis.analyzers.istio.cases import istio, join, pod, said, service
+
+SHOP = pod("p", "app: shop, version: v1")
+SPECS = {
+    "PeerAuthentication": "mtls: {mode: STRICT}",
+    "RequestAuthentication": "jwtRules: [{issuer: i}]",
+    "AuthorizationPolicy": "rules: [{}]",
+}
+
+
+def policy(kind: str, selector: str = "", namespace: str = "default") -> str:
+    chosen = f"selector: {{matchLabels: {{{selector}}}}}, " if selector else ""
+    written = istio(kind, "x", f"{{{chosen}{SPECS[kind]}}}", namespace=namespace)
+    return written.replace("networking.istio.io", "security.istio.io")
+
+
+@pytest.mark.parametrize("kind", SPECS)
+@pytest.mark.parametrize(
+    ("selector", "namespace", "alone"),
+    [
+        ("", "default", False),
+        ("app: shop", "default", False),
+        ("app: shopp", "default", True),
+        ("", "empty", True),
+        ("app: shop", "empty", True),
+        ("", "istio-system", False),
+        ("app: shop", "istio-system", False),
+    ],
+)
+def test_in_a_running_mesh(kind: str, selector: str, namespace: str, alone: bool) -> None:
+    source = policy(kind, selector, namespace)
+    line = 4 if selector else 3
+    expected = [f"MD0068 {kind} {namespace}/x {line}"] if alone else []
+    assert said(unprotected, join(source, SHOP), complete=False) == expected
+    assert said(unprotected, source, complete=False) == []
+
+
+@pytest.mark.parametrize(
+    ("selector", "awaited"),
+    [("", True), ("app: cart", True), ("app: cart, version: v1", True), ("app: bank", False), ("version: v1", True)],
+)
+def test_a_service_waits_for_its_workloads(selector: str, awaited: bool) -> None:
+    cart = service("cart", "{port: 80}", selector="app: cart", namespace="new")
+    source = join(policy("PeerAuthentication", selector, "new"), cart, SHOP)
+    assert (said(unprotected, source, complete=False) == []) is awaited
+
+
+@pytest.mark.parametrize("kind", SPECS)
+def test_of_files_others_say_the_rest(kind: str) -> None:
+    """Istio's own analyzer of AuthorizationPolicies, and MD0049 of selectors where somebody lives."""
+    expected = [] if kind == "AuthorizationPolicy" else [f"MD0068 {kind} empty/x 3"]
+    assert said(unprotected, join(policy(kind, "", "empty"), SHOP)) == expected
+    assert said(unprotected, join(policy(kind, "app: other"), SHOP)) == []
+
+
+def test_targets_are_no_workloads() -> None:
+    spec = "{targetRefs: [{kind: Service, group: '', name: a}], jwtRules: [{issuer: i}]}"
+    assert said(unprotected, join(istio("RequestAuthentication", "x", spec, namespace="empty"), SHOP)) == []

@@ -1,0 +1,55 @@
+"""Whom traces are told to."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.analysis.analyzers.meshd.telemetry import collectors
+from tests.analysis.analyzers.meshd.cases import lines
+from tests.config.validation.cases import text
+
+MESH = """
+apiVersion: v1
+kind: ConfigMap
+metadata: {{name: istio, namespace: istio-system}}
+data:
+  mesh: |
+    defaultProviders: {{tracing: [{default}]}}
+    extensionProviders:
+    - {{name: otel, opentelemetry: {{service: jaeger.example.com, port: 4317}}}}
+    - {{name: lost, zipkin: {{service: zipkin.tools.svc.cluster.local, port: 9411}}}}
+    - {{name: dog, datadog: {{service: dog.example.com, port: 8126}}}}
+"""
+
+
+@pytest.mark.parametrize(
+    ("name", "why"),
+    [
+        ("otle", "there is no provider otle; define it in MeshConfig's extensionProviders, or name otel or lost"),
+        ("dog", "meshd does not support the provider dog"),
+        ("lost", "its service zipkin.tools.svc.cluster.local does not exist"),
+    ],
+)
+def test_nobody_hears(name: str, why: str) -> None:
+    telemetry = text("Telemetry", f"{{tracing: [{{providers: [{{name: {name}}}]}}]}}", api="telemetry.istio.io/v1")
+    (line,) = lines(collectors, telemetry, MESH.format(default=""))
+    assert line.startswith("MD0106 4:")
+    assert why in line
+    (line,) = lines(collectors, MESH.format(default=name))
+    assert line.startswith("MD0106 7:")
+    assert why in line
+
+
+def test_somebody_hears() -> None:
+    assert lines(collectors, MESH.format(default="otel")) == []
+
+
+def test_no_provider_at_all() -> None:
+    share = text("Telemetry", "{tracing: [{randomSamplingPercentage: 5}]}", api="telemetry.istio.io/v1")
+    (line,) = lines(collectors, share, MESH.format(default=""))
+    assert "no provider is set here or in MeshConfig's defaultProviders" in line
+    assert lines(collectors, share, MESH.format(default="otel")) == []
+    other = text("Telemetry", "{tracing: [{providers: [{name: otel}]}]}", name="other", api="telemetry.istio.io/v1")
+    assert lines(collectors, share, other, MESH.format(default="")) == []
+    silent = text("Telemetry", "{tracing: [{disableSpanReporting: true}]}", api="telemetry.istio.io/v1")
+    assert lines(collectors, silent, MESH.format(default="")) == []

@@ -1,0 +1,48 @@
+"""Whom Telemetries tell."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.analysis.analyzers.meshd.telemetry import providers
+from tests.analysis.analyzers.meshd.cases import lines
+
+MESH = """
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: istio, namespace: istio-system}
+data:
+  mesh: |
+    extensionProviders:
+    - {name: otel, envoyOtelAls: {service: otel.example.com, port: 4317}}
+    - {name: lost, envoyHttpAls: {service: lost.default.svc.cluster.local, port: 4317}}
+    - {name: zipkin, zipkin: {service: zipkin.example.com, port: 9411}}
+    - {name: mine, envoyFileAccessLog: {path: /log}}
+"""
+TELEMETRY = """
+apiVersion: telemetry.istio.io/v1
+kind: Telemetry
+metadata: {name: t}
+spec: {%s}
+"""
+
+
+@pytest.mark.parametrize(
+    ("spec", "message"),
+    [
+        ("metrics: [{providers: [{name: promethues}]}]", "there is no provider promethues: define it in"),
+        ("metrics: [{providers: [{name: mine}]}]", "use one with prometheus"),
+        ("accessLogging: [{providers: [{name: mine}, {name: zipkin}]}]", "use one with envoyFileAccessLog or envoyO"),
+        ("accessLogging: [{providers: [{name: lost}]}]", "its service lost.default.svc.cluster.local does not exist"),
+        ("accessLogging: [{providers: [{name: nobody}]}]", "or use envoy or otel or lost or mine"),
+    ],
+)
+def test_nobody_hears(spec: str, message: str) -> None:
+    [line] = lines(providers, MESH, TELEMETRY % spec)
+    assert line.startswith("MD0120 17:")
+    assert message in line
+
+
+def test_all_is_well() -> None:
+    spec = "metrics: [{providers: [{name: prometheus}]}], accessLogging: [{providers: [{name: Envoy}]}, {providers: [{name: otel}]}, {providers: [{name: lost}], disabled: true}]"
+    assert lines(providers, MESH, TELEMETRY % spec) == []

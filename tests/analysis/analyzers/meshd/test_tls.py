@@ -1,0 +1,133 @@
+"""TLS of the Gateway API that comes to nothing."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.analysis.analyzers.context import AnalyzerContext
+from meshd.analysis.analyzers.meshd.certificates import gateways
+from meshd.analysis.analyzers.meshd.gateway_api import listeners
+from meshd.analysis.analyzers.meshd.tls import policies
+from tests.certs.pki import make_ca
+from tests.config.model.documents import documents
+from tests.corpus import corpus_path
+
+ROOTS = make_ca().root_pem.replace("\n", "\n    ").strip()
+THERE = f"""
+apiVersion: v1
+kind: Service
+metadata: {{name: pay, namespace: shop}}
+spec: {{ports: [{{port: 443, name: secure}}]}}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {{name: roots, namespace: shop}}
+data:
+  ca.crt: |
+    {ROOTS}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {{name: empty, namespace: shop}}
+data: {{a: b}}
+---
+apiVersion: v1
+kind: Secret
+metadata: {{name: half, namespace: shop}}
+stringData: {{tls.crt: x}}
+---
+"""
+
+
+def policy(target: str, name: str = "p", roots: str = "roots", kind: str = "ConfigMap") -> str:
+    references = f"[{{group: '', kind: {kind}, name: {roots}}}]"
+    return f"""
+apiVersion: gateway.networking.k8s.io/v1
+kind: BackendTLSPolicy
+metadata: {{name: {name}, namespace: shop}}
+spec: {{targetRefs: [{{{target}}}], validation: {{hostname: a, caCertificateRefs: {references}}}}}
+---
+"""
+
+
+STRICT = """
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: {name: all, namespace: shop}
+spec: {mtls: {mode: STRICT}}
+"""
+PAY = "group: '', kind: Service, name: pay"
+RULE = """
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: {name: pay, namespace: shop}
+spec: {host: pay, trafficPolicy: {%s}}
+"""
+ELSEWHERE = "tls: {mode: SIMPLE}, portLevelSettings: [{port: {number: 443}, loadBalancer: {simple: RANDOM}}]"
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        (policy(PAY), ""),
+        (policy(f"{PAY}, sectionName: secure") + policy(PAY, "q"), ""),
+        (policy(f"{PAY}, sectionName: x"), 'this has no effect: Service shop/pay has no port "x"'),
+        (policy("group: '', kind: Service, name: x"), "this has no effect: there is no Service shop/x"),
+        (policy("group: '', kind: Pod, name: x"), "this has no effect: a policy cannot be attached to a Pod"),
+        (
+            policy(PAY) + STRICT,
+            "every call is refused: port 443 of pay.shop.svc.cluster.local accepts only the mesh's mTLS",
+        ),
+        (policy(PAY) + policy(PAY, "q"), "the older BackendTLSPolicy shop/p has the same target"),
+        (policy(PAY, roots="gone"), "it cannot verify any backend: there is no ConfigMap shop/gone"),
+        (policy(PAY, roots="empty"), "ConfigMap shop/empty has no CA certificates"),
+        (policy(PAY, kind="Secret"), "CA certificates for backends are read only from ConfigMaps"),
+        (policy(PAY) + RULE % "tls: {mode: DISABLE}", "DestinationRule shop/pay sets the TLS mode there"),
+        (policy(PAY) + RULE % "outlierDetection: {}", ""),
+        (policy(f"{PAY}, sectionName: secure") + RULE % ELSEWHERE, ""),
+    ],
+)
+def test_policies(text: str, said: str) -> None:
+    found = [each.message for each in policies(AnalyzerContext.of(documents(THERE + text)))]
+    assert len(found) == (1 if said else 0)
+    assert not said or said in found[0]
+
+
+def test_conformance() -> None:
+    """What the Gateway API's own cases want in the status of Gateways whose TLS cannot work."""
+    facts = AnalyzerContext.of(
+        documents(corpus_path("gateway-api/conformance/tests/gateway-invalid-tls-configuration.yaml").read_text())
+    )
+    found = {each.resource.rpartition("/")[2]: each.message for each in (*gateways(facts), *listeners(facts))}
+    assert {name.removeprefix("gateway-certificate-"): message for name, message in found.items()} == {
+        "nonexistent-secret": "the gateway cannot send this certificate to clients: there is no Secret "
+        "gateway-conformance-infra/nonexistent-certificate",
+        "malformed-secret": "the gateway cannot send this certificate to clients: its certificate cannot be read",
+        **dict.fromkeys(
+            ("unsupported-group", "unsupported-kind"),
+            "no gateway listens here: it may not use any of its certificates or CA certificates",
+        ),
+    }
+
+
+def test_gateways() -> None:
+    text = """
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {name: edge, namespace: shop}
+spec:
+  gatewayClassName: istio
+  listeners: [{name: a, port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: half}, {name: gone}]}}]
+  tls:
+    frontend: {default: {validation: {caCertificateRefs: [{group: "", kind: ConfigMap, name: empty}]}}}
+    backend: {clientCertificateRef: {name: web, namespace: vault}}
+"""
+    assert [each.message for each in gateways(AnalyzerContext.of(documents(THERE + text)))] == [
+        "the gateway cannot send this certificate to clients: it has no private key (tls.key, or key)",
+        "the gateway cannot send this certificate to clients: there is no Secret shop/gone",
+        "it cannot verify any client: ConfigMap shop/empty has no CA certificates (ca.crt, or cacert)",
+        (
+            "the gateway sends no certificate to backends: Gateway shop/edge may not refer to it: a "
+            "ReferenceGrant in the namespace vault must allow this"
+        ),
+    ]

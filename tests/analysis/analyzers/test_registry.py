@@ -1,0 +1,102 @@
+"""The catalog is whole: every analysis has its codes, every code its meaning."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext
+from meshd.analysis.analyzers.help import FINDING_HELP
+from meshd.analysis.analyzers.registry import ANALYZERS, ISTIO_ANALYZERS, ON_REQUEST, run
+from meshd.config.kinds.problems import KIND_NOT_SUPPORTED, KIND_OF_NO_CONCERN, LARGE_TABLE, NO_OBJECT, SYNTAX_ERROR
+from meshd.config.model.codes import CODES
+from meshd.config.model.findings import Finding
+from tests.config.validation.cases import LOADER, text
+from tests.corpus import corpus_path
+
+EVERY = (*ANALYZERS, *ON_REQUEST)
+OF_READING = {"IST0106", "IST0133", "MD0002", "MD0005", "MD0006", "MD0007", "MD0008", "MD0070"} | {
+    KIND_NOT_SUPPORTED,
+    KIND_OF_NO_CONCERN,
+    LARGE_TABLE,
+    NO_OBJECT,
+    SYNTAX_ERROR,
+}
+"""Found while documents are read, by no analysis."""
+
+
+def test_names_are_unique() -> None:
+    assert len({analysis.name for analysis in EVERY}) == len(EVERY)
+
+
+def test_every_code_has_its_meaning_and_every_meaning_its_code() -> None:
+    assert FINDING_HELP.keys() == CODES.keys()
+    for code, advice in FINDING_HELP.items():
+        assert advice.meaning.endswith("."), code
+        assert not advice.remedy or advice.remedy.endswith("."), code
+
+
+def test_every_code_is_found_by_somebody_or_says_why_not() -> None:
+    found = {code for analysis in EVERY for code in analysis.codes}
+    assert found <= CODES.keys()
+    unfound = {code for code, advice in FINDING_HELP.items() if not advice.why_not} - found - OF_READING
+    assert {code for code in unfound if code.startswith("IST")} == set()
+    assert {code for code, advice in FINDING_HELP.items() if advice.why_not} & found == set()
+
+
+def test_codes_are_istios() -> None:
+    codes = json.loads(corpus_path("expectations/analyzers.json").read_text())["codes"]
+    ours = {code.code: (code.name, code.level.value) for code in CODES.values() if code.code.startswith("IST")}
+    documented = {"IST0178": ("EnvoyFilterMayClearRouteCache", "Warning")}  # Newer than the release in the table.
+    assert ours == {code: (each["name"], each["level"]) for code, each in codes.items()} | documented
+
+
+@pytest.mark.parametrize("analysis", EVERY, ids=lambda analysis: analysis.name)
+def test_an_analysis_finds_nothing_in_nothing(analysis: Analyzer) -> None:
+    assert run(AnalyzerContext.of([]), [analysis]) == ()
+
+
+def of_rules(rule: str) -> tuple[Finding, ...]:
+    """What is said of a VirtualService with one rule three times, a line each."""
+    source = f"{{hosts: [a.example.com],\n http: [\n{rule},\n{rule},\n{rule}]}}"
+    [loaded] = LOADER.load(text("VirtualService", source), "f.yaml")
+    assert loaded.document is not None
+    return run(AnalyzerContext.of([loaded.document]), ISTIO_ANALYZERS)
+
+
+def test_the_same_twice_is_said_once() -> None:
+    rule = "{fault: {delay: {percent: 1, fixedDelay: 1s}}, route: [{destination: {host: a}}]}"
+    [finding] = [each for each in of_rules(rule) if each.code == "IST0002"]
+    assert finding.message == "percent is deprecated: use percentage.value (also in lines 7, 8)"
+    assert finding.origin.line == 6
+
+
+def test_what_istio_reports_for_every_line_is_said_of_every_line() -> None:
+    found = [each for each in of_rules("{route: [{destination: {host: lost.example.com}}]}") if each.code == "IST0101"]
+    assert [each.origin.line for each in found] == [6, 7, 8]
+    assert len({each.message for each in found}) == 1
+
+
+@pytest.mark.parametrize("where", ["kube-system", "kube-public", "kube-node-lease", "local-path-storage"])
+def test_namespaces_of_kubernetes_are_left_alone(where: str) -> None:
+    documents = [
+        loaded.document
+        for source in (
+            text("Service", "{ports: [{port: 80, name: x}]}", api="v1", metadata=f"namespace: {where}"),
+            text("Namespace", "{}", api="v1", name=where),
+        )
+        for loaded in LOADER.load(source, "f.yaml")
+        if loaded.document is not None
+    ]
+    assert len(documents) == 2
+    assert run(AnalyzerContext.of(documents), ISTIO_ANALYZERS) == ()
+
+
+def test_what_depends_on_who_is_there_is_left_out_of_a_running_mesh() -> None:
+    def always(_: AnalyzerContext) -> tuple[Finding, ...]:
+        return (Finding("IST0127", CODES["IST0127"].level, "m"),)
+
+    analysis = Analyzer("x", "y", ("IST0127",), always, offline=True)
+    assert run(AnalyzerContext.of([], complete=False), [analysis]) == ()
+    assert len(run(AnalyzerContext.of([]), [analysis])) == 1

@@ -1,0 +1,170 @@
+from __future__ import annotations
+
+import attrs
+
+from meshd.analysis.describe.format import EndpointEjection, ShareLine
+from meshd.analysis.describe.service import AppliedResource, ServiceView, service_view
+from meshd.analysis.explain.config import MeshConfiguration, RunningProxy
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.protocol.messages.reports import Ejected, Ejections
+from tests.config.model.documents import documents
+
+HOST = "reviews.default.svc.cluster.local"
+MESH = """
+apiVersion: v1
+kind: Service
+metadata: {name: reviews}
+spec:
+  selector: {app: reviews}
+  ports: [{name: http, port: 9080}]
+---
+apiVersion: networking.istio.io/v1
+kind: WorkloadEntry
+metadata: {name: reviews-v1}
+spec: {address: 10.0.0.1, labels: {app: reviews, version: v1}, serviceAccount: reader, locality: eu/a}
+---
+apiVersion: networking.istio.io/v1
+kind: WorkloadEntry
+metadata: {name: reviews-v2}
+spec: {address: 10.0.0.2, labels: {app: reviews, version: v2}, serviceAccount: reader}
+---
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: {name: versions}
+spec:
+  host: reviews
+  subsets: [{name: v1, labels: {version: v1}}, {name: v2, labels: {version: v2}}]
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: reviews}
+spec:
+  hosts: [reviews]
+  http:
+  - match: [{headers: {end-user: {exact: jason}}}]
+    fault: {abort: {httpStatus: 500, percentage: {value: 40}}}
+    route: [{destination: {host: reviews, subset: v2}}]
+  - match: [{uri: {prefix: /old}}]
+    redirect: {uri: /}
+  - route:
+    - {destination: {host: reviews, subset: v1}, weight: 90}
+    - {destination: {host: reviews, subset: v2}, weight: 10}
+---
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: {name: door, namespace: istio-system}
+spec:
+  selector: {istio: ingressgateway}
+  servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: shop}
+spec:
+  hosts: [shop.example]
+  gateways: [istio-system/door]
+  http: [{match: [{uri: {prefix: /reviews}}], route: [{destination: {host: reviews}}]}]
+---
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: {name: strict, namespace: istio-system}
+spec: {mtls: {mode: STRICT}}
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: {name: second}
+spec: {selector: {matchLabels: {version: v2}}, rules: [{}]}
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: {name: somebody-elses}
+spec: {selector: {matchLabels: {app: ratings}}, rules: [{}]}
+"""
+
+
+def world() -> MeshConfiguration:
+    found = MeshConfiguration.of(documents(MESH), complete=True)
+    found.proxies = (ProxyAttributes("gateway", "istio-system", name="ingress", labels=(("istio", "ingressgateway"),)),)
+    return found
+
+
+def shown(world: MeshConfiguration) -> ServiceView:
+    found = service_view(world, HOST, "default")
+    assert found is not None
+    return found
+
+
+def test_who_serves_it() -> None:
+    found = shown(world())
+    assert [(port.number, port.protocol) for port in found.ports] == [(9080, "HTTP")]
+    assert [(each.name, each.address, each.version) for each in found.endpoints] == [
+        ("reviews-v1", "10.0.0.1:9080", "v1"),
+        ("reviews-v2", "10.0.0.2:9080", "v2"),
+    ]
+    assert found.endpoints[0].locality == "eu/a"
+
+
+def test_an_endpoint_that_is_left_alone() -> None:
+    asked = world()
+    out = Ejected(f"outbound|9080||{HOST}", "10.0.0.2:9080", "5 errors in a row", 21)
+    others = attrs.evolve(out, cluster="outbound|9080||ratings.default.svc.cluster.local")
+    asked.witnesses = (RunningProxy("web.default", ProxyAttributes(), Ejections((out, others))),)
+    first, second = shown(asked).endpoints
+    assert first.ejected == ()
+    assert second.ejected == (EndpointEjection("web.default", "5 errors in a row", 21),)
+
+
+def test_where_requests_go_and_who_says_so() -> None:
+    jason, old, rest, outside = shown(world()).routes
+    assert "jason" in jason.match
+    assert jason.to == (ShareLine(f"outbound|9080|v2|{HOST}", 100.0),)
+    assert (jason.at, jason.resource) == ("sidecars", "VirtualService default/reviews")
+    assert jason.file.rpartition(":")[2].isdigit()
+    assert jason.faults == ("40 % of requests get 500 here",)
+    assert (old.to, old.instead) == ((), "a redirect")
+    assert [(each.cluster.split("|")[2], each.percent) for each in rest.to] == [("v1", 90.0), ("v2", 10.0)]
+    assert (outside.at, outside.hosts, outside.resource) == (
+        "ingress",
+        ("shop.example",),
+        "VirtualService default/shop",
+    )
+
+
+def test_whose_rules_hold_for_whom() -> None:
+    found = {each.resource: each.whom for each in shown(world()).policies}
+    assert found == {
+        "DestinationRule default/versions": ("callers",),
+        "PeerAuthentication istio-system/strict": ("reviews-v1", "reviews-v2"),
+        "AuthorizationPolicy default/second": ("reviews-v2",),
+    }
+
+
+def test_rules_for_a_service_without_anybody() -> None:
+    alone = MeshConfiguration.of(documents(MESH.replace("app: reviews, version", "app: gone, version")), complete=True)
+    strict = AppliedResource("PeerAuthentication istio-system/strict", "", (), "STRICT")
+    found = shown(alone)
+    assert found.endpoints == ()
+    assert strict in [attrs.evolve(each, file="") for each in found.policies]
+
+
+def test_what_would_surprise_and_what_policies_do() -> None:
+    found = shown(MeshConfiguration.of(documents(MESH.replace("rules: [{}]", "action: ALLOW")), complete=True))
+    assert found.surprises == ("AuthorizationPolicy default/second allows no requests at reviews-v2",)
+    (policy,) = [each for each in found.policies if each.resource.endswith("second")]
+    assert (policy.does, policy.everybody) == ("allows no requests", False)
+    assert [(each.port, each.mode) for each in found.mutual_tls] == [(9080, "STRICT")]
+
+
+def test_a_gateway() -> None:
+    found = service_view(world(), "ingress", "istio-system")
+    assert found is not None
+    assert [(each.hosts, each.resource) for each in found.routes] == [
+        (("shop.example",), "VirtualService default/shop")
+    ]
+    assert [each.resource for each in found.policies] == ["PeerAuthentication istio-system/strict"]
+    assert service_view(world(), "ingress", "default") is None
+
+
+def test_a_host_that_nobody_knows() -> None:
+    assert service_view(world(), "nobody.example") is None
+    assert service_view(world(), HOST, "another") is not None

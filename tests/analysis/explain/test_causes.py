@@ -1,0 +1,169 @@
+"""Who is behind TLS: a DestinationRule's field, a PeerAuthentication, or nobody."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from meshd.analysis.explain.causes import tls_path
+from meshd.analysis.explain.decision import Verdict
+from meshd.analysis.explain.hops import Explanation, explain
+from meshd.analysis.explain.request import ExplainRequest
+from meshd.config.kinds.networking.destination_rule import DestinationRule
+from tests.analysis.explain.documents import place, told, world
+from tests.config.model.documents import documents
+
+RULE = """
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: {name: reviews}
+spec:
+  host: reviews
+  trafficPolicy:
+    tls: {mode: SIMPLE}
+    portLevelSettings:
+    - port: {number: 81}
+      tls: {mode: DISABLE}
+  subsets:
+  - name: v1
+    labels: {version: v1}
+  - name: v2
+    labels: {version: v2}
+    trafficPolicy:
+      portLevelSettings:
+      - port: {number: 80}
+        tls: {mode: ISTIO_MUTUAL}
+"""
+
+
+@pytest.mark.parametrize(
+    ("subset", "port", "path"),
+    [
+        ("", 80, ("spec", "trafficPolicy", "tls")),
+        ("", 81, ("spec", "trafficPolicy", "portLevelSettings", 0, "tls")),
+        ("v1", 80, ("spec", "trafficPolicy", "tls")),
+        ("v2", 80, ("spec", "subsets", 1, "trafficPolicy", "portLevelSettings", 0, "tls")),
+        ("v2", 81, ("spec", "trafficPolicy", "portLevelSettings", 0, "tls")),
+    ],
+)
+def test_where_the_tls_of_a_cluster_stands(subset: str, port: int, path: tuple[str | int, ...]) -> None:
+    (document,) = documents(RULE)
+    assert isinstance(document.resource, DestinationRule)
+    assert tls_path(document.resource, subset, port) == path
+
+
+def peer(mode: str, more: str = "", name: str = "how", namespace: str = "default") -> str:
+    return f"""
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: {{name: {name}, namespace: {namespace}}}
+spec:
+  mtls: {{mode: {mode}}}
+  {more}
+"""
+
+
+def called(text: str, **said: str) -> Explanation:
+    return told(text, "http://reviews/", **{"from_": "default/web", **said})
+
+
+def test_a_client_s_rule_is_named_with_its_line() -> None:
+    found = called(RULE).hops[0].decision.mtls
+    assert (found.mode, found.because, found.resource) == (
+        "simple",
+        "DestinationRule default/reviews says SIMPLE; the proxy sends the name of the call as server name",
+        "DestinationRule default/reviews",
+    )
+    assert found.file == place("mode: SIMPLE", RULE)
+    bytes_to = RULE.replace("host: reviews", "host: db.example").replace("80}", "5432}")
+    bytes_to += """---
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: {name: db}
+spec: {hosts: [db.example], ports: [{number: 5432, name: tcp, protocol: TCP}], resolution: DNS, location: MESH_EXTERNAL}
+"""
+    opaque = told(bytes_to, "tcp://db.example:5432", from_="default/web").hops[0].decision.mtls
+    assert opaque.because.endswith("the proxy sends as db.example")
+    lax = called(RULE.replace("SIMPLE", "SIMPLE, sni: other, insecureSkipVerify: true")).hops[0].decision.mtls
+    assert lax.because.endswith("the proxy sends as other, and accepts any server certificate")
+
+
+def test_automatic_mtls_and_istio_s_default() -> None:
+    client, server = (hop.decision.mtls for hop in called("").hops)
+    assert (client.mode, client.because, client.file) == ("mutual", "automatic: mTLS to endpoints of the mesh", "")
+    assert server.because == (
+        "the client uses mTLS with the identity spiffe://cluster.local/ns/default/sa/default; port 9080 accepts mesh mTLS "
+        "and plaintext (PERMISSIVE, Istio's default)"
+    )
+
+
+def test_the_policy_of_the_port() -> None:
+    policy = peer("PERMISSIVE", "selector: {matchLabels: {app: reviews}}\n  portLevelMtls: {9080: {mode: STRICT}}")
+    server = called(policy).hops[1].decision.mtls
+    assert server.resource == "PeerAuthentication default/how"
+    assert server.file == place("portLevelMtls", policy)
+    assert "accepts only mesh mTLS: PeerAuthentication default/how says STRICT" in server.because
+
+
+def test_automatic_tls_is_none_where_the_workloads_port_takes_none() -> None:
+    policy = peer("STRICT", "selector: {matchLabels: {app: reviews}}\n  portLevelMtls: {9080: {mode: DISABLE}}")
+    found = called(policy)
+    client = found.hops[0].decision.mtls
+    assert found.verdict == "allow"
+    assert (client.mode, client.file) == ("disable", place("portLevelMtls", policy))
+    assert client.because == "automatic: PeerAuthentication default/how sets DISABLE for port 9080"
+    only_v2 = policy.replace("app: reviews", "version: v2")
+    found = called(only_v2)
+    assert (found.verdict, found.hops[0].decision.mtls.mode) == ("allow", "mutual")
+
+
+def test_plaintext_to_a_strict_port() -> None:
+    plain = RULE.replace("SIMPLE", "DISABLE").replace("ISTIO_MUTUAL", "DISABLE")
+    found = called(f"{plain}\n---\n{peer('STRICT', namespace='istio-system')}")
+    assert (found.verdict, found.status) == ("reset", 503)
+    assert found.reason == (
+        "at the sidecar of default/reviews-v1, inbound: the client uses plaintext, and port 9080 "
+        "accepts only mesh mTLS: PeerAuthentication istio-system/how says STRICT"
+    )
+
+
+def test_somebody_else_s_tls_to_a_strict_port() -> None:
+    found = called(f"{RULE}\n---\n{peer('STRICT')}")
+    assert found.verdict == "reset"
+    assert "the client's TLS is not the mesh's" in found.reason
+
+
+SETTINGS = """
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: istio, namespace: istio-system}
+data:
+  mesh: |
+    trustDomainAliases: [former.example]
+    caCertificates: [{trustDomains: [other.example], spiffeBundleUrl: "https://other.example/"}]
+"""
+
+
+@pytest.mark.parametrize(
+    ("domain", "strange"),
+    [("cluster.local", False), ("former.example", False), ("other.example", False), ("third.example", True)],
+)
+def test_a_client_of_a_trust_domain_that_nobody_knows(domain: str, strange: bool) -> None:
+    peer = f"spiffe://{domain}/ns/a/sa/b"
+    found = told(SETTINGS, "http://reviews:9080/", mode="inbound", labels=["app=reviews"], tls="mtls", peer=peer)
+    because = found.hops[0].decision.mtls.because
+    assert because.endswith("MeshConfig's caCertificates must have its root certificates") is strange, because
+
+
+def test_who_was_taken_back_is_told_so_and_not_that_a_policy_lets_him_in() -> None:
+    mesh = world()
+    question = ExplainRequest.of({"url": "http://reviews/", "from": "default/guest"})
+    assert explain(mesh, question).served
+    mesh.trust_domain = "example.org"
+    mesh.banned = {"spiffe://example.org/ns/default/sa/guest": "its machine was stolen"}
+    found = explain(mesh, question)
+    assert (found.verdict, found.status) == (Verdict.RESET, 503)
+    assert "is banned from the mesh: its machine was stolen; `meshd cert unban`" in found.reason
+    assert not found.deciding.decision.cluster
+    other = attrs.evolve(question, sender="default/other")
+    assert explain(mesh, other).served

@@ -1,0 +1,177 @@
+"""The Gateway API's own conformance cases: what a gateway does with requests, of those that can be asked without traffic."""
+
+from __future__ import annotations
+
+import functools
+import json
+from typing import Any
+
+import pytest
+
+from meshd.analysis.explain.decision import Decision
+from meshd.analysis.explain.hops import decide
+from meshd.analysis.explain.request import Call, RequestOptions
+from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.kinds.gateway_api.gateway import Gateway, ListenerSet
+from meshd.config.kinds.gateway_api.routes import GRPCRoute, HTTPRoute, TLSRoute
+from meshd.config.model.gateway_api.listeners import ROUTES, gateway_of_listener_set
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.yaml.document import Document
+from meshd.config.yaml.loader import Loader
+from meshd.protocol.snapshot.matches import Direction
+from tests.corpus import ROOT, corpus_path
+
+pytestmark = pytest.mark.slow
+
+
+FILE = ROOT / "expectations" / "gateway-api-conformance.json"
+BASE = "gateway-api/conformance/base/manifests.yaml"
+ECHO = "/gateway_api_conformance.echo_basic.grpcecho.GrpcEcho/"
+NAMED = "gateway.networking.k8s.io/gateway-name"
+
+OF_GATEWAYS = ("HTTPRoute", "GRPCRoute", "TLSRoute", "Gateway", "ListenerSet", "BackendTLSPolicy")
+"""How the names of cases begin that are about gateways and have requests."""
+
+
+@functools.cache
+def cases() -> tuple[dict[str, Any], ...]:
+    return tuple(json.loads(FILE.read_text())["cases"]) if FILE.exists() else ()
+
+
+def rows(kinds: tuple[str, ...] = OF_GATEWAYS) -> list[Any]:
+    found = []
+    for case in cases():
+        for number, table in enumerate(case["tables"] if case["name"].startswith(kinds) else ()):
+            for index, row in enumerate(table.get("rows", ())):
+                asked = row.get("Request") or row.get("RequestMetadata") or {}
+                late = (row.get("Response") or {}).get("StatusCode") == 504  # Only time can tell.
+                if row.keys().isdisjoint({"Response", "Backend", "ExpectedRequest", "RequestMetadata"}):
+                    continue  # TLS with the backend must fail, which takes certificates.
+                if late or not asked or "_unresolved" in json.dumps(row) or "_go" in asked:
+                    continue
+                found.append(pytest.param(case, row, id=f"{case['name']}-{number}-{index}"))
+    return found
+
+
+@functools.cache
+def documents(manifests: tuple[str, ...]) -> tuple[Document, ...]:
+    loader = Loader()
+    texts = [(corpus_path(each).read_text(), each) for each in (BASE, *manifests)]
+    loaded = [each for text, file in texts for each in loader.load(text, file)]
+    return tuple(each.document for each in loaded if each.document is not None)
+
+
+@functools.cache
+def mesh_of(manifests: tuple[str, ...]) -> Mesh:
+    return Mesh.of(documents(manifests))
+
+
+def gateways(manifests: tuple[str, ...]) -> list[tuple[str, str]]:
+    """Namespace and name of the Gateways that the case's own routes are attached to."""
+    sets = {
+        (each.namespace, each.name): each for each in documents(manifests) if isinstance(each.resource, ListenerSet)
+    }
+    named = {
+        (parent.namespace or each.namespace, parent.name)
+        for each in documents(manifests)
+        if each.origin.file != BASE and isinstance(each.resource, HTTPRoute | GRPCRoute | TLSRoute)
+        for parent in each.resource.parentRefs
+    }
+    named |= {gateway_of_listener_set(sets[each]) or each for each in named if each in sets}
+    known = {(each.namespace, each.name) for each in documents(manifests) if isinstance(each.resource, Gateway)}
+    return sorted(named & known)
+
+
+def ways_in(manifests: tuple[str, ...]) -> list[tuple[str, str, int, str]]:
+    """Every Gateway of the case, with each of its ports and how it is called there."""
+    ways = []
+    for each in documents(manifests):
+        if isinstance(each.resource, Gateway) and (each.namespace, each.name) in gateways(manifests):
+            ports = {one.port: one.protocol for one in each.resource.listeners if one.protocol in ROUTES}
+            ways += [
+                (each.namespace, each.name, port, "https" if protocol in {"HTTPS", "TLS"} else "http")
+                for port, protocol in ports.items()
+            ]
+    return ways
+
+
+def ask(manifests: tuple[str, ...], way: tuple[str, str, int, str], row: dict[str, Any]) -> Decision:
+    namespace, name, port, scheme = way
+    scope = ProxyAttributes(kind="gateway", namespace=namespace, labels=((NAMED, name),))
+    snapshot = compile_snapshot(mesh_of(manifests), scope)
+    asked = row.get("Request") or row["RequestMetadata"]
+    host = asked.get("Host") or asked.get("Authority") or "10.9.8.7"
+    headers = tuple((name, value) for name, value in (asked.get("Headers") or asked.get("Metadata") or {}).items())
+    path = asked.get("Path") or (
+        ECHO + ("EchoTwo" if "EchoTwoRequest" in row else "Echo") if "RequestMetadata" in row else "/"
+    )
+    authority = host if ":" in host else f"{host}:{port}"
+    call = Call.of(
+        asked.get("Method") or "GET",
+        f"{scheme}://{authority}{path}",
+        RequestOptions(
+            headers=headers, address=f"10.9.8.7:{port}", protocol="http2" if "RequestMetadata" in row else "http"
+        ),
+    )
+    return decide(snapshot, Direction.GATEWAY, call)
+
+
+def judged(decision: Decision, row: dict[str, Any]) -> str:
+    """What is not as expected, "" when nothing is."""
+    wanted = row.get("Response") or {}
+    codes = wanted.get("StatusCodes") or [wanted.get("StatusCode", 200)]
+    if wanted.get("Code"):
+        return "" if decision.route is None and decision.status == 404 else f"answered {decision.status}"
+    if row.get("Backend") and 200 in codes and not row.get("RedirectRequest"):
+        if f"||{row['Backend']}." not in decision.cluster:
+            return f"sent to {decision.cluster or decision.verdict} and not to {row['Backend']}"
+    elif decision.status not in codes and not (200 in codes and decision.cluster):
+        return f"answered {decision.status} and not {codes}"
+    sent = (row.get("ExpectedRequest") or {}).get("Request") or {}
+    path = decision.rewritten.path or row.get("Request", {}).get("Path", "")
+    if sent.get("Path") and row.get("Backend") and path != sent["Path"]:
+        return f"the path is {path}"
+    if sent.get("Host") and decision.rewritten.host != sent["Host"]:
+        return f"the host is {decision.rewritten.host}"
+    return ""
+
+
+@pytest.mark.parametrize(("case", "row"), rows())
+def test_conformance(case: dict[str, Any], row: dict[str, Any]) -> None:
+    manifests = tuple(case["manifests"])
+    answers = {way: ask(manifests, way, row) for way in ways_in(manifests)}
+    assert answers
+    wrong = {way: judged(decision, row) for way, decision in answers.items()}
+    assert "" in wrong.values(), wrong
+
+
+ECHOES = "".join(
+    f"---\napiVersion: v1\nkind: Service\nmetadata: {{name: {name}, namespace: gateway-conformance-mesh}}\n"
+    "spec: {ports: [{port: 80, name: http}]}\n"
+    for name in ("echo", "echo-v1", "echo-v2")
+)
+"""The services that the cases for meshes speak of."""
+
+
+@pytest.mark.parametrize(("case", "row"), rows(("Mesh",)))
+def test_within_a_mesh(case: dict[str, Any], row: dict[str, Any]) -> None:
+    """Clients call the service ``echo`` unless it is said otherwise; consumers have routes of their own."""
+    echoes = tuple(each.document for each in Loader().load(ECHOES, "echoes") if each.document is not None)
+    mesh = Mesh.of((*documents(tuple(case["manifests"])), *echoes))
+    asked = row["Request"]
+    space = "gateway-conformance-mesh"
+    if "consumer route's namespace modified" in row.get("TestCaseName", ""):
+        space += "-consumer"
+    snapshot = compile_snapshot(mesh, ProxyAttributes(kind="sidecar", namespace=space))
+    headers = tuple((asked.get("Headers") or {}).items())
+    url = f"http://{asked.get('Host', 'echo.gateway-conformance-mesh')}{asked.get('Path', '/')}"
+    decision = decide(
+        snapshot, Direction.OUTBOUND, Call.of(asked.get("Method") or "GET", url, RequestOptions(headers=headers))
+    )
+    assert judged(decision, {**row, "ExpectedRequest": None}) == ""
+
+
+def test_there_are_cases() -> None:
+    corpus_path("expectations/gateway-api-conformance.json")
+    assert len(rows()) > 100

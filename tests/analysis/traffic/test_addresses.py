@@ -1,0 +1,62 @@
+"""An address identifies a pod only as far as Kubernetes guarantees it."""
+
+from __future__ import annotations
+
+import json
+from datetime import datetime
+from typing import Any
+
+import pytest
+
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.traffic.addresses import NO_POD, OF_NODE, OTHER_TIME, SEVERAL, AddressOwners
+from tests.config.model.documents import documents
+
+ADDRESS = "10.0.0.1"
+
+
+def at(hour: int) -> str:
+    return f"2026-01-05T{hour:02}:00:00Z"
+
+
+def pod(name: str, spec: dict[str, Any] | None = None, **status: Any) -> dict[str, Any]:
+    return {
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": name},
+        "spec": {"serviceAccountName": name, "containers": [{"name": "app"}], **(spec or {})},
+        "status": {"phase": "Running", "podIP": ADDRESS, **status},
+    }
+
+
+def job(start: int, end: int) -> dict[str, Any]:
+    ended = [{"state": {"terminated": {"finishedAt": at(end)}}}]
+    return pod("job", phase="Succeeded", startTime=at(start), containerStatuses=ended)
+
+
+SANDBOX = {"type": "PodReadyToStartContainers", "status": "True", "lastTransitionTime": at(11)}
+
+
+@pytest.mark.parametrize(
+    ("pods", "expected"),
+    [
+        ([pod("web", startTime=at(9))], "web"),
+        ([pod("web", podIP="fd00::1", podIPs=[{"ip": "fd00::1"}, {"ip": ADDRESS}])], "web"),
+        ([pod("web", podIP="10.0.0.2")], NO_POD),
+        ([pod("web", startTime=at(11))], OTHER_TIME),
+        ([pod("web") | {"metadata": {"name": "web", "creationTimestamp": at(11)}}], OTHER_TIME),
+        ([pod("web", startTime=at(9), conditions=[SANDBOX])], OTHER_TIME),
+        ([pod("web", {"hostNetwork": True})], OF_NODE),
+        ([pod("web"), pod("other")], SEVERAL),
+        ([job(7, 8)], OTHER_TIME),
+        ([pod("job", phase="Failed")], OTHER_TIME),
+        ([pod("web", startTime=at(9)), job(7, 8)], "web"),
+        ([pod("web", startTime=at(12)), job(9, 11)], "job"),
+        ([pod("web", startTime=at(9)), pod("job", phase="Succeeded")], "web"),
+        ([pod("web"), pod("job", phase="Succeeded")], "web"),
+    ],
+)
+def test_the_caller_at_ten(pods: list[dict[str, Any]], expected: str) -> None:
+    world = MeshConfiguration.of(documents("\n---\n".join(map(json.dumps, pods))))
+    found = AddressOwners(world).find(ADDRESS, datetime.fromisoformat(at(10)).timestamp())
+    assert (found if isinstance(found, str) else found.known.name) == expected

@@ -1,0 +1,322 @@
+"""What a change does to recorded calls."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.traffic.comparison import Comparison, compare
+from meshd.analysis.traffic.report import comparison_text, comparison_to_json
+from meshd.protocol.messages.calls import CallKind, RecordedCalls
+from tests.config.model.documents import documents
+
+HOST = "reviews.default.svc.cluster.local"
+PAGE = "cluster.local/ns/default/sa/page"
+GATEWAY = "cluster.local/ns/istio-system/sa/istio-ingressgateway-service-account"
+GET = CallKind(HOST, 9080, PAGE, "GET", "/reviews/*", status=200)
+SERVICES = """
+apiVersion: v1
+kind: Service
+metadata: {name: reviews}
+spec:
+  selector: {app: reviews}
+  ports: [{name: http, port: 9080}, {name: tcp-db, port: 5432}]
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: reviews-v1}
+spec:
+  template:
+    metadata: {labels: {app: reviews, version: v1}}
+    spec: {serviceAccountName: reviews}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: page}
+spec:
+  template:
+    metadata: {labels: {app: page}}
+    spec: {serviceAccountName: page}
+"""
+
+
+def policy(rules: str, action: str = "ALLOW") -> str:
+    return f"""
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: {{name: reviews}}
+spec: {{selector: {{matchLabels: {{app: reviews}}}}, action: {action}, rules: {rules}}}
+"""
+
+
+def routes(rules: str) -> str:
+    return f"""
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {{name: reviews}}
+spec: {{hosts: [reviews], http: {rules}}}
+---
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: {{name: reviews}}
+spec: {{host: reviews, subsets: [{{name: v1, labels: {{version: v1}}}}, {{name: v2, labels: {{app: reviews}}}}]}}
+"""
+
+
+def changed(new: str, *kinds: CallKind, old: str = "", count: int = 100) -> Comparison:
+    before, after = (
+        MeshConfiguration.of(documents("\n---\n".join(filter(None, (SERVICES, text))))) for text in (old, new)
+    )
+    calls = [RecordedCalls(kind, count, 1.0, 2.0, (10.0, 1000.0), (count - 7, 7), "id-1") for kind in kinds or (GET,)]
+    return compare(before, after, calls)
+
+
+def effects(comparison: Comparison) -> list[tuple[str, int, str]]:
+    return [(each.effect.text, each.count, each.assumed) for each in comparison.affected]
+
+
+@pytest.mark.slow
+def test_a_policy_refuses_the_calls_that_it_does_not_name() -> None:
+    allowed = '[{from: [{source: {principals: ["*/sa/page"]}}], to: [{operation: {methods: [GET]}}]}]'
+    delete = attrs.evolve(GET, method="DELETE")
+    found = changed(policy(allowed), GET, delete, attrs.evolve(GET, caller=GATEWAY), attrs.evolve(GET, caller=""))
+    assert effects(found) == [("would get 403", 100, "")] * 3
+    outside = attrs.evolve(GET, caller=GATEWAY, host="shop.example.com")
+    assert effects(changed(policy(allowed), outside)) == [("would get 403", 100, "")]
+    other = attrs.evolve(GET, method="DELETE", host="127.0.0.1")
+    assert effects(changed(policy(allowed), other)) == [("would get 403", 100, "")]
+    assert {each.calls.kind.caller for each in found.affected} == {PAGE, GATEWAY, ""}
+    assert found.failing == 300
+    lines = list(comparison_text(found))
+    assert lines[0] == "400 requests of 4 kinds since 1970-01-01 00:00 UTC."
+    refused = "100 would get 403: page → reviews DELETE /reviews/*, AuthorizationPolicy default/reviews (test.yaml:"
+    assert any(line.startswith(refused) and line.endswith(" [id-1]") for line in lines)
+    assert lines[-1] == "All others are unchanged."
+    (data, *_) = comparison_to_json(found)["differences"]
+    assert (data["effect"], data["fails"], data["rule"]) == (
+        "would get 403",
+        True,
+        "AuthorizationPolicy default/reviews",
+    )
+
+
+def test_calls_that_fail_today_do_not_count() -> None:
+    found = changed(policy("[]"), attrs.evolve(GET, status=500), attrs.evolve(GET, status=403, refused=True))
+    assert effects(found) == [("would get 403", 100, "")] * 2
+    assert found.failing == 0
+
+
+def test_nothing_changes() -> None:
+    assert effects(changed(policy("[{}]"))) == []
+    assert effects(changed(policy("[]"), old=policy("[]"))) == []
+    assert list(comparison_text(changed(policy("[{}]"))))[-1] == "Nothing changes for them."
+
+
+@pytest.mark.slow
+def test_traffic_is_shifted() -> None:
+    new = routes(
+        "[{route: [{destination: {host: reviews, subset: v1}, weight: 97}, {destination: {host: reviews, subset: v2}, weight: 3}]}]"
+    )
+    old = routes("[{route: [{destination: {host: reviews, subset: v1}}]}]")
+    assert effects(changed(new, old=old)) == [("would go to v2", 3, "")]
+
+
+def test_slow_calls_need_a_longer_timeout() -> None:
+    found = changed(routes("[{timeout: 0.5s, route: [{destination: {host: reviews}}]}]"))
+    assert effects(found) == [("would get 504, because they take longer than 0.5 s", 7, "")]
+    assert found.failing == 7
+    found = changed(routes("[{timeout: 5s, route: [{destination: {host: reviews}}]}]"))
+    assert effects(found) == [("would have the timeout 5 s (now: none)", 100, "")]
+    assert found.failing == 0
+
+
+def test_injected_errors_and_missing_subsets_fail() -> None:
+    fault = "fault: {abort: {httpStatus: 500, percentage: {value: 10}}}, "
+    assert effects(changed(routes(f"[{{{fault}route: [{{destination: {{host: reviews}}}}]}}]"))) == [
+        ("would fail", 10, "")
+    ]
+    found = changed(routes("[{route: [{destination: {host: reviews, subset: v9}}]}]"))
+    assert found.failing == 100
+
+
+@pytest.mark.parametrize(
+    ("rule", "condition"),
+    [
+        ('when: [{key: "request.headers[x-team]", values: [a]}]', "with header x-team: a"),
+        ('to: [{operation: {paths: ["/reviews/42"]}}]', "with path /reviews/42"),
+    ],
+)
+def test_a_missing_part_is_named(rule: str, condition: str) -> None:
+    found = changed(policy(f"[{{{rule}}}]", "DENY"))
+    assert effects(found) == [("would get 403", 100, condition)]
+    assert found.failing == 0
+    assert any("The record does not have everything" in line for line in comparison_text(found))
+
+
+def test_a_recorded_header_is_used() -> None:
+    rule = policy('[{when: [{key: "request.headers[x-team]", values: [a]}]}]', "DENY")
+    has, lacks = (attrs.evolve(GET, headers=(("x-team", value),)) for value in ("a", ""))
+    assert effects(changed(rule, has, lacks)) == [("would get 403", 100, "")]
+
+
+def test_tokens() -> None:
+    rules = '[{from: [{source: {requestPrincipals: ["https://issuer/anna"]}}]}]'
+    tokens = """
+---
+apiVersion: security.istio.io/v1
+kind: RequestAuthentication
+metadata: {name: reviews}
+spec: {selector: {matchLabels: {app: reviews}}, jwtRules: [{issuer: "https://issuer", jwks: '{"keys": []}'}]}
+"""
+    anna = attrs.evolve(GET, claims=(("iss", "https://issuer"), ("sub", "anna")))
+    nobody = attrs.evolve(GET, claims=(("iss", ""), ("sub", "")))
+    found = changed(policy(rules) + tokens, anna, nobody)
+    assert [(each.calls.kind.claims, each.assumed) for each in found.affected] == [(nobody.claims, "")]
+
+
+def test_connections() -> None:
+    tcp = CallKind(HOST, 5432, PAGE)
+    found = changed(policy('[{from: [{source: {principals: ["*/sa/other"]}}]}]'), tcp)
+    assert effects(found) == [("would fail, because the connection is closed", 100, "")]
+    assert found.failing == 100
+
+
+def test_strict_mode_refuses_clients_without_a_sidecar() -> None:
+    strict = """
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: {name: default, namespace: istio-system}
+spec: {mtls: {mode: STRICT}}
+"""
+    found = changed(strict, GET, attrs.evolve(GET, caller=""))
+    assert [each.calls.kind.caller for each in found.affected] == [""]
+    assert found.failing == 100
+
+
+def test_calls_through_a_gateway() -> None:
+    gateway = """
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: {name: door}
+spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: shop}
+spec:
+  hosts: [shop.example.com]
+  gateways: [door]
+  http: [{match: [{uri: {prefix: PATH}}], route: [{destination: {host: reviews, port: {number: 9080}}}]}]
+"""
+    kind = CallKind(
+        "shop.example.com", 80, "", "GET", "/reviews/*", gateway="istio-system/istio-ingressgateway", status=200
+    )
+    found = changed(gateway.replace("PATH", "/other"), kind, old=gateway.replace("PATH", "/reviews"))
+    assert effects(found) == [("would get 404", 100, "")]
+    assert found.failing == 100
+
+
+DOOR = """
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: {name: door}
+spec:
+  selector: {istio: ingressgateway}
+  servers:
+  - port: {number: 443, name: https, protocol: HTTPS}
+    hosts: [shop.example.com]
+    tls: {mode: SIMPLE, credentialName: shop}
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: shop}
+spec:
+  hosts: [shop.example.com]
+  gateways: [door]
+  http:
+  - match: [{uri: {prefix: /api/}}]
+    rewrite: {uri: /}
+    route: [{destination: {host: reviews, subset: v1, port: {number: 9080}}}]
+---
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: {name: reviews}
+spec: {host: reviews, subsets: [{name: v1, labels: {version: v1}}]}
+"""
+AT_DOOR = CallKind(
+    "shop.example.com", 443, "", "GET", "/api/reviews/*", gateway="istio-system/istio-ingressgateway", status=200
+)
+BEHIND_DOOR = attrs.evolve(GET, caller=GATEWAY, path="/api/reviews/*", host="shop.example.com")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "new",
+    [
+        DOOR.replace("/api/", "/other/"),
+        DOOR.replace("[{name: v1,", "[{name: v2,"),
+        DOOR
+        + "---"
+        + policy("[]")
+        .replace("reviews}\n", "x, namespace: istio-system}\n")
+        .replace("app: reviews", "istio: ingressgateway"),
+    ],
+    ids=["route", "subset", "policy"],
+)
+def test_https_at_a_gateway(new: str) -> None:
+    assert changed(new, AT_DOOR, old=DOOR).failing == 100
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("path", "failing"), [("/reviews/*", 0), ("/api/*", 100)])
+def test_a_policy_sees_the_path_after_the_rewrite_of_a_gateway(path: str, failing: int) -> None:
+    new = policy(f'[{{to: [{{operation: {{paths: ["{path}"]}}}}]}}]')
+    found = changed(f"{DOOR}---{new}", BEHIND_DOOR, old=DOOR)
+    assert (found.failing, found.unknown) == (failing, ())
+
+
+def test_a_rule_that_needs_several_missing_parts() -> None:
+    when = ", ".join(f'{{key: "request.headers[{name}]", values: [x]}}' for name in "ab")
+    found = changed(policy(f"[{{when: [{when}]}}]", "DENY"))
+    assert effects(found) == [("would get 403", 100, "with header a: x and header b: x")]
+
+
+@pytest.mark.slow
+def test_a_policy_for_the_smaller_share_of_a_split() -> None:
+    canary = SERVICES.split("---")[1].replace("v1}", "v2}")
+    split = routes(
+        "[{route: [{destination: {host: reviews, subset: v1}, weight: 90}, {destination: {host: reviews, subset: v2}, weight: 10}]}]"
+    )
+    old = f"{canary}---{split.replace('{app: reviews}', '{version: v2}')}"
+    found = changed(f"{old}---{policy('[]').replace('app: reviews', 'version: v2')}", old=old)
+    assert (effects(found), found.failing) == ([("would fail", 10, "")], 10)
+
+
+def test_addresses_are_not_recorded() -> None:
+    lines = list(comparison_text(changed(policy("[{from: [{source: {ipBlocks: [10.0.0.0/8]}}]}]", "DENY"))))
+    assert "AuthorizationPolicy default/reviews depends on the addresses of callers" in lines[-2]
+
+
+@pytest.mark.parametrize(
+    ("kind", "reason"),
+    [
+        (attrs.evolve(GET, service="none.default.svc.cluster.local"), "has no service"),
+        (attrs.evolve(GET, path="*"), "paths are not recorded"),
+        (attrs.evolve(GET, method="PUT"), "the present configuration does not serve them"),
+    ],
+)
+def test_calls_that_the_configuration_does_not_explain(kind: CallKind, reason: str) -> None:
+    old = policy("[{to: [{operation: {methods: [GET]}}]}]")
+    found = changed(old.replace("[GET]", "[GET], notPaths: [/x]"), kind, old=old)
+    assert any(reason in text for _, text in found.unknown)
+
+
+def test_without_workloads_the_policies_of_a_service_are_not_known() -> None:
+    """Files of a mesh whose sidecars register themselves have no workloads."""
+    service = SERVICES.partition("---")[0]
+    before, after = (MeshConfiguration.of(documents(text)) for text in (service, f"{service}---{policy('[]')}"))
+    found = compare(before, after, [RecordedCalls(GET, 100)])
+    assert found.affected == ()
+    ((_, reason),) = found.unknown
+    assert reason == f"the configuration has no workload of {HOST}, so its policies are not known"

@@ -1,0 +1,30 @@
+"""The input for the proxies of Gateways."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from meshd.app.control.kubernetes.gateways import DeploymentPlanInput
+from tests.config.model.documents import documents
+from tests.control.kubernetes.gateways.test_objects import CLASS, SIDECAR
+from tests.control.kubernetes.gateways.test_plan import gateway
+
+SERVICE = "apiVersion: v1\nkind: Service\nmetadata: {name: hello}\nspec: {ports: [{port: 80}]}\n---\n"
+
+
+async def test_other_resources_do_not_cause_a_new_plan() -> None:
+    computed = []
+
+    async def work(function: Callable[[], Any], /) -> Any:
+        computed.append(function)
+        return function()
+
+    now = [CLASS + gateway()]
+    planned = DeploymentPlanInput(lambda: documents(now[0]), lambda: SIDECAR, work)
+    first = await planned.plan()
+    now[0] += SERVICE
+    assert await planned.plan() is first
+    assert len(computed) == 1
+    now[0] = now[0].replace("port: 80, protocol", "port: 81, protocol")
+    assert await planned.plan() != first

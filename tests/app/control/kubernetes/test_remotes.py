@@ -1,0 +1,265 @@
+"""Clusters that join and leave while a control plane runs. What two real API servers have answered is played again.
+
+Their pods have one name and one address, as in networks that know nothing of each other (``two_clusters.json``, trimmed).
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import time
+from collections.abc import Callable
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import attrs
+import pytest
+import trio
+from trio.testing import MockClock
+
+from meshd.analysis.analyzers.registry import analyze
+from meshd.app.control.kubernetes.remotes import RemoteClusters, SourceMetrics, source_name
+from meshd.app.kubeconfig import KubeAccess
+from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.documents.merge import Merged
+from meshd.config.documents.source import SHARED, Source
+from meshd.config.documents.version import Change
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.control.sources.gateway_dns import GatewayNames
+from meshd.control.sources.kubernetes.kinds import JOINED
+from meshd.control.sources.kubernetes.source import ClusterObjectCache, KubernetesSource
+from meshd.control.sources.merger import SourceMerger
+from meshd.control.sources.supervisor import State, Supervisor
+from meshd.net.address import Address
+from meshd.net.clients import ClientContext, Service
+from meshd.net.http.abc import ServerStream
+from meshd.net.http.headers import ResponseHead
+from meshd.net.memory import MemoryNetwork, StaticResolver
+from meshd.net.timers import Timers
+from meshd.telemetry.metrics.prometheus import Registry
+from tests.config.compiler.rendering import endpoints
+from tests.config.model.documents import documents
+from tests.fakes import FakeUpstream, Received, answer
+
+RECORDED: dict[str, Any] = json.loads(Path(__file__).with_name("two_clusters.json").read_text(encoding="utf-8"))
+SERVERS = {"east": Address("10.0.0.1", 6443), "west": Address("10.0.0.2", 6443)}
+SECRETS = "/api/v1/secrets"
+WEB = "outbound|80||web.default.svc.cluster.local"
+GATEWAY = ("10.77.2.9", 15443)
+WEST = source_name("west")
+
+
+class Server:
+    """Answers as the real one did, and tells of changes of Secrets."""
+
+    def __init__(self, name: str) -> None:
+        self.answers = {path: json.dumps(value).encode() for path, value in RECORDED[name].items()}
+        self.changes: list[bytes] = []
+        self.changed = trio.Event()
+        self.upstream = FakeUpstream(behaviour=self.behave)
+
+    async def behave(self, stream: ServerStream, received: Received) -> None:
+        path, _, query = received.target.decode().partition("?")
+        if "watch=1" not in query:
+            body = self.answers.get(path, b"{}")
+            await answer(200 if path in self.answers else 404, body)(stream, received)
+            return
+        await stream.respond(ResponseHead(200, length=None), end=False)
+        while path == SECRETS:
+            await self.changed.wait()
+            self.changed = trio.Event()
+            await stream.send(b"".join(self.changes))
+        await trio.sleep_forever()
+
+    def tell(self, event: str, secret: dict[str, Any]) -> None:
+        """A Secret is different."""
+        self.changes = [json.dumps({"type": event, "object": secret}).encode() + b"\n"]
+        self.changed.set()
+
+
+def secret(**changes: Any) -> dict[str, Any]:
+    """That of the west, as the east had it, maybe with another user in its kubeconfig."""
+    found: dict[str, Any] = json.loads(json.dumps(RECORDED["east"][SECRETS]["items"][0]))
+    if changes:
+        user = {"name": "u", "user": changes}
+        config = {"current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "c", "user": "u"}}]}
+        config |= {"clusters": [{"name": "c", "cluster": {"server": "https://10.0.0.2:6443"}}], "users": [user]}
+        found["data"]["west"] = base64.b64encode(json.dumps(config).encode()).decode()
+        found["metadata"]["resourceVersion"] = f"900{len(str(changes))}"
+    return found
+
+
+@attrs.define(eq=False)
+class Rig:
+    """A control plane in the east, as far as sources matter."""
+
+    servers: dict[str, Server]
+    supervisor: Supervisor
+    merged: list[Merged]
+    network: MemoryNetwork
+
+    def seen(self, cluster: str = "") -> list[tuple[str, int]]:
+        """Where a proxy of a cluster calls ``web``."""
+        labels = {"topology.istio.io/cluster": cluster} if cluster else {}
+        mesh = Mesh.of(self.merged[-1].documents, home="east")
+        snapshot = compile_snapshot(mesh, ProxyAttributes(labels=tuple(labels.items())))
+        return [(each.host, each.port) for each in endpoints(snapshot, WEB)]
+
+
+async def inline(work: Callable[[], Any]) -> Any:
+    await trio.lowlevel.checkpoint()
+    return work()
+
+
+@pytest.fixture
+async def rig(nursery: trio.Nursery, tmp_path: Path) -> Rig:
+    return await start(nursery, tmp_path)
+
+
+async def start(nursery: trio.Nursery, state: Path, *running: str) -> Rig:
+    """A control plane that keeps what it needs in a directory; ``running``: whose API servers answer; all if none is named."""
+    network, timers = MemoryNetwork(), Timers()
+    nursery.start_soon(timers.run)
+    servers = {name: Server(name) for name in SERVERS}
+    for name in running or SERVERS:
+        await nursery.start(servers[name].upstream.run, network, SERVERS[name])
+    world = ClientContext(network, StaticResolver({}), timers, Random(1), time.time)
+
+    def make(name: str, access: Callable[[], KubeAccess]) -> Source:
+        def service() -> Service:
+            return Service(f"the API server of {name}", access().server.replace("https", "http"))
+
+        memory = ClusterObjectCache(state / name, world.wall_clock, inline)
+        cluster = {"watched": JOINED, "rank": SHARED, "mark": name, "cluster": name, "memory": memory}
+        return KubernetesSource(service, world, name=source_name(name), **cluster)
+
+    store = KubernetesSource(lambda: Service("the API server", f"http://{SERVERS['east']}"), world)
+    merged: list[Merged] = []
+
+    def take(found: Merged, _: Change) -> None:
+        merged.append(found)
+
+    ingest = SourceMerger(take, required=(store.name,))
+    names = {"east.example": ("10.77.1.9",), "west.example": ("10.77.2.9",)}
+    clusters = RemoteClusters("east", make, GatewayNames(StaticResolver(names)))
+    supervisor = Supervisor([store], clusters.accept, wall_clock=time.time, rng=Random(2))
+    clusters.serve(store.name, ingest, supervisor, SourceMetrics.of(Registry(), supervisor))
+    nursery.start_soon(ingest.run)
+    nursery.start_soon(supervisor.run)
+    return Rig(servers, supervisor, merged, network)
+
+
+async def test_a_start_waits_for_all_clusters_and_makes_one_mesh_of_them(rig: Rig, autojump_clock: MockClock) -> None:
+    await trio.sleep(1)
+    assert len(rig.merged) == 1, "proxies would lose the west's endpoints whenever the control plane starts"
+    own = ("10.0.0.7", 9080)
+    assert rig.seen() == rig.seen("east") == [own, GATEWAY]
+    assert rig.seen("west") == [own, ("10.77.1.9", 15443)]
+
+
+async def test_a_cluster_leaves_with_its_secret_and_comes_back(rig: Rig, autojump_clock: MockClock) -> None:
+    await trio.sleep(1)
+    rig.servers["east"].tell("DELETED", secret())
+    await trio.sleep(1)
+    assert rig.seen() == [("10.0.0.7", 9080)]
+    assert list(rig.supervisor.status) == ["kubernetes"]
+    rig.servers["east"].tell("ADDED", secret())
+    await trio.sleep(1)
+    assert rig.seen() == [("10.0.0.7", 9080), GATEWAY]
+
+
+@pytest.mark.parametrize(
+    ("user", "why"),
+    [
+        ({"exec": {"command": "aws"}}, "exec: programs that create credentials are not supported"),
+        ({"auth-provider": {"name": "gcp"}}, "auth-provider: auth-providers are not supported"),
+        ({"tokenFile": "/etc/passwd"}, "tokenFile: a kubeconfig of another cluster cannot name files"),
+    ],
+)
+async def test_an_access_that_cannot_be_used_is_told_and_takes_nothing_away(
+    rig: Rig, autojump_clock: MockClock, user: dict[str, Any], why: str
+) -> None:
+    await trio.sleep(1)
+    rig.servers["east"].tell("MODIFIED", secret(**user))
+    await trio.sleep(1)
+    status = rig.supervisor.status[WEST]
+    assert status.state is State.FAILING
+    assert f"Secret istio-system/istio-remote-secret-west, kubeconfig of west: {why}" in status.problem
+    assert rig.seen() == [("10.0.0.7", 9080), GATEWAY]
+    rig.servers["east"].tell("MODIFIED", secret(token="another"))
+    await trio.sleep(1)
+    assert rig.supervisor.status[WEST].state is State.WORKING
+
+
+@pytest.mark.slow
+async def test_a_silent_cluster_keeps_what_it_had_and_holds_nobody_up(rig: Rig, autojump_clock: MockClock) -> None:
+    await trio.sleep(1)
+    rig.servers["west"].upstream.stop()
+    await trio.sleep(30)
+    assert rig.supervisor.status[WEST].state is State.FAILING
+    (finding,) = rig.supervisor.findings
+    assert "did not respond" in finding.message
+    assert finding.message.endswith("its last 7 resources stay in force")
+    assert rig.seen() == [("10.0.0.7", 9080), GATEWAY]
+
+
+async def test_some_clouds_give_gateways_nothing_but_names(rig: Rig, autojump_clock: MockClock) -> None:
+    for name, server in rig.servers.items():
+        text = server.answers["/api/v1/services"].decode()
+        address = {"east": "10.77.1.9", "west": "10.77.2.9"}[name]
+        server.answers["/api/v1/services"] = text.replace(
+            f'"ip": "{address}"', f'"hostname": "{name}.example"'
+        ).encode()
+    await trio.sleep(1)
+    assert len(rig.merged) == 1, "without the addresses the west would be called directly"
+    assert rig.seen() == [("10.0.0.7", 9080), GATEWAY]
+
+
+@pytest.mark.slow
+async def test_a_start_without_a_cluster_goes_on_with_what_that_had(
+    nursery: trio.Nursery, tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    await start(nursery, tmp_path)
+    await trio.sleep(10)
+    rig = await start(nursery, tmp_path, "east")
+    await trio.sleep(20)
+    assert rig.seen() == [("10.0.0.7", 9080), GATEWAY]
+    assert len(rig.merged) == 1, "nobody was told to forget the west"
+    status = rig.supervisor.status[WEST]
+    assert (status.state, status.objects) == (State.FAILING, 7)
+    west = rig.servers["west"]
+    west.answers["/apis/discovery.k8s.io/v1/endpointslices"] = b'{"metadata": {"resourceVersion": "9"}, "items": []}'
+    await nursery.start(west.upstream.run, rig.network, SERVERS["west"])
+    await trio.sleep(6)
+    assert rig.seen() == [("10.0.0.7", 9080)]
+
+
+async def test_machines_of_another_cluster_serve_its_services(
+    nursery: trio.Nursery, tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    rig = await start(nursery, tmp_path, "east")
+    answers = rig.servers["west"].answers
+    groups = json.loads(answers["/apis"])
+    groups["groups"].append({"name": "networking.istio.io", "versions": [{"version": "v1"}]})
+    machine = {"metadata": {"name": "vm", "namespace": "default", "uid": "vm", "resourceVersion": "7"}}
+    machine["spec"] = {"address": "10.0.0.8", "serviceAccount": "web", "labels": {"app": "web"}}  # type: ignore[assignment]
+    verbs = {"name": "workloadentries", "kind": "WorkloadEntry", "verbs": ["list", "watch"]}
+    answers["/apis"] = json.dumps(groups).encode()
+    answers["/apis/networking.istio.io/v1"] = json.dumps({"resources": [verbs]}).encode()
+    listed = {"metadata": {"resourceVersion": "7"}, "items": [machine]}
+    answers["/apis/networking.istio.io/v1/workloadentries"] = json.dumps(listed).encode()
+    await nursery.start(rig.servers["west"].upstream.run, rig.network, SERVERS["west"])
+    await trio.sleep(12)
+    assert rig.seen("west") == [("10.0.0.7", 9080), ("10.0.0.8", 9080), ("10.77.1.9", 15443)]
+    assert rig.seen() == [("10.0.0.7", 9080), GATEWAY]
+
+
+def test_the_own_cluster_may_be_named_in_networks() -> None:
+    said = "{networks: {n: {endpoints: [{fromRegistry: east}, {fromRegistry: mars}]}}}"
+    text = f"{{apiVersion: v1, kind: ConfigMap, metadata: {{name: istio, namespace: istio-system}}, data: {{meshNetworks: {json.dumps(said)}}}}}"
+    found = [each for each in analyze(documents(text)) if each.code == "IST0126"]
+    clusters = RemoteClusters("east", make=lambda *_: pytest.fail("nobody joins"), names=GatewayNames(StaticResolver()))
+    assert [each.message.split()[0] for each in found] == ['"east"', '"mars"']
+    assert [each.message.split()[0] for each in filter(clusters.unknown, found)] == ['"mars"']

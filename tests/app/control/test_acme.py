@@ -1,0 +1,88 @@
+"""Which one of several control planes orders certificates, and what the others do."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from meshd.app.control.acme import LEASE, SharedHosts, StoredTurn
+from meshd.control.replicas.agreement import SingleControlPlane
+from tests.certs.acme.test_renewer import NAME, World, until, world
+
+__all__ = ["world"]
+
+
+def turn(state: Path, name: str) -> StoredTurn:
+    return StoredTurn(state, name, SingleControlPlane(), lambda: 1_800_000_000 + trio.current_time())
+
+
+async def test_one_orders_until_it_ends(tmp_path: Path, autojump_clock: MockClock) -> None:
+    one, other = turn(tmp_path, "one"), turn(tmp_path, "other")
+    for _ in range(20):
+        assert (await one.take(), await other.take()) == (True, False)
+        await trio.sleep(one.interval)
+    await trio.sleep(LEASE)
+    assert await other.take()
+    assert not await one.take()
+
+
+async def test_a_restart_continues_at_once(tmp_path: Path, autojump_clock: MockClock) -> None:
+    assert await turn(tmp_path, "one").take()
+    assert await turn(tmp_path, "one").take()
+
+
+async def test_the_hosts_of_all_gateways(tmp_path: Path, autojump_clock: MockClock) -> None:
+    one, other = (SharedHosts(tmp_path, name, lambda: 1_800_000_000 + trio.current_time()) for name in ("one", "other"))
+    assert one.exchange(("a", "b")) == ("a", "b")
+    assert other.exchange(("c",)) == ("a", "b", "c")
+    assert one.exchange(("a",)) == ("a", "c")
+    for _ in range(10):
+        await trio.sleep(LEASE / 2)
+        assert one.exchange(("a",)) == ("a", "c")
+        assert other.exchange(("c",)) == ("a", "c")
+    await trio.sleep(LEASE + 1)
+    assert other.exchange(()) == (), "the first one has ended"
+    (tmp_path / "acme" / "hosts-x.json").write_text("[]")
+    assert other.exchange(()) == ()
+
+
+async def test_a_damaged_file(tmp_path: Path, autojump_clock: MockClock) -> None:
+    await turn(tmp_path, "one").take()
+    for text in ("", "[]", "{", '{"until": "x"}', '{"name": "two", "until": 1e300}'):
+        (tmp_path / "acme" / "turn.json").write_text(text)
+        assert await turn(tmp_path, "one").take(), text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["tls-alpn-01", "http-01"])
+async def test_the_others_answer_too_and_continue(
+    world: World, autojump_clock: MockClock, nursery: trio.Nursery, kind: str
+) -> None:
+    """Gateways are connected to any of the control planes, and the authority connects to any gateway."""
+    one, other = world.certificates(), world.certificates()
+    world.authority.kinds = (kind,)
+    seen = []
+
+    async def publish() -> None:
+        await trio.lowlevel.checkpoint()
+        seen.append(other.additions)
+
+    other.publish = publish
+    one.turn, other.turn = turn(world.state, "one"), turn(world.state, "other")
+    one.turn.spreading = 4.0
+    world.authority.lifetime = 900
+    with trio.move_on_after(60):
+        async with trio.open_nursery() as first:
+            first.start_soon(one.run)
+            await until(lambda: one.rows()[0].get("state"))
+            nursery.start_soon(other.run)
+            await until(lambda: other.secret(NAME))
+            assert one.secret(NAME) == other.secret(NAME)
+            assert any(each.tls_challenges or each.http_challenges for each in seen)
+    assert len(world.authority.orders) == 1
+    await trio.sleep(700)
+    assert len(world.authority.orders) == 2, "the other one renews it"
+    assert len(world.authority.accounts) == 1

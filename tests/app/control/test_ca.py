@@ -1,0 +1,175 @@
+"""What signs changes while real programs run: no request fails."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import threading
+import time
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+
+from meshd.certs.x509.crypto import describe, key_to_pem
+from tests.app.proxy.sources.test_late import QUIET, arguments, ca_hash
+from tests.certs.pki import TestCa, make_ca
+from tests.control.ca.signing.vault import FakeVault
+from tests.programs import Program, finished, running
+
+pytestmark = pytest.mark.slow
+
+EACH_SHAKES_HANDS = """
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: {name: reviews}
+spec: {host: reviews, trafficPolicy: {connectionPool: {http: {maxRequestsPerConnection: 1}}}}
+"""
+
+
+class Server(ThreadingHTTPServer):
+    """On loopback, at a free port."""
+
+    daemon_threads = True
+    vault = FakeVault(time.time)
+
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), Handler)
+        threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    server: Server
+
+    def do_GET(self) -> None:
+        self.reply(200, b"ok")
+
+    def do_POST(self) -> None:
+        body = self.rfile.read(int(self.headers["content-length"]))
+        headers = {name.lower().encode(): value.encode() for name, value in self.headers.items()}
+        status, answer = self.server.vault.answer("POST", self.path, headers, body)
+        self.reply(status, json.dumps(answer).encode())
+
+    def reply(self, status: int, body: bytes) -> None:
+        self.send_response(status)
+        self.send_header("content-length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, format: str, *arguments: object) -> None:
+        pass
+
+
+@pytest.fixture
+def server() -> Iterator[Server]:
+    with Server() as found:
+        yield found
+        found.shutdown()
+
+
+def sidecar(home: Path, service: str, port: int) -> Program:
+    where = ("--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0")
+    return Program(home, "sidecar", "--upstream", f":{port}", "--service", service, *where, *QUIET, forked=True)
+
+
+class Caller(threading.Thread):
+    """Calls reviews through a sidecar, again and again; each call is a new handshake between the sidecars."""
+
+    def __init__(self, page: Program) -> None:
+        super().__init__()
+        port = page.wait_for(r"virtualOutbound=127\.0\.0\.1:(\d+)")[1]
+        self.connection = http.client.HTTPConnection("127.0.0.1", int(port), timeout=60)
+        self.answers: list[tuple[int, str]] = []
+        self.ended = False
+
+    def run(self) -> None:
+        while not self.ended:
+            self.connection.request("GET", "/", headers={"host": "reviews"})
+            answer = self.connection.getresponse()
+            answer.read()
+            self.answers.append((answer.status, answer.headers.get("x-meshd-reason", "")))
+            # Each handshake costs milliseconds, and the test takes as long as certificates live.
+            time.sleep(0.05)
+        self.connection.close()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_another_root_and_no_request_fails(tmp_path: Path, server: Server) -> None:
+    (tmp_path / "store").mkdir()
+    (tmp_path / "store" / "rule.yaml").write_text(EACH_SHAKES_HANDS)
+    with running(tmp_path, *arguments(tmp_path), "--certificate-ttl", "30s") as control:
+        old = ca_hash(control)
+        reviews, page = (sidecar(tmp_path, name, server.server_port) for name in ("reviews", "page"))
+        try:
+            for each in (reviews, page):
+                each.wait_for("INFO ready")
+            caller = Caller(page)
+            time.sleep(1)
+            caller.start()
+            code, text = finished(tmp_path, "ca", "rotate", "--all")
+            assert (code, "the control plane takes the other steps" in text) == (0, True), text
+            control.wait_for("the signing CA has changed")
+            control.wait_for("an old root is no longer trusted")
+            time.sleep(2)
+            caller.ended = True
+            caller.join()
+        finally:
+            caller.ended = True
+            for each in (page, reviews):
+                each.stop()
+        (root,) = json.loads(finished(tmp_path, "ca", "show", "-o", "json")[1])["roots"]
+    assert root["hash"] != old
+    assert len(caller.answers) > 100
+    assert set(caller.answers) == {(200, "")}
+
+
+def put(directory: Path, ca: TestCa, root: TestCa) -> None:
+    """As a mounted Secret ``cacerts`` of Istio's."""
+    texts = {"ca-cert": ca.pem, "ca-key": key_to_pem(ca.key), "cert-chain": ca.chain_pem, "root-cert": root.pem}
+    for name, text in texts.items():
+        (directory / f"{name}.pem").write_text(text)
+
+
+def test_files_of_ones_own_are_replaced(tmp_path: Path, server: Server) -> None:
+    for name in ("store", "cacerts"):
+        (tmp_path / name).mkdir()
+    first, second = make_ca("first"), make_ca("second")
+    put(tmp_path / "cacerts", first.intermediate("mesh"), first)
+    with running(tmp_path, *arguments(tmp_path), "--ca-dir", "cacerts", "--certificate-ttl", "20s") as control:
+        assert ca_hash(control) == describe(first.pem)[0].pin
+        with running(
+            tmp_path, "sidecar", "--upstream", f":{server.server_port}", "--inbound", "127.0.0.1:0",
+            "--outbound", "127.0.0.1:0", *QUIET,
+        ) as program:  # fmt: skip
+            program.wait_for("INFO ready")
+            (tmp_path / "cacerts" / "ca-key.pem").write_text("half a fi")
+            control.wait_for("the new signing CA cannot be used")
+            put(tmp_path / "cacerts", second.intermediate("mesh"), second)
+            control.wait_for("a CA with a new root will sign")
+            program.wait_for("the trusted roots or the revocation lists have changed")
+            control.wait_for(f"the signing CA has changed root={describe(second.pem)[0].pin}")
+            assert program.stop() == 0
+        assert control.stop() == 0
+
+
+def test_vault(tmp_path: Path, server: Server) -> None:
+    (tmp_path / "store").mkdir()
+    (tmp_path / "token").write_text("hvs.given\n")
+    flags = ("--vault", f"http://127.0.0.1:{server.server_port}/pki", "--vault-login", "token:token")
+    server.vault.sealed = True
+    with running(tmp_path, *arguments(tmp_path), *flags) as control:
+        control.wait_for("no new intermediate certificate was signed.*Vault is sealed")
+        server.vault.sealed = False
+        assert ca_hash(control) == describe(server.vault.ca.pem)[0].pin
+        assert "signs: vault, in http://127.0.0.1" in finished(tmp_path, "ca", "show")[1]
+        assert finished(tmp_path, "ca", "rotate", "--all")[0] == 0
+        control.wait_for("a new intermediate certificate was signed[^$]*a new intermediate certificate was signed")
+        assert control.stop() == 0
+    code, text = finished(tmp_path, *arguments(tmp_path / "new"), *flags[:2])
+    assert (
+        code,
+        "give a way to log in to Vault: --vault-login HOW, or the environment variable VAULT_TOKEN" in text,
+    ) == (2, True), text

@@ -1,0 +1,43 @@
+"""A control plane collects garbage between changes."""
+
+from __future__ import annotations
+
+import gc
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from meshd.app.control import gc as control_gc
+from meshd.app.control.gc import MOST, OLDER, SOME, GarbageCollection
+
+
+def test_who_is_busy_waits_with_it_but_not_for_ever() -> None:
+    worked = [0.0]
+    tidy = GarbageCollection(lambda: worked[0])
+    assert tidy.due(SOME - 1) is None
+    assert tidy.due(SOME) == 0
+    worked[0] = 0.4
+    assert tidy.due(SOME) is None
+    assert tidy.due(MOST) == 0
+
+
+def test_older_objects_are_looked_at_now_and_then() -> None:
+    tidy = GarbageCollection(lambda: 0.0)
+    found = [tidy.due(MOST) for _ in range(OLDER**2)]
+    assert (found.count(1), found.count(2)) == (OLDER - 1, 1)
+
+
+@pytest.mark.slow
+async def test_python_collects_again_once_it_has_ended(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(control_gc, "SOME", 0)
+    before = gc.get_stats()[0]["collections"]
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(GarbageCollection(lambda: 0.0).run)
+        await trio.sleep(1.2)
+        assert not gc.isenabled()
+        nursery.cancel_scope.cancel()
+    assert gc.get_stats()[0]["collections"] == before + 2
+    assert gc.isenabled()

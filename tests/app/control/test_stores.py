@@ -1,0 +1,59 @@
+"""Which etcd is meant, and how it is asked."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from meshd.app.control.stores import SCHEME, find_etcd, is_etcd, services_of
+from meshd.errors import ConfigError
+from meshd.net.address import Address
+
+
+def named(url: str) -> str:
+    """As it is left when it was a path."""
+    assert is_etcd(Path(url))
+    return str(Path(url)).removeprefix(SCHEME)
+
+
+def test_a_url_names_servers_and_what_keys_begin_with() -> None:
+    at = find_etcd(named("etcd://127.0.0.1"), {})
+    assert (at.servers, at.prefix, at.login) == ((Address("127.0.0.1", 2379),), "meshd/", None)
+    at = find_etcd(named("etcd://127.0.0.1:1,[::1]:2/shop/mesh/"), {})
+    assert (at.servers, at.prefix) == ((Address("127.0.0.1", 1), Address("::1", 2)), "shop/mesh/")
+    assert [service.url for service in services_of(at)] == ["http://127.0.0.1:1/v3/", "http://[::1]:2/v3/"]
+    assert not is_etcd(Path("etcd"))
+
+
+def test_the_rest_is_said_as_etcdctl_has_it(tmp_path: Path) -> None:
+    (tmp_path / "ca.pem").write_text("x")
+    said = {"ETCDCTL_CACERT": str(tmp_path / "ca.pem"), "ETCDCTL_USER": "meshd:pass:word"}
+    at = find_etcd(named("etcd://10.0.0.1:2379"), said)
+    assert at.login == ("meshd", "pass:word")
+    assert "pass:word" not in repr(at)
+    (service,) = services_of(at)
+    assert (service.url, service.trust.roots) == ("https://10.0.0.1:2379/v3/", tmp_path / "ca.pem")
+    at = find_etcd(named("etcd://127.0.0.1"), {"ETCDCTL_USER": "meshd", "ETCDCTL_PASSWORD": "secret"})
+    assert at.login == ("meshd", "secret")
+
+
+@pytest.mark.parametrize(
+    ("url", "environ", "why"),
+    [
+        ("etcd://", {}, "give a server"),
+        ("etcd://127.0.0.1:x", {}, "names no server"),
+        ("etcd://10.0.0.1", {}, "is another machine, and the configuration contains secrets"),
+        ("etcd://127.0.0.1", {"ETCDCTL_CERT": "x"}, "ETCDCTL_KEY together"),
+    ],
+)
+def test_what_cannot_be_used_is_told(url: str, environ: dict[str, str], why: str) -> None:
+    with pytest.raises(ConfigError, match=why):
+        find_etcd(named(url), environ)
+
+
+def test_a_file_that_is_not_there_is_named(tmp_path: Path) -> None:
+    missing = str(tmp_path / "none.pem")
+    at = find_etcd(named("etcd://127.0.0.1"), {"ETCDCTL_CERT": missing, "ETCDCTL_KEY": missing})
+    with pytest.raises(ConfigError, match=r"none\.pem"):
+        services_of(at)

@@ -1,0 +1,197 @@
+"""``--envoy`` as a user meets it: one proxy, whoever carries its traffic."""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import re
+import signal
+import socket
+import sys
+import tempfile
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from urllib.error import URLError
+
+import pytest
+
+from tests import programs
+from tests.app.envoy.found import envoy
+from tests.app.workers.test_workers import get
+from tests.programs import Program, answering, finished_forked, running_forked
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a port be held for another process")
+
+QUIET = ("--health", "off", "--stats", "off")
+
+
+@contextmanager
+def gateway(home: Path, *flags: str) -> Iterator[tuple[Program, str, str]]:
+    """One that answers ``hello``; where it listens, and where its admin interface is."""
+    config = home / "ingress.yaml"
+    config.write_text(answering(8080).replace("TEXT", "hello"))
+    arguments = ("gateway", "--config", str(config), "--port", "8080=127.0.0.1:0", "--admin", "127.0.0.1:0")
+    with running_forked(home, *arguments, *QUIET, "--envoy", envoy(), "--workers", "2", *flags) as program:
+        ready = program.wait_for(r"INFO ready .*listeners=0\.0\.0\.0_8080=(\S+) admin=(\S+)")
+        yield program, ready[1], ready[2]
+
+
+def until(true: Callable[[], object]) -> None:
+    """Like ``programs.until``. A connection can fail while one Envoy has ended and the next one does not listen yet."""
+
+    def attempt() -> object:
+        try:
+            return true()
+        except URLError:
+            return False
+
+    programs.until(attempt)
+
+
+def refused(address: str) -> bool:
+    """The last thread of a process that ends closes its sockets: a moment after the first has gone."""
+    host, _, port = address.rpartition(":")
+    with socket.socket() as client:
+        return client.connect_ex((host, int(port))) == errno.ECONNREFUSED
+
+
+def folders(program: Program) -> list[Path]:
+    return list(Path(tempfile.gettempdir()).glob(f"meshd-envoy-{program.process.pid}-*"))
+
+
+def carriers(program: Program) -> list[int]:
+    """Process ids of its Envoys."""
+    children = Path(f"/proc/{program.process.pid}/task/{program.process.pid}/children").read_text().split()
+    return [int(each) for each in children if b"bootstrap.json" in Path(f"/proc/{each}/cmdline").read_bytes()]
+
+
+@pytest.mark.slow
+def test_a_gateway_whose_traffic_an_envoy_carries(tmp_path: Path) -> None:
+    log = tmp_path / "access.log"
+    with gateway(tmp_path, "--access-log", str(log)) as (program, address, admin):
+        assert [get(f"http://{address}/") for _ in range(5)] == ["hello"] * 5
+        assert get(f"http://{admin}/listeners") == f"0.0.0.0_8080::{address}\n"
+        assert {"configs", "snapshot"} <= set(json.loads(get(f"http://{admin}/config_dump")))
+        page = get(f"http://{admin}/stats/prometheus")
+        assert re.search(r'istio_requests_total\{reporter="source",.*response_code="200".*\} 5', page)
+        assert "envoy_server_concurrency{} 2" in page
+        assert "process_" in page
+
+        log.rename(tmp_path / "old.log")
+        program.signal(signal.SIGHUP)
+        until(lambda: get(f"http://{address}/") and log.exists() and log.read_text())
+
+        (first,) = carriers(program)
+        os.kill(first, signal.SIGKILL)
+        until(lambda: carriers(program) not in ([first], []) and get(f"http://{address}/") == "hello")
+        assert "meshd_envoy_restarted_total 1" in get(f"http://{admin}/stats/prometheus")
+        (folder,) = folders(program)
+        assert program.stop() == 0
+        assert not folder.exists()
+        assert program.text.count("WARNING") == 1, program.text
+    assert (tmp_path / "old.log").read_text()
+
+
+@pytest.mark.slow
+def test_one_that_never_starts_ends_the_proxy(tmp_path: Path) -> None:
+    broken = tmp_path / "envoy"
+    version = "echo 'envoy  version: 9e55/1.40.0/Clean/RELEASE/BoringSSL'"
+    broken.write_text(f'#!/bin/sh\n[ "$1" = --version ] && {version} && exit\necho no space left >&2\nexit 3\n')
+    broken.chmod(0o755)
+    flags = ("--upstream", ":1", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0", "--admin", "off", *QUIET)
+    code, text = finished_forked(tmp_path, "sidecar", *flags, "--envoy", str(broken))
+    assert code != 0
+    assert "meshd: Envoy does not start (exit code 3): no space left" in text
+
+
+@pytest.mark.slow
+def test_an_envoy_ends_with_its_supervisor(tmp_path: Path) -> None:
+    with gateway(tmp_path) as (program, address, _):
+        (one,) = carriers(program)
+        program.signal(signal.SIGKILL)
+        program.wait()
+        until(lambda: not Path(f"/proc/{one}").exists() or "State:\tZ" in Path(f"/proc/{one}/status").read_text())
+        until(lambda: refused(address))
+
+
+LEADING = """
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: {name: app, namespace: istio-system}
+spec:
+  hosts: [app.example]
+  resolution: STATIC
+  ports: [{number: 80, name: http, protocol: HTTP}]
+  endpoints: [{address: 127.0.0.1, ports: {http: PORT}}]
+"""
+
+
+def forgetful(server: socket.socket, seen: list[str]) -> None:
+    """Answers one request of each connection, and ends it when the next one comes."""
+
+    def serve(connection: socket.socket) -> None:
+        with connection, connection.makefile("rb") as requests:
+            while line := requests.readline():
+                if line == b"\r\n":
+                    connection.sendall(b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhello")
+                    requests.readline()
+                    return
+
+    while True:
+        try:
+            connection, peer = server.accept()
+        except OSError:
+            return
+        seen.append(str(peer))
+        threading.Thread(target=serve, args=(connection,), daemon=True).start()
+
+
+@pytest.mark.slow
+def test_a_request_that_is_lost_by_chance_is_sent_again(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server, gateway(tmp_path) as (program, address, _):
+        seen: list[str] = []
+        threading.Thread(target=forgetful, args=(server, seen), daemon=True).start()
+        config = tmp_path / "ingress.yaml"
+        text = re.sub(r"directResponse: .*", "route: [{destination: {host: app.example}}]", config.read_text())
+        config.write_text(text + "---" + LEADING.replace("PORT", str(server.getsockname()[1])))
+        program.signal(signal.SIGHUP)
+        until(lambda: get(f"http://{address}/") == "hello" and seen)
+        assert [get(f"http://{address}/") for _ in range(6)] == ["hello"] * 6
+
+
+QUOTA = """
+---
+apiVersion: meshd.dev/v1
+kind: AccessList
+metadata: {name: guests, namespace: istio-system}
+spec: {file: guests.txt, by: remote.ip}
+"""
+
+
+@pytest.mark.slow
+def test_what_protects_and_envoy_does_not_do_is_refused(tmp_path: Path) -> None:
+    with gateway(tmp_path) as (program, address, _):
+        with (tmp_path / "ingress.yaml").open("a") as config:
+            config.write(QUOTA)
+        program.signal(signal.SIGHUP)
+        program.wait_for(
+            r"ERROR the new configuration cannot run; the old one continues: .*AccessList istio-system/guests"
+        )
+        assert get(f"http://{address}/") == "hello"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("flags", "why"),
+    [
+        (("--envoy", "envoy-of-nobody"), "it is not on PATH; install Envoy"),
+        (("--envoy", "envoy", "--lists", "."), "does not work with --envoy: only meshd's own proxy supports it"),
+    ],
+)
+def test_what_cannot_be_meant_is_told(tmp_path: Path, flags: tuple[str, ...], why: str) -> None:
+    code, text = finished_forked(tmp_path, "sidecar", "--upstream", ":1", "--inbound", "127.0.0.1:0", *QUIET, *flags)
+    assert code != 0
+    assert why in re.sub(r"[\s│]+", " ", text)

@@ -1,0 +1,198 @@
+"""Sidecars of one mesh, of which one is carried by an Envoy: who calls whom makes no difference."""
+
+from __future__ import annotations
+
+import http.client
+import re
+import subprocess
+import sys
+import threading
+import time
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Self
+
+import pytest
+
+from tests.app.envoy.found import envoy
+from tests.app.workers.test_workers import get
+from tests.ports import free_port
+from tests.programs import PATIENCE, Program, finished, running, until
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a port be held for another process"),
+]
+
+ROOT = Path(__file__).parents[3]
+TTL = 40
+"""Seconds that a certificate lives."""
+QUIET = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
+WHERE = ("--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0")
+
+STRICT = """
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: {name: default}
+spec: {mtls: {mode: STRICT}}
+"""
+ONLY_CLIENT = """
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: {name: only-client}
+spec:
+  selector: {matchLabels: {app: hello}}
+  rules:
+  - from: [{source: {principals: ["cluster.local/ns/default/sa/client"]}}]
+    to: [{operation: {notPaths: [/secret]}}]
+"""
+ROUTE = """
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: hello}
+spec:
+  hosts: [hello]
+  http:
+  - headers: {response: {set: {x-version: "NUMBER"}}}
+    route: [{destination: {host: hello}}]
+"""
+
+
+@pytest.fixture
+def app() -> Iterator[int]:
+    port = free_port()
+    with subprocess.Popen([sys.executable, str(ROOT / "examples" / "quickstart" / "hello.py"), str(port)]) as process:
+        yield port
+        process.kill()
+
+
+def call(proxy: str, path: str = "/") -> tuple[int, str, str]:
+    """Status, body, and which route has answered."""
+    request = urllib.request.Request(f"http://hello{path}")
+    request.set_proxy(proxy, "http")
+    try:
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=PATIENCE) as answer:
+            return answer.status, str(answer.read(), "utf-8").strip(), answer.headers.get("x-version", "")
+    except urllib.error.HTTPError as error:
+        return error.code, str(error.read(), "utf-8"), ""
+
+
+def put(file: Path, text: str) -> None:
+    """As editors do: whoever watches it never finds half of it."""
+    new = file.with_name(f".{file.name}.new")
+    new.write_text(text)
+    new.replace(file)
+
+
+class Load:
+    """Calls of ``hello`` one after the other, from some threads that keep their connections."""
+
+    def __init__(self, proxy: str, threads: int = 3) -> None:
+        self.good = 0
+        self.versions: set[str] = set()
+        """Of the routes that have answered."""
+        self.failed: list[str] = []
+        self._proxy = proxy
+        self._stop = threading.Event()
+        self._threads = [threading.Thread(target=self._run) for _ in range(threads)]
+
+    def _run(self) -> None:
+        connection = http.client.HTTPConnection(self._proxy, timeout=PATIENCE)
+        while not self._stop.is_set():
+            try:
+                connection.request("GET", "/", headers={"host": "hello"})
+                answer = connection.getresponse()
+                body = answer.read()
+                if answer.status != 200:
+                    self.failed.append(f"{answer.status} {body!r}")
+                self.versions.add(answer.headers.get("x-version", ""))
+                self.good += 1
+            except (OSError, http.client.HTTPException) as error:
+                connection.close()
+                self.failed.append(repr(error))
+        connection.close()
+
+    def go_on(self) -> None:
+        """Until some more requests have been answered."""
+        before = self.good
+        until(lambda: self.good > before + 20)
+
+    def __enter__(self) -> Self:
+        for thread in self._threads:
+            thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stop.set()
+        for thread in self._threads:
+            thread.join()
+
+
+def outbound(program: Program) -> str:
+    program.wait_for("INFO ready")
+    return program.wait_for(r"virtualOutbound=(\S+)")[1]
+
+
+@pytest.mark.parametrize("carried", ["server", pytest.param("client", marks=pytest.mark.long)])
+def test_a_mesh_with_an_envoy(tmp_path: Path, app: int, carried: str) -> None:
+    store = tmp_path / "store"
+    store.mkdir()
+    (store / "strict.yaml").write_text(STRICT + "---" + ONLY_CLIENT)
+    (store / "route.yaml").write_text(ROUTE.replace("NUMBER", "1"))
+    flags = {"server": (), "client": (), carried: ("--envoy", envoy(), "--workers", "1")}
+    hello = (
+        "sidecar",
+        *WHERE,
+        *QUIET,
+        "--stats",
+        "127.0.0.1:0",
+        "--upstream",
+        f":{app}",
+        "--service",
+        "hello",
+        *flags["server"],
+    )
+    control_flags = ("--listen", "127.0.0.1:0", "--console", "127.0.0.1:0", "--state", str(tmp_path / "state"))
+    control_flags += ("--certificate-ttl", str(TTL))
+    with ExitStack() as mesh:
+        control = mesh.enter_context(running(tmp_path, "control", "--store", str(store), *control_flags))
+        control.wait_for("INFO serving")
+        server = mesh.enter_context(running(tmp_path, *hello))
+        server.wait_for("INFO ready")
+        began = time.monotonic()
+        client, stranger = (
+            mesh.enter_context(running(tmp_path, "sidecar", *WHERE, *QUIET, "--service", name, *flags["client"]))
+            for name in ("client", "stranger")
+        )
+        proxy, other = outbound(client), outbound(stranger)
+        until(lambda: call(proxy) == (200, "Hello, spiffe://cluster.local/ns/default/sa/client!", "1"))
+        assert call(proxy, "/secret")[0] == 403
+        assert call(other)[:2] == (403, "RBAC: access denied")
+        with Load(proxy) as load:
+            for number in "234":
+                put(store / "route.yaml", ROUTE.replace("NUMBER", number))
+                until(lambda wanted=number: wanted in load.versions)
+            told = client.text.count("configuration applied")
+            again = mesh.enter_context(running(tmp_path, *hello))
+            again.wait_for("INFO ready")
+            until(lambda: client.text.count("configuration applied") > told)
+            load.go_on()
+            assert server.stop() == 0
+            load.go_on()
+        assert load.failed == []
+        # The first certificates have ended by now.
+        time.sleep(max(0.0, began + TTL + 1 - time.monotonic()))
+        assert call(proxy)[0] == 200
+        until(lambda: re.search(r"client\b.*\bhello", finished(tmp_path, "graph")[1]))
+        # An Envoy knows a caller by its certificate alone, and introduces itself to others as meshd does.
+        known = {
+            "server": 'source_principal="spiffe://cluster.local/ns/default/sa/client"',
+            "client": 'source_workload="client"',
+        }
+        page = get(f"http://{again.wait_for(r'stats=(127.0.0.1:[0-9]+)')[1]}/stats/prometheus")
+        assert re.search(rf'istio_requests_total\{{reporter="destination",.*{known[carried]}', page)
+        assert client.stop() == stranger.stop() == 0
+        assert "Traceback" not in "".join(each.text for each in (server, client, stranger))

@@ -1,0 +1,25 @@
+"""A proxy with an Envoy follows another, and is followed, and clients notice nothing."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.app.envoy.found import envoy
+from tests.app.workers.test_takeover import take_over
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.timeout(300),
+    pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a port be held for another process"),
+]
+
+
+@pytest.mark.long
+def test_envoys_take_over(tmp_path: Path) -> None:
+    with_envoy = ("--envoy", envoy(), "--workers", "1")
+    # From an Envoy to another, to a process of its own, and back.
+    # On a busy machine, an Envoy may close its port before it has accepted every connection. Linux resets the others.
+    take_over(tmp_path, with_envoy, with_envoy, (), with_envoy, lost=2)

@@ -1,0 +1,80 @@
+"""Listeners of our own, and how a process's errors become one."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.app.process.runtime import expected_error, listen, open_dependencies
+from meshd.app.settings import Listening
+from meshd.errors import ConfigError, StartError
+from meshd.net.address import Address
+from meshd.net.handover import BoundSocket
+
+
+async def test_a_default_port_gives_way() -> None:
+    async with open_dependencies() as world:
+        taken = world.network.listen(Address("127.0.0.1", 0))
+        port = taken.address.port
+        moved = listen(world, Listening(Address("127.0.0.1", port)), "admin")
+        assert moved is not None
+        assert moved.address.port > port
+        moved.close()
+        taken.close()
+
+
+async def test_a_default_port_is_none_that_this_process_has_for_something_else() -> None:
+    """The kernel would give one process a port twice, on loopback and everywhere."""
+    async with open_dependencies() as world:
+        outbound = listen(world, Listening(Address("127.0.0.1", 0)), "outbound")
+        assert outbound is not None
+        inbound = listen(world, Listening(Address("", outbound.address.port)), "inbound")
+        assert inbound is not None
+        assert inbound.address.port > outbound.address.port
+        outbound.close()
+        inbound.close()
+
+
+async def test_an_asked_for_port_does_not() -> None:
+    async with open_dependencies() as world:
+        taken = world.network.listen(Address("127.0.0.1", 0))
+        with pytest.raises(StartError) as caught:
+            listen(world, Listening(taken.address, asked=True), "admin")
+        assert caught.value.exit_code == 78
+        assert f"--admin {taken.address}: address already in use" in str(caught.value)
+        taken.close()
+
+
+async def test_a_port_of_our_own_choice_is_where_the_predecessor_had_it() -> None:
+    async with open_dependencies() as world:
+        first = world.network.listen(Address("127.0.0.1", 0))
+        before = first.address
+        world.estate.receive([BoundSocket(each.address, each.sock.dup()) for each in world.estate.sockets])
+        world.estate.addresses = {"admin": before}
+        for listening in (Listening.default("127.0.0.1", 1), Listening(Address("127.0.0.1", 0), asked=True)):
+            found = listen(world, listening, "admin")
+            assert found is not None
+            found.close()
+            assert (found.address == before) is (listening.address == Address("127.0.0.1", 1)), "handed over once"
+        assert world.estate.named["admin"] == found.address
+        first.close()
+
+
+async def test_an_address_that_is_not_ours() -> None:
+    async with open_dependencies() as world:
+        with pytest.raises(StartError, match=r"--admin 192\.0\.2\.1:1"):
+            listen(world, Listening(Address("192.0.2.1", 1)), "admin")
+
+
+async def test_off_listens_nowhere() -> None:
+    async with open_dependencies() as world:
+        assert listen(world, Listening(None, asked=True), "admin") is None
+
+
+def test_expected_errors_become_one() -> None:
+    start = StartError("no", exit_code=69)
+    group = BaseExceptionGroup("", [ConfigError("x"), ExceptionGroup("", [start])])
+    assert expected_error(group) is start
+
+
+def test_a_bug_among_them_is_a_bug() -> None:
+    assert expected_error(BaseExceptionGroup("", [StartError("no"), RuntimeError("bug")])) is None

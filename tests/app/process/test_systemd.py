@@ -1,0 +1,294 @@
+"""What systemd does for a service, done by a few lines of our own."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import trio
+import trio.testing
+
+from meshd.app.process.runtime import ProcessDependencies, open_dependencies
+from meshd.app.process.systemd import Notifier, Service, activated, receive, tell_unclaimed
+from meshd.errors import StartError
+from meshd.net.address import Address
+from meshd.net.handover import TransferableResources
+from tests.programs import PATIENCE, answering, environment
+
+QUIET = ("--admin", "off", "--stats", "off", "--health", "off")
+
+
+def unused_descriptor() -> int:
+    """A number above all open descriptors of this process."""
+    return max(map(int, os.listdir("/dev/fd"))) + 1  # noqa: PTH208 - the names are numbers
+
+
+def given(*sockets: socket.socket, names: str = "", pid: int | None = None) -> tuple[dict[str, str], int]:
+    """Sockets as systemd passes them: in a row, and told of in the environment."""
+    first = unused_descriptor()
+    for at, sock in enumerate(sockets):
+        os.dup2(sock.fileno(), first + at)
+    return {
+        "LISTEN_PID": str(os.getpid() if pid is None else pid),
+        "LISTEN_FDS": str(len(sockets)),
+        "LISTEN_FDNAMES": names,
+        "OTHER": "stays",
+    }, first
+
+
+def test_sockets_are_taken_by_address_and_name() -> None:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as one,
+        socket.create_server(("", 0), family=socket.AF_INET6, dualstack_ipv6=True) as every,
+        socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp,
+    ):
+        udp.bind(("127.0.0.1", 0))
+        environ, first = given(one, every, udp, names="admin:meshd.socket:dns")
+        found = activated(environ, first=first)
+        assert environ == {"OTHER": "stays"}, "children are not to take them"
+        addresses = [
+            Address("127.0.0.1", one.getsockname()[1]),
+            Address("", every.getsockname()[1]),
+            Address("127.0.0.1", udp.getsockname()[1]),
+        ]
+        assert [bound.address for bound in found.sockets] == addresses
+        assert found.addresses == {"admin": addresses[0], "dns": addresses[2]}
+        assert all(bound.lasting and not bound.sock.get_inheritable() for bound in found.sockets)
+        for bound in found.sockets:
+            bound.sock.close()
+
+
+def test_sockets_for_another_process_are_left_alone() -> None:
+    assert activated({}).sockets == ()
+    environ, first = given(pid=1)
+    assert activated(environ, first=first).sockets == ()
+
+
+def test_what_cannot_be_listened_at_is_told() -> None:
+    ours, theirs = socket.socketpair()
+    with ours, theirs, socket.socket() as silent, open(os.devnull) as file:  # noqa: PTH123 - any file will do
+        for sock, message in ((ours, "only IP sockets"), (silent, "needs Accept=no")):
+            environ, first = given(sock)
+            with pytest.raises(StartError, match=message):
+                activated(environ, first=first)
+        first = os.dup2(file.fileno(), unused_descriptor())
+        with pytest.raises(StartError, match=f"descriptor {first} is not a socket"):
+            activated({"LISTEN_PID": str(os.getpid()), "LISTEN_FDS": "1"}, first=first)
+        os.close(first)
+
+
+@pytest.fixture
+def listener(tmp_path: Path) -> Iterator[socket.socket]:
+    """Who wants to know how the service stands."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
+        os.chdir(tmp_path)
+        sock.bind("notify")
+        sock.settimeout(PATIENCE)
+        yield sock
+
+
+def test_notifications(listener: socket.socket) -> None:
+    environ = {"NOTIFY_SOCKET": listener.getsockname()}
+    notifier = Notifier.of(environ)
+    assert environ == {}
+    notifier.ready()
+    notifier.reloading()
+    notifier.stopping()
+    assert listener.recv(100) == b"READY=1"
+    assert listener.recv(100).startswith(b"RELOADING=1\nMONOTONIC_USEC=")
+    assert listener.recv(100) == b"STOPPING=1"
+    Notifier("/nobody/there").ready()
+    Notifier().ready()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="abstract names are Linux's")
+def test_an_abstract_name() -> None:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
+        sock.bind(f"\0meshd-{os.getpid()}")
+        Notifier(f"@meshd-{os.getpid()}").ready()
+        assert sock.recv(100) == b"READY=1"
+
+
+async def test_silence_is_broken_in_time(listener: socket.socket, autojump_clock: trio.testing.MockClock) -> None:
+    environ = {"NOTIFY_SOCKET": listener.getsockname(), "WATCHDOG_USEC": "10000000", "WATCHDOG_PID": str(os.getpid())}
+    notifier = Notifier.of(environ)
+    assert environ == {}
+    with trio.move_on_after(11):
+        await notifier.keep_alive()
+    listener.setblocking(False)
+    assert [listener.recv(100) for _ in range(3)] == [b"WATCHDOG=1"] * 3
+    with pytest.raises(BlockingIOError):
+        listener.recv(100)
+    for others in ({}, {"WATCHDOG_USEC": "1", "WATCHDOG_PID": "1"}, {"WATCHDOG_USEC": "soon"}):
+        with trio.move_on_after(30):
+            await Notifier.of({"NOTIFY_SOCKET": "notify", **others}).keep_alive()
+    with pytest.raises(BlockingIOError):
+        listener.recv(100)
+
+
+async def test_a_full_socket_loses_no_report(
+    listener: socket.socket, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
+) -> None:
+    listener.setblocking(False)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as others, contextlib.suppress(BlockingIOError):
+        others.setblocking(False)
+        while True:
+            others.sendto(b"STATUS=others", listener.getsockname())
+    notifier = Notifier.of({"NOTIFY_SOCKET": listener.getsockname(), "WATCHDOG_USEC": "10000000"})
+    nursery.start_soon(notifier.keep_alive)
+    await trio.sleep(1)
+    notifier.ready()
+    notifier.reloading()
+    notifier.ready()
+    await trio.sleep(1)
+    said = []
+    for _ in range(2):
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                said.append(listener.recv(100).partition(b"\n")[0])
+        await trio.sleep(1)
+    assert [each for each in said if each != b"STATUS=others"] == [b"READY=1", b"RELOADING=1", b"READY=1"]
+
+
+class FakeProgram:
+    """Is ready at once."""
+
+    async def run(self, world: ProcessDependencies) -> None:
+        world.on_ready()
+        await trio.sleep(1)
+
+    async def drain(self) -> None: ...
+
+    def reload(self) -> None: ...
+
+
+async def test_a_service_says_how_it_stands(listener: socket.socket, autojump_clock: trio.testing.MockClock) -> None:
+    service = Service(FakeProgram(), {"NOTIFY_SOCKET": listener.getsockname()})
+    async with open_dependencies() as world:
+        service.reload()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(service.run, world)
+            await trio.testing.wait_all_tasks_blocked()
+            service.reload()
+            await service.drain()
+    said = [listener.recv(100).partition(b"\n")[0] for _ in range(4)]
+    assert said == [b"READY=1", b"RELOADING=1", b"READY=1", b"STOPPING=1"]
+
+
+def test_a_socket_that_fits_no_listener_is_told(caplog: pytest.LogCaptureFixture) -> None:
+    estate = TransferableResources()
+    with socket.create_server(("127.0.0.1", 0)) as admin, socket.create_server(("127.0.0.1", 0)) as other:
+        environ, first = given(admin, other, names="admin:helth")
+        receive(estate, environ, first=first)
+    taken = estate.take(estate.assigned["admin"])
+    assert taken is not None
+    taken.close()
+    estate.named = {"admin": estate.assigned["admin"], "health": Address("", 15021)}
+    tell_unclaimed(estate)
+    estate.close()
+    [warning] = [each.getMessage() for each in caplog.records if each.levelname == "WARNING"]
+    assert warning.startswith(f"systemd's socket {estate.assigned['helth']} (helth) matches no listener")
+    port = estate.assigned["admin"].port
+    assert warning.endswith(
+        f"set in its unit ListenStream= with the port of a listener ({port}) or FileDescriptorName=admin or FileDescriptorName=health"
+    )
+
+
+UNITS = Path(__file__).parents[3] / "examples" / "systemd"
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd is not installed")
+def test_the_units_are_right_and_safe(tmp_path: Path) -> None:
+    for unit in UNITS.glob("*.s[eo]*"):
+        name = unit.name.replace("@", "@reviews") if "@" in unit.name else unit.name
+        text = unit.read_text().replace("/usr/local/bin/meshd", sys.executable)
+        (tmp_path / name).write_text(text)
+    services = sorted(tmp_path.glob("*.service"))
+    assert len(services) == 4
+    for unit in services:
+        assert "Type=notify\n" in unit.read_text()
+        verify = ["systemd-analyze", "verify", "--man=no", str(unit)]
+        done = subprocess.run(verify, capture_output=True, text=True, check=False)
+        assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
+        # The agent of a machine looks at the programs of all users, which only root may.
+        most = 30 if unit.name == "meshd-agent.service" else 15
+        judge = ["systemd-analyze", "security", "--offline=yes", f"--threshold={most}", str(unit)]
+        assert subprocess.run(judge, capture_output=True, check=False).returncode == 0, f"{unit.name} is laxer"
+
+
+def test_the_units_flags_are_ours() -> None:
+    known = (UNITS.parents[1] / "docs/reference/cli.md").read_text()
+    for unit in UNITS.glob("*.service"):
+        [command] = re.findall(r"^ExecStart=/usr/local/bin/meshd (.*)$", unit.read_text(), re.MULTILINE)
+        mode, *words = command.split()
+        section = known.partition(f"\n## meshd {mode}\n")[2].partition("\n## ")[0]
+        flags = [word for word in words if word.startswith("--")]
+        assert flags
+        assert all(f"`{flag}`" in section for flag in flags)
+        assert all(
+            f"`{name}`" in section
+            for name in re.findall(r"MESHD_[A-Z]+_[A-Z_]+", unit.read_text())
+            if mode.upper() in name
+        )
+
+
+def test_the_file_of_a_sidecar_can_name_its_service() -> None:
+    """A flag has priority over a variable, and in systemd ``EnvironmentFile=`` has priority over ``Environment=``."""
+    text = (UNITS / "meshd-sidecar@.service").read_text()
+    assert "--service" not in text
+    assert "\nEnvironment=MESHD_SIDECAR_SERVICE=%i\n" in text
+    assert "\nEnvironmentFile=/etc/meshd/sidecar-%i.env\n" in text
+
+
+# What stands for systemd: the socket becomes descriptor 3, and this process the service.
+ACTIVATE = """
+import os, sys
+os.dup2(int(sys.argv[1]), 3)
+os.environ |= {"LISTEN_PID": str(os.getpid()), "LISTEN_FDS": "1", "LISTEN_FDNAMES": "meshd.socket"}
+os.execv(sys.executable, [sys.executable, "-m", "meshd", *sys.argv[2:]])
+"""
+
+
+@pytest.mark.slow
+def test_connections_wait_while_the_service_restarts(tmp_path: Path, listener: socket.socket) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as door:
+        port = door.getsockname()[1]
+
+        def start(text: str) -> subprocess.Popen[bytes]:
+            (tmp_path / "ingress.yaml").write_text(answering(port).replace("TEXT", text))
+            return subprocess.Popen(
+                [sys.executable, "-c", ACTIVATE, str(door.fileno()), "gateway", "--config", "ingress.yaml", *QUIET],
+                pass_fds=[door.fileno()],
+                env=environment(tmp_path) | {"NOTIFY_SOCKET": str(tmp_path / "notify")},
+                cwd=tmp_path,
+            )
+
+        def ask() -> bytes:
+            opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+            with opener.open(f"http://127.0.0.1:{port}/", timeout=PATIENCE) as answer:
+                return bytes(answer.read())
+
+        for text in ("one", "two"):
+            with socket.create_connection(("127.0.0.1", port), timeout=PATIENCE) as early:
+                early.sendall(b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
+                service = start(text)
+                try:
+                    assert listener.recv(100) == b"READY=1"
+                    assert early.recv(1000).startswith(b"HTTP/1.1 200 ")
+                    assert ask() == text.encode()
+                    service.terminate()
+                    assert listener.recv(100) == b"STOPPING=1"
+                    assert service.wait(PATIENCE) == 0
+                finally:
+                    service.kill()
+                    service.wait()

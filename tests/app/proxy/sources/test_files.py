@@ -1,0 +1,123 @@
+"""Configuration from files: applied when it changes what the proxy does, and tried again when that failed."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
+
+import pytest
+import trio
+
+from meshd.app.proxy.certs.secrets import MeshSecrets
+from meshd.app.proxy.sources import files
+from meshd.app.proxy.sources.files import StaticFeed
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.root import Snapshot
+
+INGRESS = Path(__file__).parents[4] / "examples" / "gateway" / "ingress.yaml"
+SCOPE = ProxyAttributes(kind="gateway", labels=(("istio", "ingressgateway"),))
+
+
+class Rig:
+    def __init__(self, folder: Path) -> None:
+        self.file = folder / "ingress.yaml"
+        shutil.copy(INGRESS, self.file)
+        self.applied: list[Snapshot] = []
+        self.refusals = 0
+        self.refuse = False
+        self.feed = StaticFeed((str(folder),), SCOPE, self.apply, lambda: 1e12, MeshSecrets(SCOPE))
+
+    def apply(self, snapshot: Snapshot) -> None:
+        if self.refuse:
+            self.refusals += 1
+            raise ConfigError("the port is taken")
+        self.applied.append(snapshot)
+
+
+@pytest.fixture
+async def rig(tmp_path: Path) -> AsyncIterator[Rig]:
+    made = Rig(tmp_path)
+    made.feed.begin()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(made.feed.run)
+        yield made
+        nursery.cancel_scope.cancel()
+
+
+async def until(true: Callable[[], bool]) -> None:
+    with trio.fail_after(60):
+        while not true():  # noqa: ASYNC110 - nothing tells of it, and a look costs nothing
+            await trio.sleep(0.01)
+
+
+async def test_only_what_changes_is_compiled(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    compiled: list[object] = []
+    real = files.compile_snapshot
+
+    def counting(*arguments: object) -> Snapshot:
+        compiled.append(arguments)
+        return real(*arguments)  # type: ignore[arg-type]
+
+    monkeypatch.setattr(files, "compile_snapshot", counting)
+    reads: list[object] = []
+    accept = files.SourceMerger.flush
+    monkeypatch.setattr(files.SourceMerger, "flush", lambda ingest: (accept(ingest), reads.append(ingest)))
+    await until(lambda: len(reads) == 1)
+    text = rig.file.read_text()
+    rig.file.write_text(text.replace("kind: VirtualService", "kind: VirtualService # a comment"))
+    await until(lambda: len(reads) == 2)
+    assert (len(rig.applied), compiled) == (1, [])
+    assert "80" in text
+    rig.file.write_text(text.replace("number: 80", "number: 8081"))
+    await until(lambda: len(rig.applied) == 2)
+    assert len(compiled) == 1
+
+
+async def test_what_could_not_be_run_is_tried_again_when_asked(rig: Rig) -> None:
+    mesh = rig.feed.secrets.mesh
+    rig.refuse = True
+    rig.file.write_text(rig.file.read_text().replace("number: 80", "number: 8081"))
+    await until(lambda: rig.refusals == 1)
+    assert rig.feed.secrets.mesh is mesh
+    rig.refuse = False
+    rig.feed.reload()
+    await until(lambda: len(rig.applied) == 2)
+
+
+@pytest.mark.parametrize("text", ["", "kind: VirtualService\nspec: [", None])
+async def test_what_is_broken_right_after_the_start_changes_nothing(
+    tmp_path: Path, text: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An editor may write while a proxy starts, so that its first look finds a file half written."""
+    made = Rig(tmp_path)
+    made.feed.wall_clock = lambda: made.file.stat().st_mtime
+    made.feed.begin()
+    good = made.file.read_text()
+    made.file.write_text(good.replace("route:", "routes:") if text is None else text)
+    looks: list[object] = []
+    flush = files.SourceMerger.flush
+    monkeypatch.setattr(files.SourceMerger, "flush", lambda ingest: (flush(ingest), looks.append(ingest)))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(made.feed.run)
+        await until(lambda: bool(looks))
+        assert len(made.applied) == 1
+        made.file.write_text(good.replace("number: 80", "number: 8081"))
+        await until(lambda: len(made.applied) == 2)
+        nursery.cancel_scope.cancel()
+
+
+def test_policies_beside_a_proxy_that_are_not_for_it(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    policy = "apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {name: nobody}\nspec: "
+    shutil.copy(INGRESS, tmp_path)
+    (tmp_path / "policy.yaml").write_text(
+        f"{policy}{{}}\n---\n{policy.replace('nobody', 'web')}{{selector: {{matchLabels: {{app: web}}}}}}\n"
+    )
+    for namespace, missed in (("istio-system", True), ("default", False)):
+        caplog.clear()
+        scope = ProxyAttributes(kind="gateway", namespace=namespace, labels=(("istio", "ingressgateway"),))
+        StaticFeed((str(tmp_path),), scope, lambda _: None, lambda: 1e12, MeshSecrets(scope)).begin()
+        assert (
+            "not for this proxy, which is in namespace istio-system: AuthorizationPolicy default/nobody;" in caplog.text
+        ) is missed

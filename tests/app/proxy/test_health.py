@@ -1,0 +1,159 @@
+"""What a sidecar knows of its application, on virtual time."""
+
+from __future__ import annotations
+
+import json
+import random
+
+import attrs
+import pytest
+import trio
+import trio.lowlevel
+from trio.testing import MockClock
+
+from meshd.app.process.runtime import ProcessDependencies
+from meshd.app.proxy.health import CONNECT, Application
+from meshd.net.address import Address
+from meshd.net.memory import MemoryMachine, MemoryNetwork, StaticResolver
+from meshd.net.timers import Timers
+from meshd.protocol.snapshot.root import Probe, Snapshot
+from tests.fakes import FakeUpstream, answer
+
+APP = Address("127.0.0.1", 9080)
+ABSENT = "no application listens at 127.0.0.1:9080"
+UNPROVED = "it has not been probed yet"
+PROBE = Probe("http", port=9080, period=5, failures=2)
+
+
+@attrs.define(eq=False)
+class Rig:
+    """An application that may be there or not, and what is told of it, with the second it was told in."""
+
+    nursery: trio.Nursery
+    world: ProcessDependencies
+    subject: Application
+    told: list[tuple[int, bool, str]] = attrs.field(factory=list)
+    snapshot: Snapshot | None = None
+    app: FakeUpstream = attrs.field(factory=FakeUpstream)
+
+    def begin(self) -> None:
+        self.subject.tell(self.note)
+        self.nursery.start_soon(self.subject.run, self.world, lambda: self.snapshot)
+
+    def note(self, healthy: bool, trouble: str) -> None:
+        self.told.append((round(trio.current_time()), healthy, trouble))
+
+    async def start_app(self) -> None:
+        self.app = FakeUpstream()
+        await self.nursery.start(self.app.run, self.world.network, APP)
+
+    def apply(self, probe: Probe | None) -> None:
+        self.subject.look_again()
+        self.snapshot = Snapshot(probe=probe)
+
+
+@pytest.fixture
+async def rig(nursery: trio.Nursery) -> Rig:
+    timers = Timers()
+    nursery.start_soon(timers.run)
+    world = ProcessDependencies(MemoryNetwork().machine("10.0.0.1"), timers, random.Random(1), lambda: 0.0)
+    return Rig(nursery, world, Application(APP))
+
+
+async def test_an_application_that_comes_goes_and_comes_back(rig: Rig, autojump_clock: MockClock) -> None:
+    assert isinstance(rig.world.network, MemoryMachine)
+    rig.world = attrs.evolve(rig.world, listens=rig.world.network.listens)
+    rig.begin()
+    await trio.sleep(3.7)
+    await rig.start_app()
+    await trio.sleep(60)
+    assert rig.app.connections == 0, "the kernel is asked, the application is not"
+    rig.app.stop()
+    await trio.sleep(5)
+    assert rig.told == [(0, True, ""), (0, True, ABSENT), (4, True, ""), (64, True, ABSENT)]
+
+
+@pytest.mark.parametrize(("host", "connections"), [("localhost", 0), ("app", 1)])
+async def test_an_application_by_its_name(rig: Rig, autojump_clock: MockClock, host: str, connections: int) -> None:
+    """In a container it is `app`, and on a laptop `localhost`; neither is an address."""
+    assert isinstance(rig.world.network, MemoryMachine)
+    names = StaticResolver({"app": ("10.0.0.9", APP.host), "localhost": (APP.host,)})
+    rig.world = attrs.evolve(rig.world, listens=rig.world.network.listens, resolver=names)
+    rig.subject = Application(Address(host, APP.port))
+    await rig.start_app()
+    rig.begin()
+    await trio.sleep(CONNECT / 2)
+    assert (rig.told, rig.app.connections) == ([(0, True, "")], connections)
+    rig.app.stop()
+    await trio.sleep(CONNECT)
+    assert rig.told[-1][2] == f"no application listens at {host}:9080"
+
+
+async def test_an_application_at_the_other_loopback_address(
+    rig: Rig, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert isinstance(rig.world.network, MemoryMachine)
+    rig.world = attrs.evolve(rig.world, listens=rig.world.network.listens)
+    rig.subject = Application(Address("::1", APP.port))
+    await rig.start_app()
+    rig.begin()
+    await trio.sleep(1)
+    assert "but a program listens at 127.0.0.1:9080" in str([vars(record) for record in caplog.records])
+
+
+async def test_where_nobody_can_tell_it_is_asked_now_and_then(rig: Rig, autojump_clock: MockClock) -> None:
+    await rig.start_app()
+    rig.begin()
+    await trio.sleep(10 * CONNECT - 1)
+    assert rig.app.connections == 10
+    assert rig.told == [(0, True, "")]
+
+
+async def test_a_probe_must_succeed_first_and_decides_from_then_on(rig: Rig, autojump_clock: MockClock) -> None:
+    await rig.start_app()
+    rig.subject.expect_probe()
+    rig.begin()
+    await trio.sleep(1.5)
+    rig.apply(PROBE)
+    await trio.sleep(3)
+    rig.app.script(*[answer(500)] * 3)
+    await trio.sleep(27)
+    why = "http://127.0.0.1:9080/: status 500"
+    assert rig.told == [(0, False, UNPROVED), (2, True, ""), (12, False, why), (22, True, "")]
+    assert json.loads(rig.subject.page({}).body) == {
+        "upstream": "127.0.0.1:9080",
+        "healthy": True,
+        "trouble": "",
+        "probe": "http://127.0.0.1:9080/",
+    }
+
+
+async def test_a_group_without_a_probe_and_one_that_is_added_later(rig: Rig, autojump_clock: MockClock) -> None:
+    await rig.start_app()
+    # A plain proxy until there is a control plane, which knows the group.
+    rig.apply(None)
+    rig.begin()
+    await trio.lowlevel.checkpoint()
+    rig.subject.expect_probe()
+    rig.subject.tell(rig.note)
+    rig.apply(None)
+    await trio.sleep(10)
+    rig.app.script(answer(500))
+    rig.apply(PROBE)
+    await trio.sleep(10)
+    assert rig.told == [(0, True, ""), (0, False, UNPROVED), (0, True, "")], (
+        "who is called goes on until the probe has decided"
+    )
+
+
+async def test_a_command_is_run_only_if_the_user_has_said_so(
+    rig: Rig, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    await rig.start_app()
+    rig.begin()
+    for _ in range(2):
+        rig.apply(Probe("exec", command=("/nowhere/check",), failures=1))
+        await trio.sleep(1)
+    assert rig.told == [(0, True, "")]
+    assert [record.message for record in caplog.records if "--exec-probes" in record.message] != []
+    assert len([record for record in caplog.records if "--exec-probes" in record.message]) == 1

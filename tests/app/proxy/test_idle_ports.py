@@ -1,0 +1,135 @@
+"""A proxy responds at the ports that its configuration does not use yet."""
+
+from __future__ import annotations
+
+import socket
+from http.client import HTTPConnection
+from pathlib import Path
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from meshd.app.proxy.idle_ports import CONNECTION_TIME, WAIT, IdlePorts
+from meshd.net.abc import Listener
+from meshd.net.address import Address
+from meshd.net.memory import MemoryNetwork
+from meshd.net.timers import Timers
+from tests.ports import free_port
+from tests.programs import PATIENCE, finished, running, until
+
+ADDRESS = Address("127.0.0.1", 15001)
+REQUEST = b"GET / HTTP/1.1\r\nhost: reviews\r\n\r\n"
+QUIET = ("--admin", "off", "--stats", "off")
+
+
+class Rig:
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self.network, timers = MemoryNetwork(), Timers()
+        self.reserved: dict[Address, Listener] = {ADDRESS: self.network.listen(ADDRESS)}
+        self.ports = IdlePorts(self.reserved, lambda: "no control\r\nplane", timers)
+        nursery.start_soon(timers.run)
+        nursery.start_soon(self.ports.run)
+
+    async def send(self, request: bytes) -> bytes:
+        """Everything that the proxy sends until it closes the connection."""
+        connection, received = await self.network.connect(ADDRESS), b""
+        if request:
+            await connection.send(request)
+        while piece := await connection.receive():
+            received += piece
+        connection.close()
+        return received
+
+
+@pytest.fixture
+async def rig(nursery: trio.Nursery) -> Rig:
+    return Rig(nursery)
+
+
+async def test_a_request_gets_the_reason_after_a_short_wait(rig: Rig, autojump_clock: MockClock) -> None:
+    response = await rig.send(REQUEST)
+    assert trio.current_time() == pytest.approx(WAIT, abs=0.1)
+    assert response.startswith(b"HTTP/1.1 503")
+    assert b"\r\nx-meshd-reason: NC; no control plane\r\n" in response
+    assert b"\r\nconnection: close\r\n" in response
+
+
+async def test_a_client_that_waits_for_the_server_is_disconnected(rig: Rig, autojump_clock: MockClock) -> None:
+    assert await rig.send(b"") == b""
+    assert trio.current_time() == pytest.approx(WAIT + CONNECTION_TIME)
+
+
+@pytest.mark.parametrize("after", [1, 60])
+async def test_the_engine_gets_the_port_and_its_waiting_connections(
+    rig: Rig, autojump_clock: MockClock, after: float
+) -> None:
+    await trio.sleep(after)
+    early = await rig.network.connect(ADDRESS) if after < WAIT else None
+    rig.ports.interrupt()
+    listener = rig.reserved.pop(ADDRESS)
+    client = early or await rig.network.connect(ADDRESS)
+    await trio.sleep(60)
+    assert (await listener.accept()).peer == client.local
+
+
+def get(port: int, path: str = "/") -> tuple[int, str, str]:
+    connection = HTTPConnection("127.0.0.1", port, timeout=PATIENCE)
+    try:
+        connection.request("GET", path, headers={"host": "hello"})
+        response = connection.getresponse()
+        return response.status, response.getheader("x-meshd-reason", ""), response.read().decode()
+    finally:
+        connection.close()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("workers", ["1", "2"])
+def test_a_sidecar_from_its_start_until_its_application_listens(tmp_path: Path, workers: str) -> None:
+    (tmp_path / "store").mkdir()
+    outbound, health, application = free_port(), free_port(), free_port()
+    ports = ("--outbound", f"127.0.0.1:{outbound}", "--inbound", "127.0.0.1:0", "--health", f"127.0.0.1:{health}")
+    sidecar = ("sidecar", "--service", "hello", "--upstream", f":{application}", "--workers", workers, *ports, *QUIET)
+    place = f"127.0.0.1:{free_port()}"
+    control = ("control", "--store", "store", "--listen", place, "--console", "off")
+    with running(tmp_path, *control) as plane:
+        ca_hash = plane.wait_for(r"ca_hash=(sha256:\w+)")[1]
+        code, token = finished(tmp_path, "token", "create", "--service-account", "hello")
+        assert (code, plane.stop()) == (0, 0)
+    access = ("--control", f"https://{place}", "--ca-hash", ca_hash, "--token", token.splitlines()[-1])
+    with running(tmp_path, *sidecar, *access) as proxy:
+        proxy.wait_for("not ready yet")
+        status, reason, _ = get(outbound)
+        assert (status, reason.partition(" from ")[0]) == (
+            503,
+            "NC; the sidecar is not ready: the proxy has not received a certificate",
+        )
+        assert get(health, "/healthz/application")[0] == 503
+        with running(tmp_path, *control):
+            proxy.wait_for("INFO ready")
+            assert "not ready" not in get(outbound)[1]
+            assert get(health, "/healthz/ready")[0] == 200
+            absent = f"not ready: no application listens at 127.0.0.1:{application}\n"
+            until(lambda: get(health, "/healthz/application") == (503, "", absent))
+            with socket.create_server(("127.0.0.1", application)):
+                until(lambda: get(health, "/healthz/application")[0] == 200)
+            until(lambda: get(health, "/healthz/application")[0] == 503)
+            assert proxy.stop() == 0
+    assert "Traceback" not in proxy.text
+
+
+@pytest.mark.slow
+def test_a_gateway_keeps_the_reason_from_its_clients(tmp_path: Path) -> None:
+    port = free_port()
+    access = (
+        "--control",
+        f"https://127.0.0.1:{free_port()}",
+        "--ca-hash",
+        "sha256:" + "0" * 64,
+        "--token",
+        "meshd1.x.y",
+    )
+    with running(tmp_path, "gateway", "--port", f"80=127.0.0.1:{port}", "--health", "off", *QUIET, *access) as gateway:
+        gateway.wait_for("not ready yet")
+        assert get(port) == (503, "NC", "Service Unavailable\n")
+        assert gateway.stop() == 0

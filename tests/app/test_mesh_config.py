@@ -1,0 +1,76 @@
+"""MeshConfig and MeshNetworks in files of their own, for whoever watches a store."""
+
+from __future__ import annotations
+
+import math
+from pathlib import Path
+
+import pytest
+
+from meshd.app.mesh_config import with_settings_of
+from meshd.app.settings import MeshFiles
+from meshd.config.documents.directory import DirectoryStore
+from meshd.config.documents.merge import apply_source_set, combine
+from meshd.config.model.mesh import Mesh
+from meshd.config.yaml.loader import Loader
+from meshd.control.sources.files import Store
+from meshd.errors import StartError
+from tests.programs import finished, running
+
+IN_STORE = """
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: istio, namespace: istio-system}
+data:
+  mesh: |
+    rootNamespace: of-the-store
+"""
+
+
+def root(store: Store) -> tuple[str, list[str]]:
+    merged = combine([apply_source_set({}, store.read())])
+    return Mesh.of(merged.documents).root_namespace, [finding.code for finding in merged.findings]
+
+
+def test_a_file_takes_the_place_of_the_store_s_settings(tmp_path: Path) -> None:
+    (tmp_path / "store").mkdir()
+    (tmp_path / "store" / "istio.yaml").write_text(IN_STORE)
+    own = tmp_path / "mesh.yaml"
+    own.write_text("rootNamespace: mine")
+    plain = DirectoryStore([tmp_path / "store"], Loader(), wall_clock=lambda: math.inf)
+    assert with_settings_of(plain, MeshFiles()) is plain
+    store = with_settings_of(plain, MeshFiles(own))
+    assert root(plain)[0] == "of-the-store"
+    assert root(store) == ("mine", [])
+    before, after = store.read(), store.read()
+    assert [id(entry) for entry in before.entries] == [id(entry) for entry in after.entries], "it is no news"
+    # What cannot be used replaces nothing, and is told.
+    for broken in ("rootNamespace: [", "rootNamespaces: other"):
+        own.write_text(broken)
+        namespace, codes = root(store)
+        assert (namespace, len(codes)) == ("mine", 1)
+    own.unlink()
+    assert root(store) == ("mine", ["MD0007"])
+    own.write_text("rootNamespace: other")
+    assert root(store) == ("other", [])
+
+
+def test_a_file_that_cannot_be_used_from_the_start(tmp_path: Path) -> None:
+    store = DirectoryStore([tmp_path], Loader(), wall_clock=lambda: math.inf)
+    with pytest.raises(StartError, match=r"nowhere\.yaml") as raised:
+        with_settings_of(store, MeshFiles(mesh_networks=tmp_path / "nowhere.yaml"))
+    assert raised.value.exit_code == 65
+
+
+@pytest.mark.slow
+def test_control_plane_and_gateway_take_them(tmp_path: Path) -> None:
+    (tmp_path / "store").mkdir()
+    (tmp_path / "mesh.yaml").write_text("rootNamespace: [")
+    listen = ("--listen", "127.0.0.1:0", "--console", "off")
+    for command in (("control", "--store", "store", *listen), ("gateway", "--config", "store", "--admin", "off")):
+        code, text = finished(tmp_path, *command, "--mesh-config", "mesh.yaml")
+        assert (code, "mesh.yaml:1" in text) == (65, True), text
+    (tmp_path / "mesh.yaml").write_text("rootNamespace: mine")
+    with running(tmp_path, "control", "--store", "store", *listen, "--mesh-config", "mesh.yaml") as program:
+        program.wait_for("INFO serving")
+        assert program.stop() == 0

@@ -1,0 +1,85 @@
+"""An operator learns from ``meshd check`` that clients refuse the certificate of a gateway: processes and real sockets."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from pathlib import Path
+from urllib.request import urlopen
+
+import pytest
+
+from meshd.certs.tls.served import DAY
+from tests.certs.pki import make_ca
+from tests.ports import free_port
+from tests.programs import PATIENCE, Waiting, finished
+from tests.programs import running_forked as running
+
+pytestmark = pytest.mark.slow
+
+GATEWAY = """
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: {name: door, namespace: istio-system}
+spec:
+  selector: {istio: ingressgateway}
+  servers:
+  - port: {number: PORT, name: https, protocol: HTTPS}
+    hosts: [shop.example.com]
+    tls: TLS
+"""
+
+
+def put(home: Path, kind: str, days: float) -> str:
+    """Write a certificate that ends after this number of days, and return the name of its place."""
+    now = time.time()
+    ca = make_ca("Example Root", not_before=now - 300 * DAY, not_after=now + 300 * DAY)
+    made = ca.issue(dns=("shop.example.com",), not_before=now - 90 * DAY, not_after=now + days * DAY)
+    (home / "shop.crt").write_text(made.chain_pem)
+    (home / "shop.key").write_text(made.key_pem)
+    if kind == "file":
+        return f"file {home}/shop.crt"
+    values = {"tls.crt": made.chain_pem, "tls.key": made.key_pem}
+    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "shop", "namespace": "istio-system"}}
+    (home / "store" / "secret.yaml").write_text(json.dumps({**secret, "stringData": values}))
+    return "Secret istio-system/shop"
+
+
+def wait_for_check(home: Path, expected: str) -> int:
+    waiting = Waiting()
+    while expected not in (found := finished(home, "check"))[1]:
+        waiting.pause(f"{expected!r} did not come: {found[1]}")
+    return found[0]
+
+
+def expiry(stats: str) -> float:
+    """The value of the only served certificate in the metrics of a gateway."""
+    with urlopen(f"http://{stats}/stats/prometheus", timeout=PATIENCE) as page:
+        text = page.read().decode()
+    (value,) = re.findall(r"^meshd_served_certificate_expiry_timestamp_seconds\{.*\} (\d+)$", text, re.MULTILINE)
+    return float(value)
+
+
+@pytest.mark.parametrize("kind", ["secret", "file"])
+def test_an_expired_certificate_is_reported_until_it_is_renewed(tmp_path: Path, kind: str) -> None:
+    (tmp_path / "store").mkdir()
+    place = put(tmp_path, kind, days=-1)
+    files = f"{{mode: SIMPLE, serverCertificate: {tmp_path}/shop.crt, privateKey: {tmp_path}/shop.key}}"
+    tls = files if kind == "file" else "{mode: SIMPLE, credentialName: shop}"
+    (tmp_path / "store" / "gateway.yaml").write_text(GATEWAY.replace("PORT", str(free_port())).replace("TLS", tls))
+    control = ("control", "--store", str(tmp_path / "store"), "--listen", "127.0.0.1:0", "--console", "off")
+    with running(tmp_path, *control) as plane:
+        plane.wait_for("INFO serving")
+        stats = f"127.0.0.1:{free_port()}"
+        with running(tmp_path, "gateway", "--admin", "off", "--health", "off", "--stats", stats) as gateway:
+            gateway.wait_for("INFO ready")
+            assert wait_for_check(tmp_path, "clients outside the mesh refuse 1 of 1 certificate") == 1
+            text = finished(tmp_path, "proxy-status")[1]
+            assert "".join(place.split()) in "".join(text.split()), "long lines are wrapped"
+            assert "it has expired" in text
+            assert expiry(stats) < time.time()
+            put(tmp_path, kind, days=60)
+            wait_for_check(tmp_path, "1 certificate for clients outside the mesh is valid")
+            assert expiry(stats) > time.time() + 59 * DAY
+            assert gateway.stop() == 0

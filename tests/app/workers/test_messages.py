@@ -1,0 +1,65 @@
+"""What supervisor and workers say to each other survives the way."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.app.limits import GATEWAY, SIDECAR
+from meshd.app.workers import messages
+from meshd.app.workers.messages import Order, Word, encode, read_order, read_word
+from meshd.certs.spiffe.svid import Identity
+from meshd.certs.storage import SecretMaterial
+from meshd.errors import ConfigError
+from meshd.net.address import Address
+from meshd.proxy.addresses import Binding, Bindings
+from meshd.proxy.upstream.endpoint import ConsecutiveErrors
+
+IDENTITY = Identity("spiffe://a/ns/b/sa/c", "chain\n", "key\n", "bundle\n", 1.5, 2.0, "ff")
+BINDINGS = Bindings(
+    names=(("virtualInbound", Binding(Address("", 15006))),), ports=((80, Binding(Address("", 8080), movable=True)),)
+)
+
+
+@pytest.mark.parametrize(
+    "order",
+    [
+        messages.Start(1, 2, GATEWAY.http, GATEWAY.proxy, BINDINGS, "json", "debug", access_log=True),
+        messages.Start(0, 2, SIDECAR.http, SIDECAR.proxy, Bindings(), "text", "info", access_log=False),
+        messages.Sockets((Address("::1", 80), Address("", 81))),
+        messages.Credentials(IDENTITY, (SecretMaterial("kubernetes://a", "1", "c", "k", "r"),)),
+        messages.Credentials(None, ()),
+        messages.Configuration("version"),
+        messages.Eject("outbound|80||a", "10.0.0.1:80", ConsecutiveErrors.GATEWAY),
+        messages.Ending(),
+        messages.CountCalls('{"headers":["x-a"]}'),
+    ],
+    ids=lambda order: type(order).__name__,
+)
+def test_orders(order: Order) -> None:
+    assert read_order(encode(order, b'{"more":\n1}')) == (order, b'{"more":\n1}')
+
+
+@pytest.mark.parametrize(
+    "word",
+    [
+        messages.Done(3, "no certificate", "é"),
+        messages.Page(1),
+        messages.Ejected("a", "10.0.0.1:80", ConsecutiveErrors.SERVER, 5, 30.0),
+        messages.EjectionEnded("a", "10.0.0.1:80"),
+        messages.Drained(),
+    ],
+)
+def test_words(word: Word) -> None:
+    assert read_word(encode(word)) == (word, b"")
+
+
+@pytest.mark.parametrize(
+    "data", [b"", b"[]", b"{}", b"\xff\n", encode(messages.Ending()), b'{"type":"Done","serial":"1"}']
+)
+def test_a_worker_says_only_what_workers_say(data: bytes) -> None:
+    with pytest.raises(ConfigError):
+        read_word(data)
+
+
+def test_keys_are_in_no_representation() -> None:
+    assert "key" not in repr(messages.Credentials(IDENTITY, ())).replace("key_pem", "")

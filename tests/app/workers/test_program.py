@@ -1,0 +1,263 @@
+"""A worker does what it is told, and says what is asked of it. Here it is no process of its own."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import subprocess
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import attrs
+import pytest
+import trio
+import trio.testing
+
+from meshd.app.limits import GATEWAY
+from meshd.app.process.runtime import open_dependencies
+from meshd.app.workers import messages
+from meshd.app.workers.limits import Place, SharedCounts, make_memory
+from meshd.app.workers.messages import Order, Start, Word, encode, read_word
+from meshd.app.workers.program import Worker
+from meshd.errors import ConnectionLost
+from meshd.net.address import Address
+from meshd.net.handover import Channel
+from meshd.protocol.snapshot import encoder
+from meshd.protocol.snapshot.cluster import OutlierDetection
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.route import DirectResponse
+from meshd.proxy.addresses import Binding, Bindings
+from meshd.proxy.upstream.endpoint import ConsecutiveErrors
+from meshd.telemetry.metrics.labels import REQUEST_LABELS
+from meshd.telemetry.metrics.merge import Totals
+from meshd.telemetry.metrics.prometheus import Registry
+from tests.ports import free_port
+from tests.proxy.snapshots import cluster, forward, gateway, route
+
+PATIENCE = 120.0
+
+
+@attrs.define(eq=False)
+class Boss:
+    """The supervisor's end of the line, and an address to serve."""
+
+    channel: Channel
+    address: Address
+    sock: socket.socket
+    lines: bytes = b""
+    registry: Registry = attrs.field(factory=Registry)
+    totals: Totals = attrs.field(default=attrs.Factory(lambda self: Totals(self.registry), takes_self=True))
+
+    async def say(self, order: Order, behind: bytes = b"", *descriptors: int) -> None:
+        await self.channel.send(encode(order, behind), descriptors)
+
+    async def hear(self) -> tuple[Word, bytes]:
+        """The next word that is neither a line nor a count."""
+        with trio.fail_after(PATIENCE):
+            while True:
+                message = await self.channel.receive()
+                assert message is not None
+                word, behind = read_word(message.data)
+                if isinstance(word, messages.Lines):
+                    self.lines += behind
+                elif isinstance(word, messages.Counts):
+                    if behind:
+                        self.totals.add(0, behind)
+                else:
+                    return word, behind
+
+    @property
+    def counted(self) -> float:
+        """Requests that it was told of."""
+        told = self.registry.counter("istio_requests_total", "", REQUEST_LABELS)
+        return sum(child.value for child in told.children.values())
+
+    async def give_socket(self) -> None:
+        await self.say(messages.Sockets((self.address,)), b"", self.sock.fileno())
+
+    async def configure(self, snapshot: Snapshot, *, but: frozenset[str] = frozenset()) -> frozenset[str]:
+        encoded = encoder.encode(snapshot)
+        parts = [part for name, part in encoded.parts.items() if name not in but]
+        await self.say(messages.Parts(), b"\n".join(parts))
+        await self.say(messages.Configuration(snapshot.version), encoded.manifest)
+        return frozenset(encoded.parts)
+
+    async def confirm(self, serial: int) -> messages.Done:
+        await self.say(messages.Confirm(serial))
+        word, _ = await self.hear()
+        assert isinstance(word, messages.Done)
+        assert word.serial == serial
+        return word
+
+    async def get(self) -> str:
+        """By a connection of its own; the status line and the last line."""
+        stream = await trio.open_tcp_stream(self.address.host, self.address.port)
+        async with stream:
+            await stream.send_all(b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
+            lines = (b"".join([piece async for piece in stream])).decode().splitlines()
+            return f"{lines[0]} {lines[-1]}"
+
+
+@asynccontextmanager
+async def working(*, held: bool = False) -> AsyncIterator[Boss]:
+    ours, theirs = (Channel(sock) for sock in socket.socketpair())
+    sock = socket.create_server(("127.0.0.1", 0))
+    address = Address(*sock.getsockname())
+    bindings = Bindings(ports=((80, Binding(address)),))
+    start = Start(0, 2, GATEWAY.http, GATEWAY.proxy, bindings, "text", "info", access_log=True, held=held)
+    memory = make_memory(2)
+    ledger = SharedCounts(memory, Place(0, 2))
+    os.close(memory)
+    async with open_dependencies() as world, trio.open_nursery() as nursery:
+        nursery.start_soon(Worker(theirs, world, ledger, start).run)
+        yield Boss(ours, address, sock)
+        # Its supervisor is gone: it drains, and is done.
+        ours.close()
+        sock.close()
+        theirs_end = trio.current_time() + PATIENCE
+        nursery.cancel_scope.deadline = theirs_end
+    assert trio.current_time() < theirs_end
+    theirs.close()
+
+
+@pytest.fixture
+async def boss() -> AsyncIterator[Boss]:
+    async with working() as boss:
+        yield boss
+
+
+def answering(text: str, version: str = "1") -> Snapshot:
+    return gateway(route(DirectResponse(200, text)), version=version)
+
+
+async def test_it_serves_what_it_is_told_to(boss: Boss) -> None:
+    assert (await boss.confirm(1)).waiting == "no configuration yet"
+    await boss.give_socket()
+    parts = await boss.configure(answering("one"))
+    assert await boss.confirm(2) == messages.Done(2)
+    assert await boss.get() == "HTTP/1.1 200 OK one"
+    await boss.configure(answering("two", "2"), but=parts)
+    await boss.configure(answering("three", "3"), but=parts)
+    assert await boss.confirm(3) == messages.Done(3)
+    assert await boss.get() == "HTTP/1.1 200 OK three"
+
+
+async def test_it_refuses_what_it_cannot_run_and_goes_on(boss: Boss) -> None:
+    await boss.configure(answering("one"))
+    assert "cannot listen" in (await boss.confirm(1)).refused, "it opens no socket of its own"
+    await boss.give_socket()
+    await boss.configure(answering("one"))
+    assert (await boss.confirm(2)).refused == ""
+    await boss.say(messages.Configuration("broken"), b"{}")
+    assert "manifest" in (await boss.confirm(3)).refused
+    assert await boss.get() == "HTTP/1.1 200 OK one"
+
+
+async def test_it_reports_counts_lines_and_pages(boss: Boss) -> None:
+    await boss.give_socket()
+    limited = cluster("backend", max_connections=5)
+    await boss.configure(gateway(route(forward("backend")), clusters=[limited], endpoints={"backend": ["10.0.0.1:80"]}))
+    await boss.confirm(1)
+    await boss.say(messages.AdminRequest(1, "/clusters"))
+    word, page = await boss.hear()
+    assert word == messages.Page(1)
+    assert b"backend::10.0.0.1:80::rq_total::0\n" in page
+    await boss.say(messages.AdminRequest(2, "/listeners", json=True))
+    _, page = await boss.hear()
+    assert json.loads(page)["listeners"][0]["address"] == str(boss.address)
+    await boss.configure(answering("one", "2"))
+    await boss.confirm(2)
+    await boss.get()
+    await boss.say(messages.AdminRequest(3, "/stats"))
+    assert (await boss.hear())[0] == messages.Page(3)
+    assert boss.counted == 1
+    await boss.get()
+    await boss.say(messages.DrainNow())
+    assert (await boss.hear())[0] == messages.Drained()
+    assert boss.counted == 2, "who leaves tells of its last requests, too"
+    assert [json.loads(line)["response_code"] for line in boss.lines.splitlines()] == [200, 200], "so does its log"
+    boss.sock.close()
+    with pytest.raises(OSError, match=r"refused|failed"):
+        await boss.get()
+
+
+async def test_hosts_that_fail_are_left_alone_by_all_workers(boss: Boss) -> None:
+    await boss.give_socket()
+    nobody = f"127.0.0.1:{free_port()}"
+    detection = OutlierDetection(consecutive_5xx=1, max_ejection_percent=100)
+    clusters = [cluster(name, outlier_detection=detection) for name in ("a", "b")]
+    endpoints = {"a": [nobody], "b": ["10.0.0.1:80"]}
+    await boss.configure(gateway(route(forward("a")), clusters=clusters, endpoints=endpoints))
+    await boss.confirm(1)
+    assert (await boss.get()).startswith("HTTP/1.1 503")
+    word, _ = await boss.hear()
+    assert isinstance(word, messages.Ejected)
+    assert (word.cluster, word.host, word.row, word.length) == ("a", nobody, ConsecutiveErrors.SERVER, 1)
+    assert 20 < word.seconds <= 40
+    # The other way round; nobody is told of what others have found.
+    await boss.say(messages.Eject("b", "10.0.0.1:80", ConsecutiveErrors.GATEWAY))
+    await boss.say(messages.Eject("gone", "10.0.0.1:80", ConsecutiveErrors.GATEWAY))
+    await boss.say(messages.AdminRequest(1, "/clusters"))
+    word, page = await boss.hear()
+    assert word == messages.Page(1)
+    assert b"b::10.0.0.1:80::health_flags::/failed_outlier_check\n" in page
+    await boss.configure(answering("none of them any more", "2"))
+    assert {(await boss.hear())[0] for _ in "ab"} == {
+        messages.EjectionEnded("a", nobody),
+        messages.EjectionEnded("b", "10.0.0.1:80"),
+    }
+
+
+async def test_it_accepts_nothing_while_another_process_serves() -> None:
+    async with working(held=True) as boss:
+        await boss.give_socket()
+        await boss.configure(answering("one"))
+        assert await boss.confirm(1) == messages.Done(1), "ready is what lets the other one go"
+        async with trio.open_nursery() as nursery:
+            answers: list[str] = []
+
+            async def get() -> None:
+                answers.append(await boss.get())
+
+            nursery.start_soon(get)
+            await trio.testing.wait_all_tasks_blocked(0.05)
+            assert answers == []
+            await boss.say(messages.Open())
+        assert answers == ["HTTP/1.1 200 OK one"]
+
+
+async def test_its_end_is_told_by_the_line(boss: Boss) -> None:
+    """With a request that never ends under way, only a proxy that is ending anyway ends at once."""
+    await boss.give_socket()
+    await boss.configure(answering("one"))
+    await boss.confirm(1)
+    stream = await trio.open_tcp_stream(boss.address.host, boss.address.port)
+    await stream.send_all(b"POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 5\r\n\r\n")
+    await boss.say(messages.Ending())
+    boss.channel.close()
+    with trio.fail_after(PATIENCE):
+        while True:
+            try:
+                if not await stream.receive_some():
+                    break
+            except trio.BrokenResourceError:
+                break
+    await stream.aclose()
+
+
+async def test_nobody_is_there(boss: Boss) -> None:
+    boss.channel.close()
+    with pytest.raises((ConnectionLost, trio.ClosedResourceError)):
+        await boss.say(messages.Ending())
+
+
+@pytest.mark.slow
+def test_it_loads_no_more_than_it_needs() -> None:
+    code = "import sys, meshd.app.workers.program; print(*sys.modules)"
+    loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
+    assert "meshd.proxy.engine" in loaded
+    assert {"yaml", "cryptography", "typer", "asyncio"}.isdisjoint(loaded)
+    rooms = {name.split(".")[1] for name in loaded if name.startswith("meshd.")}
+    assert rooms.isdisjoint({"agent", "api", "control", "cli", "explain"})

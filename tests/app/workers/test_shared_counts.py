@@ -1,0 +1,147 @@
+"""Several real proxies, one of them with workers, count together; and what they have counted survives ``kill -9``."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import signal
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import attrs
+import pytest
+
+from meshd.control.quotas.counters import QUOTAS, read_rows
+from tests.programs import PATIENCE, Program, Waiting, answering, finished, running, until
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="only Linux shares connections out among processes"),
+]
+
+LIMITS = """
+---
+apiVersion: meshd.dev/v1
+kind: RateLimit
+metadata: {name: door, namespace: istio-system}
+spec: {shared: true, limits: [{requests: 20, per: second}]}
+---
+apiVersion: meshd.dev/v1
+kind: Quota
+metadata: {name: plans, namespace: istio-system}
+spec: {amount: 10000, per: month, by: ["request.headers[x-api-key]"]}
+"""
+LIMIT = 20
+PACE = 4
+"""Requests of a client in a second."""
+CLIENTS = (8, 3, 1, 1)
+"""Of each proxy."""
+QUIET = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
+
+
+@attrs.define
+class Load:
+    """Clients that keep their connections."""
+
+    seconds: float
+    sent: int = 0
+    passed: list[float] = attrs.field(factory=list, repr=len)
+    """When."""
+
+    def send(self, address: str) -> None:
+        began = time.monotonic()
+        with closing(http.client.HTTPConnection(address, timeout=PATIENCE)) as connection:
+            for number in range(int(PACE * self.seconds)):
+                time.sleep(max(0.0, began + number / PACE - time.monotonic()))
+                asked = time.monotonic()
+                connection.request("GET", "/", headers={"x-api-key": "alice"})
+                answer = connection.getresponse()
+                answer.read()
+                self.sent += 1
+                if answer.status == 200:
+                    self.passed.append(asked - began)
+
+    def run(self, doors: list[str]) -> float:
+        """Requests that passed in a second, but for the first and the last."""
+        every = [address for address, count in zip(doors, CLIENTS, strict=True) for _ in range(count)]
+        threads = [threading.Thread(target=self.send, args=(address,)) for address in every]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+        return sum(1 <= moment < self.seconds - 1 for moment in self.passed) / (self.seconds - 2)
+
+
+def get(address: str) -> int:
+    """By a connection of its own, so by either worker."""
+    with closing(http.client.HTTPConnection(address, timeout=PATIENCE)) as connection:
+        connection.request("GET", "/", headers={"x-api-key": "alice"})
+        return connection.getresponse().status
+
+
+def wait_until_stored(state: Path, used: int) -> None:
+    """The use of a quota reaches the disk shortly after the requests."""
+    file = state / QUOTAS
+    until(lambda: file.exists() and [row.used for row in read_rows(file.read_bytes())][-1:] == [used], str(file))
+
+
+def test_a_proxy_without_a_control_plane_keeps_its_quotas(tmp_path: Path) -> None:
+    (tmp_path / "mesh.yaml").write_text(answering(8080) + LIMITS.replace("10000", "20"))
+    flags = ("--config", str(tmp_path / "mesh.yaml"), "--port", "8080=127.0.0.1:0", "--workers", "2")
+    found = []
+    for _ in range(2):
+        with running(tmp_path, "gateway", *flags, *QUIET, "--state", str(tmp_path / "state")) as gateway:
+            address = gateway.wait_for(r"INFO ready .*listeners=0\.0\.0\.0_8080=(\S+)")[1]
+            found += [get(address) for _ in range(15)]
+            wait_until_stored(tmp_path / "state", found.count(200))
+            gateway.signal(signal.SIGKILL)
+            gateway.wait()
+    assert found == [200] * 20 + [429] * 10
+
+
+@pytest.fixture
+def control(tmp_path: Path) -> Iterator[Program]:
+    (tmp_path / "store").mkdir()
+    (tmp_path / "store" / "mesh.yaml").write_text(answering(8080) + LIMITS)
+    with running(tmp_path, *command(tmp_path)) as program:
+        program.wait_for("INFO serving")
+        yield program
+
+
+def command(home: Path) -> tuple[str, ...]:
+    where = ("--listen", "127.0.0.1:0", "--console", "off")
+    return ("control", "--store", str(home / "store"), "--state", str(home / "state"), *where)
+
+
+@pytest.mark.long
+def test_they_keep_one_limit_and_nothing_is_lost(tmp_path: Path, control: Program) -> None:
+    with ExitStack() as stack:
+        doors = []
+        for number in range(len(CLIENTS)):
+            more = ("--workers", "2") if number == 0 else ()
+            own = ("--state", str(tmp_path / f"door-{number}"), "--port", "8080=127.0.0.1:0")
+            gateway = stack.enter_context(running(tmp_path, "gateway", *own, *QUIET, *more))
+            doors.append(gateway.wait_for(r"INFO ready .*listeners=0\.0\.0\.0_8080=(\S+)")[1])
+        first, second = Load(3), Load(10)
+        first.run(doors)
+        found = second.run(doors)
+        assert LIMIT * 0.95 <= found <= LIMIT * 1.05, second
+        assert second.sent > 1.5 * len(second.passed)
+        wait_until_stored(tmp_path / "state", len(first.passed + second.passed))
+        control.signal(signal.SIGKILL)
+        control.wait()
+    with running(tmp_path, *command(tmp_path)) as again:
+        again.wait_for("INFO serving")
+        waiting = Waiting()
+        # The control plane serves before it has read its store.
+        while (asked := finished(tmp_path, "quota", "istio-system/plans", "--consumer", "alice", "-o", "json"))[0]:
+            waiting.pause(asked)
+        text = asked[1]
+        (row,) = json.loads(text)
+        assert row["used"] == [
+            {"consumer": "alice", "used": (used := len(first.passed + second.passed)), "left": 10000 - used}
+        ]

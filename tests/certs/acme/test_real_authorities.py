@@ -1,0 +1,175 @@
+"""A real gateway with pebble and with step-ca's server in Caddy, in a network namespace without other machines."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import os
+import re
+import shutil
+import socket
+import ssl
+import subprocess
+import threading
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, closing, contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+
+from tests.certs.acme.test_gateway_process import HOST, SITE
+from tests.certs.pki import make_ca
+from tests.namespaces import alone_with
+from tests.programs import PATIENCE, Program, running, until
+
+pytestmark = pytest.mark.slow
+
+AUTHORITY, RELAY = 14000, 14001
+Start = Callable[[Path], AbstractContextManager[str]]
+"""Runs an authority, and gives the path of its directory."""
+
+
+@pytest.fixture
+def home(tmp_path: Path) -> Iterator[Path]:
+    ca = make_ca()
+    identity = ca.issue(dns=["localhost"])
+    (tmp_path / "roots.pem").write_text(ca.pem)
+    (tmp_path / "server.pem").write_text(identity.chain_pem + identity.key_pem)
+    (tmp_path / "hosts").write_text(f"127.0.0.1 localhost {HOST}\n")
+    (tmp_path / "site.yaml").write_text(SITE)
+    with alone_with():
+        yield tmp_path
+
+
+def listens() -> bool:
+    with socket.socket() as client:
+        return client.connect_ex(("127.0.0.1", AUTHORITY)) == 0
+
+
+@contextmanager
+def server(home: Path, *command: str) -> Iterator[None]:
+    """A program that finds the host at the loopback address."""
+    if shutil.which(command[0]) is None:
+        pytest.skip(f"{command[0]} is not installed")
+    script = 'mount --bind hosts /etc/hosts && exec "$@"'
+    environment = {"PATH": os.environ["PATH"], "HOME": str(home), "PEBBLE_VA_NOSLEEP": "1", "PEBBLE_AUTHZREUSE": "0"}
+    with subprocess.Popen(
+        ["unshare", "--mount", "sh", "-c", script, "-", *command], cwd=home, env=environment
+    ) as child:
+        try:
+            until(listens, f"{command[0]} does not listen")
+            yield
+        finally:
+            child.kill()
+
+
+@contextmanager
+def pebble(home: Path) -> Iterator[str]:
+    settings = {"listenAddress": f"127.0.0.1:{AUTHORITY}", "certificate": "server.pem", "privateKey": "server.pem"}
+    (home / "pebble.json").write_text(json.dumps({"pebble": settings | {"httpPort": 80, "tlsPort": 443}}))
+    with server(home, "pebble", "-strict", "-config", "pebble.json"):
+        yield "/dir"
+
+
+CADDYFILE = f"""{{
+    admin off
+    auto_https disable_redirects
+    skip_install_trust
+}}
+https://localhost:{AUTHORITY} {{
+    tls server.pem server.pem
+    acme_server
+}}
+"""
+
+
+@contextmanager
+def step_ca(home: Path) -> Iterator[str]:
+    shutil.rmtree(home / ".local/share/caddy", ignore_errors=True)
+    (home / "Caddyfile").write_text(CADDYFILE)
+    with server(home, "caddy", "run"):
+        yield "/acme/local/directory"
+
+
+@contextmanager
+def relay(home: Path) -> Iterator[Counter[str]]:
+    """Forwards all requests to the authority, and loses the first response of each step. Counts the requests."""
+    steps: Counter[str] = Counter()
+    trusting = ssl.create_default_context(cafile=home / "roots.pem")
+
+    class Handler(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+
+        def forward(self) -> None:
+            body = self.rfile.read(int(self.headers.get("content-length") or 0))
+            connection = http.client.HTTPSConnection("localhost", AUTHORITY, context=trusting, timeout=PATIENCE)
+            with closing(connection):
+                connection.request(self.command, self.path, body, dict(self.headers))
+                response = connection.getresponse()
+                data = response.read()
+            step = "finalize" if "finalize" in self.path else self.path.removeprefix("/acme/local").split("/")[1]
+            # A request with a refused nonce is not carried out.
+            steps[step] += b"badNonce" not in data
+            if steps[step] == 1:
+                self.close_connection = True
+                return
+            self.send_response(response.status)
+            for name in ("replay-nonce", "location", "retry-after", "content-type"):
+                if value := response.getheader(name):
+                    self.send_header(name, value)
+            self.send_header("content-length", str(len(data)))
+            self.end_headers()
+            self.wfile.write(data)
+
+        do_GET = do_HEAD = do_POST = forward  # noqa: N815 - the names of the standard library
+
+        def log_message(self, *_: object) -> None:
+            """Tests read the log of the gateway."""
+
+    with ThreadingHTTPServer(("127.0.0.1", RELAY), Handler) as front:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(home / "server.pem")
+        front.socket = context.wrap_socket(front.socket, server_side=True)
+        threading.Thread(target=front.serve_forever, daemon=True).start()
+        try:
+            yield steps
+        finally:
+            front.shutdown()
+
+
+def gateway(home: Path, directory: str, *, https: int = 443) -> AbstractContextManager[Program]:
+    ports = ("--port", "80=127.0.0.1:80", "--port", f"443=127.0.0.1:{https}")
+    small = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
+    acme = ("--acme", "you@example.com", "--acme-directory", directory, "--acme-ca-file", "roots.pem")
+    return running(home, "gateway", "--config", "site.yaml", "--state", "state", *ports, *small, *acme)
+
+
+@pytest.mark.parametrize("start", [pebble, step_ca])
+def test_a_closed_port(home: Path, start: Start) -> None:
+    with start(home) as path, gateway(home, f"https://localhost:{AUTHORITY}{path}", https=8443) as program:
+        program.wait_for("INFO received a certificate")
+        assert re.search(r"no new certificate.*(Failed to connect|could not connect)", program.text)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("start", [pebble, step_ca])
+def test_a_lost_response_at_every_step(home: Path, start: Start) -> None:
+    with start(home) as path, relay(home) as steps, gateway(home, f"https://localhost:{RELAY}{path}") as program:
+        program.wait_for("INFO received a certificate")
+        assert "no new certificate" not in program.text
+        assert (len(steps), steps["finalize"]) == (10, 1), steps
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("start", [pebble, step_ca])
+def test_a_renewal_after_the_authority_lost_its_data(home: Path, start: Start) -> None:
+    for _ in range(2):
+        with start(home) as path, gateway(home, f"https://localhost:{AUTHORITY}{path}") as program:
+            program.wait_for("INFO received a certificate")
+            assert "created an account" in program.text
+        (file,) = home.glob("state/**/*.host.*.json")
+        record = json.loads(file.read_text())
+        record["certificate"]["renew_at"] = 0
+        file.write_text(json.dumps(record))

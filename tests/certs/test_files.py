@@ -1,0 +1,166 @@
+"""Files that appear whole, and for nobody else."""
+
+from __future__ import annotations
+
+import os
+import stat
+import subprocess
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+
+from meshd.certs import files as certs_files
+from meshd.errors import ConfigError
+
+
+def mode(path: Path) -> int:
+    return stat.S_IMODE(path.stat().st_mode)
+
+
+def test_modes(tmp_path: Path) -> None:
+    directory = certs_files.ensure_directory(tmp_path / "a" / "b")
+    certs_files.write(directory / "key", b"secret")
+    assert mode(directory) == 0o700
+    assert mode(directory / "key") == 0o600
+    assert certs_files.read(directory / "key") == b"secret"
+
+
+def test_missing_parents_are_private_too(tmp_path: Path) -> None:
+    old = os.umask(0o022)
+    try:
+        certs_files.ensure_directory(tmp_path / "a" / "b" / "c")
+        # What was a parent then is somebody's private directory now.
+        certs_files.ensure_directory(tmp_path / "a")
+    finally:
+        os.umask(old)
+    assert [stat.S_IMODE(path.stat().st_mode) for path in (tmp_path / "a", tmp_path / "a" / "b")] == [0o700, 0o700]
+
+
+def test_an_open_directory_is_closed_to_others(tmp_path: Path) -> None:
+    (tmp_path / "open").mkdir(mode=0o755)
+    certs_files.ensure_directory(tmp_path / "open")
+    assert mode(tmp_path / "open") == 0o700
+
+
+def test_an_open_directory_with_something_in_it_is_left_alone(tmp_path: Path) -> None:
+    (tmp_path / "shared").mkdir(mode=0o755)
+    (tmp_path / "shared" / "of others").write_text("")
+    with pytest.raises(
+        ConfigError,
+        match=r"shared: other users can access the directory \(mode 755\), and it is not empty: .*chmod 700",
+    ):
+        certs_files.ensure_directory(tmp_path / "shared")
+    assert mode(tmp_path / "shared") == 0o755
+
+
+def test_a_file_where_the_directory_should_be(tmp_path: Path) -> None:
+    (tmp_path / "file").write_text("")
+    with pytest.raises(ConfigError, match="cannot be used as a private directory"):
+        certs_files.ensure_directory(tmp_path / "file")
+
+
+def test_a_write_that_fails_leaves_the_old_content_and_no_litter(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    certs_files.write(tmp_path / "f", b"old")
+
+    def full(_descriptor: int) -> None:
+        raise OSError(28, "No space left on device")
+
+    monkeypatch.setattr(os, "fsync", full)
+    with pytest.raises(OSError, match="No space left"):
+        certs_files.write(tmp_path / "f", b"new")
+    assert certs_files.read(tmp_path / "f") == b"old"
+    assert [path.name for path in tmp_path.iterdir()] == ["f"]
+
+
+def test_create_has_one_winner(tmp_path: Path) -> None:
+    assert certs_files.create(tmp_path / "f", b"first")
+    assert not certs_files.create(tmp_path / "f", b"second")
+    assert certs_files.read(tmp_path / "f") == b"first"
+    assert [path.name for path in tmp_path.iterdir()] == ["f"]
+
+
+def test_reading_is_bounded(tmp_path: Path) -> None:
+    (tmp_path / "f").write_bytes(b"x" * 11)
+    assert certs_files.read(tmp_path / "f", limit=11) == b"x" * 11
+    with pytest.raises(OSError, match="larger than 10 bytes"):
+        certs_files.read(tmp_path / "f", limit=10)
+    assert certs_files.read(tmp_path / "none") is None
+    assert certs_files.read(tmp_path / "f" / "none") is None
+
+
+def test_remove(tmp_path: Path) -> None:
+    (tmp_path / "f").write_bytes(b"")
+    assert certs_files.remove(tmp_path / "f")
+    assert not certs_files.remove(tmp_path / "f")
+
+
+def test_what_a_killed_process_had_begun_goes_with_the_next_start(tmp_path: Path) -> None:
+    dead = subprocess.Popen([sys.executable, "-c", ""])
+    dead.wait()
+    begun = tmp_path / f".nodes.json.{dead.pid}.0123abcd"
+    others = [
+        tmp_path / f".nodes.json.{os.getppid()}.0123abcd",
+        tmp_path / ".profile",
+        tmp_path / "nodes.json",
+    ]
+    for path in (begun, *others):
+        path.write_bytes(b"half")
+    tmp_path.chmod(0o700)
+    certs_files.ensure_directory(tmp_path)
+    assert not begun.exists()
+    assert all(path.exists() for path in others)
+
+
+@pytest.mark.parametrize("number", [1, certs_files.FEW + 1])
+def test_many_at_once(tmp_path: Path, number: int) -> None:
+    files = {f"f{each}": str(each).encode() for each in range(number)}
+    (tmp_path / "f0").write_text("old")
+    certs_files.write_all(tmp_path, files)
+    assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == files
+    assert {mode(path) for path in tmp_path.iterdir()} == {0o600}
+
+
+def test_many_of_which_one_cannot_be_written(tmp_path: Path) -> None:
+    (tmp_path / "taken" / "by").mkdir(parents=True)
+    files = {**{f"f{each}": b"x" for each in range(certs_files.FEW)}, "taken": b"x"}
+    with pytest.raises(OSError, match="directory"):
+        certs_files.write_all(tmp_path, files)
+    assert not any(path.name.startswith(".") for path in tmp_path.iterdir())
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs another user")
+def test_a_directory_of_another_user_is_named_with_the_solution() -> None:
+    # Other users cannot open the directories of pytest.
+    with TemporaryDirectory() as place:
+        closed = Path(place) / "closed"
+        closed.mkdir(mode=0o700)
+        Path(place).chmod(0o755)
+        os.seteuid(65534)
+        try:
+            with pytest.raises(ConfigError, match=f"permission denied .*{closed} belongs to root .* run meshd as root"):
+                certs_files.ensure_directory(closed / "state" / "meshd")
+        finally:
+            os.seteuid(0)
+
+
+def test_a_closed_directory_of_this_user_can_be_opened(tmp_path: Path) -> None:
+    tmp_path.chmod(0o500)
+    assert f"run `chmod u+rwX {tmp_path}`" in certs_files.permission_problem(tmp_path / "none" / "file")
+
+
+def test_a_directory_that_the_kubelet_opened_for_its_group_is_private_again(tmp_path: Path) -> None:
+    state = tmp_path / "state"
+    (state / "ca").mkdir(parents=True)
+    (state / "ca" / "key.pem").write_text("key")
+    outside = tmp_path / "outside"
+    outside.write_text("")
+    (state / "link").symlink_to(outside)
+    modes = {state: 0o2770, state / "ca": 0o2770, state / "ca" / "key.pem": 0o660, outside: 0o664}
+    for path, mode in modes.items():
+        path.chmod(mode)
+    certs_files.ensure_directory(state)
+    assert [path.stat().st_mode & 0o7777 for path in modes] == [0o700, 0o700, 0o600, 0o664]

@@ -1,0 +1,194 @@
+"""Each problem of a served certificate is found, and a certificate that clients accept has none."""
+
+from __future__ import annotations
+
+import datetime
+from collections.abc import Iterable
+
+import attrs
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+
+from meshd.certs.tls.served import (
+    DAY,
+    CertificateFault,
+    ServedCertificate,
+    covers,
+    expiry_of,
+    problems_of_authorities,
+    problems_of_certificate,
+)
+from meshd.errors import IdentityError
+from tests.certs.pki import TestCa, make_ca, to_pem
+
+NOW = 1_800_000_000.0
+HOSTS = ("shop.example.com",)
+ROOT = make_ca("Example Root", not_before=NOW - 300 * DAY, not_after=NOW + 3000 * DAY)
+
+
+def served(
+    ca: TestCa = ROOT,
+    *,
+    begin: float = -30 * DAY,
+    end: float = 60 * DAY,
+    dns: Iterable[str] = HOSTS,
+    hosts: tuple[str, ...] = HOSTS,
+) -> ServedCertificate:
+    """A certificate with its key, valid from ``begin`` to ``end`` seconds relative to ``NOW``."""
+    made = ca.issue(dns=tuple(dns), not_before=NOW + begin, not_after=NOW + end)
+    return ServedCertificate(chain=made.chain_pem, key=made.key_pem, hosts=hosts)
+
+
+def faults(certificate: ServedCertificate, now: float | None = NOW) -> list[str]:
+    return [each.fault.value for each in problems_of_certificate(certificate, now)]
+
+
+GOOD = served()
+
+
+def test_a_certificate_that_clients_accept_has_no_problem() -> None:
+    assert problems_of_certificate(GOOD, NOW) == ()
+
+
+@pytest.mark.parametrize(
+    ("begin", "end", "fault"),
+    [
+        (-90 * DAY, -DAY, ["expired"]),
+        (DAY, 60 * DAY, ["not-yet-valid"]),
+        (-80 * DAY, 10 * DAY, ["expires-soon"]),
+        (0, 3 * DAY, ["expires-soon"]),
+        (-70 * DAY, 20 * DAY, []),
+    ],
+)
+def test_times(begin: float, end: float, fault: list[str]) -> None:
+    found = served(begin=begin, end=end)
+    assert faults(found) == fault
+    assert faults(found, None) == []
+    assert all(each.fatal is (each.fault != "expires-soon") for each in problems_of_certificate(found, NOW))
+
+
+def test_a_renewed_certificate_expires_soon_only_after_a_missed_renewal() -> None:
+    assert faults(attrs.evolve(served(begin=-DAY, end=5 * DAY), renewed=True)) == []
+    assert faults(attrs.evolve(served(begin=-5 * DAY, end=DAY), renewed=True)) == ["expires-soon"]
+
+
+def test_an_expired_intermediate_is_named() -> None:
+    old = make_ca("Old CA", parent=ROOT, not_before=NOW - 90 * DAY, not_after=NOW - DAY)
+    found = served(attrs.evolve(old, chain_pem=old.pem))
+    (problem,) = problems_of_certificate(found, NOW)
+    assert problem.fault is CertificateFault.EXPIRED
+    assert "the intermediate CA 'CN=Old CA' above it has expired (at" in problem.message
+
+
+def test_keys() -> None:
+    other = served()
+    (problem,) = problems_of_certificate(attrs.evolve(GOOD, key=other.key), NOW)
+    assert (problem.fault, problem.message) == ("other-key", "its private key belongs to another certificate")
+    assert faults(attrs.evolve(GOOD, key="-----BEGIN PRIVATE KEY-----\nx\n-----END PRIVATE KEY-----")) == ["other-key"]
+    assert faults(attrs.evolve(GOOD, key="")) == []
+    key = serialization.load_pem_private_key(GOOD.key.encode(), None)
+    form, locked = serialization.PrivateFormat.PKCS8, serialization.BestAvailableEncryption(b"x")
+    encrypted = key.private_bytes(serialization.Encoding.PEM, form, locked).decode()
+    (problem,) = problems_of_certificate(attrs.evolve(GOOD, key=encrypted), NOW)
+    assert "is encrypted" in problem.message
+
+
+@pytest.mark.parametrize(
+    ("names", "hosts", "missing"),
+    [
+        (["shop.example.com"], ("SHOP.example.com.", "istio-system/shop.example.com", "*"), ""),
+        (["*.example.com"], ("shop.example.com", "*.example.com"), ""),
+        (["shop.example.com"], ("*.example.com",), ""),
+        (["*.example.com"], ("example.com",), "not valid for example.com"),
+        (["*.example.com"], ("a.b.example.com",), "not valid for a.b.example.com"),
+        (["shop.example.com"], ("shop.example.com", "./www.example.com"), "not valid for www.example.com"),
+        (["shop.example.org"], ("*.example.com",), "not valid for *.example.com"),
+        ([], ("shop.example.com",), "it has no host name: it is not valid for shop.example.com"),
+    ],
+)
+def test_hosts(names: list[str], hosts: tuple[str, ...], missing: str) -> None:
+    found = problems_of_certificate(served(dns=names, hosts=hosts), NOW)
+    assert [each.fault.value for each in found] == (["other-host"] if missing else [])
+    assert missing in "".join(each.message for each in found)
+
+
+def test_some_clients_accept_the_common_name() -> None:
+    made = ROOT.issue(common_name="Shop.example.com", not_before=NOW, not_after=NOW + 90 * DAY)
+    assert faults(ServedCertificate(chain=made.chain_pem, hosts=HOSTS)) == []
+    assert faults(ServedCertificate(chain=made.chain_pem, hosts=("www.example.com",))) == ["other-host"]
+
+
+def test_another_certificate_of_the_server_may_have_the_host() -> None:
+    both = attrs.evolve(GOOD, hosts=("shop.example.com", "www.example.com"))
+    assert faults(both) == ["other-host"]
+    assert faults(attrs.evolve(both, others=(served(dns=["www.example.com"]).chain,))) == []
+    assert faults(attrs.evolve(both, others=("damaged",))) == ["other-host"]
+
+
+def test_an_address_is_a_host() -> None:
+    made = ROOT.issue(ips=["192.0.2.1"], not_before=NOW, not_after=NOW + 90 * DAY)
+    assert faults(ServedCertificate(chain=made.chain_pem, hosts=("192.0.2.1",))) == []
+    assert covers(["192.0.2.1"], "192.0.2.1")
+
+
+def only_leaf(found: ServedCertificate) -> ServedCertificate:
+    end = "-----END CERTIFICATE-----\n"
+    return attrs.evolve(found, chain=found.chain.partition(end)[0] + end)
+
+
+def test_chains() -> None:
+    middle = make_ca("Example Issuing CA", parent=ROOT, not_before=NOW - DAY, not_after=NOW + 900 * DAY)
+    whole = served(attrs.evolve(middle, chain_pem=middle.pem))
+    assert faults(whole) == []
+    short = only_leaf(whole)
+    # The issuer may be a root, which a chain does not contain.
+    assert faults(short) == []
+    assert faults(attrs.evolve(short, known=(ROOT.pem, middle.pem))) == ["incomplete-chain"]
+    assert faults(attrs.evolve(GOOD, known=(ROOT.pem, middle.pem))) == []
+
+
+def test_the_order_of_a_chain_does_not_matter() -> None:
+    middle = make_ca("Example Issuing CA", parent=ROOT, not_before=NOW - DAY, not_after=NOW + 900 * DAY)
+    found = served(middle)
+    assert faults(attrs.evolve(found, chain=middle.pem + ROOT.pem + found.chain)) == []
+
+
+def test_an_issuer_with_the_name_of_an_intermediate() -> None:
+    named = make_ca("Example Intermediate CA", parent=ROOT, not_before=NOW - DAY, not_after=NOW + 900 * DAY)
+    (problem,) = problems_of_certificate(served(named), NOW)
+    assert "the certificate of the intermediate CA 'CN=Example Intermediate CA'" in problem.message
+
+
+def test_public_authorities_never_sign_with_their_root() -> None:
+    leaf = x509.load_pem_x509_certificate(GOOD.chain.encode())
+    policy = x509.PolicyInformation(x509.ObjectIdentifier("2.23.140.1.2.1"), None)
+    builder = x509.CertificateBuilder(
+        leaf.issuer, leaf.subject, leaf.public_key(), 7, leaf.not_valid_before_utc, leaf.not_valid_after_utc
+    )
+    names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    builder = builder.add_extension(names, critical=False)
+    builder = builder.add_extension(x509.CertificatePolicies([policy]), critical=False)
+    public = to_pem(builder.sign(ROOT.key, hashes.SHA256()))
+    assert faults(attrs.evolve(GOOD, chain=public)) == ["incomplete-chain"]
+
+
+def test_text_that_is_no_certificate() -> None:
+    (problem,) = problems_of_certificate(ServedCertificate(chain="hello"), NOW)
+    assert problem.fault is CertificateFault.UNREADABLE
+    assert problem.fatal
+
+
+def test_bundles_of_authorities() -> None:
+    old = make_ca("Old", not_before=NOW - 90 * DAY, not_after=NOW - DAY)
+    assert [each.fault for each in problems_of_authorities(old.pem, NOW)] == [CertificateFault.EXPIRED]
+    assert problems_of_authorities(old.pem + ROOT.pem, NOW) == ()
+    assert problems_of_authorities(old.pem, None) == ()
+    assert [each.fault for each in problems_of_authorities("", NOW)] == [CertificateFault.UNREADABLE]
+
+
+def test_the_first_end_of_a_chain() -> None:
+    assert expiry_of(GOOD.chain) == NOW + 60 * DAY
+    assert datetime.datetime.fromtimestamp(expiry_of(GOOD.chain), datetime.UTC).year == 2027
+    with pytest.raises(IdentityError):
+        expiry_of("")

@@ -1,0 +1,149 @@
+"""Who calls: found by the kernel's word and by /proc, a real one and one of files."""
+
+from __future__ import annotations
+
+import os
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from meshd.certs.workload_api.attestation import Peer, units_of
+from meshd.errors import IdentityError
+
+STAT = "{pid} (a )b) S 1 " + "0 " * 17 + "{start} 0 0\n"
+STATUS = "Name:\tweb\nUid:\t{uid}\t{uid}\t{uid}\t{uid}\nGid:\t7\t7\t7\t7\nGroups:\t7 1001 \n"
+
+
+class Proc:
+    """A /proc with one process, number 70, of user 1000."""
+
+    def __init__(self, root: Path) -> None:
+        self.root, self.folder, self.program = root, root / "70", root / "web"
+        self.folder.mkdir()
+        self.program.write_bytes(b"ELF")
+        (self.folder / "exe").symlink_to(self.program)
+        self.write("cgroup", "0::/system.slice/web.service\n")
+        self.become(uid=1000, start=500)
+
+    def write(self, name: str, text: str) -> None:
+        (self.folder / name).write_text(text)
+
+    def become(self, *, uid: int, start: int) -> None:
+        self.write("stat", STAT.format(pid=70, start=start))
+        self.write("status", STATUS.format(uid=uid))
+
+    def peer(self) -> Peer:
+        return Peer(70, 1000, 7, proc=self.root)
+
+
+@pytest.fixture
+def proc(tmp_path: Path) -> Proc:
+    return Proc(tmp_path)
+
+
+def test_all_that_is_told_of_a_caller(proc: Proc) -> None:
+    caller = proc.peer().look()
+    assert (caller.pid, caller.uid, caller.gid, caller.groups) == (70, 1000, 7, {7, 1001})
+    assert (caller.path, caller.units, caller.sha256) == (str(proc.program), {"system.slice", "web.service"}, None)
+
+
+def test_what_cannot_be_read_is_not_known(proc: Proc) -> None:
+    (proc.folder / "cgroup").unlink()
+    (proc.folder / "exe").unlink()
+    caller = proc.peer().look()
+    assert (caller.uid, caller.path, caller.units) == (1000, None, None)
+
+
+def test_a_name_in_mounts_of_its_own_is_not_believed(proc: Proc) -> None:
+    # As seen from outside: the link's text is a path of ours, and what it leads to is another file.
+    peer = proc.peer()
+    (proc.folder / "exe").unlink()
+    proc.program.rename(proc.root / "moved")
+    (proc.folder / "exe").symlink_to(proc.program)
+    assert peer.look().path is None
+
+
+@pytest.mark.parametrize(("uid", "start"), [(1000, 501), (0, 500)], ids=["number used again", "another user"])
+def test_another_process_is_not_taken_for_the_caller(proc: Proc, uid: int, start: int) -> None:
+    peer = proc.peer()
+    proc.become(uid=uid, start=start)
+    with pytest.raises(IdentityError, match="the calling process has ended"):
+        peer.look()
+
+
+def test_a_caller_that_has_gone(proc: Proc) -> None:
+    peer = proc.peer()
+    for name in ("stat", "status"):
+        (proc.folder / name).unlink()
+    with pytest.raises(IdentityError, match="has ended"):
+        peer.look()
+    with pytest.raises(IdentityError, match="has ended"):
+        proc.peer()
+
+
+def test_this_very_process() -> None:
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        peer = Peer.of(ours)
+        caller = peer.look()
+        peer.close()
+        peer.close()
+    assert (caller.pid, caller.uid, caller.gid) == (os.getpid(), os.geteuid(), os.getegid())
+    assert caller.groups == set(os.getgroups())
+    assert Path(str(caller.path)).samefile(sys.executable)
+
+
+def test_where_proc_is_hidden_the_kernels_word_remains(tmp_path: Path) -> None:
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        peer = Peer.of(ours, tmp_path)
+        caller = peer.look()
+        peer.close()
+    assert (caller.uid, caller.gid, caller.groups, caller.path, caller.units) == (
+        os.geteuid(),
+        os.getegid(),
+        None,
+        None,
+        None,
+    )
+
+
+def test_a_real_process_that_ends(tmp_path: Path) -> None:
+    path = str(tmp_path / "door")
+    with socket.socket(socket.AF_UNIX) as listening:
+        listening.bind(path)
+        listening.listen()
+        code = f"import socket, sys; s = socket.socket(socket.AF_UNIX); s.connect({path!r}); sys.stdin.read()"
+        with subprocess.Popen([sys.executable, "-S", "-c", code], stdin=subprocess.PIPE) as process:
+            accepted, _ = listening.accept()
+            with accepted:
+                peer = Peer.of(accepted)
+                assert peer.look().pid == process.pid
+                process.communicate()
+                with pytest.raises(IdentityError, match="has ended"):
+                    peer.look()
+                peer.close()
+                with pytest.raises(IdentityError, match="has ended"):
+                    Peer.of(accepted)
+
+
+@pytest.mark.parametrize(
+    ("cgroups", "units"),
+    [
+        ("0::/system.slice/web.service\n", "system.slice web.service"),
+        ("0::/system.slice/system-web.slice/web@1.service/b.service\n", "system.slice system-web.slice web@1.service"),
+        ("0::/user.slice/user@1000.service/app.slice/web.service\n", "user.slice user@1000.service"),
+        ("4:memory:/x.service\n1:name=systemd:/system.slice/web.service\n0::/\n", "system.slice web.service"),
+        ("1:name=systemd:/\n0::/system.slice/web.service\n", ""),
+        ("0::/docker-0123.scope/web.service\n", "docker-0123.scope"),
+        ("0::/kubepods/pod1/web.service\n", ""),
+        ("0::/../../web.service\n", None),
+        ("4:memory:/web.service\n", None),
+        ("", None),
+    ],
+)
+def test_the_unit_is_the_outermost(cgroups: str, units: str | None) -> None:
+    assert units_of(cgroups) == (None if units is None else set(units.split()))

@@ -1,0 +1,100 @@
+"""The agent's door on a real Unix socket: this very process comes in, and is known."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import attrs
+import pytest
+import trio
+
+from meshd.certs.workload_api.messages import WORKLOAD
+from meshd.certs.workload_api.server import ServerLimits, WorkloadApiServer, open_socket
+from meshd.errors import ConnectionLost
+from meshd.net.grpc.wire import CallFailed, Code
+from meshd.net.http.h2.client import H2ClientConnection, connect_h2
+from meshd.net.network import SocketNetwork, open_socket_network
+from meshd.net.timers import Timers
+from meshd.net.unix import connect_unix
+from meshd.protocol.messages.node import Selectors
+from tests.certs.workload_api.rig import BATCH, WEB, Ring, call
+
+
+@attrs.frozen(eq=False)
+class Place:
+    """An agent, and how to get there."""
+
+    path: Path
+    door: WorkloadApiServer
+    network: SocketNetwork
+    timers: Timers
+    nursery: trio.Nursery
+
+    async def enter(self) -> H2ClientConnection:
+        connection = await connect_unix(self.network, str(self.path))
+        return await connect_h2(connection, self.nursery, timers=self.timers)
+
+
+@pytest.fixture
+async def place(ring: Ring, tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[Place]:
+    timers, path = Timers(), tmp_path / "agent.sock"
+    nursery.start_soon(timers.run)
+    door = WorkloadApiServer(ring, timers, time.time, limits=ServerLimits(max_of_user=2, max_calls_of_user=2))
+    async with open_socket_network() as network:
+        nursery.start_soon(door.serve, open_socket(network, path))
+        yield Place(path, door, network, timers, nursery)
+        nursery.cancel_scope.cancel()
+
+
+PROGRAM = str(Path("/proc/self/exe").readlink())
+
+
+def select(ring: Ring, web: Selectors, batch: Selectors) -> None:
+    entries = [
+        attrs.evolve(each, selectors=wanted) for each, wanted in zip(ring.held.entries, (web, batch), strict=True)
+    ]
+    ring.change(entries=tuple(entries))
+
+
+async def names(client: H2ClientConnection) -> list[str]:
+    with call(client, "FetchX509SVID") as stream:
+        await stream.send(b"")
+        answer = WORKLOAD.X509SVIDResponse.FromString(await stream.receive())
+    return [each.spiffe_id for each in answer.svids]
+
+
+async def test_a_process_gets_what_is_for_it(ring: Ring, place: Place, caplog: pytest.LogCaptureFixture) -> None:
+    client = await place.enter()
+    select(ring, Selectors(uids=(os.geteuid(),), paths=(PROGRAM,)), Selectors(uids=(os.geteuid() + 1,)))
+    assert await names(client) == [WEB]
+    select(ring, Selectors(sha256=("0" * 64,)), Selectors(gids=(os.getegid(), 4_000_000)))
+    assert await names(client) == [BATCH]
+    select(ring, Selectors(), Selectors(units=("payments.service",)))
+    with pytest.raises(CallFailed) as caught:
+        await names(client)
+    assert caught.value.code is Code.PERMISSION_DENIED
+    (record,) = caplog.records
+    assert (record.uid, record.path) == (os.geteuid(), PROGRAM)  # type: ignore[attr-defined]
+
+
+async def test_one_user_does_not_crowd_out_others(ring: Ring, place: Place) -> None:
+    both = [await place.enter(), await place.enter()]
+    with pytest.raises(ConnectionLost):
+        await place.enter()
+    entry = Selectors(uids=(os.geteuid(),))
+    select(ring, entry, entry)
+    calls = [call(client, "FetchX509SVID") for client in (*both, both[0])]
+    with calls[0], calls[1], calls[2]:
+        for each in calls[:2]:
+            await each.send(b"")
+            assert await each.receive()
+        await calls[2].send(b"")
+        with pytest.raises(CallFailed, match="has too many open calls"):
+            await calls[2].receive()
+    both[0].close()
+    while place.door.connections > 1:  # noqa: ASYNC110 - the kernel tells the other side, which has no event
+        await trio.sleep(0.001)
+    await place.enter()

@@ -1,0 +1,120 @@
+"""``meshd bug-report``: everything that can be had, and no secret."""
+
+from __future__ import annotations
+
+import json
+import socket
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from meshd.cli.bug_report.archive import MOST_BYTES, Gathered, gather, listing, write
+from meshd.errors import MeshdError
+from tests.programs import environment, finished, running
+
+PLANTED = "hush-hush-7261"
+STORE = f"""
+apiVersion: v1
+kind: Secret
+metadata: {{name: database}}
+stringData: {{password: {PLANTED}}}
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {{name: hello}}
+spec:
+  hosts: [hello]
+  http:
+  - match: [{{headers: {{x-api-key: {{exact: {PLANTED}}}}}}}]
+    route: [{{destination: {{host: hello}}}}]
+  - headers: {{request: {{set: {{authorization: "Basic {PLANTED}", x-auth-token: {PLANTED}}}}}}}
+    route: [{{destination: {{host: hello}}}}]
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: {{name: hello}}
+spec: {{action: DENY, rules: [{{when: [{{key: "request.headers[x-api-key]", values: [{PLANTED}]}}]}}]}}
+"""
+
+
+@pytest.fixture
+def alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """A user without a mesh."""
+    for name, value in environment(tmp_path).items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    return tmp_path
+
+
+def test_without_a_mesh_it_says_what_is_missing(alone: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("MESHD_SIDECAR_TOKEN", PLANTED)
+    found = gather("")
+    assert set(found.files) == {"platform.json"}
+    assert set(found.missing) == {"control/", "proxies/"}
+    said = json.loads(found.files["platform.json"])
+    assert said["environment"]["MESHD_SIDECAR_TOKEN"] == "***"
+    assert "MESHD_RUNTIME_DIR" in said["environment"]
+
+
+def test_the_archive_is_its_owners_and_replaces_nothing(tmp_path: Path) -> None:
+    found = Gathered({"a.txt": b"a"}, {"b.txt": "nobody answers"})
+    write(found, tmp_path / "r.tar.gz", 1_800_000_000.0)
+    assert (tmp_path / "r.tar.gz").stat().st_mode & 0o777 == 0o600
+    with tarfile.open(tmp_path / "r.tar.gz") as archive:
+        assert archive.getnames() == ["meshd-bug-report/a.txt", "meshd-bug-report/contents.json"]
+        contents = archive.extractfile("meshd-bug-report/contents.json")
+        assert contents is not None
+        assert json.loads(contents.read()) == list(listing(found))
+    with pytest.raises(MeshdError, match="already exists"):
+        write(found, tmp_path / "r.tar.gz", 0.0)
+    with pytest.raises(MeshdError, match="cannot be written"):
+        write(found, tmp_path / "nowhere" / "r.tar.gz", 0.0)
+
+
+@pytest.mark.slow
+def test_its_size_is_bounded() -> None:
+    found = Gathered()
+    for number in range(18):
+        found.add(f"{number}", "a" * (MOST_BYTES + 1))
+    assert {len(data) for data in found.files.values()} == {MOST_BYTES}
+    assert len(found.files) == 16
+    assert found.missing["17"] == "the report has reached its maximum size"
+
+
+@pytest.mark.slow
+def test_a_mesh_full_of_secrets_tells_none(tmp_path: Path) -> None:
+    (tmp_path / "store").mkdir()
+    (tmp_path / "store" / "hello.yaml").write_text(STORE)
+    state = tmp_path / "state"
+    control = (
+        "control",
+        "--store",
+        "store",
+        "--state",
+        str(state),
+        "--listen",
+        "127.0.0.1:0",
+        "--console",
+        "127.0.0.1:0",
+    )
+    ports = (f"--{name}=127.0.0.1:0" for name in ("inbound", "outbound", "admin", "health", "stats"))
+    with socket.create_server(("127.0.0.1", 0)) as app, running(tmp_path, *control) as plane:
+        plane.wait_for("INFO serving")
+        upstream = f"127.0.0.1:{app.getsockname()[1]}"
+        with running(tmp_path, "sidecar", "--service", "hello", "--upstream", upstream, *ports) as sidecar:
+            sidecar.wait_for("INFO ready")
+            code, text = finished(tmp_path, "bug-report", "--file", "r.tar.gz")
+            assert code == 0, text
+    with tarfile.open(tmp_path / "r.tar.gz") as archive:
+        files = {each.name: archive.extractfile(each).read().decode() for each in archive}  # type: ignore[union-attr]
+    names = {name.rpartition("/")[2] for name in files}
+    assert names >= {"nodes.json", "findings.json", "config.json", "clusters.json", "metrics.txt", "log.txt"}, text
+    assert "x-api-key" in "".join(files.values())
+    local = (state / "local-secret").read_text()
+    keys = [path.read_text().splitlines()[1] for path in state.rglob("*.pem") if "PRIVATE" in path.read_text()]
+    assert keys
+    for name, content in files.items():
+        for secret in (PLANTED, local, *keys):
+            assert secret not in content, name

@@ -1,0 +1,45 @@
+"""`meshd check` judges the certificates of proxies without a control plane."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from meshd.cli.check.certs import certificates_of_proxy
+from tests.certs.tls.test_served import GOOD, NOW
+
+PROXY = "gateway default/door"
+
+
+def page(**row: object) -> bytes:
+    return json.dumps({"certificates": [{"spiffe_id": "spiffe://a/b"}, row]}).encode()
+
+
+@pytest.mark.parametrize(
+    ("row", "name", "state", "problem"),
+    [
+        ({"secret": "file-cert:/a.pem~/a.key"}, f"file /a.pem of {PROXY}", "ok", ""),
+        (
+            {"secret": "kubernetes://shop", "problem": "the key is wrong"},
+            "Secret default/shop",
+            "error",
+            "the key is wrong",
+        ),
+        ({"secret": "kubernetes://shop", "error": "missing"}, "Secret default/shop", "error", "missing"),
+    ],
+)
+def test_each_certificate_has_a_state(row: dict[str, str], name: str, state: str, problem: str) -> None:
+    (found,) = certificates_of_proxy(page(chain_pem=GOOD.chain, **row), PROXY, "default", NOW)
+    assert (found.name, found.state, found.problem) == (name, state, problem)
+
+
+def test_an_expired_certificate_is_an_error() -> None:
+    row = page(secret="kubernetes://shop", chain_pem=GOOD.chain)
+    (found,) = certificates_of_proxy(row, PROXY, "default", NOW + 1e9)
+    assert (found.state, "expired" in found.problem) == ("error", True)
+
+
+@pytest.mark.parametrize("other", [b"", b"[]", b"{}", b'{"certificates": 1}', b'{"certificates": [1, {"secret": 2}]}'])
+def test_another_page_has_no_certificates(other: bytes) -> None:
+    assert list(certificates_of_proxy(other, PROXY, "default", NOW)) == []

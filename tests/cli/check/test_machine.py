@@ -1,0 +1,100 @@
+"""``meshd check`` on one machine: the failures that real processes cannot show quickly."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+import attrs
+import pytest
+
+from meshd.cli.check.machine import (
+    AgentState,
+    Link,
+    LocalProxy,
+    Machine,
+    Membership,
+    ProxyStatus,
+    check_identities,
+    check_links,
+    check_local_proxies,
+    recorded_requests,
+)
+from meshd.protocol.messages.health import DAY, HealthResponse, Line
+from tests.certs.pki import REVIEWS, make_ca
+
+NOW = time.time()
+ADDRESS = "10.0.0.1:15012"
+MEMBER = Membership(make_ca().issue(REVIEWS), (ADDRESS,), "/joined/default.reviews", health=HealthResponse(NOW))
+ENDED = attrs.evolve(MEMBER, identity=attrs.evolve(MEMBER.identity, not_after=NOW - 1), health=None)
+
+
+def proxy(unready: str = "", uptime: float = 100.0, **agent: Any) -> LocalProxy:
+    status = ProxyStatus(uptime, was_ready=uptime > 30, agent=AgentState("reviews.here.1", (ADDRESS,), **agent))
+    return LocalProxy("sidecar default/reviews", "reviews.here.1.default", unready, status, identity=REVIEWS)
+
+
+def problems(now: float = NOW, **change: Any) -> list[Line]:
+    machine = attrs.evolve(Machine((proxy(),), host=".here.", links=(Link(ADDRESS),), members=(MEMBER,)), **change)
+    reachable = any(not link.problem for link in machine.links)
+    lines = (
+        *check_links(machine, now),
+        *check_identities(machine, now),
+        *check_local_proxies(machine, (), reachable=reachable),
+    )
+    return [line for line in lines if line.state != "ok"]
+
+
+def test_a_healthy_machine() -> None:
+    assert problems() == []
+    assert problems(proxies=(proxy("no configuration yet", uptime=2),)) == []
+    assert problems(members=(ENDED,)) == [], "the proxy has renewed the certificate of `meshd join`"
+    elsewhere = HealthResponse(NOW, silent=("reviews.there.1",))
+    assert problems(members=(attrs.evolve(MEMBER, health=elsewhere),)) == []
+
+
+def failing(why: str) -> tuple[Link]:
+    return (Link(ADDRESS, f"the control plane did not prove its identity: {why}"),)
+
+
+@pytest.mark.parametrize(
+    ("change", "state", "cause", "cure"),
+    [
+        ({"links": (Link(ADDRESS), Link("b:1", "refused"))}, "warning", "one of its control planes", "firewall"),
+        ({"links": failing("certificate is not yet valid")}, "error", "not yet valid", "timedatectl"),
+        ({"links": failing("certificate has expired")}, "error", "has expired", "timedatectl"),
+        ({"links": failing("certificate has expired"), "now": NOW + 40 * DAY}, "error", "CA certificate of the mesh has expired", "join again"),
+        ({"links": (Link(ADDRESS, "closed during the TLS handshake"),), "now": NOW + 40 * DAY}, "error", "CA certificate of the mesh has expired", "join again"),
+        ({"members": (attrs.evolve(MEMBER, clock_offset=-600.0),)}, "warning", "10 minutes behind", "timedatectl"),
+        ({"members": (ENDED,), "proxies": (), "unseen": 1}, "error", "expired at", "meshd token create"),
+        ({"proxies": (proxy(certificate="expired"),)}, "error", "expired mesh certificate", "meshd token create"),
+        ({"proxies": (proxy(certificate="not-yet-valid"),)}, "error", "not valid yet", "timedatectl"),
+        ({"proxies": (proxy(certificate="alarm"),)}, "error", "cannot renew", "start the node agent"),
+        ({"proxies": (proxy(certificate="alarm", renewal_problem="the audit log cannot be written"),)}, "error", "audit log", "control plane's machine"),
+        ({"proxies": (proxy(refused_reason="port 80 is in use"),)}, "error", "port 80", "correct"),
+        ({"proxies": (proxy(state_problem="No space left"),)}, "error", "No space left", "free space"),
+        ({"proxies": (proxy("no configuration yet"),)}, "error", "no configuration yet", "logs"),
+        ({"hanging": (7,)}, "error", "process 7: it does not respond", "logs"),
+        ({"agent": "/a.sock", "agent_problem": "refused"}, "error", "node agent does not run", "start it again"),
+    ],
+)  # fmt: skip
+def test_cause_and_cure(change: dict[str, Any], state: str, cause: str, cure: str) -> None:
+    (line,) = problems(**change)
+    assert (line.state, cause in "\n".join((line.text, *line.details)), cure in line.mend) == (state, True, True), line
+
+
+def test_a_new_proxy_with_a_known_problem_is_not_starting() -> None:
+    assert len(problems(proxies=(proxy("no certificate yet", uptime=2, problem="connection refused"),))) == 2
+
+
+@pytest.mark.parametrize(("step", "states"), [(1, ["error"]), (100, [])])
+def test_the_recorded_failures_of_a_busy_proxy_prove_nothing(step: int, states: list[str]) -> None:
+    record = {
+        "cluster": "outbound|80||db",
+        "direction": "outbound",
+        "method": "GET",
+        "status": 503,
+        "reason": "refused",
+    }
+    requests = tuple(record | {"number": number * step} for number in range(5))
+    assert [each.state for each in recorded_requests((attrs.evolve(proxy(), requests=requests),))] == states

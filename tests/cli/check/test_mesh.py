@@ -1,0 +1,195 @@
+"""``meshd check``: whatever is wrong is said once, with what to do; what is well, in a line."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import attrs
+import pytest
+
+from meshd.cli.check.mesh import (
+    DAY,
+    ERROR,
+    OK,
+    WARNING,
+    Found,
+    check_findings,
+    check_proxies,
+    check_proxy_readiness,
+    check_root_certificates,
+    check_served_certificates,
+)
+from meshd.cli.status.tables import rows_of
+from meshd.protocol.messages.proxy import (
+    Absent,
+    Behind,
+    CertificateStatus,
+    NodesResponse,
+    NodeStatus,
+    Silent,
+    Starting,
+    Unwell,
+)
+
+NOW = 1_800_000_000.0
+WELL = NodeStatus(
+    "web.one.80", "shop", "web", "sidecar", "web", "10.0.0.1:80", "SYNCED", "a", "a", "", NOW, NOW + DAY, True, "1"
+)
+OTHER = attrs.evolve(WELL, name="db.one.80")
+
+
+def told(*nodes: NodeStatus, gone: tuple[str, ...] = (), **more: Any) -> dict[str, tuple[str, tuple[str, ...]]]:
+    """What is not well: text, state and details."""
+    rows = rows_of(NodesResponse(nodes, **more))
+    return {line.text: (line.state, line.details) for line in check_proxies(rows, gone, NOW) if line.state != OK}
+
+
+def test_a_mesh_that_is_well() -> None:
+    lines = list(check_proxies(rows_of(NodesResponse((WELL, OTHER))), (), NOW))
+    assert [line.text for line in lines] == [
+        "2 proxies, all connected",
+        "all run their configuration",
+        "all services respond to their sidecars",
+        "all have a valid mesh certificate",
+    ]
+    assert {line.state for line in lines} == {OK}
+    assert (check_findings(()).state, check_root_certificates([NOW - 1, NOW + 31 * DAY], NOW).state) == (OK, OK)
+    assert check_proxy_readiness({"sidecar shop/web": ""}).text == "1 proxy of yours, ready for traffic"
+
+
+KEY = ("db.one.80", "shop", "web")
+
+
+@pytest.mark.parametrize(
+    ("change", "more", "text", "state", "detail"),
+    [
+        ({"status": "REFUSED", "reason": "no port"}, {}, "1 of 2 could not apply their configuration", ERROR, "no port"),
+        ({"status": "NEVER"}, {}, "1 of 2 could not apply their configuration", ERROR, "it has not applied any configuration yet"),
+        ({"status": "STALE", "published": "b"}, {}, "1 of 2 do not run the newest configuration yet", WARNING, "runs a, not b"),
+        ({"healthy": False}, {"unwell": (Unwell(*KEY, "refused"),)}, "1 of 2 have an unhealthy service", ERROR, "refused"),
+        ({"certificate_expiry": NOW - 1}, {}, "1 of 2 have an expired mesh certificate", ERROR, "at 2027-01-15T07:59:59Z"),
+        ({}, {"behind": (Behind(*KEY, ("quotas",)),)}, "1 of 2 have an old release that does not support all of their configuration", WARNING, "quotas"),
+    ],
+)  # fmt: skip
+def test_what_is_wrong_with_a_proxy(
+    change: dict[str, Any], more: dict[str, Any], text: str, state: str, detail: str
+) -> None:
+    assert told(WELL, attrs.evolve(OTHER, **change), **more) == {text: (state, (f"db.one.80.shop: {detail}",))}
+
+
+NEW = (Starting(*KEY),)
+ALONE = {"service": "db", "healthy": False}
+
+
+@pytest.mark.parametrize(
+    ("change", "trouble"),
+    [
+        ({"status": "NEVER", "applied": ""}, ""),
+        ({"status": "STALE", "published": "b"}, ""),
+        ({"healthy": False}, "no application listens at 127.0.0.1:80"),
+        (ALONE, "it has not been probed yet"),
+    ],
+)
+def test_a_proxy_that_has_just_started_has_not_failed(change: dict[str, Any], trouble: str) -> None:
+    nodes, unwell = (WELL, attrs.evolve(OTHER, **change)), (Unwell(*KEY, trouble),)
+    assert told(*nodes, unwell=unwell, starting=NEW) == {}
+    assert good(*nodes, unwell=unwell, starting=NEW)[1:3] == [
+        "1 of 2 are starting",
+        "the others run their configuration",
+    ]
+    assert told(*nodes, unwell=unwell), "after the start period, it is a problem"
+
+
+@pytest.mark.parametrize("change", [{"status": "REFUSED"}, {"status": "NEVER", "reason": "no port"}, ALONE])
+def test_the_start_period_hides_no_failure(change: dict[str, Any]) -> None:
+    assert [state for state, _ in told(WELL, attrs.evolve(OTHER, **change), starting=NEW).values()] == [ERROR]
+
+
+def test_who_is_not_there() -> None:
+    found = told(WELL, silent=(Silent(OTHER, NOW - 60),), gone=("a", "b", "c", "d"))
+    assert found == {
+        "1 of 2 are silent": (ERROR, ("db.one.80.shop: no request since 2027-01-15T07:59:00Z",)),
+        "4 services without any proxy: callers get status 503": (WARNING, ("a", "b", "c", "and 1 more")),
+    }
+    assert told() == {"no proxy is connected": (WARNING, ())}
+    assert check_proxy_readiness({"one": "", "two": "not ready: no certificate"}).details == (
+        "two: not ready: no certificate",
+    )
+
+
+def good(*nodes: NodeStatus, **more: Any) -> list[str]:
+    """The texts of the checks without a problem."""
+    return [line.text for line in check_proxies(rows_of(NodesResponse(nodes, **more)), (), NOW) if line.state == OK]
+
+
+RESTORED = attrs.evolve(OTHER, last_seen=0.0, status="NEVER", applied="", healthy=False)
+
+
+def test_after_a_restart_of_the_control_plane_nothing_is_claimed_about_absent_proxies() -> None:
+    back = "it has not connected since the control plane started"
+    text, lines = "1 of 1 are not connected", (f"db.one.80.shop: {back}",)
+    assert told(RESTORED, absent=(Absent(*KEY, back),)) == {text: (ERROR, lines)}
+    assert told(RESTORED) == {text: (ERROR, lines)}, "an older control plane does not report absent proxies"
+    assert good(RESTORED) == []
+
+
+def test_a_killed_proxy_does_not_run_its_configuration() -> None:
+    killed = (Absent(*KEY, "its connection to the control plane ended at 2027-01-15T08:00:00Z"),)
+    assert list(told(WELL, OTHER, absent=killed)) == ["1 of 2 are not connected"]
+    assert good(WELL, OTHER, absent=killed) == [
+        "the others run their configuration",
+        "the services of the others respond to their sidecars",
+        "the others have a valid mesh certificate",
+    ]
+
+
+def test_rows_for_programs_have_the_same_state_as_the_table() -> None:
+    answer = NodesResponse((WELL, RESTORED), silent=(Silent(attrs.evolve(OTHER, name="old"), NOW - 60),))
+    found = {row["name"]: (row["status"], row["healthy"], row["health"]) for row in rows_of(answer)}
+    assert found == {
+        "web.one.80.shop": ("SYNCED", True, "HEALTHY"),
+        "db.one.80.shop": ("UNKNOWN", False, ""),
+        "old.shop": ("SILENT", False, ""),
+    }
+
+
+def test_services_whose_proxies_all_stopped_are_reported() -> None:
+    assert list(told(gone=("a",))) == [
+        "no proxy is connected",
+        "1 service without any proxy: callers get status 503",
+    ]
+
+
+def test_configuration_and_authority() -> None:
+    wrong, odd = Found("X", "Error", "no such host", "VirtualService a/b"), Found("Y", "Warning", "odd")
+    assert (check_findings((odd,)).state, check_findings((odd, wrong)).state) == (WARNING, ERROR)
+    assert check_findings((odd, wrong)).details == ("VirtualService a/b: no such host",)
+    assert (
+        check_root_certificates([NOW + 10 * DAY], NOW).text
+        == "the last root certificate of the mesh expires in 10 days"
+    )
+    assert (check_root_certificates([NOW + 10 * DAY], NOW).state, check_root_certificates([NOW - 1], NOW).state) == (
+        WARNING,
+        ERROR,
+    )
+
+
+def test_certificates_for_clients_outside_the_mesh() -> None:
+    good = CertificateStatus("Secret edge/good", "ok", ("gw.edge",))
+    bad = CertificateStatus("Secret edge/old", "error", ("gw.edge",), problem="it has expired", fix="renew it")
+    soon = CertificateStatus("Secret edge/soon", "warning", ("gw.edge",), problem="it expires soon")
+    assert list(check_served_certificates(())) == []
+    (line,) = check_served_certificates((good, good))
+    assert (line.state, line.text) == (OK, "2 certificates for clients outside the mesh are all valid")
+    found = [(line.state, line.text, line.details) for line in check_served_certificates((bad, soon, good))]
+    assert found == [
+        (ERROR, "clients outside the mesh refuse 1 of 3 certificates", ("Secret edge/old: it has expired: renew it",)),
+        (
+            WARNING,
+            "some clients outside the mesh refuse, now or soon, 1 of 3 certificates",
+            ("Secret edge/soon: it expires soon",),
+        ),
+    ]
+    gateway = attrs.evolve(WELL, name="gw", namespace="edge")
+    rows = rows_of(NodesResponse((gateway, OTHER), certificates=(bad, soon, good)))
+    assert [row["served_certificates"] for row in rows] == [["Secret edge/old: it has expired"], []]

@@ -1,0 +1,114 @@
+"""The commands that change the configuration, as people type them who know kubectl."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+import typer
+import yaml
+from typer.testing import CliRunner
+
+from meshd.cli.commands import application
+from meshd.cli.config.output import objects_of
+from tests.programs import finished, running
+
+ROUTE = """\
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: NAME, labels: {app: NAME}}
+spec:
+  hosts: [NAME.example.com]
+  http:
+  - directResponse: {status: 200}  # fine
+"""
+
+
+@pytest.mark.parametrize(
+    ("typed", "names", "namespace"),
+    [
+        ("vs", {"vs": []}, "here"),
+        ("vs,dr a b", {"vs": ["a", "b"], "dr": ["a", "b"]}, "here"),
+        ("vs/a dr/b vs/c", {"vs": ["a", "c"], "dr": ["b"]}, "here"),
+        # As messages and `meshd history` name them.
+        ("VirtualService shop/a", {"VirtualService": ["a"]}, "shop"),
+        ("vs/shop/a dr/shop/b", {"vs": ["a"], "dr": ["b"]}, "shop"),
+        ("vs/a b", "'b' must have the form KIND/NAME", ""),
+        ("vs shop/a b", "only one namespace", ""),
+    ],
+)
+def test_objects_are_named_in_either_way(typed: str, names: dict[str, list[str]] | str, namespace: str) -> None:
+    if isinstance(names, str):
+        with pytest.raises(typer.BadParameter, match=names):
+            objects_of(typed.split(), "here")
+    else:
+        assert objects_of(typed.split(), "here") == (names, namespace)
+
+
+@pytest.mark.parametrize(
+    "arguments", [("delete",), ("delete", "vs"), ("delete", "--all"), ("delete", "vs", "a", "-l", "x")]
+)
+def test_what_would_delete_too_much_is_no_wish(arguments: tuple[str, ...]) -> None:
+    result = CliRunner().invoke(application(["delete", "version"]), arguments)
+    assert result.exit_code == 2
+
+
+@pytest.mark.slow
+def test_objects_are_edited_and_chosen_by_label(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "mesh").mkdir()
+    (tmp_path / "routes.yaml").write_text("---\n".join(ROUTE.replace("NAME", name) for name in "abc"))
+    (tmp_path / "mesh" / "mine.yaml").write_text(ROUTE.replace("NAME", "mine"))
+    where = ("--listen", "127.0.0.1:0", "--console", "off")
+    with running(tmp_path, "control", "--store", "mesh", "--state", "state", *where) as control:
+        control.wait_for("INFO serving")
+        assert finished(tmp_path, "apply", "-f", "routes.yaml")[0] == 0
+        text = finished(tmp_path, "get", "vs", "-l", "app in (a, b)", "-o", "yaml")[1]
+        assert [each["metadata"]["name"] for each in yaml.safe_load_all(text)] == ["a", "b"]
+        for editor, code, said in (
+            ("sed -i s/200/404/", 0, "VirtualService default/a configured"),
+            ("true", 0, "nothing was changed"),
+            ("false", 1, "the editor 'false' ended with exit code 1"),
+            ("no-such-editor", 78, "cannot be edited with 'no-such-editor'"),
+        ):
+            monkeypatch.setenv("EDITOR", editor)
+            found = finished(tmp_path, "edit", "vs", "a")
+            assert (found[0], said in found[1]) == (code, True), found
+        # What is refused is not lost, and neither are remarks.
+        monkeypatch.setenv("EDITOR", "sed -i s/hosts/hsots/")
+        code, text = finished(tmp_path, "edit", "vs", "a")
+        (kept,) = re.findall(r"your text is in (\S+)", text)
+        assert (code, "# fine" in Path(kept).read_text()) == (65, True), text
+        Path(kept).unlink()
+        assert "by hand at mine.yaml:1:1: edit it there" in finished(tmp_path, "edit", "vs", "default/mine")[1]
+        assert finished(tmp_path, "get", "vs", "mien") == (1, 'meshd: there is no vs mien; did you mean "mine"?\n')
+        assert "no vs mine in the namespace shop, but in default" in finished(tmp_path, "get", "vs", "shop/mine")[1]
+        (tmp_path / "empty.yaml").write_text("# nothing\n")
+        for command, code in (("apply", 1), ("diff", 2)):
+            ended = finished(tmp_path, command, "-f", "empty.yaml")
+            assert ended == (code, "meshd: there is no resource in empty.yaml\n")
+        assert finished(tmp_path, "delete", "vs", "-l", "app!=mine,app!=c")[0] == 0
+        assert [each for each in "abc" if f" {each} " in finished(tmp_path, "get", "vs")[1]] == ["c"]
+
+
+@pytest.mark.slow
+def test_a_comparison_checks_as_apply_does_and_output_can_be_applied(tmp_path: Path) -> None:
+    (tmp_path / "mesh").mkdir()
+    (tmp_path / "c.yaml").write_text(ROUTE.replace("NAME", "c"))
+    (tmp_path / "mesh" / "mine.yaml").write_text(ROUTE.replace("NAME", "mine"))
+    where = ("--listen", "127.0.0.1:0", "--console", "off")
+    with running(tmp_path, "control", "--store", "mesh", "--state", "state", *where) as control:
+        control.wait_for("INFO serving")
+        assert finished(tmp_path, "apply", "-f", "c.yaml")[0] == 0
+        (tmp_path / "changed.yaml").write_text(ROUTE.replace("NAME", "mine").replace("200", "201"))
+        code, text = finished(tmp_path, "diff", "-f", "changed.yaml")
+        assert (code, "`meshd apply` would reject the files because of this" in text) == (1, True), text
+        (tmp_path / "wrong.yaml").write_text(ROUTE.replace("hosts", "hsots"))
+        assert {finished(tmp_path, command, "-f", "wrong.yaml")[0] for command in ("apply", "diff")} == {65}
+        again = finished(tmp_path, "get", "vs", "c", "-o", "yaml")[1].replace("200", "201")
+        (tmp_path / "again.yaml").write_text(again)
+        code, text = finished(tmp_path, "apply", "-f", "again.yaml")
+        assert (code, "remove the old resourceVersion from again.yaml" in text) == (0, True), text
+        (tmp_path / "again.yaml").write_text(again.replace("201", "202"))
+        code, text = finished(tmp_path, "apply", "-f", "again.yaml")
+        assert (code, "VirtualService default/c has changed since you read it" in text) == (1, True), text

@@ -1,0 +1,37 @@
+"""Which files are sent to a control plane."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from meshd.cli.files.input import LIMIT
+from meshd.cli.files.upload import texts_of
+from meshd.errors import ConfigError
+
+
+def test_of_a_directory_what_can_be_meant(tmp_path: Path) -> None:
+    (tmp_path / "a.yaml").write_text("apiVersion: v1\n")
+    (tmp_path / "note.txt").write_text("apiVersion: v1\n")
+    with (tmp_path / "data.json").open("wb") as file:
+        file.truncate(2 * LIMIT + 3)
+    assert [(Path(each.name).name, each.named) for each in texts_of([tmp_path])] == [("a.yaml", False)]
+    with pytest.raises(ConfigError, match=f"the file has {2 * LIMIT + 3} bytes, but the limit is {LIMIT}"):
+        texts_of([tmp_path / "data.json"])
+
+
+def test_a_url_is_no_file() -> None:
+    with pytest.raises(ConfigError, match="use a pipe, such as") as raised:
+        texts_of([Path("https://example.com/a.yaml")])
+    assert raised.value.origin == "https://example.com/a.yaml"
+
+
+@pytest.mark.slow
+def test_who_sends_texts_does_not_read_them() -> None:
+    """The kinds of Istio take as long to load as all else that ``meshd apply`` needs."""
+    code = "import sys, meshd.cli.config.client, meshd.cli.files.upload; print(*sys.modules)"
+    loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
+    assert not {"meshd.config.kinds.registry", "meshd.protocol.snapshot.root"} & set(loaded)

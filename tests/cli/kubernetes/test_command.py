@@ -1,0 +1,95 @@
+"""``meshd inject``: sidecars in files."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+import typer
+import yaml
+from typer.testing import CliRunner
+
+from meshd.cli.commands import application
+from meshd.control.kubernetes.injection.pod import Sidecar, inject
+
+FILE = """
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec: {template: {metadata: {labels: {app: web}}, spec: {containers: [{name: web, image: web}]}}}
+---
+apiVersion: v1
+kind: List
+items:
+- apiVersion: batch/v1
+  kind: CronJob
+  metadata: {name: nightly}
+  spec: {jobTemplate: {spec: {template: {spec: {containers: [{name: job, image: job}]}}}}}
+- apiVersion: v1
+  kind: Service
+  metadata: {name: web}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: driver}
+spec: {hostNetwork: true, containers: [{name: driver, image: driver}]}
+"""
+FLAGS = ("--proxy-image", "meshd:1", "--ca-hash", "sha256:ab")
+
+
+def test_whatever_makes_pods_gets_sidecars(tmp_path: Path) -> None:
+    (tmp_path / "shop.yaml").write_text(FILE)
+    result = CliRunner().invoke(application(), ["inject", "-f", str(tmp_path / "shop.yaml"), *FLAGS])
+    assert result.exit_code == 0, result.output
+    deployment, listed, pod = yaml.safe_load_all(result.stdout)
+    job, service = listed["items"]
+    template = job["spec"]["jobTemplate"]["spec"]["template"]
+    for spec in (deployment["spec"]["template"]["spec"], template["spec"]):
+        assert [each["name"] for each in spec["initContainers"]] == ["istio-init", "istio-proxy"]
+    assert service == {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}}
+    assert "initContainers" not in pod["spec"]
+    assert "Pod driver gets no sidecar: it uses the network of its machine" in result.stderr
+    assert "&id" not in result.stdout, "people read it"
+
+
+def understood(arguments: list[str]) -> dict[str, Any]:
+    """What the command line makes of a container's arguments; it exits where they are none of its own."""
+    command: Any = typer.main.get_command(application())
+    while hasattr(command, "commands"):
+        name, *arguments = arguments
+        command = command.commands[name]
+    found: dict[str, Any] = command.make_context(command.name, arguments).params
+    return found
+
+
+@pytest.mark.slow
+def test_what_a_pod_is_told_is_what_meshd_understands() -> None:
+    container = {"name": "istio-proxy", "image": "auto"}
+    labels = {"labels": {"app": "door", "empty": ""}}
+    gateway = {"metadata": labels | {"annotations": {"inject.istio.io/templates": "gateway"}}}
+    sidecar = Sidecar("meshd:1", "https://meshd-control.meshd-system.svc:15012", f"sha256:{'0' * 64}")
+    init, beside = inject({"metadata": labels, "spec": {"containers": []}}, sidecar)["spec"]["initContainers"]
+    (alone,) = inject(gateway | {"spec": {"containers": [container]}}, sidecar)["spec"]["containers"]
+    assert understood(init["args"])["proxy_uid"] == "1337"
+    assert understood(beside["args"])["captured"] is True
+    assert ("empty", "") in understood(alone["args"])["label"]
+
+
+@pytest.mark.slow
+def test_what_the_manifests_tell_the_control_plane() -> None:
+    documents = yaml.safe_load_all((Path(__file__).parents[3] / "deploy" / "meshd.yaml").read_text(encoding="utf-8"))
+    (control,) = (
+        each for each in documents if (each["kind"], each["metadata"]["name"]) == ("Deployment", "meshd-control")
+    )
+    (container,) = control["spec"]["template"]["spec"]["containers"]
+    said = understood(container["args"])
+    assert (str(said["store"])[:11], said["webhook_service"].host) == ("kubernetes:", "meshd-control.meshd-system.svc")
+
+
+@pytest.mark.parametrize(("text", "words"), [("a: [", "shop.yaml: while parsing"), ("kind: Pod", "has no list")])
+def test_a_file_that_cannot_be_used(tmp_path: Path, text: str, words: str) -> None:
+    (tmp_path / "shop.yaml").write_text(text)
+    result = CliRunner().invoke(application(), ["inject", "-f", str(tmp_path / "shop.yaml"), *FLAGS])
+    assert result.exit_code != 0
+    assert words in str(result.exception)

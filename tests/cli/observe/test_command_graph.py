@@ -1,0 +1,30 @@
+"""``meshd graph`` and ``meshd top``: what they need to be told. What they show is in ``tests/modes/graph``."""
+
+from __future__ import annotations
+
+import pytest
+from typer.testing import CliRunner
+
+from meshd.cli.commands import application
+from meshd.cli.observe import command as observe_command
+from meshd.cli.observe import graph
+
+
+def test_every_order_can_be_asked_for() -> None:
+    assert tuple(graph.ORDERS) == observe_command.ORDERS
+
+
+@pytest.mark.parametrize(
+    ("arguments", "needs"),
+    [
+        (("graph", "--since", "2h"), "remembers one hour"),
+        (("graph", "-o", "svg"), "is not valid: expected table, json, yaml, dot, mermaid"),
+        (("graph", "--console", ":1", "--control", "https://h"), "not both"),
+        (("top", "--sort", "name"), "is not valid: expected rate, errors, time"),
+        (("top", "--since", "0"), "remembers one hour"),
+    ],
+)
+def test_what_cannot_be_meant_is_said(arguments: tuple[str, ...], needs: str) -> None:
+    result = CliRunner().invoke(application(["graph", "top"]), [*arguments])
+    assert result.exit_code == 2
+    assert needs in " ".join(result.output.replace("│", " ").split())

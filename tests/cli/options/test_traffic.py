@@ -1,0 +1,87 @@
+"""``meshd diff --traffic``: the effect of files on recorded calls."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner, Result
+
+from meshd.cli.commands import application
+from meshd.errors import StartError
+from meshd.telemetry.calls.file import write_calls
+from tests.analysis.traffic.test_comparison import GET, SERVICES, policy
+from tests.telemetry.calls.test_history import calls
+
+app = application({"diff"})
+
+
+@pytest.fixture
+def files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("mesh.yaml").write_text(SERVICES)
+    Path("new.yaml").write_text(policy("[{to: [{operation: {methods: [POST]}}]}]"))
+    Path("calls.jsonl").write_bytes(b"".join(write_calls([calls(GET, 12)])))
+
+
+def run(*arguments: str) -> Result:
+    return CliRunner().invoke(app, ["diff", *arguments])
+
+
+@pytest.mark.usefixtures("files")
+def test_calls_that_would_fail() -> None:
+    found = run("-f", "new.yaml", "--traffic", "calls.jsonl", "--current", "mesh.yaml")
+    assert found.exit_code == 3
+    assert (
+        "12 would get 403: page → reviews GET /reviews/*, AuthorizationPolicy default/reviews (new.yaml:5)"
+        in found.output
+    )
+    found = run("-f", "new.yaml", "--traffic", "calls.jsonl", "--current", "mesh.yaml", "-o", "json")
+    assert found.exit_code == 3
+    assert json.loads(found.stdout)["failing"] == 12
+
+
+@pytest.mark.usefixtures("files")
+def test_an_unchanged_configuration() -> None:
+    found = run("-f", "mesh.yaml", "--traffic", "calls.jsonl", "--current", "mesh.yaml")
+    assert (found.exit_code, found.output.splitlines()[-1]) == (0, "Nothing changes for them.")
+
+
+@pytest.mark.usefixtures("files")
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (["--traffic", "calls.jsonl"], "give the files of the present configuration"),
+        (["--current", "mesh.yaml"], "need --traffic"),
+        (["-o", "json"], "need --traffic"),
+    ],
+)
+def test_missing_flags(arguments: list[str], message: str) -> None:
+    found = run("-f", "new.yaml", *arguments)
+    assert found.exit_code == 2
+    assert message in found.output
+
+
+@pytest.mark.usefixtures("files")
+@pytest.mark.parametrize(
+    ("record", "message"),
+    [
+        ("none", "cannot be read"),
+        ("new.yaml", "expected recorded calls, or an access log"),
+        ("mixed", "mixed:2: not a recorded call"),
+    ],
+)
+def test_a_record_that_is_not_usable(record: str, message: str) -> None:
+    Path("mixed").write_bytes(Path("calls.jsonl").read_bytes() + b"{}")
+    found = run("-f", "new.yaml", "--traffic", record, "--current", "mesh.yaml")
+    assert isinstance(found.exception, StartError)
+    assert found.exception.exit_code == 65
+    assert message in str(found.exception)
+
+
+@pytest.mark.usefixtures("files")
+def test_a_duration_with_a_typing_error() -> None:
+    found = run("-f", "new.yaml", "--traffic", "1hour")
+    assert found.exit_code == 2
+    assert "neither a duration, as in 1h, nor a file" in " ".join(found.output.replace("│", " ").split())

@@ -1,0 +1,102 @@
+"""``meshd propose``: policies from records and access logs."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner, Result
+
+from meshd.cli.commands import application
+from meshd.cli.propose import rollout
+from meshd.errors import StartError
+from meshd.protocol.messages.evaluation import TrafficResponse
+from tests.analysis.traffic.test_logs import HOST, INBOUND, MESH, OUTBOUND, PAGE, TEXT
+
+app = application({"propose", "diff"})
+
+
+@pytest.fixture(autouse=True)
+def files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("mesh.yaml").write_text(MESH)
+    delete = INBOUND | {"method": "DELETE", "downstream_remote_address": "10.9.9.9:1"}
+    lines = [*map(json.dumps, (INBOUND, OUTBOUND, delete)), "a line of the proxy itself", TEXT]
+    Path("access.log").write_text("\n".join(lines))
+
+
+def run(*arguments: str) -> Result:
+    return CliRunner().invoke(app, list(arguments))
+
+
+POLICY = f"""\
+# Based on 2 calls since 2026-12-21 09:00 UTC.
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: {{name: reviews, namespace: shop}}
+spec:
+  selector: {{matchLabels: {{app: reviews}}}}
+  rules:
+  - from: [{{source: {{principals: [{PAGE}]}}}}]
+    to: [{{operation: {{methods: [GET], paths: ["/reviews/{{*}}"]}}}}]
+"""
+
+
+def test_an_access_log_of_istio() -> None:
+    found = run("propose", "policies", "-f", "mesh.yaml", "--from-log", "access.log")
+    assert found.exit_code == 0
+    assert found.stdout.startswith(POLICY)
+    assert "name: allow-nothing" in found.stdout
+    assert "1 calls are left out: no pod in the files has the caller's address (10.9.9.9)" in found.stderr
+
+
+def test_unused_lines_of_a_comparison() -> None:
+    found = run("diff", "-f", "mesh.yaml", "--current", "mesh.yaml", "--traffic", "access.log", "-o", "json")
+    notes = json.loads(found.stdout)["notes"]
+    assert notes[1] == "1 lines are left out: they are not entries of an access log; the first one is access.log:4"
+    assert found.stderr.splitlines() == [f"meshd: {note}" for note in notes]
+    assert len(notes) == 3
+
+
+@pytest.mark.parametrize("name", ["reviews.shop", "shop/reviews", HOST])
+def test_one_service(name: str) -> None:
+    assert run("propose", "policies", name, "-f", "mesh.yaml", "--from-log", "access.log").stdout == POLICY
+
+
+def test_a_proposal_changes_nothing_for_its_calls() -> None:
+    Path("policies.yaml").write_text(
+        run("propose", "policies", "shop", "-f", "mesh.yaml", "--from-log", "access.log").stdout
+    )
+    found = run("diff", "-f", "policies.yaml", "--current", "mesh.yaml", "--traffic", "access.log")
+    assert (found.exit_code, found.stdout.splitlines()[-1]) == (0, "Nothing changes for them.")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (["none", "-f", "mesh.yaml", "--from-log", "access.log"], "there is no service and no namespace 'none'"),
+        (["istio-system/x", "-f", "mesh.yaml", "--from-log", "access.log"], "there is no service"),
+        (["-f", "mesh.yaml", "--from-log", "mesh.yaml"], "expected recorded calls, or an access log"),
+        (["-f", "mesh.yaml", "--from-log", "none"], "cannot be read"),
+    ],
+)
+def test_unusable_input(arguments: list[str], message: str) -> None:
+    found = run("propose", "policies", *arguments)
+    assert isinstance(found.exception, StartError)
+    assert message in str(found.exception)
+
+
+def test_missing_flags() -> None:
+    assert "give the files with the services" in run("propose", "policies", "--from-log", "access.log").output
+    assert "give recorded calls in a file or an access log" in run("propose", "policies", "-f", "mesh.yaml").output
+
+
+@pytest.mark.parametrize("failing", [0, 3])
+def test_the_status_of_policies_in_dry_run(monkeypatch: pytest.MonkeyPatch, failing: int) -> None:
+    found = TrafficResponse("3 calls would be refused", '{"failing": 3}', failing)
+    monkeypatch.setattr(rollout, "refused_since", lambda control: found)
+    shown = run("propose", "status")
+    assert shown.exit_code == (3 if failing else 0)
+    assert shown.stdout == "3 calls would be refused\nTo enforce the policies: meshd propose enforce\n"
+    assert json.loads(run("propose", "status", "-o", "json").stdout) == {"failing": 3}

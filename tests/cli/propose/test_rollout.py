@@ -1,0 +1,76 @@
+"""Proposed policies in dry run: they never replace a policy that refuses calls."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from meshd.cli.propose import rollout
+from meshd.cli.propose.rollout import DRY_RUN, PROPOSED, apply_in_dry_run, enforce
+from meshd.errors import StartError
+from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse, ObjectRow
+
+POLICY = "kind: AuthorizationPolicy\nmetadata: {name: reviews, namespace: shop}\n"
+
+
+class Plane:
+    """The policies of a control plane, and the changes that it gets."""
+
+    def __init__(self, *policies: dict[str, Any]) -> None:
+        self.policies = policies
+        self.searches = 0
+        self.applied: list[Any] = []
+
+    def find(self, *_: object, texts: bool = False) -> tuple[ObjectRow, ...]:
+        self.searches += 1
+        return tuple(
+            ObjectRow(
+                "AuthorizationPolicy",
+                "security.istio.io/v1",
+                origin="policies.yaml:1",
+                namespace=each["metadata"]["namespace"],
+                name=each["metadata"]["name"],
+                value=json.dumps(each) if texts else "",
+            )
+            for each in self.policies
+        )
+
+    def ask(self, _control: str, _kind: type, _question: str, asked: ChangeRequest) -> ChangeResponse:
+        self.applied += [json.loads(text) for text in asked.texts[0].text.split("\n---\n")]
+        return ChangeResponse("1a2b")
+
+
+def policy(name: str, **annotations: str) -> dict[str, Any]:
+    return {"metadata": {"name": name, "namespace": "shop", "annotations": annotations}}
+
+
+def connect(monkeypatch: pytest.MonkeyPatch, *policies: dict[str, Any]) -> Plane:
+    plane = Plane(*policies)
+    monkeypatch.setattr(rollout, "find", plane.find)
+    monkeypatch.setattr(rollout, "ask", plane.ask)
+    return plane
+
+
+@pytest.mark.parametrize("present", [policy("ratings"), policy("reviews", **{DRY_RUN: "true", PROPOSED: "1"})])
+def test_a_policy_in_dry_run(monkeypatch: pytest.MonkeyPatch, present: dict[str, Any]) -> None:
+    plane = connect(monkeypatch, present)
+    apply_in_dry_run(POLICY, "")
+    (applied,) = plane.applied
+    assert applied["metadata"]["annotations"][DRY_RUN] == "true"
+    assert plane.searches == 1
+
+
+def test_a_policy_in_force_is_not_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+    plane = connect(monkeypatch, policy("reviews"))
+    with pytest.raises(StartError, match="the mesh already has a policy shop/reviews"):
+        apply_in_dry_run(POLICY, "")
+    assert plane.applied == []
+
+
+def test_only_proposed_policies_are_enforced(monkeypatch: pytest.MonkeyPatch) -> None:
+    proposed = policy("reviews", **{DRY_RUN: "true", PROPOSED: "1", "team": "a"})
+    plane = connect(monkeypatch, policy("ratings", **{DRY_RUN: "true"}), proposed)
+    enforce("")
+    assert plane.applied == [policy("reviews", team="a")]

@@ -1,0 +1,108 @@
+"""Action CUSTOM: who is asked, and why nobody can be."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.protocol.snapshot.filters import ExternalAuthorization
+from tests.config.compiler.policies.test_authz import policy
+from tests.config.compiler.rendering import GATEWAY, SIDECAR, compiled
+
+SERVICE = """
+---
+apiVersion: v1
+kind: Service
+metadata: {name: auth, namespace: %s}
+spec: {ports: [{name: http, port: 8000}, {name: grpc, port: 9000}]}
+"""
+ASK = "{action: CUSTOM, provider: {name: p}, rules: [{}]}"
+HOST = "auth.default.svc.cluster.local"
+HTTP = f"service: {HOST}, port: 8000"
+
+
+def mesh(*providers: str) -> str:
+    """A mesh's settings, with the service behind them."""
+    return f"""
+apiVersion: v1
+kind: ConfigMap
+metadata: {{name: istio, namespace: istio-system}}
+data: {{mesh: '{{extensionProviders: [{", ".join(providers)}]}}'}}
+{SERVICE % "default"}
+"""
+
+
+def asked(text: str) -> dict[bool, ExternalAuthorization]:
+    """What is asked of requests (True) and of connections (False)."""
+    listener = next(each for each in compiled(text, SIDECAR).listeners if each.name == "virtualInbound")
+    found = {}
+    for chain in listener.every_chain:
+        for each in chain.http.filters if chain.http is not None else chain.filters:
+            if isinstance(each, ExternalAuthorization):
+                found[chain.http is not None] = each
+    return found
+
+
+@pytest.mark.parametrize(
+    ("providers", "why"),
+    [
+        ((), "MeshConfig has no extensionProvider 'p'; it has no authorizer"),
+        (("{name: q, envoyExtAuthzHttp: {}}",), "no extensionProvider 'p'; it has q"),
+        (("{name: p, prometheus: {}}",), "is not an authorizer"),
+        ((f"{{name: p, envoyExtAuthzHttp: {{{HTTP}}}}}",) * 2, "more than once"),
+        (("{name: p, envoyExtAuthzHttp: {service: x.y, port: 1}}",), "there is no service x.y"),
+        ((f"{{name: p, envoyExtAuthzHttp: {{service: other/{HOST}, port: 1}}}}",), "in namespace other"),
+        ((f"{{name: p, envoyExtAuthzHttp: {{{HTTP}, statusOnError: abc}}}}",), '"abc" is not a valid HTTP status'),
+        ((f"{{name: p, envoyExtAuthzHttp: {{{HTTP}, pathPrefix: check}}}}",), '"check" is not a path'),
+        ((f'{{name: p, envoyExtAuthzHttp: {{{HTTP}, headersToUpstreamOnAllow: ["*"]}}}}',), '"*" alone'),
+        ((f"{{name: p, envoyExtAuthzHttp: {{{HTTP}, includeRequestBodyInCheck: {{}}}}}}",), "maxRequestBytes"),
+        ((f'{{name: p, envoyExtAuthzHttp: {{{HTTP}, includeAdditionalHeadersInCheck: {{a: "%X%"}}}}}}',), "%X%"),
+    ],
+)
+def test_who_cannot_be_asked_refuses_everywhere(providers: tuple[str, ...], why: str) -> None:
+    found = asked(mesh(*providers) + policy(ASK))
+    assert why in found[True].trouble
+    assert found[False].trouble == found[True].trouble
+
+
+def test_one_workload_has_one_provider() -> None:
+    both = mesh(*(f"{{name: {name}, envoyExtAuthzHttp: {{{HTTP}}}}}" for name in "pq"))
+    text = both + policy(ASK, "a") + policy(ASK.replace("p}", "q}"), "b")
+    assert "all policies of a workload must name the same provider, but they name p, q" in asked(text)[True].trouble
+    assert len(asked(text)[True].policies) == 2
+
+
+def test_http_asks_about_requests_only_and_grpc_about_connections_too() -> None:
+    (only,) = asked(mesh(f"{{name: p, envoyExtAuthzHttp: {{{HTTP}}}}}") + policy(ASK)).values()
+    assert (only.grpc, only.timeout, only.error_status, only.cluster) == (False, 600.0, 403, f"outbound|8000||{HOST}")
+    said = f"service: {HOST}, port: 9000, timeout: 1s, includeRequestBodyInCheck: {{maxRequestBytes: 5, packAsBytes: true}}"
+    found = asked(mesh(f"{{name: p, envoyExtAuthzGrpc: {{{said}}}}}") + policy(ASK))
+    assert {each.cluster for each in found.values()} == {f"outbound|9000||{HOST}"}
+    assert (found[True].grpc, found[True].timeout, found[True].most_body, found[True].raw_body) == (True, 1.0, 5, True)
+    assert found[False].identity == "spiffe://cluster.local/ns/default/sa/default"
+
+
+def test_a_host_of_several_namespaces_needs_one() -> None:
+    entry = """
+---
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: {name: auth, namespace: %s}
+spec: {hosts: [auth.example], ports: [{number: 80, name: http, protocol: HTTP}], resolution: DNS}
+"""
+    text = mesh("{name: p, envoyExtAuthzHttp: {service: WHERE, port: 80}}") + entry % "a" + entry % "b" + policy(ASK)
+    assert "several namespaces (a, b)" in asked(text.replace("WHERE", "auth.example"))[True].trouble
+    assert asked(text.replace("WHERE", "b/auth.example"))[True].trouble == ""
+
+
+def test_a_gateway_reaches_whom_it_asks() -> None:
+    text = """
+---
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: {name: web}
+spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}
+"""
+    provider = mesh(f"{{name: p, envoyExtAuthzHttp: {{{HTTP}}}}}")
+    snapshot = compiled(provider + text + policy(ASK, namespace="istio-system"), GATEWAY)
+    assert f"outbound|8000||{HOST}" in {each.name for each in snapshot.clusters}
+    assert f"outbound|8000||{HOST}" in {each.cluster for each in snapshot.endpoints}

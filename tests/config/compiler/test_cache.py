@@ -1,0 +1,190 @@
+"""What did not change is not compiled again, and is the very same object."""
+
+from __future__ import annotations
+
+from meshd.config.compiler.snapshot import ResultCache, compile_halves, compile_snapshot
+from meshd.config.model.cache import IncrementalCache
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.yaml.document import Document
+from meshd.protocol.snapshot.encoder import join
+from meshd.protocol.snapshot.formats import FORMAT
+from tests.config.compiler.telemetry.test_tracing import mesh as traced_mesh
+from tests.config.model.documents import documents
+
+
+def service(number: int, timeout: int = 1) -> str:
+    return f"""
+---
+apiVersion: v1
+kind: Service
+metadata: {{name: s{number}}}
+spec: {{selector: {{app: s{number}}}, ports: [{{port: 80, name: http}}]}}
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {{name: s{number}}}
+spec: {{hosts: [s{number}], http: [{{timeout: {timeout}s, route: [{{destination: {{host: s{number}}}}}]}}]}}
+---
+apiVersion: networking.istio.io/v1
+kind: WorkloadEntry
+metadata: {{name: s{number}}}
+spec: {{address: 10.0.0.{number}, labels: {{app: s{number}}}}}
+"""
+
+
+def mesh(*, changed: int = -1) -> list[Document]:
+    return [each for number in range(20) for each in documents(service(number, 2 if number == changed else 1))]
+
+
+def test_calls_with_equal_arguments_are_made_once() -> None:
+    memo = ResultCache()
+    made: list[int] = []
+
+    def double(value: int) -> int:
+        made.append(value)
+        return 2 * value
+
+    assert [memo.call(double, 1), memo.call(double, 1), memo.call(double, 2)] == [2, 2, 4]
+    assert made == [1, 2]
+    assert memo.statistics() == (2, 2)
+
+
+def test_what_two_meshes_did_not_use_is_forgotten() -> None:
+    memo = ResultCache()
+    made: list[int] = []
+
+    def note(value: int) -> None:
+        made.append(value)
+
+    first, second, third = (Mesh.of([]) for _ in range(3))
+    for each in (first, first, second):
+        memo.turn_to(each)
+        memo.call(note, 1)
+    assert made == [1]
+    memo.turn_to(third)
+    memo.turn_to(first)
+    memo.call(note, 1)
+    assert made == [1, 1]
+
+
+def test_one_change_compiles_one_service_again() -> None:
+    memo = ResultCache()
+    scope = ProxyAttributes(labels=(("app", "s1"),), app_ports=(80,))
+    before = compile_snapshot(Mesh.of(mesh()), scope, memo)
+    _, made = memo.statistics()
+    after = compile_snapshot(Mesh.of(mesh(changed=7)), scope, memo)
+    # What the rule reads, its destinations, and its routes; what the mesh asks of proxies, the view, its services by host, listeners and
+    # route tables, together and each for itself, and the outbound half they are in.
+    assert memo.statistics()[1] - made == 10
+    (old,), (new,) = ([each for each in found.route_tables if each.name == "80"] for found in (before, after))
+    changed = [b.name for a, b in zip(old.virtual_hosts, new.virtual_hosts, strict=True) if a is not b]
+    assert changed == ["s7.default.svc.cluster.local:80"]
+    assert all(a is b for a, b in zip(before.clusters[-20:], after.clusters[-20:], strict=True))
+    ours, theirs = (
+        join(*compile_halves(Mesh.of(mesh(changed=each)), scope, memo), memo.encoded, FORMAT) for each in (-1, 7)
+    )
+    assert 0 < len(theirs.since(ours)) <= 3
+
+
+def test_what_has_not_changed_for_long_is_not_compiled_again_with_its_neighbour() -> None:
+    """Routes change all day, then one endpoint."""
+    memo, kept, scope = ResultCache(), IncrementalCache(), ProxyAttributes(namespace="default")
+    before = mesh()
+    compile_snapshot(Mesh.of(before, kept), scope, memo)
+    for number in range(5):
+        compile_snapshot(Mesh.of(mesh(changed=number), kept), scope, memo)
+    moved = [each for each in documents(service(3).replace("10.0.0.3", "10.0.0.99")) if each.kind == "WorkloadEntry"]
+    now = [moved[0] if each.key == moved[0].key else each for each in mesh(changed=4)]
+    _, made = memo.statistics()
+    compile_snapshot(Mesh.of(now, kept), scope, memo)
+    assert memo.statistics()[1] - made < 20, "fewer than there are services"
+
+
+def test_a_memo_changes_nothing_but_the_work() -> None:
+    memo = ResultCache()
+    for documents_ in (mesh(), mesh(changed=3), mesh()):
+        built = Mesh.of(documents_)
+        for scope in (
+            ProxyAttributes(),
+            ProxyAttributes(namespace="other"),
+            ProxyAttributes(labels=(("app", "s2"),), app_ports=(80,)),
+        ):
+            assert compile_snapshot(built, scope, memo) == compile_snapshot(built, scope)
+
+
+def test_what_a_proxy_serves_follows_the_endpoints() -> None:
+    memo, kept = ResultCache(), IncrementalCache()
+    here, there = (ProxyAttributes(address=address, app_ports=(80,)) for address in ("10.0.0.3", "10.0.0.99"))
+    for address in ("10.0.0.3", "10.0.0.99", "10.0.0.5", "10.0.0.3"):
+        moved = [each for each in documents(service(3).replace("10.0.0.3", address)) if each.kind == "WorkloadEntry"]
+        built = Mesh.of([moved[0] if each.key == moved[0].key else each for each in mesh()], kept)
+        for scope in (here, there):
+            found = compile_snapshot(built, scope, memo)
+            assert found == compile_snapshot(built, scope)
+            assert any(each.service.startswith("s3.") for each in found.telemetry.served) == (address == scope.address)
+
+
+def test_proxies_share_what_is_the_same_for_both() -> None:
+    memo = ResultCache()
+    built = Mesh.of(mesh())
+    compile_snapshot(built, ProxyAttributes(labels=(("app", "s1"),)), memo)
+    _, made = memo.statistics()
+    compile_snapshot(built, ProxyAttributes(labels=(("app", "s2"),)), memo)
+    # The rules for what it serves, and its own half.
+    assert memo.statistics()[1] == made + 2
+
+
+def test_functions_of_the_mesh_are_called_again_when_what_they_read_has_changed() -> None:
+    memo, made = ResultCache(), list[str]()
+
+    def hosts(mesh: Mesh) -> tuple[str, ...]:
+        made.append("hosts")
+        return tuple(service.host for service in mesh.services)
+
+    def count(mesh: Mesh, more: int) -> int:
+        made.append("count")
+        return len(memo.call(hosts, mesh)) + more
+
+    def rules(mesh: Mesh) -> int:
+        made.append("rules")
+        return len(mesh.virtual_services)
+
+    def ask(*, changed: int = -1, services: int = 20) -> tuple[int, int]:
+        made.clear()
+        memo.turn_to(Mesh.of(mesh(changed=changed)[: 3 * services]))
+        return memo.call(count, memo.seen, 1), memo.call(rules, memo.seen)
+
+    assert (ask(), made) == ((21, 20), ["count", "hosts", "rules"])
+    assert (ask(), made) == ((21, 20), [])
+    assert (ask(changed=3), made) == ((21, 20), ["rules"])
+    assert (ask(services=19), made) == ((20, 19), ["hosts", "count", "rules"])
+
+
+def test_a_proxy_s_own_half_stays_whatever_routes_and_servers_others_have() -> None:
+    memo = ResultCache()
+    telling = documents(traced_mesh("defaultProviders: {tracing: [otel]}"))
+    scope = ProxyAttributes(labels=(("app", "s1"),), app_ports=(80,))
+    own, shared = compile_halves(Mesh.of([*mesh(), *telling]), scope, memo)
+    rule = "{apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {name: s9}, spec: {host: s9}}"
+    for changed in (mesh(changed=7), mesh()[:-1], [*mesh(), *documents(rule)]):
+        now, others = compile_halves(Mesh.of([*changed, *telling]), scope, memo)
+        assert now is own
+        assert others is not shared
+
+
+def test_who_was_asked_may_read_more_later() -> None:
+    """An equal answer leaves alone whoever has asked, who must still hear of what it was made of since."""
+
+    def keys(mesh: Mesh) -> str:
+        return mesh.jwks if mesh.home else ""
+
+    def said(mesh: Mesh, memo: ResultCache) -> str:
+        return f"keys: {memo.call(keys, mesh)}"
+
+    memo = ResultCache()
+    found = []
+    for home, jwks in (("", ""), ("a", ""), ("a", "k"), ("", "k"), ("", ""), ("b", "")):
+        memo.turn_to(Mesh(home=home, jwks=jwks))
+        found.append(memo.call(said, memo.seen, memo))
+    assert found == ["keys: ", "keys: ", "keys: k", "keys: ", "keys: ", "keys: "]

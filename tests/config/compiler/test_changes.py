@@ -1,0 +1,95 @@
+"""One change after the other: whatever is kept from before, everybody gets what he would get without it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import cycle, islice
+from typing import Any
+
+import attrs
+import pytest
+
+from meshd.config.compiler.snapshot import ResultCache, compile_snapshot
+from meshd.config.kinds.networking.entries import WorkloadEntry
+from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, HTTPRoute, VirtualService
+from meshd.config.model.cache import IncrementalCache
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.yaml.document import Document
+from tests.config.compiler.test_golden import FOLDER, RULE, scope_of
+from tests.config.compiler.test_view import MESHES, SCOPES
+from tests.config.model.documents import documents
+
+
+def scopes_for(name: str, every: int) -> tuple[ProxyAttributes, ...]:
+    """The proxy of the golden file, if the mesh has one, and some others."""
+    file = FOLDER / f"{name}.yaml"
+    golden = (scope_of(RULE.split(file.read_text())[1]),) if file.exists() else ()
+    return (*golden, *SCOPES[::every])
+
+
+def each_mesh(*quick: str) -> list[Any]:
+    """Every mesh with two proxies after each change, which take turns, and in `make test-long` with all of them."""
+    return [
+        pytest.param(name, at_once, marks=marks)
+        for name in MESHES
+        for at_once, marks in ((2, () if name in quick else pytest.mark.slow), (len(SCOPES), pytest.mark.long))
+    ]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "at_once"), each_mesh(*(name for name in MESHES if not (FOLDER / f"{name}.yaml").exists()))
+)
+def test_nobody_is_left_with_what_was(name: str, at_once: int) -> None:
+    """Each document goes, comes back, and says for a while what another one of its kind does."""
+    every = documents(MESHES[name])
+    scopes = scopes_for(name, 5)
+    turns = cycle(scopes)
+    memo, kept = ResultCache(), IncrementalCache()
+    whole = {scope: compile_snapshot(Mesh.of(every), scope) for scope in scopes}
+    for gone in range(len(every)):
+        less = [*every[:gone], *every[gone + 1 :]]
+        left = every[gone]
+        others = (each.resource for each in less if each.key.kind == left.key.kind and each.resource != left.resource)
+        changed = attrs.evolve(left, resource=next(others, left.resource))
+        for listed in (less, every, [*every[:gone], changed, *every[gone + 1 :]] if changed != left else [], every):
+            if listed:
+                mesh = Mesh.of(listed)
+                now = Mesh.of(listed, kept)
+                for scope in islice(turns, min(at_once, len(scopes))):
+                    wanted = whole[scope] if listed is every else compile_snapshot(mesh, scope)
+                    assert compile_snapshot(now, scope, memo) == wanted
+        # Other proxies see the same changes of the next document.
+        next(turns)
+
+
+def edited(document: Document) -> Iterator[Document]:
+    """What people change all day: one after the other, the last one as it was."""
+    said = document.resource
+    if isinstance(said, VirtualService):
+        slow = tuple(attrs.evolve(each, timeout=7.0) for each in said.http)
+        elsewhere = tuple(attrs.evolve(each, match=(HTTPMatchRequest(port=9999),)) for each in said.http)
+        for http in (slow, elsewhere, slow, said.http[:1], (), (*slow, HTTPRoute()), said.http):
+            yield attrs.evolve(document, resource=attrs.evolve(said, http=http))
+        yield attrs.evolve(document, resource=attrs.evolve(said, hosts=(*said.hosts, "new.example")))
+    elif isinstance(said, WorkloadEntry):
+        for address in ("10.9.9.9", "10.0.0.1"):
+            yield attrs.evolve(document, resource=attrs.evolve(said, address=address))
+    yield document
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "at_once"), each_mesh("near"))
+def test_other_routes_and_endpoints_are_everybody_s(name: str, at_once: int) -> None:
+    every = list(documents(MESHES[name]))
+    scopes = scopes_for(name, 4)
+    turns = cycle(scopes)
+    memo, kept = ResultCache(), IncrementalCache()
+    for at, document in enumerate(every):
+        for form in edited(document) if isinstance(document.resource, VirtualService | WorkloadEntry) else ():
+            every[at] = form
+            mesh, now = Mesh.of(every), Mesh.of(every, kept)
+            for scope in islice(turns, min(at_once, len(scopes))):
+                assert compile_snapshot(now, scope, memo) == compile_snapshot(mesh, scope)
+        next(turns)

@@ -1,0 +1,241 @@
+"""Outbound listeners: what meets at one port, and what becomes of it."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.config.compiler.snapshot import ResultCache, compile_snapshot
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.protocol.snapshot.chains import ConnectionFacts, select_chain, select_listener
+from meshd.protocol.snapshot.root import Snapshot
+from tests.config.compiler.rendering import compiled, listener
+from tests.config.model.documents import documents
+
+
+def entry(name: str, protocol: str, more: str = "", port: int = 70) -> str:
+    return f"""
+---
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: {{name: {name}}}
+spec:
+  hosts: [{name}.example.com]
+  ports: [{{number: {port}, name: {"p" if protocol == "AUTO" else "x"}, protocol: {'""' if protocol == "AUTO" else protocol}}}]
+  resolution: DNS
+  {more}
+"""
+
+
+def reached(snapshot: Snapshot, host: str, facts: ConnectionFacts, port: int = 70) -> str:
+    found = select_listener(snapshot.listeners, host, port)
+    assert found is not None
+    chain = select_chain(found, facts)
+    assert chain is not None
+    if chain.http is not None:
+        return f"http {chain.http.route_table}"
+    assert chain.tcp is not None
+    return chain.tcp.clusters[0][0].removeprefix("outbound|70||").removesuffix(".example.com")
+
+
+HTTP = ConnectionFacts(70, application_protocols=("http/1.1",))
+BYTES = ConnectionFacts(70)
+TLS = ConnectionFacts(70, transport_protocol="tls", application_protocols=("http/1.1",))
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "http", "rest"),
+    [
+        ("HTTP", "HTTP", "http 70", "PassthroughCluster"),
+        ("HTTP", "TCP", "http 70", "b"),
+        ("TCP", "HTTP", "http 70", "a"),
+        ("TCP", "TCP", "a", "a"),
+        ("AUTO", "TCP", "http 70", "a"),
+        ("TCP", "AUTO", "http 70", "a"),
+        ("HTTP", "AUTO", "http 70", "b"),
+        ("AUTO", "AUTO", "http 70", "a"),
+        ("GRPC", "HTTP2", "http 70", "PassthroughCluster"),
+    ],
+)
+def test_what_meets_at_a_port_without_addresses(first: str, second: str, http: str, rest: str) -> None:
+    snapshot = compiled(entry("a", first) + entry("b", second))
+    assert reached(snapshot, "1.2.3.4", HTTP) == http
+    assert reached(snapshot, "1.2.3.4", BYTES) == rest
+    # TLS is no HTTP that a sidecar can read, whatever it offers by ALPN.
+    assert reached(snapshot, "1.2.3.4", TLS) == rest
+
+
+def test_an_address_keeps_bytes_apart_and_http_together() -> None:
+    snapshot = compiled(
+        entry("a", "TCP", "addresses: [10.0.0.1]")
+        + entry("b", "TCP", "addresses: [10.0.0.2, 10.0.0.1]")
+        + entry("c", "HTTP", "addresses: [10.0.0.3]")
+    )
+    assert reached(snapshot, "10.0.0.1", BYTES) == "a"
+    assert reached(snapshot, "10.0.0.2", BYTES) == "b"
+    assert reached(snapshot, "10.0.0.3", HTTP) == "http 70"
+    assert "10.0.0.3_70" not in {each.name for each in snapshot.listeners}
+
+
+def test_a_sniffed_port_with_an_address_is_its_services_alone() -> None:
+    snapshot = compiled(entry("a", "AUTO", "addresses: [10.0.0.1]") + entry("b", "TCP", "addresses: [10.0.0.1]"))
+    assert reached(snapshot, "10.0.0.1", HTTP) == "http a.example.com:70"
+    assert reached(snapshot, "10.0.0.1", BYTES) == "a"
+
+
+def test_ranges_go_from_narrow_to_wide_and_what_has_none_is_last() -> None:
+    snapshot = compiled(
+        entry("a", "TCP", "addresses: [10.0.0.0/8]").replace("DNS", "NONE")
+        + entry("b", "TCP", "addresses: [10.1.0.0/16]").replace("DNS", "NONE")
+        + entry("c", "TCP")
+    )
+    assert reached(snapshot, "10.2.0.1", ConnectionFacts(70, destination_ip="10.2.0.1")) == "a"
+    assert reached(snapshot, "10.1.0.1", ConnectionFacts(70, destination_ip="10.1.0.1")) == "b"
+    assert reached(snapshot, "192.168.0.1", ConnectionFacts(70, destination_ip="192.168.0.1")) == "c"
+
+
+WORKLOADS = "endpoints: [{address: 10.0.0.7}, {address: 10.0.0.8}]"
+
+
+def test_a_service_without_addresses_that_goes_where_the_client_goes_is_known_by_its_workloads() -> None:
+    text = entry("a", "TCP", WORKLOADS).replace("DNS", "NONE") + entry("b", "TCP").replace("DNS", "NONE")
+    snapshot = compiled(text, ProxyAttributes(address="10.0.0.8"))
+    names = {each.name for each in snapshot.listeners}
+    assert {"10.0.0.7_70", "0.0.0.0_70"} <= names
+    assert "10.0.0.8_70" not in names, "the proxy's own"
+    assert reached(snapshot, "10.0.0.7", BYTES) == "a"
+    assert reached(snapshot, "10.0.0.9", BYTES) == "b"
+
+
+def sidecar(egress: str) -> str:
+    return f"""
+---
+apiVersion: networking.istio.io/v1
+kind: Sidecar
+metadata: {{name: default}}
+spec: {{egress: [{egress}]}}
+"""
+
+
+@pytest.mark.parametrize(
+    ("egress", "name", "bound"),
+    [
+        ('{hosts: ["*/*"]}', "0.0.0.0_70", False),
+        ('{hosts: ["*/*"], captureMode: NONE}', "127.0.0.1_70", True),
+        ('{hosts: ["*/*"], captureMode: NONE, bind: 127.0.0.5}', "127.0.0.5_70", True),
+        ('{port: {number: 70, protocol: HTTP, name: p}, hosts: ["*/*"], captureMode: NONE}', "127.0.0.1_70", True),
+        ('{port: {number: 70, protocol: TCP, name: p}, hosts: ["*/*"]}', "10.0.0.1_70", False),
+        ('{port: {number: 70, protocol: TCP, name: p}, bind: 10.0.0.6, hosts: ["*/*"]}', "10.0.0.6_70", False),
+    ],
+)
+def test_where_a_sidecars_listeners_are(egress: str, name: str, bound: bool) -> None:
+    snapshot = compiled(entry("a", "HTTP", "addresses: [10.0.0.1]") + sidecar(egress))
+    others = {"virtualInbound", "virtualOutbound"}
+    assert {each.name: each.bound for each in snapshot.listeners if each.name not in others} == {name: bound}
+
+
+def test_a_listeners_port_says_what_is_spoken_there() -> None:
+    text = entry("a", "HTTP") + sidecar('{port: {number: 70, protocol: TCP, name: p}, hosts: ["*/*"]}')
+    snapshot = compiled(text)
+    assert reached(snapshot, "1.2.3.4", HTTP) == "a"
+    assert "70" not in {each.name for each in snapshot.route_tables}
+
+
+def test_a_unix_socket_is_not_listened_at() -> None:
+    text = entry("a", "HTTP") + sidecar(
+        '{port: {number: 70, protocol: HTTP, name: p}, bind: "unix:///s", hosts: ["*/*"]}'
+    )
+    assert {each.name for each in compiled(text).listeners} == {"virtualInbound", "virtualOutbound"}
+
+
+def test_a_listener_that_did_not_change_is_the_same_object_which_is_not_written_again() -> None:
+    memo = ResultCache()
+    text = entry("a", "TCP", "addresses: [10.0.0.1]")
+    before = compile_snapshot(Mesh.of(documents(text)), ProxyAttributes(), memo)
+    after = compile_snapshot(Mesh.of(documents(text + entry("b", "HTTP", port=71))), ProxyAttributes(), memo)
+    assert listener(before, "10.0.0.1_70") is listener(after, "10.0.0.1_70")
+    assert before.version != after.version
+
+
+def test_requests_beside_a_listener_for_bytes_of_the_same_port_have_routes() -> None:
+    """The listener for bytes has an address of its own; the port's requests elsewhere come to the one for all ports."""
+    snapshot = compile_snapshot(Mesh.of(documents(BYTES_AT_LOOPBACK)), ProxyAttributes())
+    (shared,) = (each for each in snapshot.listeners if each.name == "0.0.0.0_9080")
+    tables = {chain.http.route_table for chain in shared.every_chain if chain.http is not None}
+    assert tables == {"9080"}
+    (table,) = (each for each in snapshot.route_tables if each.name == "9080")
+    assert "reviews.default.svc.cluster.local:9080" in {host.name for host in table.virtual_hosts}
+
+
+BYTES_AT_LOOPBACK = """
+apiVersion: v1
+kind: Service
+metadata: {name: reviews}
+spec: {selector: {app: reviews}, ports: [{port: 9080, name: http}]}
+---
+apiVersion: networking.istio.io/v1
+kind: Sidecar
+metadata: {name: default}
+spec:
+  egress:
+  - {port: {number: 9080, protocol: TCP, name: x}, bind: 127.0.0.1, hosts: ["*/*"]}
+  - hosts: ["*/*"]
+"""
+
+
+def test_each_declaration_of_a_host_is_listened_for_where_it_says() -> None:
+    """As Istio listens for each by itself, and joins their ports to one service."""
+    text = entry("a", "TCP", "addresses: [10.1.1.1]") + entry("b", "TCP", "addresses: [10.1.1.2]", 71)
+    snapshot = compiled(text.replace("b.example.com", "a.example.com"))
+    assert {each.name for each in snapshot.listeners if each.host} == {"10.1.1.1_70", "10.1.1.2_71"}
+    assert {f"outbound|{port}||a.example.com" for port in (70, 71)} <= {each.name for each in snapshot.clusters}
+
+
+def test_ports_of_a_service_that_share_a_target_are_called_by_their_own_protocols() -> None:
+    service = """
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec:
+  clusterIP: 10.96.0.5
+  ports: [{name: http, port: 80, targetPort: 8080}, {name: tcp-raw, port: 81, targetPort: 8080}]
+---
+apiVersion: v1
+kind: Endpoints
+metadata: {name: web}
+subsets: [{addresses: [{ip: 10.0.0.7}], ports: [{name: http, port: 8080}, {name: tcp-raw, port: 8080}]}]
+"""
+    snapshot = compiled(service)
+    found = {
+        each.cluster.split("|")[1]: [host.port for host in each.endpoints]
+        for each in snapshot.endpoints
+        if "web" in each.cluster
+    }
+    assert found == {"80": [8080], "81": [8080]}
+    assert {"0.0.0.0_80", "10.96.0.5_81"} <= {each.name for each in snapshot.listeners}
+
+
+def test_tls_with_a_short_name_of_the_service() -> None:
+    """Callers of the same namespace also use the short names in the server name (SNI)."""
+    service = """
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {ports: [{port: 70, name: https}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: other}
+spec: {ports: [{port: 70, name: https}]}
+"""
+    found = listener(compiled(service), "0.0.0.0_70")
+    for name, expected in (
+        ("web", "web"),
+        ("web.default.svc", "web"),
+        ("web.default.svc.cluster.local", "web"),
+        ("other.default", "other"),
+    ):
+        chain = select_chain(found, ConnectionFacts(70, server_name=name, transport_protocol="tls"))
+        assert chain is not None
+        assert chain.tcp is not None
+        assert chain.tcp.clusters[0][0] == f"outbound|70||{expected}.default.svc.cluster.local"

@@ -1,0 +1,73 @@
+"""Objects as somebody wrote them: what is given back is what was given."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.config.documents.text import WrittenResource, read_written, to_yaml
+from meshd.config.yaml.loader import Loader
+
+BLOCK = """\
+# Of the shop.
+apiVersion: networking.istio.io/v1
+kind: VirtualService  # why
+metadata:
+  name: reviews
+spec:
+  hosts: [reviews]
+"""
+FLOW = """\
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: reviews, labels: {a: b}}  # short
+spec: {hosts: [reviews]}
+"""
+JSON = '{"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}, "spec": {"ports": [{"port": 80}]}}\n'
+
+
+def written(text: str, namespace: str = "default") -> tuple[WrittenResource, ...]:
+    return read_written(Loader(namespace=namespace), text, "x.yaml")[0]
+
+
+def test_each_object_has_its_own_text_and_place() -> None:
+    first, second, third = written(f"---\n{BLOCK}---\n{FLOW}---\n{JSON}")
+    assert (first.text, second.text, third.text) == (BLOCK, FLOW, JSON)
+    assert [each.origin.line for each in (first, second, third)] == [3, 10, 15]
+    assert str(third.key) == "Service default/web"
+
+
+def test_an_object_of_a_list_is_written_by_itself() -> None:
+    (one,) = written('{"apiVersion": "v1", "kind": "List", "items": [' + JSON + "]}")
+    assert one.text.startswith("apiVersion: v1\nkind: Service\nmetadata:\n  name: web\n")
+
+
+@pytest.mark.parametrize("text", [BLOCK, FLOW, JSON])
+def test_a_field_of_the_metadata_comes_and_goes_and_comments_stay(text: str) -> None:
+    (one,) = written(text, "shop")
+    (settled,) = written(one.with_metadata("namespace", "shop"))
+    assert str(settled.key).endswith(f"shop/{one.key.name}")
+    assert settled.text.count("#") == text.count("#")
+    assert settled.essence == one.essence
+    (stamped,) = written(settled.with_metadata("resourceVersion", one.stamp))
+    assert stamped.seen == stamped.stamp == one.stamp
+    assert stamped.with_metadata("resourceVersion", "") == settled.text
+
+
+def test_a_text_that_cannot_be_edited_is_written_anew() -> None:
+    text = BLOCK.replace("metadata:\n  name: reviews", "metadata:\n  ? name\n  : reviews")
+    (one,) = written(text, "shop")
+    (settled,) = written(one.with_metadata("namespace", "shop"))
+    assert settled.essence == one.essence
+
+
+def test_a_stamp_is_of_what_is_said_and_not_of_how() -> None:
+    one, other = written(f"{BLOCK}---\n{FLOW}".replace(", labels: {a: b}", ""))
+    assert one.stamp == other.stamp
+    (another,) = written(FLOW)
+    assert another.stamp != one.stamp
+    (of_a_cluster,) = written(BLOCK.replace("  name: reviews", '  name: reviews\n  resourceVersion: "815"\n  uid: a-b'))
+    assert (of_a_cluster.seen, of_a_cluster.stamp) == ("", one.stamp)
+
+
+def test_text_of_several_lines_stays_readable() -> None:
+    assert to_yaml({"mesh": "a: 1\nb: 2\n"}) == "mesh: |\n  a: 1\n  b: 2\n"

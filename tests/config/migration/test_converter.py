@@ -1,0 +1,325 @@
+"""What comes out of a conversion does what went in: the same requests, before and after."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+import pytest
+import yaml
+
+from meshd.config.kinds.problems import Level
+from meshd.config.migration.converter import Conversion, Text, convert
+from meshd.config.migration.results import ConversionEffect
+from meshd.config.validation.registry import validate
+from meshd.config.yaml.loader import Loader
+from meshd.testing import Mesh
+from tests.corpus import corpus_path
+from tests.policy.test_mixer import DOOR
+
+pytestmark = pytest.mark.slow
+
+
+SERVICES = """
+apiVersion: v1
+kind: Service
+metadata: {name: reviews}
+spec: {selector: {app: reviews}, ports: [{port: 9080, name: http}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: mongo}
+spec: {selector: {app: mongo}, ports: [{port: 27017, name: mongo}]}
+"""
+ADAPTERS = """
+apiVersion: config.istio.io/v1alpha2
+kind: handler
+metadata: {name: refuse}
+spec: {compiledAdapter: denier, params: {status: {code: 7, message: Not allowed}}}
+---
+apiVersion: config.istio.io/v1alpha2
+kind: instance
+metadata: {name: anything}
+spec: {compiledTemplate: checknothing}
+---
+"""
+RULE = """
+apiVersion: config.istio.io/v1alpha2
+kind: rule
+metadata: {name: %s}
+spec:
+  match: %s
+  actions: [{handler: %s, instances: [%s]}]
+"""
+LIST = """
+---
+apiVersion: config.istio.io/v1alpha2
+kind: handler
+metadata: {name: %(name)s}
+spec: {compiledAdapter: listchecker, params: {overrides: %(entries)s, blacklist: %(refuses)s, entryType: %(type)s}}
+---
+apiVersion: config.istio.io/v1alpha2
+kind: instance
+metadata: {name: %(name)s}
+spec: {compiledTemplate: listentry, params: {value: '%(value)s'}}
+---
+"""
+
+
+def listed(value: str, entries: str, *, refuses: bool = False, type: str = "STRINGS") -> str:
+    made = LIST % {"name": "list", "entries": entries, "refuses": str(refuses).lower(), "type": type, "value": value}
+    return made + RULE % ("listed", """'destination.labels["app"] == "reviews"'""", "list", "list")
+
+
+def denied(match: str) -> str:
+    return ADAPTERS + RULE % ("denied", f"'{match}'", "refuse", "anything")
+
+
+def converted(*texts: str) -> Conversion:
+    named = [Text(f"{number}.yaml", text) for number, text in enumerate((*texts, SERVICES), 1)]
+    return convert(named, namespace="default", root_namespace="istio-system")
+
+
+def written(conversion: Conversion) -> str:
+    return "\n---\n".join(yaml.safe_dump(document) for document in conversion.documents)
+
+
+def errors(text: str) -> list[str]:
+    """What keeps documents out."""
+    found = [each for each in Loader().load(text, "new.yaml") if each.document is not None or each.problems]
+    problems = [
+        problem for each in found for problem in (*each.problems, *(validate(each.document) if each.document else ()))
+    ]
+    return [problem.message for problem in problems if problem.level is Level.ERROR]
+
+
+CALLS: Sequence[tuple[str, str, dict[str, str]]] = (
+    ("productpage", "GET http://reviews/", {}),
+    ("productpage", "GET http://reviews/admin/x?y=1", {"user": "anna"}),
+    ("productpage", "POST http://reviews/", {"user": "john"}),
+    ("ratings", "GET http://reviews/", {"user": "john"}),
+    ("ratings", "GET http://reviews/admin", {}),
+    ("productpage", "GET http://ratings/", {}),
+)
+
+
+@pytest.mark.parametrize(
+    "document",
+    [
+        denied('request.headers["user"] == "john"'),
+        denied('destination.labels["app"] == "reviews" && source.user == "cluster.local/ns/default/sa/ratings"'),
+        denied('(source.user | "") != "cluster.local/ns/default/sa/ratings" && request.method != "POST"'),
+        denied('match(request.path, "/admin*") || (request.headers["user"] | "nobody") == "nobody"'),
+        denied('request.path == "/admin" || request.url_path.endsWith("x") || destination.labels["app"] == "ratings"'),
+        denied('destination.service.host == "reviews.default.svc.cluster.local" && connection.mtls'),
+        listed('request.headers["user"]', "[john, anna]"),
+        listed('request.headers["user"]', "[john]", refuses=True),
+        listed("source.ip", "[10.0.1.2/32]", type="IP_ADDRESSES"),
+        listed('source.ip | ip("0.0.0.0")', "[10.0.1.2/32]", refuses=True, type="IP_ADDRESSES"),
+    ],
+)
+async def test_the_same_requests_get_the_same_statuses(mesh: Mesh, document: str) -> None:
+    for name in ("productpage", "reviews", "ratings"):
+        mesh.service(name)
+
+    async def statuses(configuration: str) -> list[int]:
+        assert [finding for finding in mesh.put(configuration, "policy.yaml") if finding.level.value == "Error"] == []
+        await mesh.settled()
+        return [(await mesh.call(caller, line, headers=headers)).status for caller, line, headers in CALLS]
+
+    before = await statuses(document)
+    conversion = converted(document)
+    assert conversion.exact, conversion.remarks
+    assert {each["apiVersion"] for each in conversion.documents} == {"security.istio.io/v1"}
+    assert await statuses(written(conversion)) == before
+    assert set(before) == {200, 403}
+
+
+async def test_who_comes_by_the_gateway_is_refused_there(mesh: Mesh) -> None:
+    mesh.service("productpage")
+    mesh.service("reviews")
+    gateway = mesh.gateway()
+    mesh.apply(DOOR)
+    match = '(source.labels["istio"] | "") == "ingressgateway" && (request.headers["user"] | "") == "john"'
+    document = denied(match).replace("metadata: {", "metadata: {namespace: istio-system, ")
+    conversion = converted(document)
+    assert conversion.exact
+    for configuration in (document, written(conversion)):
+        mesh.put(configuration, "policy.yaml")
+        await mesh.settled()
+        found = [
+            (await gateway.call("GET", "http://shop.example/", headers={"user": user})).status
+            for user in ("john", "anna")
+        ]
+        found.append((await mesh.call("reviews", "GET http://productpage/", headers={"user": "john"})).status)
+        assert found == [403, 200, 200]
+
+
+DEPLOYMENT = """
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: %s}
+spec: {template: {metadata: {labels: {app: %s, version: v1}}, spec: {serviceAccountName: %s}}}
+"""
+
+
+async def test_labels_of_callers_become_accounts_where_nobody_else_has_them(mesh: Mesh) -> None:
+    for name in ("productpage", "reviews", "ratings"):
+        mesh.service(name)
+    document = denied('source.labels["app"] == "ratings" && destination.labels["app"] == "reviews"')
+    own = [DEPLOYMENT % (name, name, name) for name in ("productpage", "ratings")]
+    conversion = converted(document, *own)
+    assert conversion.exact
+    for configuration in (document, written(conversion)):
+        mesh.put(configuration, "policy.yaml")
+        await mesh.settled()
+        found = [(await mesh.call(who, "GET http://reviews/")).status for who in ("productpage", "ratings")]
+        assert found == [200, 403]
+    shared = converted(document, *own, DEPLOYMENT % ("other", "other", "ratings"))
+    assert "other workloads also have default/ratings" in str(shared.remarks)
+
+
+QUOTA = """
+apiVersion: config.istio.io/v1alpha2
+kind: memquota
+metadata: {name: limits}
+spec: {quotas: [{name: calls.quota.default, maxAmount: 3, validDuration: 60s}]}
+---
+apiVersion: config.istio.io/v1alpha2
+kind: quota
+metadata: {name: calls}
+spec: {dimensions: {user: 'request.headers["user"] | "unknown"', version: 'destination.labels["version"] | "none"'}}
+---
+apiVersion: config.istio.io/v1alpha2
+kind: QuotaSpec
+metadata: {name: each}
+spec: {rules: [{quotas: [{charge: 1, quota: calls}]}]}
+---
+apiVersion: config.istio.io/v1alpha2
+kind: QuotaSpecBinding
+metadata: {name: each}
+spec: {quotaSpecs: [{name: each}], services: [{name: reviews}]}
+---
+apiVersion: config.istio.io/v1alpha2
+kind: rule
+metadata: {name: limited}
+spec: {actions: [{handler: limits.memquota, instances: [calls.quota]}]}
+"""
+
+
+async def test_a_quota_becomes_a_limit(mesh: Mesh) -> None:
+    mesh.service("productpage")
+    mesh.service("reviews")
+    conversion = converted(QUOTA)
+    (limit,) = conversion.documents
+    assert limit["spec"]["limits"] == [{"requests": 3, "per": "minute", "by": ["request.headers[user]"]}]
+    # Room comes back in another way.
+    assert [remark.weight for remark in conversion.remarks] == [ConversionEffect.DIFFERS]
+    for configuration in (QUOTA, written(conversion)):
+        mesh.put(configuration, "policy.yaml")
+        await mesh.settled()
+        users = ["anna"] * 4 + ["john"]
+        found = [(await mesh.call("productpage", "GET http://reviews/", headers={"user": each})) for each in users]
+        assert [answer.status for answer in found] == [200, 200, 200, 429, 200]
+
+
+HEADERS = """
+apiVersion: config.istio.io/v1alpha2
+kind: rule
+metadata: {name: groups}
+spec:
+  match: 'destination.labels["app"] == "reviews" && request.headers["user"] == "jason"'
+  requestHeaderOperations:
+  - {name: x-group, values: ['"admin"']}
+  - {name: x-from, values: ['request.method + " " + request.host']}
+  - {name: x-debug, operation: REMOVE}
+  responseHeaderOperations:
+  - {name: x-seen, operation: APPEND, values: ['"100%"']}
+"""
+
+
+async def test_operations_on_headers_become_a_header_policy(mesh: Mesh) -> None:
+    mesh.service("productpage")
+    reviews = mesh.service("reviews")
+    conversion = converted(HEADERS)
+    assert [document["kind"] for document in conversion.documents] == ["HeaderPolicy"]
+    assert conversion.exact
+    for configuration in (HEADERS, written(conversion)):
+        mesh.put(configuration, "policy.yaml")
+        await mesh.settled()
+        sent = {"user": "jason", "x-debug": "1", "x-group": "forged"}
+        answer = await mesh.call("productpage", "GET http://reviews/", headers=sent)
+        answer.expect(status=200, headers={"x-seen": "100%"})
+        got = reviews.requests[-1].headers
+        assert (got["x-group"], got["x-from"], got.get("x-debug")) == ("admin", "GET reviews", None)
+
+
+async def test_a_new_path_becomes_a_rewrite(mesh: Mesh) -> None:
+    """Istio's task page "Control Headers and Routing": whom a header names is led to another route."""
+    mesh.service("productpage")
+    reviews = mesh.service("reviews")
+    path, host = """{name: ":path", values: ['"/status/418"']}""", """{name: host, values: ['"tea"']}"""
+    conversion = converted(HEADERS.replace("""{name: x-group, values: ['"admin"']}""", f"{path}\n  - {host}"))
+    assert conversion.documents[0]["spec"]["rules"][0]["rewrite"]["authority"] == "tea"
+    await mesh.apply(written(conversion))
+    for user, path in (("jason", "/status/418"), ("anna", "/headers")):
+        await mesh.call("productpage", "GET http://reviews/headers", headers={"user": user})
+        assert reviews.requests[-1].path == path
+
+
+def test_a_list_that_is_fetched_becomes_an_access_list() -> None:
+    document = listed("origin.ip", "[10.0.0.0/8]", refuses=True, type="IP_ADDRESSES")
+    conversion = converted(document.replace("blacklist:", "providerUrl: https://lists.example/bad, blacklist:"))
+    (found,) = conversion.documents
+    assert found["kind"] == "AccessList"
+    assert found["spec"] == {
+        "selector": {"matchLabels": {"app": "reviews"}},
+        "action": "DENY",
+        "by": "remote.ip",
+        "entries": ["10.0.0.0/8"],
+        "url": "https://lists.example/bad",
+        "refresh": "60s",
+    }
+    assert errors(written(conversion)) == []
+
+
+@pytest.mark.parametrize(
+    ("document", "why"),
+    [
+        (denied('source.labels["version"] == "v3"'), "identify them by service account"),
+        (denied('"^/a".matches(request.path)'), "uses matches"),
+        (ADAPTERS.replace("code: 7", "code: 16") + RULE % ("denied", '"true"', "refuse", "anything"), "code 16"),
+        (listed('request.headers["user"]', '["a.*"]', type="REGEX"), "regular expressions"),
+    ],
+)
+def test_what_cannot_be_said_stays_as_it_was(document: str, why: str) -> None:
+    conversion = converted(document)
+    (remark,) = [each for each in conversion.remarks if each.weight is not ConversionEffect.NOTE]
+    assert (remark.weight, conversion.exact) == (ConversionEffect.STAYS, False)
+    assert why in remark.message
+    assert str(remark).startswith("1.yaml:")
+    kept = [each for each in yaml.safe_load_all(document) if each]
+    assert all(each in kept for each in conversion.documents)
+    assert {each["kind"] for each in conversion.documents} == {"rule", "handler", "instance"}
+
+
+def test_connections_without_http_are_left_alone() -> None:
+    everywhere = denied('request.headers["user"] == "john"')
+    (policy,) = converted(everywhere).documents
+    assert policy["spec"]["rules"][0]["to"] == [{"operation": {"notPorts": ["27017"]}}]
+    alone = convert([Text("policy.yaml", everywhere)], namespace="default", root_namespace="istio-system")
+    assert not alone.exact
+    assert "also pass the Services" in str(alone.remarks)
+
+
+SAMPLES = "istio-1.4.0/samples/bookinfo/policy"
+
+
+def test_every_sample_of_istio_is_accounted_for() -> None:
+    for path in sorted(Path(corpus_path(SAMPLES)).glob("mixer-*.yaml")):
+        conversion = converted(path.read_text())
+        assert conversion.documents or any(each.weight is ConversionEffect.LOST for each in conversion.remarks), (
+            path.name
+        )
+        assert conversion.remarks, path.name
+        assert errors(written(conversion)) == [], path.name

@@ -1,0 +1,138 @@
+"""Who adds endpoints to a service, and who does not."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.config.model.mesh import Mesh
+from meshd.control.sources.sidecars.workloads import (
+    Workload,
+    documents,
+    drop_redeclared_services,
+    join_groups,
+    refusal_of,
+)
+from meshd.protocol.messages.proxy import Registration
+from tests.config.model.documents import documents as written
+
+SERVICE = """
+apiVersion: v1
+kind: Service
+metadata: {name: payments, annotations: {ANNOTATIONS}}
+spec: {selector: {app: payments}, ports: [{port: 80, name: http, targetPort: 9080}]}
+---
+"""
+GROUP = """
+apiVersion: networking.istio.io/v1
+kind: WorkloadGroup
+metadata: {name: payments}
+spec: {metadata: {labels: {app: payments}}, template: {serviceAccount: payments}}
+---
+"""
+ENTRY = """
+apiVersion: networking.istio.io/v1
+kind: WorkloadEntry
+metadata: {name: old-machine}
+spec: {address: 10.9.9.9, labels: {app: payments}, serviceAccount: payments}
+---
+"""
+SERVICE_ENTRY = """
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: {name: payments}
+spec:
+  hosts: [payments.example]
+  location: MESH_INTERNAL
+  resolution: STATIC
+  ports: [{number: 80, name: http, protocol: HTTP, targetPort: 9080}]
+  workloadSelector: {labels: {app: payments}}
+  subjectAltNames: [SAN]
+---
+"""
+DEPLOYMENT = """
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: payments}
+spec:
+  template:
+    metadata: {labels: {app: payments}}
+    spec: {serviceAccountName: bookinfo-payments}
+---
+"""
+PLAIN = SERVICE.replace("ANNOTATIONS", "")
+
+
+def workload(account: str, number: int, **said: object) -> Workload:
+    settings = {"service": "payments", "address": f"10.0.0.{number}", "inbound_port": 15006, "app_port": 9080, **said}
+    return Workload("default", account, f"{account}-{number}", Registration(**settings))  # type: ignore[arg-type]
+
+
+def mesh(text: str, *workloads: Workload) -> Mesh:
+    return Mesh.of(join_groups(drop_redeclared_services((*(written(text) if text else ()), *documents(workloads)))))
+
+
+def served_by(found: Mesh) -> set[str]:
+    """The accounts of registered workloads that get the calls; of two services those of the written one's."""
+    host = min({host for host, _ in found.backends}, key=len)
+    every = (each for _, listed in found.backends[host, "default"] for each in listed)
+    return {each.service_account for each in every if each.host.startswith("10.0.0.")}
+
+
+@pytest.mark.parametrize(
+    ("text", "accounts"),
+    [
+        ("", {"payments", "frontend"}),
+        (PLAIN, {"payments", "frontend"}),
+        (PLAIN + DEPLOYMENT, {"payments", "frontend"}),
+        (PLAIN + GROUP.replace("serviceAccount: payments", ""), {"payments", "frontend"}),
+        (PLAIN + GROUP.replace("app: payments", "app: others"), {"payments", "frontend"}),
+        (PLAIN + GROUP, {"payments"}),
+        (
+            PLAIN + GROUP + GROUP.replace("payments}}\n", "frontend}}\n").replace("name: p", "name: f"),
+            {"payments", "frontend"},
+        ),
+        (GROUP, {"payments"}),
+        (PLAIN + ENTRY, {"payments"}),
+        (SERVICE.replace("ANNOTATIONS", "alpha.istio.io/kubernetes-serviceaccounts: 'x, payments'"), {"payments"}),
+        (
+            SERVICE.replace(
+                "ANNOTATIONS", "alpha.istio.io/canonical-serviceaccounts: spiffe://cluster.local/ns/default/sa/payments"
+            ),
+            {"payments"},
+        ),
+        (SERVICE_ENTRY.replace("SAN", "spiffe://cluster.local/ns/default/sa/payments"), {"payments"}),
+        (SERVICE_ENTRY.replace("SAN", "payments.example"), {"payments", "frontend"}),
+    ],
+)
+def test_who_serves(text: str, accounts: set[str]) -> None:
+    members = (workload("payments", 1), workload("frontend", 2))
+    found = mesh(text, *members)
+    assert served_by(found) == accounts
+    refused = {each.service_account for each in members if refusal_of(found, each)}
+    assert refused == {"payments", "frontend"} - accounts
+
+
+def test_a_refusal_says_why_and_what_to_do() -> None:
+    found = mesh(PLAIN + GROUP, workload("payments", 1))
+    said = refusal_of(found, workload("frontend", 2, service="shop", labels=(("app", "payments"),)))
+    assert said == (
+        "frontend may not serve payments.default.svc.cluster.local, because WorkloadGroup default/payments names payments;"
+        " start the sidecar with --service-account payments, or create a WorkloadGroup with the service's labels and"
+        " serviceAccount: frontend"
+    )
+    assert not refusal_of(found, workload("frontend", 2, service="shop"))
+    assert not refusal_of(found, workload("frontend", 2, app_port=0)), "it serves nobody"
+
+
+def test_one_who_may_not_serve_has_no_say_in_what_the_service_is() -> None:
+    known = mesh(GROUP, workload("payments", 2))
+    stranger = workload("frontend", 1, service_port=7000, protocol="tcp")
+    stranger = Workload(
+        **{
+            **{name: getattr(stranger, name) for name in ("namespace", "service_account", "node", "registration")},
+            "refused": refusal_of(known, stranger),
+        }
+    )
+    assert stranger.refused
+    found = mesh(GROUP, stranger, workload("payments", 2))
+    assert {port.number for port in found.services[0].ports} == {80, 9080}

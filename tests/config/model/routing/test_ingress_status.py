@@ -1,0 +1,80 @@
+"""Which Ingresses get which addresses."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from meshd.config.kinds.mesh.config import MeshConfig
+from meshd.config.model.routing.ingress_status import ingress_statuses
+from tests.config.model.documents import documents
+
+GATEWAY = {"istio": "ingressgateway", "app": "door"}
+
+
+def resource(kind: str, name: str, metadata: dict[str, Any], **fields: Any) -> dict[str, Any]:
+    version = "networking.k8s.io/v1" if kind.startswith("Ingress") else "v1"
+    return {"apiVersion": version, "kind": kind, "metadata": {"name": name, **metadata}, **fields}
+
+
+def service(namespace: str, name: str, address: str, **spec: Any) -> dict[str, Any]:
+    status = {"loadBalancer": {"ingress": [{"ip": address}] if address else []}}
+    return resource("Service", name, {"namespace": namespace}, spec={"ports": [{"port": 80}], **spec}, status=status)
+
+
+def pod(namespace: str, labels: dict[str, str] = GATEWAY) -> dict[str, Any]:
+    metadata = {"namespace": namespace, "labels": labels}
+    return resource("Pod", "one", metadata, spec={"nodeName": "worker"}, status={"phase": "Running"})
+
+
+INGRESSES = (
+    resource("IngressClass", "istio", {}, spec={"controller": "istio.io/ingress-controller"}),
+    resource("IngressClass", "nginx", {}, spec={"controller": "k8s.io/ingress-nginx"}),
+    resource("Ingress", "ours", {}, spec={"ingressClassName": "istio"}),
+    resource("Ingress", "other", {}, spec={"ingressClassName": "nginx"}),
+    resource("Ingress", "none", {}, spec={}),
+    resource("Ingress", "next", {"labels": {"istio.io/rev": "next"}}, spec={"ingressClassName": "istio"}),
+)
+CHART = service("meshd-system", "meshd-gateway", "192.0.2.1", selector=GATEWAY)
+TEAM = service("shop", "door", "192.0.2.9", selector=GATEWAY)
+
+
+def written(*others: dict[str, Any], config: MeshConfig = MeshConfig()) -> dict[str, Any]:
+    found = documents("\n---\n".join(map(json.dumps, (*INGRESSES, *others))))
+    statuses = ingress_statuses(found, config, "meshd-system", "default")
+    return {each.document.name: each.written({}, "")["loadBalancer"].get("ingress", []) for each in statuses}
+
+
+@pytest.mark.parametrize(
+    ("others", "addresses"),
+    [
+        ([CHART], ["192.0.2.1"]),
+        ([CHART, TEAM, pod("shop")], ["192.0.2.1"]),
+        ([TEAM, pod("shop")], ["192.0.2.9"]),
+        ([service("meshd-system", "door", "192.0.2.2", selector={"app": "door"}), pod("meshd-system")], ["192.0.2.2"]),
+        ([CHART, service("istio-system", "istio-ingressgateway", "192.0.2.3")], ["192.0.2.3"]),
+        ([service("meshd-system", "door", "", selector=GATEWAY, externalIPs=["192.0.2.4"])], ["192.0.2.4"]),
+        ([service("meshd-system", "door", "", selector=GATEWAY)], []),
+    ],
+)
+def test_the_addresses_of_the_service(others: list[dict[str, Any]], addresses: list[str]) -> None:
+    assert written(*others) == {"ours": [{"ip": each} for each in addresses]}
+
+
+def test_a_name_is_a_hostname() -> None:
+    alias = service("istio-system", "istio-ingressgateway", "", type="ExternalName", externalName="lb.example.com.")
+    assert written(alias) == {"ours": [{"hostname": "lb.example.com"}]}
+
+
+def test_without_a_service_name_the_nodes_count() -> None:
+    addresses = [{"type": "InternalIP", "address": "10.0.0.1"}, {"type": "ExternalIP", "address": "192.0.2.5"}]
+    node = resource("Node", "worker", {}, status={"addresses": addresses})
+    found = written(CHART, node, pod("meshd-system"), config=MeshConfig(ingressService=""))
+    assert found == {"ours": [{"ip": "192.0.2.5"}]}
+
+
+def test_nothing_is_written_without_a_gateway_or_beside_istio() -> None:
+    assert written(TEAM) == {}
+    assert written(CHART, pod("istio-system", {"app": "istiod"})) == {}

@@ -1,0 +1,92 @@
+"""Single values of the Gateway API that Kubernetes would refuse by the schema of their kind."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.config.validation.test_gateway_api import said
+
+BACKEND = "backendRefs: [{name: a, port: 1%s}]"
+EDIT = "filters: [{type: RequestHeaderModifier, requestHeaderModifier: {%s}}]"
+PAIR = "{name: a, value: b}"
+CORS = "filters: [{type: CORS, cors: {%s}}]"
+ASKED = "filters: [{type: ExternalAuth, externalAuth: {%s}}]"
+
+
+@pytest.mark.parametrize(
+    ("rule", "wanted"),
+    [
+        (BACKEND % ", group: '*'", 'backendRefs[0].group: "*" is not a group'),
+        (BACKEND % ", kind: '*'", 'backendRefs[0].kind: "*" is not a kind'),
+        (BACKEND % ", namespace: a.b", 'backendRefs[0].namespace: "a.b" is not a namespace'),
+        ("backendRefs: [{name: a, port: 70000}]", "backendRefs[0].port: 70000 is not a port"),
+        (f"matches: [{{headers: [{PAIR}, {PAIR}]}}]", 'headers[1]: the header "a" is already here'),
+        (f"matches: [{{queryParams: [{PAIR}, {PAIR}]}}]", 'queryParams[1]: the parameter "a" is already here'),
+        ("matches: [{headers: [{name: a/, value: b}]}]", 'headers[0].name: "a/" is not a valid header name'),
+        ("matches: [{headers: [{name: a, value: ''}]}]", "headers[0].value: the value is empty"),
+        (
+            "matches: [{path: {value: '/a[b]'}}]",
+            'path.value: "/a[b]" contains a character that must be percent-encoded (such as %20 for a space)',
+        ),
+        ("matches: [{path: {value: /a//b}}]", 'path.value: normalized paths never contain "//"'),
+        ("matches: [{path: {type: Exact, value: /a/..}}]", 'path.value: normalized paths never contain "/.."'),
+        (EDIT % "remove: [a, a]", 'remove[1]: the header "a" is already here'),
+        (EDIT % f"set: [{PAIR}, {PAIR}]", 'set[1]: the header "a" is already here'),
+        (EDIT % 'add: [{name: a, value: "b\\nc"}]', "add[0].value: the value of a header cannot have line breaks"),
+        ("filters: [{type: URLRewrite, urlRewrite: {hostname: '*.a.b'}}]", "urlRewrite.hostname"),
+        (CORS % "allowOrigins: [a.example]", 'allowOrigins[0]: "a.example" is not an origin'),
+        (CORS % "allowHeaders: [a, '*']", 'allowHeaders: "*" matches everything'),
+        (ASKED % "protocol: HTTP", 'externalAuth: the field "backendRef" is missing'),
+    ],
+)
+def test_values_in_rules(rule: str, wanted: str) -> None:
+    [problem] = [each for each in said("HTTPRoute", f"{{rules: [{{{rule}}}]}}") if each.startswith("Error")]
+    assert wanted in problem
+
+
+@pytest.mark.parametrize(
+    ("kind", "spec", "wanted"),
+    [
+        ("HTTPRoute", "{hostnames: ['*a.example']}", "spec.hostnames[0]: "),
+        ("HTTPRoute", "{hostnames: [A.example]}", "spec.hostnames[0]: "),
+        (
+            "TLSRoute",
+            "{hostnames: [10.0.0.1], rules: [{backendRefs: []}]}",
+            "TLS clients send no address as server name",
+        ),
+        ("TLSRoute", "{hostnames: [a/b], rules: [{backendRefs: []}]}", "spec.hostnames[0]: "),
+        ("HTTPRoute", "{parentRefs: [{name: a, sectionName: A}]}", "spec.parentRefs[0].sectionName: "),
+        ("GRPCRoute", "{rules: [{matches: [{method: {}}]}]}", "method: set a service"),
+        (
+            "GRPCRoute",
+            "{rules: [{matches: [{method: {service: a-b}}]}]}",
+            'method.service: "a-b" is not a valid gRPC service',
+        ),
+        ("GatewayClass", "{controllerName: example}", 'spec.controllerName: "example" is not a controller'),
+        ("ReferenceGrant", "{from: [{group: a_b, kind: A, namespace: a}], to: []}", "spec.from[0].group: "),
+        (
+            "HTTPRoute",
+            "{parentRefs: [{name: a}, {name: a, sectionName: b}]}",
+            "spec.parentRefs[1]: a is already a parent",
+        ),
+        ("HTTPRoute", "{parentRefs: [{name: ''}]}", 'spec.parentRefs[0].name: "" is not an object'),
+        ("TCPRoute", "{rules: [{name: A, backendRefs: [{name: a, port: 1}]}]}", 'rules[0].name: "A" is not'),
+        ("TCPRoute", "{rules: []}", "spec.rules: there is no rule"),
+        ("Gateway", "{gatewayClassName: a, listeners: [{name: a>, port: 80, protocol: HTTP}]}", "listeners[0].name: "),
+    ],
+)
+def test_values_of_other_kinds(kind: str, spec: str, wanted: str) -> None:
+    [problem] = said(kind, spec)
+    assert problem.startswith("Error")
+    assert wanted in problem
+
+
+def test_what_the_definitions_take() -> None:
+    rule = (
+        "matches: [{path: {type: PathPrefix, value: '/a%20b/c;d=1'}, headers: [{name: X-A, value: b}, {name: x-b, value: c}]}], "
+        "backendRefs: [{name: a, namespace: b, group: '', kind: Service, port: 80}]"
+    )
+    assert said("HTTPRoute", f"{{hostnames: ['*.a.example', b.example], rules: [{{{rule}}}]}}") == []
+    parents = "{name: a, sectionName: b}, {name: a, sectionName: c}, {name: a, namespace: d}"
+    assert said("HTTPRoute", f"{{parentRefs: [{parents}]}}") == []
+    assert said("GatewayClass", "{controllerName: istio.io/gateway-controller}") == []

@@ -1,0 +1,76 @@
+"""An operator bans a proxy by any name that a command prints."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.control.api.operator.ban_targets import CertificateOwner, is_known, node_named, similar_names
+from meshd.control.audit import Issued
+from meshd.control.ca.bans import IDENTITY, NODE, SERIAL, Ban
+from meshd.errors import ConfigError
+
+
+def owner(node: str, account: str, namespace: str = "default") -> CertificateOwner:
+    identity = f"spiffe://cluster.local/ns/{namespace}/sa/{account}"
+    return CertificateOwner.of(Issued(identity, "ab12", 1.0, node))
+
+
+SHOP, CART, OTHER_CART = owner("shop.vm.1", "shop"), owner("cart-v1.vm.2", "cart"), owner("cart-v2.vm.3", "cart")
+AGENT = CertificateOwner.of(Issued("spiffe://cluster.local/node/vm7", "ab13", 1.0, "vm7"))
+OWNERS = (SHOP, CART, OTHER_CART, AGENT)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "shop.vm.1",
+        "shop.vm.1.default",
+        "default/shop.vm.1",
+        "default/shop.vm.1.shop",
+        "shop",
+        "default/shop",
+        "shop.default",
+        "spiffe://cluster.local/ns/default/sa/shop",
+    ],
+)
+def test_a_proxy_has_many_names(name: str) -> None:
+    assert node_named(name, OWNERS, ()) == "shop.vm.1"
+
+
+def test_an_unknown_name_stays_as_it_is() -> None:
+    assert node_named("vm8", OWNERS, ()) == "vm8"
+    assert node_named("other/shop.vm.1", OWNERS, ()) == "other/shop.vm.1"
+    assert node_named("vm7", OWNERS, ()) == "vm7"
+
+
+def test_a_name_of_several_proxies_bans_none() -> None:
+    with pytest.raises(ConfigError, match=r"several proxies: cart-v1\.vm\.2, cart-v2\.vm\.3\. Give a complete name"):
+        node_named("cart", OWNERS, ())
+    assert node_named("cart-v1.vm.2", (*OWNERS, owner("cart-v1.vm.21", "cart")), ()) == "cart-v1.vm.2"
+
+
+def test_a_ban_is_found_when_the_log_has_been_rotated() -> None:
+    assert node_named("gone.vm.9.default", OWNERS, ("gone.vm.9",)) == "gone.vm.9"
+    assert node_named("default/gone.vm.9", OWNERS, ("gone.vm.9",)) == "gone.vm.9"
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "similar"),
+    [
+        (NODE, "shopp", ("--node shop.vm.1",)),
+        (IDENTITY, "spiffe://cluster.local/ns/default/sa/shopp", ("default/shop",)),
+        # `meshd graph` prints the workload, not its service account.
+        (IDENTITY, "spiffe://cluster.local/ns/default/sa/cart-v2", ("--node cart-v2.vm.3", "default/cart")),
+        (NODE, "vm8", ()),
+    ],
+)
+def test_an_unknown_name_has_similar_ones(kind: str, name: str, similar: tuple[str, ...]) -> None:
+    ban = Ban(kind, name, 0.0)
+    assert not is_known(ban, OWNERS)
+    assert similar_names(ban, OWNERS)[: len(similar) or None] == similar
+
+
+def test_known_names_need_no_valid_certificate() -> None:
+    assert is_known(Ban(NODE, "vm7", 0.0), OWNERS)
+    assert is_known(Ban(IDENTITY, SHOP.identity, 0.0), OWNERS)
+    assert is_known(Ban(SERIAL, "ff", 0.0), ())

@@ -1,0 +1,204 @@
+"""One root after another, on the files of a state directory, with no control plane or several."""
+
+from __future__ import annotations
+
+import json
+import time
+from pathlib import Path
+
+import pytest
+
+from meshd.certs import files
+from meshd.certs.authority import CaMaterial, Subject
+from meshd.certs.x509.crypto import load_certificates, verify_path
+from meshd.control.ca.authority import Authority, Lists, open_authority
+from meshd.control.ca.signing.roots import OwnCa, Roots
+from meshd.control.ca.signing.rotation import ALIVE, ProxiesWithoutRoot, Refused, Report, Reports, Steps
+from meshd.errors import ConfigError
+from tests.certs.pki import REVIEWS, key_to_pem, load_ca, make_ca, make_crl
+
+DAY = 86400.0
+
+
+class Clock:
+    now = time.time()
+
+    def __call__(self) -> float:
+        return self.now
+
+
+@pytest.fixture
+def clock() -> Clock:
+    return Clock()
+
+
+def open_at(state: Path, clock: Clock, plugin: CaMaterial | None = None) -> Authority:
+    return open_authority(state, "cluster.local", clock, plugin=plugin, lists=Lists(state / "ca" / "ca-crl.pem", clock))
+
+
+def steps_at(state: Path, clock: Clock, name: str = "") -> Steps:
+    return Steps(OwnCa(state, "cluster.local", clock), Roots(state, clock), Reports(state, clock, name))
+
+
+def test_two_control_planes_follow(tmp_path: Path, clock: Clock) -> None:
+    one, two = open_at(tmp_path, clock), open_at(tmp_path, clock)
+    steps = steps_at(tmp_path, clock)
+    before = one.make_identity(Subject(REVIEWS))
+    with pytest.raises(Refused, match="no root is prepared"):
+        steps.activate()
+    steps.prepare()
+    with pytest.raises(Refused, match="a root was already prepared at"):
+        steps.prepare()
+    for each in (one, two):
+        assert each.changed()
+        assert each.reload()
+        assert (len(each.bundle.roots), each.pin) == (2, one.pin)
+    assert one.bundle.version == two.bundle.version
+    steps.activate()
+    for each in (one, two):
+        assert each.reload()
+        assert not each.changed()
+    assert one.pin == two.pin == open_at(tmp_path, clock).pin
+    # Who trusts one of them believes both.
+    after = two.make_identity(Subject(REVIEWS))
+    old, new = reversed([load_certificates(root) for root in two.bundle.roots])
+    assert load_certificates(before.bundle_pem) == old
+    assert verify_path(load_certificates(after.chain_pem), old) == old[0]
+    assert verify_path(load_certificates(after.chain_pem), new) == new[0]
+    with pytest.raises(Refused, match="may be in use until"):
+        steps.forget()
+    clock.now += 1.1 * DAY
+    assert len(steps.forget()) == 1
+    assert one.reload()
+    assert (len(one.bundle.roots), one.make_identity(Subject(REVIEWS)).chain_pem.count("BEGIN")) == (1, 1)
+    with pytest.raises(Refused, match="there is no old root"):
+        steps.forget()
+
+
+def test_proxies_that_do_not_trust_it_yet_are_named(tmp_path: Path, clock: Clock) -> None:
+    open_at(tmp_path, clock)
+    steps = steps_at(tmp_path, clock)
+    files.write(tmp_path / "nodes.json", json.dumps([{"name": "reviews-1"}]).encode())
+    name = steps.prepare().name
+    with pytest.raises(Refused, match=r"do not trust the new root yet: reviews-1\. Wait"):
+        steps.activate()
+    one, two = (Reports(tmp_path, clock, name) for name in ("one", "two"))
+    one.tell(Report(roots=(name,), lacking=ProxiesWithoutRoot.of(f"ratings-{number:02}" for number in range(23))))
+    with pytest.raises(Refused, match=r"ratings-00, ratings-01, .*, ratings-19 and 3 others. Wait"):
+        steps.activate()
+    one.tell(Report(roots=(name,)))
+    two.tell(Report())
+    with pytest.raises(Refused, match=r"proxies that have not received it yet\. Wait"):
+        steps.activate()
+    # One that has ended is not waited for, but it is when nobody else can tell.
+    clock.now += ALIVE + 1
+    one.tell(Report(roots=(name,)))
+    one.end()
+    assert steps.reports.read() == ((Report(roots=(name,)),), False)
+    steps.activate()
+
+
+@pytest.mark.parametrize("after", [1, 2, 3])
+def test_whoever_is_ended_while_the_key_is_replaced_leaves_something_that_signs(
+    tmp_path: Path, clock: Clock, after: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    running = open_at(tmp_path, clock)
+    pin = running.pin
+    steps = steps_at(tmp_path, clock)
+    steps.prepare()
+    write, done = files.write, []
+
+    def ended(path: Path, data: bytes) -> None:
+        if path.parent.name == "ca":
+            if len(done) == after:
+                raise KeyboardInterrupt
+            done.append(path)
+        write(path, data)
+
+    monkeypatch.setattr(files, "write", ended)
+    monkeypatch.setattr(OwnCa, "give_up", lambda _: (_ for _ in ()).throw(KeyboardInterrupt))
+    with pytest.raises(KeyboardInterrupt):
+        steps.activate(force=True)
+    monkeypatch.undo()
+    assert running.reload()
+    assert (running.pin == pin) == (after == 1)
+    assert open_at(tmp_path, clock).pin == running.pin
+    if after == 1:
+        steps.activate(force=True)
+    else:
+        steps.prepare()
+
+
+def test_revocation_lists_of_an_old_root_count_as_long_as_it_is_trusted(tmp_path: Path, clock: Clock) -> None:
+    authority = open_at(tmp_path, clock)
+    somebody = authority.make_identity(Subject(REVIEWS))
+    crl = tmp_path / "ca" / "ca-crl.pem"
+    crl.write_text(make_crl(load_ca(tmp_path / "ca"), somebody))
+    steps = steps_at(tmp_path, clock)
+    steps.prepare()
+    steps.activate(force=True)
+    authority = open_at(tmp_path, clock)
+    assert authority.bundle.revocations.count("BEGIN") == 1
+    steps.forget(force=True)
+    assert not open_at(tmp_path, clock).bundle.revocations
+
+
+def test_another_authority_of_the_users_waits_until_its_root_is_trusted(tmp_path: Path, clock: Clock) -> None:
+    """And a root of the mesh's own, which has signed before, vouches for the first."""
+    own = open_at(tmp_path, clock)
+    first, second = make_ca("first"), make_ca("second")
+    authority = open_at(tmp_path, clock, CaMaterial(first.pem, key_to_pem(first.key)))
+    chain = load_certificates(authority.make_identity(Subject(REVIEWS)).chain_pem)
+    assert verify_path(chain, load_certificates(own.bundle.pem))
+    other = authority._make(CaMaterial(second.pem, key_to_pem(second.key)))
+    assert authority.offer(other)
+    assert authority.signer is not other
+    assert authority.reload()
+    assert len(authority.bundle.roots) == 3
+    authority.activate()
+    assert authority.signer is other
+    chain = load_certificates(authority.make_identity(Subject(REVIEWS)).chain_pem)
+    assert verify_path(chain, load_certificates(own.bundle.pem))
+
+
+def test_a_root_that_has_ended_is_followed_by_hand(tmp_path: Path, clock: Clock) -> None:
+    """No control plane has run in the last two of its ten years."""
+    old = open_at(tmp_path, clock).pin
+    clock.now += 3651 * DAY
+    with pytest.raises(ConfigError, match=r"has expired: .*`meshd ca rotate activate --force` make another"):
+        open_at(tmp_path, clock)
+    steps = steps_at(tmp_path, clock)
+    steps.prepare()
+    steps.activate(force=True)
+    assert open_at(tmp_path, clock).pin != old
+
+
+def test_a_full_disk_delays_a_change_of_roots(tmp_path: Path, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
+    authority = open_at(tmp_path, clock)
+    old, steps = authority.pin, steps_at(tmp_path, clock)
+    steps.prepare()
+    steps.activate(force=True)
+
+    def full(path: Path, data: bytes) -> None:
+        raise OSError(28, "No space left on device")
+
+    with monkeypatch.context() as patched:
+        patched.setattr(files, "write", full)
+        authority.reload()
+        assert authority.pin == old
+        assert "No space left" in authority.problem
+    assert authority.changed()
+    assert authority.reload()
+    assert (authority.pin == old, authority.problem) == (False, "")
+
+
+def test_a_root_that_signs_in_a_moment_is_not_taken_for_an_old_one(tmp_path: Path, clock: Clock) -> None:
+    """A control plane that runs has not looked yet."""
+    running = open_at(tmp_path, clock)
+    steps = steps_at(tmp_path, clock)
+    steps_at(tmp_path, clock, "one").reports.tell(Report(source="own", root=running.root))
+    name = steps.prepare().name
+    steps.activate(force=True)
+    assert steps.signing == name
+    with pytest.raises(Refused, match="there is no old root"):
+        steps.forget(force=True)

@@ -1,0 +1,31 @@
+"""When one root follows another by itself."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.control.ca.signing.schedule import Situation, Step, due
+
+DAY = 86400.0
+YEAR = 365 * DAY
+
+
+def at(now: float, **more: object) -> Situation:
+    return Situation(now=now, begins=0, ends=10 * YEAR, leaf_life=DAY, **more)  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize(
+    ("situation", "step"),
+    [
+        (at(7.9 * YEAR), Step.NONE),
+        (at(8.1 * YEAR), Step.PREPARE),
+        (at(YEAR, prepared=0.5 * YEAR), Step.NONE),
+        (at(8.1 * YEAR, prepared=YEAR), Step.GO_ON),
+        (at(YEAR + 300, prepared=YEAR, by_itself=True), Step.NONE),
+        (at(YEAR + 700, prepared=YEAR, by_itself=True), Step.ACTIVATE),
+        (at(YEAR + 700, prepared=YEAR, by_itself=True, lacking=True), Step.NONE),
+        (at(YEAR + 1.1 * DAY, prepared=YEAR, by_itself=True, lacking=True), Step.INSIST),
+    ],
+)
+def test_each_step_in_its_time(situation: Situation, step: Step) -> None:
+    assert due(situation) is step

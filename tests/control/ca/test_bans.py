@@ -1,0 +1,152 @@
+"""Bans: what can be banned, who is refused at the API, and what proxies are told."""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import time
+from pathlib import Path
+
+import pytest
+
+from meshd.certs.spiffe.federation import read_banned
+from meshd.control.audit import live
+from meshd.control.ca.bans import IDENTITY, NODE, SERIAL, Ban, Bans, check_name
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.formats import FIRST, FORMAT
+from tests.control.rig import REGISTRATION, Client, identity_of, request
+from tests.proxy.agent.rig import LOCAL_SECRET, ControlRig
+
+REVIEWS = "spiffe://cluster.local/ns/default/sa/reviews"
+
+
+def test_a_ban_counts_at_once_and_for_every_reader(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    bans, other = Bans(tmp_path / "bans", time.time), Bans(tmp_path / "bans", time.time)
+    assert not bans.changed()
+    other.add(Ban(IDENTITY, REVIEWS, 2.0, "stolen"))
+    other.add(Ban(NODE, "vm7", 1.0, serials={"ab12": time.time() + 60, "cd34": time.time() - 60}))
+    assert [each.name for each in bans.all] == ["vm7", REVIEWS]
+    assert bans.identities() == {REVIEWS: "stolen"}, "for explanations"
+    assert bans.changed(), "proxies have not been told, whoever else has looked"
+    told = read_banned(bans.text())
+    assert not bans.changed()
+    assert (told.identities, told.serials) == ({REVIEWS}, {0xAB12}), "what has ended is told to nobody"
+    assert other.remove(IDENTITY, REVIEWS)
+    assert not other.remove(IDENTITY, REVIEWS)
+    assert [each.name for each in bans.all] == ["vm7"]
+    next((tmp_path / "bans").glob("*.json")).write_text('{"kind": 5}')
+    assert bans.text() == "", "a broken file bans nobody, and is told"
+    assert "repeat the ban" in caplog.text
+
+
+def test_trouble_with_the_disk_lets_nobody_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    bans = Bans(tmp_path / "bans", time.time)
+    bans.add(Ban(IDENTITY, REVIEWS, 1.0))
+    assert len(bans.all) == 1
+    with monkeypatch.context() as trouble:
+
+        def refuse(*_: object) -> None:
+            raise OSError(errno.EMFILE, "Too many open files")
+
+        trouble.setattr(os, "scandir", refuse)
+        assert len(bans.all) == 1
+        trouble.undo()
+        bans.add(Ban(IDENTITY, REVIEWS, 1.0, "said anew"))
+        trouble.setattr("meshd.certs.files.read", refuse)
+        assert len(bans.all) == 1
+    assert [each.reason for each in bans.all] == ["said anew"], "and is read as soon as it can be"
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "stored"),
+    [
+        (IDENTITY, REVIEWS, REVIEWS),
+        (SERIAL, "0A:12:B3:44:55", "a12b34455"),
+        (NODE, "reviews.vm.15006", "reviews.vm.15006"),
+        (IDENTITY, "spiffe://cluster.local", "whole trust domain"),
+        (
+            IDENTITY,
+            "spiffe://cluster.local/ns/meshd-system/sa/control",
+            "identity of the control plane cannot be banned",
+        ),
+        (SERIAL, "reviews", "not a serial number"),
+        (NODE, "../x", "not a valid node name"),
+    ],
+)
+def test_what_can_be_banned(kind: str, name: str, stored: str) -> None:
+    try:
+        assert check_name(kind, name, "cluster.local") == stored
+    except ConfigError as error:
+        assert stored in str(error)  # noqa: PT017 - either answer is one
+
+
+@pytest.mark.parametrize("kind", [IDENTITY, NODE, SERIAL])
+async def test_the_api_refuses_who_is_banned_with_the_reason(control: ControlRig, kind: str) -> None:
+    mine = identity_of(control)
+    client = Client(control, mine)
+    headers = {"meshd_node": "vm7"}
+    assert (await client.ask("POST", "/v1/certificates", request(), **headers)).status == 200
+    name = {IDENTITY: REVIEWS, NODE: "vm7", SERIAL: mine.serial}[kind]
+    before = control.authority.version_for(FORMAT), control.authority.version_for(FIRST)
+    serials = {mine.serial: mine.not_after} if kind == SERIAL else {}
+    Bans(control.state / "bans", control.clock).add(Ban(kind, name, control.clock(), "stolen", serials))
+    assert control.authority.lists_changed()
+    assert control.authority.reload() is (kind != NODE), "a node without certificates is nobody to refuse"
+    for method, path, body in (("POST", "/v1/certificates", request()), ("PUT", "/v1/registration", REGISTRATION)):
+        answer = await client.ask(method, path, body, **headers)
+        assert (answer.status, answer.code) == (403, "banned")
+        assert ": stolen; `meshd cert unban`" in answer.json["message"]
+    # A new token makes no other of an identity, nor of a node.
+    joining = await Client(control).ask(
+        "POST", "/v1/certificates", request(), authorization=f"Bearer {control.token()}", **headers
+    )
+    assert joining.status == (200 if kind == SERIAL else 403)
+    after = control.authority.version_for(FORMAT), control.authority.version_for(FIRST)
+    assert after[1] == before[1], "the first release knows roots only"
+    other = Client(control, identity_of(control, "ratings"))
+    assert (await other.ask("POST", "/v1/certificates", request(), meshd_node="vm8")).status == 200
+
+
+def test_what_lives_is_found_in_every_part_of_the_log(tmp_path: Path) -> None:
+    import gzip
+
+    def line(serial: str, not_after: float) -> bytes:
+        row = {
+            "event": "certificate_issued",
+            "identity": REVIEWS,
+            "serial": serial,
+            "not_after": not_after,
+            "node": "n",
+        }
+        return json.dumps(row, separators=(",", ":")).encode() + b"\n"
+
+    (tmp_path / "audit.log").write_bytes(line("1", 100.0) + b'{"event":"certificate_issued","iden\n' + line("2", 5.0))
+    (tmp_path / "audit.log.1").write_bytes(b'{"event":"certificate_refused"}\n' + line("3", 100.0))
+    (tmp_path / "audit.log.2.gz").write_bytes(gzip.compress(line("4", 100.0)))
+    assert sorted(each.serial for each in live(tmp_path / "audit.log", 10.0)) == ["1", "3", "4"]
+
+
+@pytest.mark.slow
+async def test_an_admin_bans_from_elsewhere(control: ControlRig) -> None:
+    mine = identity_of(control)
+    client = Client(control, mine)
+    assert (await client.ask("POST", "/v1/certificates", request(), meshd_node="vm7")).status == 200
+    assert (await client.ask("POST", "/v1/bans", {"what": "default/reviews"})).code == "not_admin"
+    admin = {"authorization": f"Bearer {LOCAL_SECRET}"}
+    asked = {"what": "default/reviews", "reason": "stolen"}
+    (made,) = (await Client(control).ask("POST", "/v1/bans", asked, **admin)).json["bans"]
+    assert (made["kind"], made["name"], made["certificates"]) == (IDENTITY, REVIEWS, 1)
+    assert (await Client(control).ask("POST", "/v1/bans", {"node": "vm7"}, **admin)).json["bans"][0][
+        "certificates"
+    ] == 1
+    assert control.authority.bundle.banned == ""
+    assert control.authority.reload()
+    assert (await client.ask("PUT", "/v1/registration", REGISTRATION)).code == "banned"
+    listed = (await Client(control).ask("GET", "/v1/bans", **admin)).json["bans"]
+    assert [each["name"] for each in listed] == [REVIEWS, "vm7"]
+    for status in (200, 400):
+        assert (await Client(control).ask("POST", "/v1/bans/lift", {"what": REVIEWS}, **admin)).status == status
+    assert (await Client(control).ask("POST", "/v1/bans", {"what": "x"}, **admin)).status == 400
+    events = [json.loads(line) for line in (control.state / "audit.log").read_text().splitlines()]
+    assert [each["name"] for each in events if each["event"] == "banned"] == [REVIEWS, "vm7"]

@@ -1,0 +1,131 @@
+"""Other trust domains: whose roots are believed, from when on and how long."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import attrs
+import pytest
+import trio
+
+from meshd.certs.spiffe.bundle import write_bundle
+from meshd.certs.spiffe.federation import FederatedTrust, read_federated_roots
+from meshd.config.kinds.mesh.config import CertificateData
+from meshd.control.ca.federation import FIRST_TRIES, Domains, Endpoint
+from meshd.errors import ConnectionLost
+from tests.certs.pki import REVIEWS, make_ca
+
+FIRST, SECOND, OWN = make_ca("first"), make_ca("second"), make_ca("own")
+URL = "https://other.example/bundle"
+PUBLISHED = CertificateData(spiffeBundleUrl=URL, trustDomains=("other.example",))
+GIVEN = CertificateData(pem=FIRST.pem, trustDomains=("other.example",))
+
+
+@attrs.define
+class Publisher:
+    """What answers at every URL."""
+
+    answer: bytes | None = None
+    asked: list[tuple[float, Endpoint]] = attrs.field(factory=list)
+
+    async def fetch(self, endpoint: Endpoint) -> bytes:
+        self.asked.append((trio.current_time(), endpoint))
+        if self.answer is None:
+            raise ConnectionLost("nobody is there")
+        return self.answer
+
+
+@attrs.define
+class Rig:
+    domains: Domains
+    publisher: Publisher
+    told: list[FederatedTrust]
+
+    @property
+    def roots(self) -> dict[str, str]:
+        return dict(read_federated_roots(self.told[-1].foreign)) if self.told else {}
+
+
+@pytest.fixture
+def make(tmp_path: Path, nursery: trio.Nursery) -> Callable[..., Rig]:
+    def make(**ids: str) -> Rig:
+        publisher, told = Publisher(), list[FederatedTrust]()
+        endpoint_ids = {name.replace("_", "."): spiffe_id for name, spiffe_id in ids.items()}
+        domains = Domains(tmp_path / "domains", "cluster.local", endpoint_ids, publisher.fetch, told.append)
+        nursery.start_soon(domains.run)
+        return Rig(domains, publisher, told)
+
+    return make
+
+
+async def test_roots_that_are_given_count_at_once(autojump_clock: object, make: Callable[..., Rig]) -> None:
+    rig = make()
+    rig.domains.adopt(
+        (GIVEN, CertificateData(pem=SECOND.pem, trustDomains=("other.example",)), CertificateData(OWN.pem))
+    )
+    assert rig.roots == {"other.example": FIRST.pem + SECOND.pem}
+    assert rig.told[-1].roots == (OWN.pem,), "who names no domain means the mesh's own"
+    rig.domains.adopt((CertificateData(pem=FIRST.issue(REVIEWS).chain_pem, trustDomains=("other.example",)),))
+    assert rig.roots == {}, "a workload vouches for nobody"
+
+
+async def test_a_published_bundle_is_kept_fresh(
+    autojump_clock: object, make: Callable[..., Rig], caplog: pytest.LogCaptureFixture
+) -> None:
+    rig = make()
+    rig.domains.adopt((PUBLISHED,))
+    await trio.sleep(2.5 * FIRST_TRIES)
+    assert len(rig.publisher.asked) == 3
+    assert [vars(each)["error"] for each in caplog.records] == ["nobody is there"], "once, not for each try"
+    assert [each.message for each in rig.domains.findings] == [
+        "the roots of other.example cannot be fetched: nobody is there"
+    ]
+    rig.publisher.answer = write_bundle([FIRST.pem], 1, refresh=60)
+    await trio.sleep(FIRST_TRIES)
+    assert rig.roots == {"other.example": FIRST.pem}
+    assert rig.domains.findings == ()
+    key = {"kty": "EC", "kid": "1", "use": "jwt-svid"}
+    rig.publisher.answer = write_bundle([SECOND.pem], 2, refresh=60, tokens=[key])
+    await trio.sleep(60)
+    assert rig.roots == {"other.example": SECOND.pem}
+    assert rig.told[-1].tokens == (("other.example", '{"keys":[{"kid":"1","kty":"EC"}]}'),)
+    rig.publisher.answer = None
+    await trio.sleep(3600)
+    assert rig.roots == {"other.example": SECOND.pem}, "the last one stays in force"
+
+    again = make()
+    again.domains.adopt((PUBLISHED,))
+    assert again.roots == {"other.example": SECOND.pem}, "from disk"
+    again.publisher.answer = write_bundle([], 3)
+    await trio.sleep(60)
+    assert again.roots == {}, "all was taken back"
+    again.domains.adopt(())
+    asked = len(again.publisher.asked)
+    await trio.sleep(3600)
+    assert len(again.publisher.asked) == asked
+
+
+async def test_an_endpoint_proves_itself_by_the_roots_that_it_published(
+    autojump_clock: object, make: Callable[..., Rig]
+) -> None:
+    """SPIFFE Federation, section 5.2.2.4."""
+    server = "spiffe://other.example/bundles"
+    rig = make(other_example=server)
+    rig.publisher.answer = write_bundle([SECOND.pem], 1, refresh=60)
+    rig.domains.adopt((PUBLISHED, GIVEN))
+    await trio.sleep(70)
+    assert [each.roots for _, each in rig.publisher.asked] == [FIRST.pem, SECOND.pem]
+    assert {each.spiffe_id for _, each in rig.publisher.asked} == {server}
+    assert rig.roots == {"other.example": SECOND.pem}, "the first roots have done their work"
+
+
+async def test_an_endpoint_that_nobody_can_judge_is_not_asked(
+    autojump_clock: object, make: Callable[..., Rig], caplog
+) -> None:
+    rig = make(other_example="spiffe://other.example/bundles")
+    rig.domains.adopt((PUBLISHED,))
+    await trio.sleep(1)
+    assert rig.publisher.asked == []
+    (told,) = caplog.records
+    assert "add the first roots of other.example to caCertificates as pem" in vars(told)["error"]

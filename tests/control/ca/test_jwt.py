@@ -1,0 +1,70 @@
+"""The keys that sign tokens: one a day, known before it signs, and known as long as a token of it lives."""
+
+from __future__ import annotations
+
+import json
+import stat
+from pathlib import Path
+
+import pytest
+
+from meshd.certs.jwt.keys import read_keys
+from meshd.control.ca.jwt import DAY, JwtAuthority
+from meshd.errors import IdentityError
+from meshd.policy.jwt.tokens import read_token
+
+SUBJECT = "spiffe://example.org/ns/shop/sa/payments"
+
+
+class Wall:
+    now = 20_000 * DAY + 100.5
+
+    def __call__(self) -> float:
+        return self.now
+
+
+def test_a_token_says_who_and_for_whom(tmp_path: Path) -> None:
+    wall = Wall()
+    authority = JwtAuthority(tmp_path / "jwt", "example.org", wall)
+    made = authority.sign(SUBJECT, ("db", "cache"))
+    token = read_token(made.token.encode())
+    issued = int(wall.now)
+    assert token.claims == {
+        "iss": "spiffe://example.org",
+        "sub": SUBJECT,
+        "aud": ["db", "cache"],
+        "iat": issued,
+        "exp": issued + 300,
+    }
+    assert (made.issued_at, made.expires_at) == (issued, issued + 300)
+    (key,) = [each for each in read_keys(json.loads(authority.jwks)) if each.id == token.key]
+    assert key.verifies("ES256", token.signature, token.signed)
+    assert not key.verifies("ES256", token.signature, token.signed + b"x")
+    assert {stat.S_IMODE(path.stat().st_mode) for path in (tmp_path / "jwt").iterdir()} == {0o600}
+
+
+def test_every_key_is_known_before_it_signs_and_after(tmp_path: Path) -> None:
+    wall = Wall()
+    authority = JwtAuthority(tmp_path, "example.org", wall)
+    known: set[str] = set()
+    used = []
+    for _ in range(4):
+        before, known = known, {each.id for each in read_keys(json.loads(authority.jwks))}
+        used.append(read_token(authority.sign(SUBJECT, ("db",)).token.encode()).key)
+        assert not before or used[-1] in before
+        assert {*used[-2:]} <= known
+        assert len(known) <= 3
+        # Another control plane with this directory has the same keys.
+        assert JwtAuthority(tmp_path, "example.org", wall).jwks == authority.jwks
+        wall.now += DAY
+    assert len(set(used)) == 4
+    assert len(list(tmp_path.iterdir())) == 3
+
+
+def test_a_broken_key_signs_nothing(tmp_path: Path) -> None:
+    wall = Wall()
+    (tmp_path / f"{int(wall.now // DAY)}.pem").write_text("nonsense")
+    tmp_path.chmod(0o700)
+    authority = JwtAuthority(tmp_path, "example.org", wall)
+    with pytest.raises(IdentityError, match="no usable key for signing tokens"):
+        authority.sign(SUBJECT, ("db",))

@@ -1,0 +1,79 @@
+"""Answers to reviews that a real API server has sent (``reviews.json``, trimmed)."""
+
+from __future__ import annotations
+
+import base64
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from meshd.control.kubernetes.admission.reviews import give_sidecar, read
+from meshd.control.kubernetes.admission.validation import validate
+from meshd.control.kubernetes.injection.pod import Sidecar
+from meshd.errors import ConfigError
+
+REVIEWS: list[dict[str, Any]] = json.loads(Path(__file__).with_name("reviews.json").read_text())
+RULE, POD, DELETED = REVIEWS
+SIDECAR = Sidecar("meshd:1", "https://control:15012", "sha256:ab")
+
+
+def answer(body: bytes) -> dict[str, Any]:
+    review = json.loads(body)
+    assert (review["apiVersion"], review["kind"]) == ("admission.k8s.io/v1", "AdmissionReview")
+    response: dict[str, Any] = review["response"]
+    return response
+
+
+def changed(review: dict[str, Any], **spec: Any) -> bytes:
+    """The same review of an object with another specification."""
+    asked = review["request"]
+    return json.dumps(review | {"request": asked | {"object": asked["object"] | {"spec": spec}}}).encode()
+
+
+def test_a_good_document_is_let_in() -> None:
+    said = answer(validate(read(json.dumps(RULE).encode())))
+    assert said == {"uid": RULE["request"]["uid"], "allowed": True}
+
+
+def test_a_bad_one_is_refused_with_the_reason() -> None:
+    said = answer(validate(read(changed(RULE, hosts=[], htpp=[]))))
+    assert said["allowed"] is False
+    assert said["status"]["code"] == 422
+    assert said["status"]["message"] == 'spec.htpp: unknown field; did you mean "http"? (IST0106)'
+
+
+def test_what_is_deleted_is_let_go() -> None:
+    asked = DELETED["request"]
+    assert (asked["operation"], asked["object"]) == ("DELETE", None)
+    assert answer(validate(read(json.dumps(DELETED).encode())))["allowed"]
+    broken = json.loads(changed(RULE, hosts=[]))
+    broken["request"]["object"]["metadata"]["deletionTimestamp"] = "now"
+    assert answer(validate(read(json.dumps(broken).encode())))["allowed"], "its finalizers may be taken away"
+
+
+def test_a_pod_is_patched() -> None:
+    said = answer(give_sidecar(read(json.dumps(POD).encode()), SIDECAR))
+    assert (said["allowed"], said["patchType"]) == (True, "JSONPatch")
+    metadata, spec = json.loads(base64.b64decode(said["patch"]))
+    assert (metadata["op"], metadata["path"], spec["path"]) == ("add", "/metadata", "/spec")
+    assert [each["name"] for each in spec["value"]["initContainers"]] == ["istio-init", "istio-proxy"]
+
+
+def test_a_pod_that_wants_none_stays_as_it_is() -> None:
+    spec = POD["request"]["object"]["spec"] | {"hostNetwork": True}
+    assert answer(give_sidecar(read(changed(POD, **spec)), SIDECAR)) == {"uid": POD["request"]["uid"], "allowed": True}
+
+
+@pytest.mark.parametrize(
+    ("body", "words"),
+    [
+        (b"{", "is not JSON"),
+        (b'{"apiVersion": "admission.k8s.io/v1beta1"}', "expected an AdmissionReview of admission.k8s.io/v1"),
+        (b'{"apiVersion": "admission.k8s.io/v1"}', "the field request.uid is missing"),
+    ],
+)
+def test_what_is_no_review(body: bytes, words: str) -> None:
+    with pytest.raises(ConfigError, match=words):
+        read(body)

@@ -1,0 +1,354 @@
+"""The controller against a cluster in memory: what it writes, what it leaves alone, and what it reports."""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Mapping
+from random import Random
+from types import SimpleNamespace
+from typing import Any, cast
+from urllib.parse import parse_qsl
+
+import attrs
+import pytest
+import trio
+from trio.testing import MockClock
+
+from meshd.control.kubernetes.election import Election
+from meshd.control.kubernetes.gateways.controller import GatewayClassCreator, GatewayDeployer
+from meshd.control.kubernetes.gateways.plan import DeploymentPlan, deployment_plan
+from meshd.control.sources.kubernetes.client import ApiServer
+from meshd.net.clients import ServiceError
+from tests.config.model.documents import documents
+from tests.control.kubernetes.gateways.test_objects import CLASS, SIDECAR
+from tests.control.kubernetes.gateways.test_plan import gateway
+
+SERVICE = "api/v1/namespaces/default/services/web-meshd"
+DEPLOYMENT = "apis/apps/v1/namespaces/default/deployments/web-meshd"
+ACCOUNT = "api/v1/namespaces/default/serviceaccounts/web-meshd"
+GATEWAY = "apis/gateway.networking.k8s.io/v1/namespaces/default/gateways/web"
+
+
+@attrs.define
+class Cluster:
+    """Objects by path; lists with selectors, server-side apply and deletion, as an API server does them."""
+
+    objects: dict[str, dict[str, Any]] = attrs.field(factory=dict)
+    refuse: dict[str, tuple[int, str]] = attrs.field(factory=dict)
+    reads: list[str] = attrs.field(factory=list)
+    writes: list[str] = attrs.field(factory=list)
+
+    async def exchange(self, method: str, path: str, value: Any = None, kind: str = "") -> dict[str, Any]:
+        await trio.lowlevel.checkpoint()
+        for part, (status, message) in self.refuse.items():
+            if part in f"{method} {path}":
+                body = message if message.startswith("{") else json.dumps({"message": message})
+                raise ServiceError("the API server", "refuses", status=status, body=body.encode())
+        path, _, query = path.partition("?")
+        if method == "GET":
+            self.reads.append(path)
+            return {"items": [each for each in self._listed(path) if _is_selected(each, dict(parse_qsl(query)))]}
+        self.writes.append(f"{method} {path}")
+        if method == "DELETE":
+            return self.objects.pop(path)
+        if method == "PATCH":
+            # A server changes the format of some values.
+            value = json.loads(json.dumps(value).replace('"100m"', '"0.1"'))
+        there = self.objects.get(path, {})
+        metadata = {"uid": f"uid-{len(self.writes)}"} | there.get("metadata", {}) | value["metadata"]
+        self.objects[path] = {**there, **value, "metadata": metadata}
+        return self.objects[path]
+
+    def _listed(self, path: str) -> list[dict[str, Any]]:
+        head, _, plural = path.rpartition("/")
+        found = [each for at, each in self.objects.items() if at.startswith(head) and at.split("/")[-2] == plural]
+        return [{name: field for name, field in each.items() if name not in {"apiVersion", "kind"}} for each in found]
+
+
+def _is_selected(value: Mapping[str, Any], query: Mapping[str, str]) -> bool:
+    label, _, wanted = query.get("labelSelector", "").partition("=")
+    field = query.get("fieldSelector", "").removeprefix("metadata.name=")
+    metadata = value["metadata"]
+    return (not label or metadata.get("labels", {}).get(label) == wanted) and field in {"", metadata["name"]}
+
+
+@attrs.define
+class Rig:
+    """A controller whose resources a test changes."""
+
+    text: str = gateway()
+    cluster: Cluster = attrs.field(factory=Cluster)
+    elected: bool = True
+    controller: GatewayDeployer = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.cluster.objects[GATEWAY] = {
+            "metadata": {"name": "web", "namespace": "default", "uid": "gateway-uid", "generation": 2}
+        }
+        election = cast("Election", self)
+        server = cast("ApiServer", self.cluster)
+        self.controller = GatewayDeployer(server, election, self.plan, trio.sleep_forever, Random(1))
+
+    async def plan(self) -> DeploymentPlan:
+        return deployment_plan(documents(CLASS + self.text), SIDECAR)
+
+
+async def test_the_objects_are_written_once(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
+    rig = Rig()
+    nursery.start_soon(rig.controller.run)
+    await trio.sleep(200)
+    assert rig.cluster.writes == [f"PATCH {each}" for each in (ACCOUNT, SERVICE, DEPLOYMENT)]
+    (owner,) = rig.cluster.objects[SERVICE]["metadata"]["ownerReferences"]
+    assert (owner["kind"], owner["name"], owner["uid"]) == ("Gateway", "web", "gateway-uid")
+
+
+async def test_only_the_elected_control_plane_writes(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
+    rig = Rig(elected=False)
+    nursery.start_soon(rig.controller.run)
+    await trio.sleep(100)
+    assert not rig.cluster.writes
+    rig.elected = True
+    await trio.sleep(2)
+    assert len(rig.cluster.writes) == 3
+
+
+async def test_a_control_plane_that_is_not_elected_any_more_stops_writing(
+    nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    rig = Rig(gateway() + gateway().replace("name: web", "name: other"))
+    rig.cluster.objects[GATEWAY.replace("web", "other")] = {
+        "metadata": {"name": "other", "namespace": "default", "uid": "other-uid", "generation": 2}
+    }
+    exchange = rig.cluster.exchange
+
+    async def lose(method: str, *others: Any) -> dict[str, Any]:
+        rig.elected = rig.elected and method != "PATCH"
+        return await exchange(method, *others)
+
+    rig.controller.server = cast("ApiServer", SimpleNamespace(exchange=lose))
+    nursery.start_soon(rig.controller.run)
+    await trio.sleep(100)
+    assert rig.cluster.writes == [f"PATCH {each}" for each in (ACCOUNT, SERVICE, DEPLOYMENT)]
+    rig.controller.server = cast("ApiServer", rig.cluster)
+    rig.elected = True
+    await trio.sleep(2)
+    assert DEPLOYMENT.replace("web", "other") in rig.cluster.objects
+
+
+async def test_a_cluster_without_gateways_gets_no_requests(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
+    rig = Rig("")
+    nursery.start_soon(rig.controller.run)
+    await trio.sleep(100)
+    assert not rig.cluster.reads
+
+
+async def test_a_gateway_that_is_being_deleted_gets_no_objects(
+    nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    """A finalizer can delay the deletion for a long time."""
+    rig = Rig()
+    rig.cluster.objects[GATEWAY]["metadata"]["deletionTimestamp"] = "2026-01-02T03:04:05Z"
+    nursery.start_soon(rig.controller.run)
+    await trio.sleep(100)
+    assert not rig.cluster.writes
+    assert len(rig.cluster.reads) <= 30, "six lists in 30 seconds"
+
+
+async def test_a_namespace_that_is_being_deleted_is_no_fault(
+    nursery: trio.Nursery, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    rig = Rig()
+    cause = {"reason": "NamespaceTerminating", "field": "metadata.namespace"}
+    rig.cluster.refuse["PATCH"] = (403, json.dumps({"message": "forbidden", "details": {"causes": [cause]}}))
+    nursery.start_soon(rig.controller.run)
+    await trio.sleep(100)
+    assert not rig.controller.faults
+    assert not caplog.records
+
+
+async def test_changed_and_deleted_objects_are_restored(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
+    rig = Rig()
+    nursery.start_soon(rig.controller.run)
+    await trio.sleep(2)
+    del rig.cluster.objects[DEPLOYMENT]
+    rig.cluster.objects[SERVICE]["spec"]["type"] = "ClusterIP"
+    rig.cluster.objects[ACCOUNT]["secrets"] = [{"name": "of somebody else"}]
+    await trio.sleep(40)
+    assert rig.cluster.writes[3:] == [f"PATCH {SERVICE}", f"PATCH {DEPLOYMENT}"]
+
+
+async def test_objects_of_others_do_not_change(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
+    rig = Rig()
+    own = {"metadata": {"name": "web-meshd", "namespace": "default"}}
+    rig.cluster.objects |= {ACCOUNT: own, DEPLOYMENT: own}
+    nursery.start_soon(rig.controller.run)
+    await trio.sleep(100)
+    assert rig.cluster.writes == [f"PATCH {SERVICE}"], "an account of the operator is used as it is"
+    (fault,) = rig.controller.faults.values()
+    assert fault.message.startswith("the Deployment default/web-meshd exists, but does not belong to this Gateway")
+
+
+async def test_gateways_do_not_compete_for_one_name(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
+    shared = gateway().replace("labels: {}", "annotations: {gateway.istio.io/service-account: both}")
+    override = gateway().replace("labels: {}", "annotations: {gateway.istio.io/name-override: web-meshd}")
+    rig = Rig(shared + shared.replace("name: web", "name: other") + override.replace("name: web,", "name: third,"))
+    for name in ("other", "third"):
+        metadata = {"name": name, "namespace": "default", "uid": f"{name}-uid", "generation": 2}
+        rig.cluster.objects[GATEWAY.replace("web", name)] = {"metadata": metadata}
+    nursery.start_soon(rig.controller.run)
+    await trio.sleep(200)
+    assert len(rig.cluster.writes) == len(set(rig.cluster.writes)), "each object is written once"
+    assert set(rig.controller.faults) == {("default", "third")}
+    assert rig.cluster.objects[SERVICE]["metadata"]["ownerReferences"][0]["name"] == "web"
+
+
+@pytest.mark.parametrize(
+    ("status", "message", "reason", "words"),
+    [
+        (
+            403,
+            'User "x" cannot patch resource "deployments" in API group "apps" in the namespace "default"',
+            "NoResources",
+            "no permission to patch deployments of apps in the namespace default: use the permissions of the Helm chart",
+        ),
+        (
+            403,
+            "exceeded quota: small",
+            "NoResources",
+            "the cluster rejects an object of this Gateway: exceeded quota: small",
+        ),
+        (422, "spec.x: Invalid value", "Invalid", "spec.x: Invalid value"),
+    ],
+)
+async def test_a_rejected_object_has_a_reason(
+    nursery: trio.Nursery,
+    autojump_clock: MockClock,
+    caplog: pytest.LogCaptureFixture,
+    status: int,
+    message: str,
+    reason: str,
+    words: str,
+) -> None:
+    rig = Rig(gateway() + gateway().replace("name: web", "name: other"))
+    rig.cluster.objects[GATEWAY.replace("web", "other")] = {
+        "metadata": {"name": "other", "namespace": "default", "uid": "other-uid", "generation": 2}
+    }
+    rig.cluster.refuse[f"PATCH {DEPLOYMENT}"] = (status, message)
+    nursery.start_soon(rig.controller.run)
+    await trio.sleep(100)
+    fault = rig.controller.faults["default", "web"]
+    assert (fault.reason, words in fault.message) == (reason, True), fault
+    assert DEPLOYMENT.replace("web", "other") in rig.cluster.objects, "other Gateways are not affected"
+    warnings = [each for each in caplog.records if each.levelno == logging.WARNING]
+    assert len(warnings) == 1, "one message for one problem"
+    rig.cluster.refuse.clear()
+    await trio.sleep(40)
+    assert not rig.controller.faults
+    assert DEPLOYMENT in rig.cluster.objects
+
+
+async def test_a_missing_right_for_unused_kinds_does_not_matter(
+    nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    rig = Rig()
+    rig.cluster.refuse["GET apis/autoscaling"] = (403, "forbidden")
+    nursery.start_soon(rig.controller.run)
+    await trio.sleep(5)
+    assert DEPLOYMENT in rig.cluster.objects
+    assert not rig.controller.faults
+
+
+async def test_a_busy_server_gets_few_requests(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
+    rig = Rig()
+    rig.cluster.refuse["PATCH"] = (429, "too many requests")
+    asked = []
+    exchange = rig.cluster.exchange
+
+    async def counted(method: str, *others: Any) -> dict[str, Any]:
+        asked.append(method)
+        return await exchange(method, *others)
+
+    rig.controller.server = cast("ApiServer", SimpleNamespace(exchange=counted))
+    nursery.start_soon(rig.controller.run)
+    await trio.sleep(150)
+    assert 5 <= asked.count("PATCH") <= 15
+    rig.cluster.refuse.clear()
+    await trio.sleep(31)
+    assert DEPLOYMENT in rig.cluster.objects
+
+
+async def test_a_conflict_delays_only_one_object(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
+    rig = Rig()
+    rig.cluster.refuse[f"PATCH {SERVICE}"] = (409, "the object has been modified")
+    nursery.start_soon(rig.controller.run)
+    await trio.sleep(1)
+    assert DEPLOYMENT in rig.cluster.objects
+    rig.cluster.refuse.clear()
+    await trio.sleep(3)
+    assert SERVICE in rig.cluster.objects
+
+
+async def test_objects_of_the_earlier_class_are_deleted(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
+    rig = Rig()
+    nursery.start_soon(rig.controller.run)
+    await trio.sleep(2)
+    rig.text = CLASS.replace("name: meshd", "name: other") + gateway(kind="other")
+    await trio.sleep(60)
+    assert {each.rpartition("/")[2] for each in rig.cluster.objects} == {"web", "web-other"}
+
+
+async def test_a_refused_removal_is_tried_again(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
+    """The cluster has all wanted fields and one more, so only the controller knows that something is left to do."""
+    rig = Rig(gateway(more="infrastructure: {labels: {team: shop}}"))
+    nursery.start_soon(rig.controller.run)
+    await trio.sleep(2)
+    rig.cluster.refuse["PATCH"] = (403, "exceeded quota")
+    rig.text = gateway()
+    await trio.sleep(40)
+    rig.cluster.refuse.clear()
+    rig.cluster.writes.clear()
+    await trio.sleep(40)
+    assert f"PATCH {SERVICE}" in rig.cluster.writes
+
+
+async def test_a_missing_right_to_delete_is_reported_once(
+    nursery: trio.Nursery, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    rig = Rig()
+    nursery.start_soon(rig.controller.run)
+    await trio.sleep(2)
+    rig.cluster.refuse["DELETE"] = (403, "not permitted")
+    rig.text = CLASS.replace("name: meshd", "name: other") + gateway(kind="other")
+    await trio.sleep(100)
+    (said,) = [each for each in caplog.records if each.levelno == logging.WARNING]
+    assert "not permitted" in said.__dict__["error"]
+
+
+async def test_the_class_is_created_if_it_does_not_exist(
+    nursery: trio.Nursery, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster = Cluster(refuse={"gatewayclasses": (404, "the Gateway API is not installed")})
+    creator = GatewayClassCreator(cast("ApiServer", cluster), lambda: bool(cluster.objects))
+    nursery.start_soon(creator.run)
+    await trio.sleep(100)
+    assert not caplog.records
+    cluster.refuse.clear()
+    await trio.sleep(100)
+    assert len(cluster.writes) == 1
+    (made,) = cluster.objects.values()
+    assert made["spec"] == {"controllerName": "meshd.dev/gateway-controller"}
+
+
+async def test_the_replicas_of_a_patch_do_not_undo_scaling(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
+    patch = '{apiVersion: v1, kind: ConfigMap, metadata: {name: web}, data: {deployment: "spec: {replicas: 2}"}}'
+    rig = Rig(gateway(more='infrastructure: {parametersRef: {group: "", kind: ConfigMap, name: web}}') + patch)
+    nursery.start_soon(rig.controller.run)
+    await trio.sleep(100)
+    assert rig.cluster.writes.count(f"PATCH {DEPLOYMENT}") == 1
+    spec = rig.cluster.objects[DEPLOYMENT]["spec"]
+    assert spec["replicas"] == 2
+    spec["replicas"] = 5
+    await trio.sleep(100)
+    assert "replicas" not in rig.cluster.objects[DEPLOYMENT]["spec"], "the applied object leaves the field to others"
+    assert rig.cluster.writes.count(f"PATCH {DEPLOYMENT}") == 2

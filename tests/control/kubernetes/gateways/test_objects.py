@@ -1,0 +1,98 @@
+"""One case a file in ``tests/golden/gateway_deployment``: resources, a rule of dashes, the objects that a Gateway gets.
+
+``MESHD_UPDATE_GOLDEN=1`` writes them anew; read the diff.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+
+import pytest
+import yaml
+
+from meshd.control.kubernetes.gateways.plan import deployment_plan
+from meshd.control.kubernetes.injection.pod import Sidecar
+from tests.config.model.documents import documents
+
+FOLDER = Path(__file__).parents[3] / "golden" / "gateway_deployment"
+RULE = re.compile(r"^-{10,}$\n?", re.MULTILINE)
+SIDECAR = Sidecar("meshd:0.1.0", "https://meshd-control.meshd-system.svc:15012", "sha256:1234")
+CLASS = """
+apiVersion: gateway.networking.k8s.io/v1
+kind: GatewayClass
+metadata: {name: meshd}
+spec: {controllerName: meshd.dev/gateway-controller}
+---
+"""
+
+
+class Plain(yaml.SafeDumper):
+    """Writes equal parts twice instead of an alias."""
+
+    def ignore_aliases(self, data: object) -> bool:
+        return True
+
+
+@pytest.mark.parametrize("path", sorted(FOLDER.glob("*.yaml")), ids=lambda path: path.stem)
+def test_golden(path: Path) -> None:
+    configuration, expected = RULE.split(path.read_text())
+    (plan,) = deployment_plan(documents(configuration), SIDECAR).gateways
+    assert plan.fault is None
+    found = [each.owned_by("0a-uid") for each in plan.objects]
+    if os.environ.get("MESHD_UPDATE_GOLDEN"):
+        written = yaml.dump_all(found, Dumper=Plain, sort_keys=False, width=110)
+        path.write_text("\n".join((configuration.rstrip(), "-" * 40, written)))
+        return
+    assert found == list(yaml.safe_load_all(expected))
+
+
+def gateway(parameters: str) -> str:
+    data = yaml.safe_dump({"data": {"unused": "x"} | yaml.safe_load(parameters)})
+    data = data.replace("  unused: x\n", "")
+    return f"""{CLASS}
+apiVersion: v1
+kind: ConfigMap
+metadata: {{name: own}}
+{data}
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {{name: web}}
+spec:
+  gatewayClassName: meshd
+  infrastructure: {{parametersRef: {{group: "", kind: ConfigMap, name: own}}}}
+  listeners: [{{name: http, port: 80, protocol: HTTP}}]
+status: {{conditions: [{{type: meshd.dev/OwnProxies, status: "True"}}]}}
+"""
+
+
+@pytest.mark.parametrize(
+    ("parameters", "message"),
+    [
+        ("deploymnt: ''", "unknown key deploymnt: use serviceAccount, service, deployment"),
+        ("deployment: '{'", "the value of deployment is not YAML"),
+        ("deployment: '[1]'", "the value of deployment is not a YAML object"),
+        ("service: 'metadata: {name: other}'", "the patch service changes the kind, the name"),
+        ("service: 'metadata: null'", "the patch service changes the kind, the name"),
+        ("service: 'kind: Secret'", "the patch service changes the kind, the name"),
+        ("deployment: 'metadata: {ownerReferences: []}'", "the patch deployment changes the kind, the name, the owner"),
+        ("deployment: 'metadata: {labels: null}'", "or a label by which"),
+        (
+            "service: 'spec: {ports: [{name: a}]}'",
+            "the patch service is invalid: the element needs the field containerPort",
+        ),
+    ],
+)
+def test_invalid_parameters_have_a_reason(parameters: str, message: str) -> None:
+    (plan,) = deployment_plan(documents(gateway(parameters)), SIDECAR).gateways
+    assert plan.fault is not None
+    assert plan.fault.reason == "InvalidParameters"
+    assert message in plan.fault.message
+    assert plan.objects == ()
+
+
+def test_empty_parameters_change_nothing() -> None:
+    (plan,) = deployment_plan(documents(gateway("deployment: ''")), SIDECAR).gateways
+    assert [each.kind.kind for each in plan.objects] == ["ServiceAccount", "Service", "Deployment"]

@@ -1,0 +1,176 @@
+"""Proxies ask the control plane for their share, and operators who has used how much."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import attrs
+import pytest
+import trio
+from trio.testing import MockClock
+
+from meshd.control.api.operator.roles import Role
+from meshd.net.memory import MemoryNetwork
+from meshd.protocol.messages.proxy import MAX_MESSAGE, write
+from meshd.protocol.messages.quota import LeaseRequest, Question, consumer_name
+from meshd.protocol.snapshot.filters import Quota, Quotas
+from meshd.protocol.snapshot.limits import MOST_ASKS, Allowance, Ask
+from meshd.protocol.snapshot.root import Snapshot
+from tests.control.rig import REGISTRATION, Answer, Client, identity_of
+from tests.proxy.agent.rig import Clock, ControlRig
+from tests.proxy.snapshots import forward, inbound, route
+
+BY = ("request.headers[x-api-key]",)
+PLANS = Quota(Allowance("Quota default/plans", 100, period="day"), by=BY)
+SECRET = "sk_live_4eC39HqLyjWDarjtT1zdp7dc"
+
+
+def counting(*quotas: Quota) -> Snapshot:
+    return inbound(
+        route(forward("app")), filters=(Quotas(quotas),), clusters=["app"], endpoints={"app": ["10.0.0.1:1"]}
+    )
+
+
+@pytest.fixture
+async def control(tmp_path: Path, nursery: trio.Nursery) -> ControlRig:
+    rig = ControlRig(MemoryNetwork(), tmp_path / "control", Clock(), quotas=(PLANS,))
+    await rig.start(nursery)
+    rig.publish(reviews=counting(PLANS), ratings=counting())
+    return rig
+
+
+async def join(control: ControlRig, account: str = "reviews", node: str = "one") -> Client:
+    client = Client(control, identity_of(control, account))
+    assert (await client.ask("PUT", "/v1/registration", REGISTRATION, meshd_node=node)).status == 200
+    return client
+
+
+def asked(*asks: dict[str, object], allowance: str = "Quota default/plans") -> dict[str, object]:
+    return {"questions": [{"allowance": allowance, "asks": list(asks)}]}
+
+
+async def lease(client: Client, node: str = "one", **said: object) -> Any:
+    answer = await client.ask("POST", "/v1/leases", asked({"key": "a", "holder": "1", **said}), meshd_node=node)
+    (reply,) = answer.json["replies"]
+    (found,) = reply["leases"]
+    return found
+
+
+async def test_two_proxies_share_one_quota(control: ControlRig) -> None:
+    one, two = await join(control), await join(control, node="two")
+    assert (await lease(one, wanted=60, needed=60))["granted"] == 60
+    # The holder has the same name, but is another proxy's.
+    assert (await lease(two, "two", wanted=60, needed=60))["granted"] == 40
+    assert "left" not in await lease(one, used=60)
+
+
+async def test_a_proxy_gets_only_what_its_own_configuration_names(control: ControlRig) -> None:
+    other = await join(control, "ratings")
+    body = asked({"key": "a", "holder": "1", "wanted": 1})
+    (reply,) = (await other.ask("POST", "/v1/leases", body, meshd_node="one")).json["replies"]
+    assert reply == {"refused": "the configuration of one has no shared limit 'Quota default/plans'"}
+    stranger = await Client(control).ask("POST", "/v1/leases", body)
+    assert (stranger.status, stranger.code) == (401, "certificate_required")
+    unknown = await Client(control, identity_of(control)).ask("POST", "/v1/leases", body, meshd_node="new")
+    assert (unknown.status, unknown.code) == (409, "unregistered")
+
+
+async def test_a_quota_that_has_just_changed_is_counted_as_it_is_now(control: ControlRig) -> None:
+    client = await join(control)
+    await lease(client, used=50)
+    control.publish(reviews=counting(attrs.evolve(PLANS, allowance=attrs.evolve(PLANS.allowance, amount=60))))
+    assert (await lease(client, used=50, wanted=20, needed=20))["granted"] == 10
+
+
+@pytest.mark.parametrize(
+    "said",
+    [
+        {"used": -1},
+        {"used": 2**60},
+        {"wanted": 1.5},
+        {"key": "k" * 257},
+        {"holder": "h" * 33},
+        {"more": 1},
+        {"ago": -1.0},
+    ],
+)
+async def test_nonsense_is_refused_with_its_place(control: ControlRig, said: dict[str, object]) -> None:
+    client = await join(control)
+    answer = await client.ask("POST", "/v1/leases", asked({"key": "a", "holder": "1", **said}), meshd_node="one")
+    assert (answer.status, answer.code) == (400, "bad_request")
+    assert next(iter(said)) in answer.json["message"]
+
+
+def test_the_largest_question_fits_into_a_request() -> None:
+    most = 2**53
+    ask = Ask('"' * 256, "h" * 32, most, most, most, most, most, 1234567.1234567)
+    questions = tuple(Question(f"RateLimit {'n' * 63}/{'m' * 253} 10 {number}", (ask,)) for number in range(MOST_ASKS))
+    assert len(write(LeaseRequest(questions))) <= MAX_MESSAGE
+
+
+async def told(control: ControlRig, method: str, path: str, body: object = b"", role: Role = Role.VIEWER) -> Answer:
+    _, credential = control.operators.add("ann", role)
+    return await Client(control).ask(method, path, body, authorization=f"Bearer {credential}")
+
+
+async def test_operators_see_who_has_used_how_much(control: ControlRig, autojump_clock: MockClock) -> None:
+    client = await join(control)
+    name = "sk_l~" + "0" * 20
+    for key, used in (("alice", 7), ("bob", 9), (name, 8)):
+        await client.ask("POST", "/v1/leases", asked({"key": key, "holder": "1", "used": used}), meshd_node="one")
+    (row,) = (await told(control, "GET", "/v1/quotas")).json["quotas"]
+    assert (row["name"], row["amount"], row["per"], row["consumers"]) == ("default/plans", 100, "day", 3)
+    assert row["begun"] <= control.clock() < row["ends"]
+    assert [(each["consumer"], each["used"]) for each in row["used"]] == [("bob", 9), (name, 8), ("alice", 7)]
+    (row,) = (await told(control, "POST", "/v1/quotas", {"name": "default/plans", "consumer": ["alice"]})).json[
+        "quotas"
+    ]
+    assert row["used"] == [{"consumer": "alice", "used": 7}]
+    assert (await Client(control, identity_of(control)).ask("GET", "/v1/quotas")).code == "not_admin"
+
+
+@pytest.mark.parametrize(("more", "shown"), [({}, 100), ({"all": True}, 130)])
+async def test_all_consumers_are_listed_on_request(control: ControlRig, more: dict[str, bool], shown: int) -> None:
+    client = await join(control)
+    for first in range(0, 130, 10):
+        asks = ({"key": f"customer-{n}", "holder": "1", "used": 1 + n // 2} for n in range(first, first + 10))
+        await client.ask("POST", "/v1/leases", asked(*asks), meshd_node="one")
+    (row,) = (await told(control, "POST", "/v1/quotas", {"name": "default/plans", **more})).json["quotas"]
+    assert (row["consumers"], len({each["consumer"] for each in row["used"]})) == (130, shown)
+    assert row["used"][0]["used"] == 65
+
+
+async def test_a_consumer_is_found_by_the_whole_secret(control: ControlRig) -> None:
+    client = await join(control)
+    key = consumer_name(BY, [SECRET.encode()])
+    await client.ask("POST", "/v1/leases", asked({"key": key, "holder": "1", "used": 3}), meshd_node="one")
+    (row,) = (await told(control, "POST", "/v1/quotas", {"name": "default/plans", "consumer": [SECRET]})).json["quotas"]
+    assert row["used"] == [{"consumer": key, "used": 3}]
+    assert SECRET not in json.dumps(row)
+
+
+async def test_an_editor_lets_a_consumer_begin_anew(control: ControlRig) -> None:
+    client = await join(control)
+    await lease(client, used=100)
+    body = {"name": "default/plans", "consumer": ["a"]}
+    assert (await told(control, "POST", "/v1/quotas/reset", body)).code == "not_admin"
+    (row,) = (await told(control, "POST", "/v1/quotas/reset", body, Role.EDITOR)).json["quotas"]
+    assert row["used"] == [{"consumer": "a", "used": 0}]
+    assert (await lease(client, used=100, wanted=5, needed=5))["granted"] == 5
+    assert '"quota_reset"' in (control.state / "audit.log").read_text()
+
+
+@pytest.mark.parametrize(
+    ("body", "message"),
+    [
+        ({"all": True}, "add its name"),
+        ({"name": "default/none"}, "the existing ones are: default/plans"),
+        ({"name": "default/plans", "consumer": ["a", "b"]}, "by 1 values, not 2: request.headers[x-api-key]"),
+    ],
+)
+async def test_what_is_asked_wrongly_is_told(control: ControlRig, body: dict[str, object], message: str) -> None:
+    answer = await told(control, "POST", "/v1/quotas", body)
+    assert answer.status == 400
+    assert message in answer.json["message"]

@@ -1,0 +1,79 @@
+"""What quotas have used outlives the process, and a file that was harmed."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from meshd.control.quotas import counters, leases
+from meshd.control.quotas.counters import QuotaUsageFile, SharedQuotas
+from meshd.control.quotas.leases import Row
+from meshd.protocol.snapshot.limits import Allowance, Ask
+
+PLANS = Allowance("Quota default/plans", 100, period="day")
+NOON = 1_767_268_800.0
+
+
+def clock() -> float:
+    return NOON + trio.current_time()
+
+
+async def test_a_killed_process_loses_less_than_a_second(
+    autojump_clock: MockClock, tmp_path: Path, nursery: trio.Nursery
+) -> None:
+    path = tmp_path / "state" / "quotas.jsonl"
+    bank = SharedQuotas(path, clock)
+    nursery.start_soon(bank.run)
+    for used in range(1, 21):
+        bank.lend(PLANS, [Ask("alice", "a", used=used)])
+        await trio.sleep(0.1)
+    # Nobody closes anything.
+    assert SharedQuotas(path, clock).used(PLANS)["alice"] >= 17
+    await trio.sleep(1)
+    assert SharedQuotas(path, clock).used(PLANS) == {"alice": 20}
+    assert path.stat().st_mode & 0o777 == 0o600
+
+
+def test_a_torn_line_costs_only_itself(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    path = tmp_path / "quotas.jsonl"
+    first, second = Row("Quota default/plans", 'a"\\lice', 1, 2), Row("Quota default/plans", "bob", 1, 3)
+    QuotaUsageFile(path).add([first])
+    path.write_bytes(path.read_bytes() + b'["Quota default/plans", "bo')
+    QuotaUsageFile(path).add([second])
+    assert list(QuotaUsageFile(path).read()) == [first, second]
+    assert "invalid lines in the stored use of quotas" in caplog.text
+
+
+@pytest.mark.slow
+async def test_the_file_is_written_anew_when_most_of_it_is_old(
+    autojump_clock: MockClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
+) -> None:
+    monkeypatch.setattr(counters, "LEAST", 2000)
+    monkeypatch.setattr(leases, "SLICE", 2)
+    path = tmp_path / "quotas.jsonl"
+    bank = SharedQuotas(path, clock)
+    nursery.start_soon(bank.run)
+    for used in range(1, 200):
+        bank.lend(PLANS, [Ask(name, "a", used=used) for name in ("alice", "bob", "carol", "dave", "eve")])
+        await trio.sleep(0.21)
+        assert path.stat().st_size < 5000
+    await trio.sleep(1)
+    assert SharedQuotas(path, clock).used(PLANS) == dict.fromkeys(("alice", "bob", "carol", "dave", "eve"), 199)
+
+
+async def test_a_full_disk_is_tried_again(
+    autojump_clock: MockClock, tmp_path: Path, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
+) -> None:
+    (tmp_path / "state").write_text("no directory")
+    path = tmp_path / "state" / "quotas.jsonl"
+    bank = SharedQuotas(path, clock)
+    nursery.start_soon(bank.run)
+    bank.lend(PLANS, [Ask("alice", "a", used=5)])
+    await trio.sleep(10)
+    assert "the quotas cannot be written to disk" in caplog.text
+    (tmp_path / "state").unlink()
+    await trio.sleep(10)
+    assert SharedQuotas(path, clock).used(PLANS) == {"alice": 5}

@@ -1,0 +1,264 @@
+"""Registered nodes: they come, renew, poll, fall silent and leave."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.control.registry.proxies import NodeLimits, Nodes, TooManyNodes
+from meshd.control.registry.status import Node, NodeKey, absent_agents, duplicate_name_findings, starting
+from meshd.control.sources.sidecars.workloads import Workload
+from meshd.protocol.messages.proxy import NodeStatus, PollStatus, Registration
+
+DOMAIN = "cluster.local"
+V1, V2 = "1" * 64, "2" * 64
+
+
+def wall() -> float:
+    return 1_800_000_000.0
+
+
+def key(name: str = "n1", account: str = "reviews") -> NodeKey:
+    return NodeKey(f"spiffe://{DOMAIN}/ns/default/sa/{account}", name)
+
+
+def enter(nodes: Nodes, name: str = "n1", account: str = "reviews", **said: object) -> Node:
+    settings = {"service": "reviews", "address": "10.0.0.5", "inbound_port": 15006, "app_port": 9080, **said}
+    registration = Registration(**settings)  # type: ignore[arg-type]
+    return nodes.register(key(name, account), Workload("default", account, name, registration), DOMAIN, 7.0)
+
+
+@pytest.fixture
+async def nodes(autojump_clock: MockClock) -> Nodes:
+    return Nodes(wall)
+
+
+async def test_the_silent_are_forgotten_exactly_when_their_time_is_up(
+    nodes: Nodes, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    nursery.start_soon(nodes.run)
+    enter(nodes, "a")
+    await trio.sleep(20)
+    enter(nodes, "b")
+    await trio.sleep(9.9)
+    assert len(nodes) == 2
+    await trio.sleep(0.2)
+    assert [node.key.name for node in nodes] == ["b"]
+    assert nodes.statistics() == {"registered": 1, "expired": 1}
+
+
+async def test_the_start_period(nodes: Nodes) -> None:
+    def is_starting() -> bool:
+        return bool(starting(nodes, trio.current_time()))
+
+    node = enter(nodes, trouble="nothing listens")
+    nodes.report(node, PollStatus(applied=V1))
+    await trio.sleep(29)
+    enter(nodes, trouble="the probe fails")
+    assert is_starting()
+    await trio.sleep(2)
+    assert not is_starting()
+    nodes.report(node, PollStatus())
+    assert is_starting(), "another process has the same name"
+    nodes.report(node, PollStatus(applied=V1))
+    enter(nodes)
+    enter(nodes, trouble="nothing listens")
+    assert not is_starting(), "the application has served, and has failed"
+
+
+async def test_polling_is_living(nodes: Nodes, nursery: trio.Nursery, autojump_clock: MockClock) -> None:
+    nursery.start_soon(nodes.run)
+    node = enter(nodes)
+    for _ in range(5):
+        await trio.sleep(20)
+        nodes.report(node, PollStatus(applied=V1))
+    assert len(nodes) == 1
+
+
+async def test_one_that_broke_off_has_a_grace(nodes: Nodes, nursery: trio.Nursery, autojump_clock: MockClock) -> None:
+    nursery.start_soon(nodes.run)
+    node = enter(nodes)
+    nodes.broke_off(node)
+    await trio.sleep(9)
+    nodes.report(node, PollStatus())
+    await trio.sleep(20)
+    assert len(nodes) == 1, "it came back"
+    nodes.broke_off(node)
+    await trio.sleep(10.1)
+    assert len(nodes) == 0
+
+
+async def test_limits(nodes: Nodes) -> None:
+    small = Nodes(wall, limits=NodeLimits(most=3, most_per_identity=2))
+    enter(small, "a")
+    enter(small, "b")
+    with pytest.raises(
+        TooManyNodes, match=r"the limit of 2 registered proxies for one identity is reached: spiffe://.*/reviews"
+    ):
+        enter(small, "c")
+    enter(small, "b")
+    enter(small, "c", account="ratings")
+    with pytest.raises(TooManyNodes, match="the limit of 3 registered proxies is reached"):
+        enter(small, "d", account="details")
+    small.remove(key("a"))
+    enter(small, "c")
+
+
+async def test_the_last_of_a_scope_is_told(nodes: Nodes) -> None:
+    gone: list[ProxyAttributes] = []
+    some = Nodes(wall, on_scope_gone=gone.append)
+    one = enter(some, "n1")
+    enter(some, "n2")
+    some.remove(key("n1"))
+    assert gone == [], "n2 is equal in everything that is compiled"
+    enter(some, "n2", healthy=False)
+    assert gone == [], "health is not compiled"
+    enter(some, "n2", app_port=9999)
+    assert gone == [one.scope]
+    some.remove(key("n2"))
+    assert len(gone) == 2
+
+
+async def test_status_for_people(nodes: Nodes) -> None:
+    node = enter(nodes)
+
+    def status() -> tuple[str, str]:
+        (row,) = nodes.rows(lambda _: V2)
+        return row.status, row.reason
+
+    assert status() == ("NEVER", "")
+    nodes.report(node, PollStatus(applied=V1))
+    assert status() == ("STALE", "")
+    nodes.report(node, PollStatus(applied=V1, refused=V2, reason="no"))
+    assert status() == ("REFUSED", "no")
+    nodes.report(node, PollStatus(applied=V2))
+    assert status() == ("SYNCED", "")
+    (row,) = nodes.rows(lambda _: V2)
+    assert (row.last_seen, row.certificate_expiry, row.address) == (wall(), 7.0, "10.0.0.5:15006")
+
+
+async def test_a_refusal_is_logged_once(nodes: Nodes, caplog: pytest.LogCaptureFixture) -> None:
+    node = enter(nodes)
+    for _ in range(3):
+        nodes.report(node, PollStatus(refused=V2, reason="port taken"))
+    assert [record.message for record in caplog.records if record.levelname == "WARNING"] == [
+        "a proxy rejected its configuration"
+    ]
+
+
+async def test_rows_are_in_order(nodes: Nodes) -> None:
+    for name, account in (("b", "x"), ("a", "y"), ("a", "x")):
+        enter(nodes, name, account)
+    assert [(row.name, row.service_account) for row in nodes.rows(lambda _: "")] == [
+        ("a", "x"),
+        ("a", "y"),
+        ("b", "x"),
+    ]
+
+
+async def test_what_is_beside_the_control_plane_is_found_by_other_machines(nodes: Nodes) -> None:
+    """It has registered from loopback, where they would find themselves."""
+
+    def come(name: str, via: str = "", **said: object) -> Node:
+        settings = {"service": name, "address": "127.0.0.1", "inbound_port": 15006, "app_port": 9080, **said}
+        workload = Workload("default", name, name, Registration(**settings))  # type: ignore[arg-type]
+        return nodes.register(key(name, name), workload, DOMAIN, 7.0, via=via)
+
+    beside = come("beside", anywhere=True)
+    on_loopback = come("loopback")
+    assert beside.workload.address == "127.0.0.1", "as long as nobody else is there, whatever becomes of the network"
+    far = come("far", via="10.77.0.1", address="10.77.0.2", anywhere=True)
+    assert (beside.workload.address, beside.scope.address) == ("10.77.0.1", "10.77.0.1")
+    assert (on_loopback.workload.address, far.workload.address) == ("127.0.0.1", "10.77.0.2")
+    # It renews as it came, and others call by other addresses: nothing moves.
+    changed = nodes.changed
+    come("beside", anywhere=True)
+    come("further", via="10.99.0.1", address="10.99.0.2", anywhere=True)
+    assert beside.workload.address == "10.77.0.1"
+    # The network is another one now.
+    nodes.remove(far.key)
+    come("further", via="10.99.0.1", address="10.99.0.2", anywhere=True)
+    assert beside.workload.address == "10.99.0.1"
+    assert changed.is_set()
+
+
+async def test_two_machines_of_one_hostname_are_no_proxy_that_moves(
+    nodes: Nodes, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    def come(*places: str) -> list[str]:
+        for place in places:
+            enter(nodes, address=place)
+        return [finding.message for finding in duplicate_name_findings(nodes.twins)]
+
+    assert come("10.0.0.5", "10.0.0.6", "10.0.0.6") == [], "its machine has another address by now"
+    (said,) = come("10.0.0.5")
+    assert "two proxies have the name n1, at 10.0.0.5 and 10.0.0.6" in said
+    assert come("10.0.0.6") == [said]
+    assert [record.message for record in caplog.records].count("two machines have the same hostname") == 1
+    await trio.sleep(nodes.limits.ttl)
+    assert come("10.0.0.5") == []
+
+
+async def test_a_refusal_is_told_once(nodes: Nodes, caplog: pytest.LogCaptureFixture) -> None:
+    registration = Registration(service="payments", address="10.0.0.5", inbound_port=15006, app_port=9080)
+    workload = Workload("default", "frontend", "n1", registration, refused="payments says who serves it")
+    for _ in range(3):
+        node = nodes.register(key("n1", "frontend"), workload, DOMAIN, 7.0)
+    assert node.workload.refused == workload.refused
+    assert [record.message for record in caplog.records].count("a proxy is not allowed to provide its service") == 1
+
+
+async def test_a_proxy_that_is_not_connected_is_not_called_healthy(
+    nodes: Nodes, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    def state(name: str) -> tuple[bool, str]:
+        healthy = {row.name: row.healthy for row in nodes.rows(lambda _: V1)}
+        return healthy[name], {each.name: each.reason for each in nodes.absent()}.get(name, "")
+
+    node = enter(nodes, "a")
+    nodes.restore(key("b"), node.workload, DOMAIN)
+    assert state("a") == (True, "")
+    assert state("b") == (False, "it has not connected since the control plane started")
+    nodes.report(node, PollStatus(applied=V1))
+    nodes.broke_off(node)
+    assert state("a") == (False, "its connection to the control plane ended at 2027-01-15T08:00:00Z")
+    nodes.report(node, PollStatus(applied=V1))
+    assert state("a") == (True, "")
+    await trio.sleep(15)
+    assert state("a") == (True, ""), "one renewal is late"
+    await trio.sleep(10)
+    assert state("a")[1] == "it has not sent a request since 2027-01-15T08:00:00Z"
+    enter(nodes, "b")
+    assert state("b") == (True, "")
+
+
+async def test_a_proxy_that_ends_between_two_polls_is_not_connected(
+    nodes: Nodes, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    """It has no open poll whose end would show this."""
+
+    async def absent_after(seconds: float) -> tuple[str, ...]:
+        await trio.sleep(seconds)
+        return tuple(each.reason for each in nodes.absent())
+
+    reason = "it has not sent a request since 2027-01-15T08:00:00Z"
+    node = enter(nodes, "a")
+    assert (await absent_after(9), nodes.may_return("a")) == ((), False)
+    assert (await absent_after(2), nodes.may_return("a"), nodes.may_return("b")) == ((reason,), True, False)
+    nodes.report(node, PollStatus(applied=V1))
+    assert await absent_after(11) == ()
+    nodes.expect_poll(node)
+    assert await absent_after(9) == ()
+    # It is still busy with its new configuration, and renews its registration.
+    enter(nodes, "a")
+    assert await absent_after(9) == ()
+    assert await absent_after(2) == (reason,)
+
+
+def test_node_agents_without_requests_are_not_connected() -> None:
+    row = NodeStatus("web-1", "", "", "agent", "", "", "SYNCED", V1, V1, "", wall() - 20, 0.0, True, "")
+    assert list(absent_agents([row], wall())) == []
+    (found,) = absent_agents([row], wall() + 20)
+    assert found.reason == "it has not sent a request since 2027-01-15T07:59:40Z"

@@ -1,0 +1,47 @@
+"""What control planes keep in an etcd can be read by them alone."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+
+import pytest
+
+from meshd.control.replicas.state import Encryption
+from meshd.errors import ConfigError
+
+FIRST, SECOND = (b64encode(bytes([number]) * 32).decode() for number in (1, 2))
+
+
+def test_what_is_sealed_is_read_by_who_has_the_key() -> None:
+    seal = Encryption.of(f"{FIRST}\n")
+    sealed = seal.close("ca/key.pem", b"secret")
+    assert b"secret" not in sealed
+    assert sealed != seal.close("ca/key.pem", b"secret")
+    assert seal.open("ca/key.pem", sealed) == b"secret"
+    assert repr(seal).count("x01") == 0, "keys are shown nowhere"
+
+
+def test_a_key_follows_another() -> None:
+    old, new = Encryption.of(FIRST), Encryption.of(f"{SECOND}\n{FIRST}\n")
+    assert new.open("x", old.close("x", b"text")) == b"text"
+    with pytest.raises(
+        ConfigError, match="encrypted with an unknown key: give every control plane the same --state-key"
+    ):
+        old.open("x", new.close("x", b"text"))
+
+
+@pytest.mark.parametrize("change", [lambda name, text: ("y", text), lambda name, text: (name, text[:-1] + b"\0")])
+def test_what_somebody_else_has_put_there_is_refused(change: object) -> None:
+    seal = Encryption.of(FIRST)
+    name, text = change("x", seal.close("x", b"text"))  # type: ignore[operator]
+    with pytest.raises(ConfigError, match="was not written by a control plane, or was changed"):
+        seal.open(name, text)
+
+
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [("", "contains no key"), ("secret", "line 1 is not a key"), (f"{FIRST}\nAAAA", "line 2 is not a key")],
+)
+def test_what_is_no_key_is_told(text: str, why: str) -> None:
+    with pytest.raises(ConfigError, match=f"{why}.*/dev/urandom"):
+        Encryption.of(text)

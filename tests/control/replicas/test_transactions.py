@@ -1,0 +1,435 @@
+"""Control planes with a directory each decide as if they had one, whatever becomes of the etcd between them."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+import trio
+
+from meshd.app.control.ca import steps_of
+from meshd.control.api.operator.credentials import OperatorStore
+from meshd.control.api.operator.roles import Role
+from meshd.control.audit import AuditLog
+from meshd.control.ca.authority import open_authority
+from meshd.control.ca.bans import IDENTITY, Ban, Bans
+from meshd.control.ca.signing.rotation import RootRotation
+from meshd.control.ca.tokens import TokenStore
+from meshd.control.replicas import receipts
+from meshd.control.replicas.agreement import SharedStateUnavailable
+from meshd.control.replicas.state import Encryption, EtcdState, Folder
+from meshd.control.replicas.sync import Copy, begin, read_mark
+from meshd.control.replicas.transactions import Replica
+from meshd.errors import ConfigError, IdentityError
+from tests.control.replicas.fake_etcd import FakeClient, FakeEtcd
+from tests.proxy.agent.rig import Clock
+
+WEB = "spiffe://cluster.local/ns/default/sa/web"
+SEAL = Encryption((b"k" * 32,))
+
+
+class Plane:
+    """What a control plane has of the state."""
+
+    def __init__(self, etcd: FakeEtcd, state: Path) -> None:
+        self.state, self.clock, self.client = state, Clock(), FakeClient(etcd)
+        state.mkdir(mode=0o700, exist_ok=True)
+        ledger = EtcdState(self.client, "state/", SEAL)  # type: ignore[arg-type]
+        copy = Copy(Folder(state), ledger, state / "audit.log", self.clock, read_mark(state))
+        self.replica = Replica(copy)
+        self.scope = trio.CancelScope()
+
+    async def start(self, nursery: trio.Nursery) -> Plane:
+        await begin(self.replica.copy, lambda: open_authority(self.state, "cluster.local", self.clock) and None)
+        self.tokens = TokenStore(self.state / "tokens", self.clock)
+        self.bans = Bans(self.state / "bans", self.clock)
+        self.operators = OperatorStore(self.state / "operators", self.clock)
+        self.replica.audit = self.audit = AuditLog(self.state / "audit.log", self.clock)
+        nursery.start_soon(self._run)
+        return self
+
+    async def _run(self) -> None:
+        try:
+            with self.scope:
+                await self.replica.run()
+        finally:
+            self.replica.copy.ledger.client.close()
+            self.audit.close()
+
+    @property
+    def key(self) -> bytes:
+        return (self.state / "ca" / "key.pem").read_bytes()
+
+    @property
+    def log(self) -> list[str]:
+        return [json.loads(line)["event"] for line in (self.state / "audit.log").read_bytes().splitlines()]
+
+    async def redeem(self, text: str, pin: str) -> str:
+        """As a proxy that shows a token for its first certificate."""
+
+        def act() -> None:
+            self.tokens.redeem(text, pin)
+            self.audit.write("certificate_issued", identity=WEB, not_after=self.clock() + 60)
+
+        try:
+            await self.replica.settle(act)
+        except IdentityError as error:
+            return str(error)
+        return "issued"
+
+    async def ban(self, identity: str) -> None:
+        await self.replica.settle(lambda: self.bans.add(Ban(IDENTITY, identity, self.clock())))
+
+    def refuses(self, identity: str) -> Callable[[], None]:
+        def act() -> None:
+            with pytest.raises(IdentityError, match="is banned"):
+                self.bans.check(identity)
+
+        return act
+
+
+@pytest.fixture
+def etcd() -> FakeEtcd:
+    return FakeEtcd()
+
+
+async def two(etcd: FakeEtcd, path: Path, nursery: trio.Nursery) -> tuple[Plane, Plane]:
+    one, other = Plane(etcd, path / "one"), Plane(etcd, path / "other")
+    async with trio.open_nursery() as starting:
+        starting.start_soon(one.start, nursery)
+        starting.start_soon(other.start, nursery)
+    return one, other
+
+
+async def test_two_that_begin_together_have_one_authority(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+) -> None:
+    one, other = await two(etcd, tmp_path, nursery)
+    assert one.key == other.key
+    assert not any(b"PRIVATE KEY" in item.value for item in etcd.items.values()), "who reads the etcd has no key"
+    assert len({key.split("/")[2] for key in etcd.items if key.startswith("state/files/")}) == 1
+
+
+async def test_a_token_is_taken_once_whatever_two_do_at_the_same_moment(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+) -> None:
+    one, other = await two(etcd, tmp_path, nursery)
+    for _ in range(2):
+        text = (await one.replica.settle(lambda: one.tokens.create("default", "web")))[1]
+        found: list[str] = []
+
+        async def redeem(plane: Plane, text: str = text, found: list[str] = found) -> None:
+            found.append(await plane.redeem(text, f"key of {plane.state.name}"))
+
+        async with trio.open_nursery() as both:
+            both.start_soon(redeem, one)
+            both.start_soon(redeem, other)
+        assert sorted(found) == [
+            "issued",
+            "the join token has been used already: create a new one with `meshd token create`",
+        ]
+    await trio.sleep(1)
+    assert one.log == other.log == 2 * ["certificate_issued"], "both logs tell the same, in one order"
+    assert [token.state(0) for token in other.tokens.list()] == 2 * ["used"]
+
+
+async def test_a_ban_holds_everywhere_before_the_next_certificate(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+) -> None:
+    one, other = await two(etcd, tmp_path, nursery)
+    taken: list[frozenset[str]] = []
+    other.replica.copy.taken = taken.append
+    await one.ban(WEB)
+    await other.replica.settle(other.refuses(WEB))
+    assert [[name.partition("/")[0] for name in names] for names in taken] == [["bans"]]
+    assert await other.replica.settle(lambda: other.bans.remove(IDENTITY, WEB))
+    await one.replica.settle(lambda: one.bans.check(WEB))
+
+
+async def test_what_many_do_at_once_is_done_together(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+) -> None:
+    one, other = await two(etcd, tmp_path, nursery)
+    texts = await one.replica.settle(lambda: [one.tokens.create("default", "web", prune=False)[1] for _ in range(16)])
+    await trio.sleep(1)
+    etcd.requests = 0
+    async with trio.open_nursery() as crowd:
+        for number, text in enumerate(texts):
+            crowd.start_soon((one, other)[number % 2].redeem, text, "key")
+    assert etcd.requests < 14
+    await trio.sleep(1)
+    assert one.log == other.log == 16 * ["certificate_issued"]
+
+
+async def test_without_an_etcd_nothing_is_decided(
+    tmp_path: Path,
+    autojump_clock: trio.testing.MockClock,
+    nursery: trio.Nursery,
+    etcd: FakeEtcd,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    one, other = await two(etcd, tmp_path, nursery)
+    text = (await one.replica.settle(lambda: one.tokens.create("default", "web")))[1]
+    other.client.cut = True
+    with pytest.raises(SharedStateUnavailable, match="cannot be read or written: etcd does not answer"):
+        await other.redeem(text, "key")
+    assert other.replica.problem
+    assert "the control plane cannot issue certificates or tokens at the moment" in caplog.text
+    assert await one.redeem(text, "key") == "issued", "who has an etcd goes on"
+    other.client.cut = False
+    assert "used already" in await other.redeem(text, "another")
+    assert not other.replica.problem
+
+
+async def test_a_lost_answer_does_nothing_twice(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+) -> None:
+    one, _ = await two(etcd, tmp_path, nursery)
+    one.client.loses_answer = True
+    text = (await one.replica.settle(lambda: one.tokens.create("default", "web")))[1]
+    assert len(one.tokens.list()) == 1
+    one.client.loses_answer = True
+    assert await one.redeem(text, "key") == "issued"
+
+
+async def test_commands_tell_everybody(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+) -> None:
+    one, other = await two(etcd, tmp_path, nursery)
+    one.operators.add("anna", Role.ADMIN)
+    one.bans.add(Ban(IDENTITY, WEB, 1.0))
+    asked = receipts.ask(one.state, b'{"event":"banned"}\n' * 2)
+    await trio.sleep(1)
+    assert not asked.exists()
+    assert one.log == other.log == 2 * ["banned"]
+    assert [each.name for each in other.operators.list()] == ["anna"]
+    assert one.operators.remove("anna")
+    asked = receipts.ask(one.state)
+    await trio.sleep(2)
+    assert not asked.exists()
+    assert other.operators.list() == ()
+
+
+async def test_who_removes_a_directory_lets_nobody_in(
+    tmp_path: Path,
+    autojump_clock: trio.testing.MockClock,
+    nursery: trio.Nursery,
+    etcd: FakeEtcd,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    one, other = await two(etcd, tmp_path, nursery)
+    await one.ban(WEB)
+    for path in one.state.iterdir():
+        shutil.rmtree(path) if path.is_dir() else path.unlink()
+    await trio.sleep(6)
+    assert "the control plane restores the shared files" in caplog.text
+    for plane in (one, other):
+        await plane.replica.settle(plane.refuses(WEB))
+    assert one.key == other.key
+
+
+@pytest.mark.slow
+async def test_an_older_backup_lets_nobody_in_again(
+    tmp_path: Path,
+    autojump_clock: trio.testing.MockClock,
+    nursery: trio.Nursery,
+    etcd: FakeEtcd,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    one, other = await two(etcd, tmp_path, nursery)
+    text = (await one.replica.settle(lambda: one.tokens.create("default", "web", ttl=3600)))[1]
+    await one.replica.settle(lambda: one.operators.add("mallory", Role.ADMIN))
+    backup = etcd.backup()
+    assert await one.redeem(text, "key") == "issued"
+    await other.ban(WEB)
+    await one.replica.settle(lambda: one.operators.remove("mallory"))
+    await trio.sleep(1)
+    etcd.set_back(backup)
+    await trio.sleep(10)
+    for plane in (one, other):
+        await plane.replica.settle(plane.refuses(WEB))
+        assert "used already" in await plane.redeem(text, "another")
+    (said,) = {record.banned_again for record in caplog.records if hasattr(record, "banned_again")} - {"nobody"}
+    assert said == WEB
+    assert {record.valid_again for record in caplog.records if hasattr(record, "valid_again")} >= {
+        "operators/mallory.json"
+    }
+    # A new etcd under the old address has nothing at all.
+    etcd.set_back((1, {}))
+    await trio.sleep(10)
+    for plane in (one, other):
+        await plane.replica.settle(plane.refuses(WEB))
+    assert "the control plane writes it back from the state directory" in caplog.text
+
+
+async def test_a_single_control_plane_writes_everything_to_an_empty_etcd(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+) -> None:
+    one = await Plane(etcd, tmp_path / "one").start(nursery)
+    key = one.key
+    text = (await one.replica.settle(lambda: one.tokens.create("default", "web", ttl=3600)))[1]
+    await one.replica.settle(lambda: one.operators.add("anna", Role.ADMIN))
+    await trio.sleep(10)
+    etcd.set_back((1, {}))
+    await trio.sleep(10)
+    assert one.key == key
+    assert [each.name for each in one.operators.list()] == ["anna"]
+    assert await one.redeem(text, "key") == "issued"
+    other = await Plane(etcd, tmp_path / "other").start(nursery)
+    assert other.key == key
+
+
+async def test_who_starts_on_an_older_backup_knows_which_tokens_were_used(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+) -> None:
+    one, _ = await two(etcd, tmp_path, nursery)
+    text = (await one.replica.settle(lambda: one.tokens.create("default", "web")))[1]
+    backup = etcd.backup()
+    assert await one.redeem(text, "key") == "issued"
+    one.scope.cancel()
+    await trio.sleep(0.1)
+    etcd.set_back(backup)
+    again = await Plane(etcd, one.state).start(nursery)
+    assert "used already" in await again.redeem(text, "another")
+
+
+@pytest.mark.slow
+async def test_a_directory_moves_into_an_etcd_with_all_that_it_has(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+) -> None:
+    one, other = Plane(etcd, tmp_path / "one"), Plane(etcd, tmp_path / "other")
+    open_authority(one.state, "cluster.local", one.clock)
+    tokens = TokenStore(one.state / "tokens", one.clock)
+    text = tokens.create("default", "web")[1]
+    for number in range(300):
+        (one.state / "tokens" / f"{number:016x}.json").write_text("{}")
+    before, log = one.key, AuditLog(one.state / "audit.log", one.clock)
+    log.write("certificate_issued", identity=WEB, serial="ab", node="vm1", not_after=one.clock() + 60)
+    log.close()
+    await one.start(nursery)
+    await other.start(nursery)
+    await trio.sleep(1)
+    assert one.key == other.key == before
+    assert await other.redeem(text, "key") == "issued"
+    assert len(list((other.state / "tokens").iterdir())) == 302
+    assert other.log[0] == "certificate_issued", "whose certificates live is known to all"
+    # Another mesh's directory is not mixed into it.
+    third = Plane(etcd, tmp_path / "third")
+    open_authority(third.state, "cluster.local", third.clock)
+    with pytest.raises(ConfigError, match="this directory and etcd both have the state of a mesh"):
+        await third.start(nursery)
+
+
+@pytest.mark.slow
+async def test_a_copy_begins_without_an_etcd_and_a_first_one_waits(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+) -> None:
+    one, other = await two(etcd, tmp_path, nursery)
+    other.scope.cancel()
+    await one.ban(WEB)
+    etcd.away = True
+    again = await Plane(etcd, other.state).start(nursery)
+    assert again.key == one.key
+    again.bans.add(Ban(IDENTITY, f"{WEB}2", 1.0))
+    third = Plane(etcd, tmp_path / "third")
+    nursery.start_soon(third.start, nursery)
+    await trio.sleep(10)
+    assert not (third.state / "ca").exists()
+    etcd.away = False
+    await trio.sleep(10)
+    assert third.key == one.key
+    await again.replica.settle(again.refuses(WEB))
+    await one.replica.settle(one.refuses(f"{WEB}2"))
+
+
+@pytest.mark.slow
+async def test_who_meddles_with_the_etcd_lets_nobody_in(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+) -> None:
+    one, other = await two(etcd, tmp_path, nursery)
+    text = (await one.replica.settle(lambda: one.tokens.create("default", "web", ttl=3600)))[1]
+    assert await one.redeem(text, "key") == "issued"
+    await one.ban(WEB)
+    await trio.sleep(1)
+    etcd.revision += 1
+    for key in [key for key in etcd.items if "/bans/" in key or key.endswith(".used")]:
+        etcd.put(key, None)
+    etcd.tell()
+    await trio.sleep(1)
+    for plane in (one, other):
+        await plane.replica.settle(plane.refuses(WEB))
+        assert "used already" in await plane.redeem(text, "another")
+    # Whoever looks at everything puts it back: after each connection that was lost, and now and then.
+    one.client.cut = True
+    etcd.tell()
+    await trio.sleep(0.1)
+    one.client.cut = False
+    await trio.sleep(6)
+    third = await Plane(etcd, tmp_path / "third").start(nursery)
+    await third.replica.settle(third.refuses(WEB))
+    assert "used already" in await third.redeem(text, "another")
+
+
+async def test_a_new_key_seals_all_that_is_there(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+) -> None:
+    one, other = await two(etcd, tmp_path, nursery)
+    await one.ban(WEB)
+    for plane in (one, other):
+        plane.scope.cancel()
+    again = Plane(etcd, one.state)
+    again.replica.copy.ledger.seal = Encryption((b"n" * 32, *SEAL.keys))
+    await again.start(nursery)
+    await trio.sleep(10)
+    third = Plane(etcd, tmp_path / "third")
+    third.replica.copy.ledger.seal = Encryption((b"n" * 32,))
+    await third.start(nursery)
+    await third.replica.settle(third.refuses(WEB))
+
+
+async def test_a_control_plane_that_dies_is_not_waited_for(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+) -> None:
+    one, other = await two(etcd, tmp_path, nursery)
+    await trio.sleep(1)
+    (one.state / "control-planes").mkdir()
+    (one.state / "control-planes" / "one.json").write_text("{}")
+    await trio.sleep(1)
+    there = other.state / "control-planes" / "one.json"
+    assert there.exists()
+    third = await Plane(etcd, tmp_path / "third").start(nursery)
+    assert (third.state / "control-planes" / "one.json").exists(), "a change of roots waits for the proxies of all"
+    etcd.end_lease(f"lease-{id(one.client)}")
+    await trio.sleep(1)
+    assert not there.exists()
+
+
+@pytest.mark.slow
+async def test_all_follow_to_another_root_that_one_has_made(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+) -> None:
+    planes = await two(etcd, tmp_path, nursery)
+    before, authorities = planes[0].key, []
+    for plane in planes:
+        authority = open_authority(plane.state, "cluster.local", plane.clock)
+        authority.agreement = plane.replica
+        steps = steps_of(plane.state, "cluster.local", plane.clock, plane.state.name)
+        keeper = RootRotation(authority, steps, (), leaf_life=3600, on_change=lambda: None)
+        plane.replica.copy.taken = lambda _, keeper=keeper: keeper.look(steps=False)  # type: ignore[misc]
+        nursery.start_soon(keeper.run)
+        authorities.append(authority)
+    await trio.sleep(6)
+    for plane in planes:
+        plane.clock.skew = 9 * 365 * 86400.0
+    # Both find at the same moment that it is time for another root.
+    await trio.sleep(15)
+    assert len(set(map(tuple, (sorted(authority.bundle.roots) for authority in authorities)))) == 1
+    assert [len(authority.bundle.roots) for authority in authorities] == [2, 2]
+    for plane in planes:
+        plane.clock.skew += 1800
+    await trio.sleep(15)
+    assert planes[0].key == planes[1].key != before
+    assert authorities[0].root == authorities[1].root

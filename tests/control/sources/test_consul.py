@@ -1,0 +1,288 @@
+"""A datacenter as a source, on virtual time: what changes, what fails, and what is lost and comes back."""
+
+from __future__ import annotations
+
+import time
+from random import Random
+
+import attrs
+import pytest
+import trio
+from trio.testing import MockClock
+
+from meshd.config.documents.merge import Merged
+from meshd.config.documents.source import SourceSet
+from meshd.config.documents.version import Change
+from meshd.control.sources import consul as sources_consul
+from meshd.control.sources.consul import PATIENCE, ConsulSource
+from meshd.control.sources.merger import SourceMerger
+from meshd.control.sources.supervisor import State, Supervisor
+from meshd.errors import ConfigError
+from meshd.net.clients import ClientContext, Service
+from meshd.net.memory import MemoryNetwork, StaticResolver
+from meshd.net.timers import Timers
+from tests.control.sources.catalog import ADDRESS, Consul
+
+NAME = f"consul://{ADDRESS}"
+
+
+@attrs.define(eq=False)
+class Rig:
+    """A source, who runs it, and what is in force of it."""
+
+    supervisor: Supervisor
+    consul: Consul
+    merged: list[Merged]
+
+    @property
+    def called(self) -> set[str]:
+        """The instances that are in force, and well."""
+        return {each.name.partition(".")[0] for each in self.merged[-1].documents if _is_called(each)}
+
+    @property
+    def state(self) -> tuple[State, str]:
+        status = self.supervisor.status[NAME]
+        return status.state, status.problem
+
+
+def _is_called(document: object) -> bool:
+    return getattr(document, "kind", "") == "WorkloadEntry" and not getattr(document, "status", None)
+
+
+async def _serve(nursery: trio.Nursery) -> tuple[Consul, ClientContext]:
+    network, timers = MemoryNetwork(), Timers()
+    nursery.start_soon(timers.run)
+    consul = Consul(network, nursery)
+    await consul.start()
+    return consul, ClientContext(network, StaticResolver({}), timers, Random(1), time.time)
+
+
+@pytest.fixture
+async def rig(nursery: trio.Nursery) -> Rig:
+    consul, world = await _serve(nursery)
+    merged: list[Merged] = []
+
+    def take(now: Merged, _: Change) -> None:
+        merged.append(now)
+
+    ingest = SourceMerger(take)
+    made = ConsulSource(NAME, lambda: Service("Consul", f"http://{ADDRESS}"), world)
+    supervisor = Supervisor([made], ingest.accept, wall_clock=time.time, rng=Random(2))
+    consul.put("reviews", 1)
+    consul.put("reviews", 2)
+    nursery.start_soon(ingest.run)
+    nursery.start_soon(supervisor.run)
+    await trio.sleep(2)
+    return Rig(supervisor, consul, merged)
+
+
+async def test_instances_come_fall_ill_and_go(rig: Rig, autojump_clock: MockClock) -> None:
+    assert rig.called == {"reviews-1", "reviews-2"}
+    assert rig.state == (State.WORKING, "")
+    before = {each.name: each for each in rig.merged[-1].documents}
+    rig.consul.put("ratings", 1)
+    rig.consul.put("reviews", 2, "critical")
+    await trio.sleep(1)
+    assert rig.called == {"reviews-1", "ratings-1"}
+    assert all(each is before[each.name] for each in rig.merged[-1].documents if each.name == "reviews.dc1")
+    rig.consul.remove("reviews")
+    await trio.sleep(1)
+    assert rig.called == {"ratings-1"}
+
+
+async def test_questions_wait_and_nothing_is_read_in_vain(rig: Rig, autojump_clock: MockClock) -> None:
+    await trio.sleep(sources_consul.ANYWAY / 2)
+    asked = len(rig.consul.upstream.requests)
+    await trio.sleep(10 * sources_consul.ANYWAY)
+    assert len(rig.consul.upstream.requests) - asked <= 10 * (2 * 2 + 3), "two that wait, and a reading a minute"
+    assert len(rig.merged) == 1
+
+
+@pytest.mark.slow
+async def test_a_busy_catalog_is_read_now_and_then(rig: Rig, autojump_clock: MockClock) -> None:
+    asked = len(rig.consul.asked("catalog/services?index"))
+    for _ in range(1000):
+        rig.consul.tell()
+        await trio.sleep(0.1)
+    assert len(rig.consul.asked("catalog/services?index")) - asked < 60
+
+
+async def test_a_short_absence_is_not_worth_a_word(rig: Rig, autojump_clock: MockClock) -> None:
+    rig.consul.upstream.stop()
+    await trio.sleep(PATIENCE / 2)
+    await rig.consul.start()
+    rig.consul.put("reviews", 3)
+    await trio.sleep(4)
+    assert rig.called == {"reviews-1", "reviews-2", "reviews-3"}
+    assert rig.supervisor.status[NAME].failures == 0
+
+
+@pytest.mark.slow
+async def test_a_long_absence_is_told_and_changes_nothing(rig: Rig, autojump_clock: MockClock) -> None:
+    rig.consul.upstream.stop()
+    await trio.sleep(600)
+    state, problem = rig.state
+    assert state is State.FAILING
+    assert "did not respond" in problem
+    assert rig.called == {"reviews-1", "reviews-2"}
+    await rig.consul.start()
+    rig.consul.remove("reviews", [1])
+    await trio.sleep(10)
+    assert rig.called == {"reviews-2"}
+    assert rig.state == (State.WORKING, "")
+
+
+async def test_servers_that_begin_anew_take_nothing_away_before_their_agents_return(
+    rig: Rig, autojump_clock: MockClock
+) -> None:
+    rig.consul.upstream.stop()
+    await trio.sleep(1)
+    rig.consul.index, rig.consul.services = 3, {"consul": {}}
+    await rig.consul.start()
+    await trio.sleep(5)
+    assert rig.called == {"reviews-1", "reviews-2"}
+    state, problem = rig.state
+    assert state is State.WORKING
+    assert "servers have lost data" in problem
+    rig.consul.put("reviews", 2)
+    rig.consul.put("ratings", 1)
+    await trio.sleep(5)
+    assert rig.called == {"reviews-1", "reviews-2", "ratings-1"}
+    await trio.sleep(sources_consul.AGENTS_RETURN)
+    assert rig.called == {"reviews-2", "ratings-1"}
+    assert rig.state == (State.WORKING, "")
+
+
+async def test_it_is_noticed_whoever_asks_first(rig: Rig, autojump_clock: MockClock) -> None:
+    await trio.sleep(sources_consul.ANYWAY - 3)
+    rig.consul.index, rig.consul.services = 3, {"consul": {}}
+    asked = len(rig.consul.asked("index="))
+    await trio.sleep(5)
+    assert len(rig.consul.asked("index=")) == asked, "the questions wait for an index that will not come"
+    assert rig.called == {"reviews-1", "reviews-2"}
+    assert "servers have lost data" in rig.state[1]
+
+
+async def test_servers_without_a_leader_are_not_believed(rig: Rig, autojump_clock: MockClock) -> None:
+    rig.consul.headers = [(b"x-consul-knownleader", b"false")]
+    rig.consul.remove("reviews")
+    await trio.sleep(5)
+    assert rig.called == {"reviews-1", "reviews-2"}
+    rig.consul.headers = [(b"x-consul-knownleader", b"true")]
+    await trio.sleep(5)
+    assert rig.called == set()
+
+
+async def test_a_token_that_is_taken_back_takes_no_service_with_it(rig: Rig, autojump_clock: MockClock) -> None:
+    rig.consul.refuse = {"": (403, "ACL not found")}
+    rig.consul.tell()
+    await trio.sleep(2)
+    assert rig.state == (State.FAILING, "Consul responded with status 403: ACL not found")
+    assert rig.called == {"reviews-1", "reviews-2"}
+
+
+async def test_a_token_that_sees_nothing_removes_nothing(rig: Rig, autojump_clock: MockClock) -> None:
+    rig.consul.hide("")
+    await trio.sleep(5)
+    assert rig.called == {"reviews-1", "reviews-2"}
+    await trio.sleep(10)
+    state, problem = rig.state
+    assert state is State.FAILING
+    assert problem == (
+        "Consul shows no service, not even its own; give the token the rights service:read and node:read"
+    )
+    assert rig.called == {"reviews-1", "reviews-2"}
+    rig.consul.show()
+    rig.consul.remove("reviews", [1])
+    await trio.sleep(6)
+    assert rig.called == {"reviews-2"}
+    assert rig.state == (State.WORKING, "")
+
+
+@pytest.mark.parametrize("marked", [True, False])
+async def test_services_that_the_token_cannot_see_stay(rig: Rig, marked: bool, autojump_clock: MockClock) -> None:
+    """Consul does not mark incomplete responses to requests without a token."""
+    rig.consul.put("consul", 1)
+    rig.consul.put("ratings", 1)
+    rig.consul.put("ratings", 2)
+    await trio.sleep(1)
+    rig.consul.hide("reviews", "consul", marked=marked)
+    rig.consul.remove("ratings", [1])
+    await trio.sleep(15)
+    state, problem = rig.state
+    assert state is State.WORKING
+    assert "the token has no right to read all instances of r" in problem
+    assert rig.called >= {"reviews-1", "reviews-2", "ratings-2"}
+    assert ("ratings-1" in rig.called) is not marked, "an unmarked response may be incomplete for every service"
+    # Consul reports no change of rights, so the source reads again by itself.
+    rig.consul.show(quietly=True)
+    await trio.sleep(sources_consul.HIDDEN_AGAIN + 1)
+    assert rig.called == {"reviews-1", "reviews-2", "ratings-2"}
+    assert rig.state == (State.WORKING, "")
+
+
+async def test_nodes_that_the_token_cannot_see_keep_their_instances(rig: Rig, autojump_clock: MockClock) -> None:
+    rig.consul.hidden_instances = {"reviews-2"}
+    rig.consul.tell()
+    await trio.sleep(5)
+    assert rig.called == {"reviews-1", "reviews-2"}
+    assert "the token has no right to read all instances of reviews: give it" in rig.state[1]
+
+
+async def test_a_token_for_some_services_notices_their_end(rig: Rig, autojump_clock: MockClock) -> None:
+    rig.consul.put("secret", 1)
+    rig.consul.hide("secret")
+    rig.consul.put("ratings", 1)
+    await trio.sleep(1)
+    rig.consul.remove("ratings")
+    await trio.sleep(sources_consul.ABSENT / 2)
+    assert "ratings-1" in rig.called
+    await trio.sleep(sources_consul.ABSENT)
+    assert "ratings-1" not in rig.called
+
+
+async def test_a_new_credential_is_used_at_once(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
+    consul, world = await _serve(nursery)
+    consul.put("reviews", 1)
+    consul.put("ratings", 1)
+    tokens = {"only-ratings": {"reviews"}, "all": set[str]()}
+    consul.hidden_from = lambda token: tokens[token]
+    token = "only-ratings"
+
+    def read() -> Service:
+        if not token:
+            raise ConfigError("the token file is empty")
+        return Service("Consul", f"http://{ADDRESS}", headers=(("x-consul-token", token),))
+
+    sets: list[SourceSet] = []
+    supervisor = Supervisor([ConsulSource(NAME, read, world)], sets.append, wall_clock=time.time, rng=Random(2))
+    nursery.start_soon(supervisor.run)
+
+    def called() -> set[str]:
+        documents = [entry.document for entry in sets[-1].entries if entry.document is not None]
+        return {each.name.partition(".")[0] for each in documents if _is_called(each)}
+
+    await trio.sleep(1)
+    assert called() == {"ratings-1"}
+    token = "all"
+    await trio.sleep(3)
+    assert called() == {"ratings-1", "reviews-1"}
+    token = ""
+    count = len(sets)
+    await trio.sleep(30)
+    assert len(sets) == count
+    status = supervisor.status[NAME]
+    assert (status.state, status.problem) == (State.FAILING, "the token file is empty")
+    token = "all"
+    consul.put("reviews", 2)
+    await trio.sleep(6)
+    assert called() == {"ratings-1", "reviews-1", "reviews-2"}
+
+
+async def test_a_server_that_forgets_the_time_is_not_asked_without_end(rig: Rig, autojump_clock: MockClock) -> None:
+    """Older releases have answered 0, which would not wait."""
+    rig.consul.index = -1
+    rig.consul.tell()
+    asked = len(rig.consul.upstream.requests)
+    await trio.sleep(40)
+    assert len(rig.consul.upstream.requests) - asked < 120

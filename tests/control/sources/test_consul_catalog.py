@@ -1,0 +1,186 @@
+"""Consul's services as the mesh has them: names, ports, labels, health, and sidecars beside them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import attrs
+import pytest
+
+from meshd.analysis.analyzers.registry import analyze
+from meshd.config.kinds.networking.entries import Location, Resolution
+from meshd.config.kinds.problems import Level
+from meshd.config.model.cache import IncrementalCache
+from meshd.config.model.discovery.workloads import Backend
+from meshd.config.model.mesh import Mesh
+from meshd.config.yaml.document import Document
+from meshd.config.yaml.loader import Loader
+from meshd.control.sources.consul_catalog import Instance, documents_of, read_instances
+from meshd.control.sources.sidecars import workloads
+from meshd.control.sources.sidecars.merge import join_sidecars
+from meshd.control.sources.sidecars.workloads import Workload
+from meshd.protocol.messages.proxy import Registration
+from tests.control.sources.test_consul_catalog_instances import REVIEWS
+from tests.corpus import corpus_path
+
+PLACE = "consul://127.0.0.1:8500"
+HOST = "reviews.service.consul"
+ONE = Instance("reviews", "one", "a", "10.0.0.1", 9080, "dc1", meta=(("protocol", "http"),))
+TWO = attrs.evolve(ONE, id="two", node="b", address="10.0.0.2", port=21007)
+
+
+def backends(documents: tuple[Document, ...], host: str = HOST) -> dict[int, list[Backend]]:
+    """By port, who serves it in a mesh."""
+    return {port: list(found) for port, found in Mesh.of(documents).backends[host, "default"]}
+
+
+def addresses(documents: tuple[Document, ...], host: str = HOST) -> dict[int, list[tuple[str, int]]]:
+    return {port: [(each.host, each.port) for each in found] for port, found in backends(documents, host).items()}
+
+
+def test_a_recorded_service() -> None:
+    documents = documents_of(PLACE, read_instances(REVIEWS))
+    assert addresses(documents) == {
+        80: [("127.0.0.1", 9082), ("127.0.0.2", 9080)],
+        9080: [("127.0.0.2", 9080)],
+        9081: [],
+        9082: [("127.0.0.1", 9082)],
+    }, "whose check is critical is not called; a warning is none"
+    (unwell,) = (each for each in documents if each.name == "reviews-2.here.dc1")
+    assert str(unwell.origin) == f"{PLACE}/reviews/here/reviews-2"
+    assert unwell.labels == {}
+    assert unwell.resource.labels["version"] == "v2"
+
+
+def test_every_instance_has_a_port_of_its_own_and_port_80_has_all() -> None:
+    assert addresses(documents_of(PLACE, (ONE, TWO))) == {
+        80: [("10.0.0.1", 9080), ("10.0.0.2", 21007)],
+        9080: [("10.0.0.1", 9080)],
+        21007: [("10.0.0.2", 21007)],
+    }
+
+
+@pytest.mark.parametrize(
+    ("protocols", "port_80"),
+    [
+        (["grpc"], "grpc"),
+        (["", "grpc"], "grpc"),
+        (["", ""], "http"),
+        (["http", "grpc"], "http"),
+        (["tcp"], ""),
+        (["http", "tcp"], ""),
+    ],
+)
+def test_what_port_80_speaks(protocols: list[str], port_80: str) -> None:
+    instances = tuple(
+        attrs.evolve(ONE, id=str(number), port=9000 + number, meta=(("protocol", protocol),))
+        for number, protocol in enumerate(protocols)
+    )
+    (entry, *_) = documents_of(PLACE, instances)
+    assert {port.number: port.protocol for port in entry.resource.ports}.get(80, "") == port_80
+
+
+def test_words_of_istios_registry() -> None:
+    instance = attrs.evolve(ONE, tags=("version|v1|x", "primary", "team|a"), meta=(("team", "b"), ("zone", "c")))
+    (service, workload) = documents_of(PLACE, (instance,))
+    labels = workload.resource.labels
+    assert (labels["version"], labels["team"], labels["zone"], labels["app"]) == ("v1", "a", "c", "reviews")
+    assert "primary" not in labels
+    assert workload.resource.locality == "dc1"
+    assert service.resource.location is Location.MESH_INTERNAL
+    outer = attrs.evolve(ONE, address="localhost", meta=(("external", "yes"),))
+    (service, _) = documents_of(PLACE, (outer,))
+    assert (service.resource.location, service.resource.resolution) == (Location.MESH_EXTERNAL, Resolution.DNS)
+    assert addresses(documents_of(PLACE, (outer,)))[9080] == [("localhost", 9080)]
+
+
+@pytest.mark.parametrize("field", [{"port": 0}, {"kind": "connect-proxy"}, {"service": "consul"}, {"address": ""}])
+def test_what_nobody_calls(field: dict[str, Any]) -> None:
+    assert documents_of(PLACE, (attrs.evolve(ONE, **field),)) == ()
+
+
+def test_datacenters_are_one_service() -> None:
+    far = attrs.evolve(TWO, datacenter="dc2", port=9080)
+    documents = (*documents_of(PLACE, (ONE,)), *documents_of(f"{PLACE}?dc=dc2", (far,)))
+    found = backends(documents)[80]
+    assert [(each.host, each.locality) for each in found] == [("10.0.0.1", "dc1"), ("10.0.0.2", "dc2")]
+
+
+def test_there_is_nothing_to_say_about_them() -> None:
+    assert analyze(documents_of(PLACE, (ONE, TWO))) == ()
+
+
+def registered(address: str, port: int, namespace: str = "default", **fields: Any) -> tuple[Document, ...]:
+    said = Registration(service="reviews", address=address, inbound_port=15006, app_port=port, **fields)
+    workload = Workload(namespace, "reviews", f"reviews.{address}.{port}", said, home="10.0.0.9")
+    return workloads.documents([workload])
+
+
+def joined(
+    instances: tuple[Instance, ...], *others: Document, here: tuple[str, ...] = ()
+) -> dict[tuple[str, int], Backend]:
+    documents = join_sidecars((*documents_of(PLACE, instances), *others), here, IncrementalCache())
+    return {(each.host, each.port): each for each in backends(documents)[80]}
+
+
+def test_an_instance_is_reached_through_the_sidecar_beside_it() -> None:
+    found = joined((ONE, TWO), *registered("10.0.0.1", 9080))
+    assert found.keys() == {("10.0.0.1", 15006), ("10.0.0.2", 21007)}
+    beside = found["10.0.0.1", 15006]
+    assert (beside.mtls, beside.service_account, beside.app_port) == (True, "reviews", 9080)
+    assert not found["10.0.0.2", 21007].mtls
+
+
+def test_at_another_port_is_another_application() -> None:
+    assert joined((ONE,), *registered("10.0.0.1", 9081)).keys() == {("10.0.0.1", 9080)}
+
+
+def test_a_sidecar_of_another_namespace_is_known_by_no_wrong_name() -> None:
+    (found,) = joined((ONE,), *registered("10.0.0.1", 9080, namespace="shop")).values()
+    assert (found.mtls, found.service_account) == (True, "")
+
+
+@pytest.mark.parametrize("address", ["127.0.0.1", "10.0.0.9", "192.168.0.9"])
+def test_a_sidecar_beside_the_control_plane_has_registered_from_loopback(address: str) -> None:
+    """And an agent for development knows no better of the instance either."""
+    local = attrs.evolve(ONE, address=address)
+    others = registered("127.0.0.1", 9080, anywhere=True)
+    assert joined((local,), *others, here=("10.0.0.9", "192.168.0.9")).keys() == {("10.0.0.9", 15006)}
+
+
+def test_a_sidecar_that_finds_its_application_unwell_is_believed() -> None:
+    assert joined((ONE,), *registered("10.0.0.1", 9080, healthy=False, trouble="it answers 500")) == {}
+
+
+def test_a_service_of_ones_own_gives_them_one_port() -> None:
+    yaml = """
+apiVersion: v1
+kind: Service
+metadata: {name: shop}
+spec:
+  selector: {meshd.dev/consul-service: reviews}
+  ports: [{port: 7000, name: http}]
+"""
+    (own,) = (each.document for each in Loader().load(yaml, "shop.yaml") if each.document)
+    found = addresses((*documents_of(PLACE, (ONE, TWO)), own), "shop.default.svc.cluster.local")
+    assert found == {7000: [("10.0.0.1", 9080), ("10.0.0.2", 21007)]}
+
+
+def test_istios_samples_are_understood() -> None:
+    samples = corpus_path("istio-1.4.0/samples/bookinfo/platform/consul")
+    names = ("productpage", "reviews", "ratings", "details")
+    versions = [f"v{number}" for number in (1, 2, 3)]
+    documents = [
+        document
+        for name in names
+        for document in documents_of(
+            PLACE,
+            tuple(
+                attrs.evolve(ONE, service=name, id=each, address=f"10.0.1.{each[1:]}", tags=(f"version|{each}",))
+                for each in versions
+            ),
+        )
+    ]
+    for file in ("destination-rule-all.yaml", "virtual-service-reviews-50-v3.yaml"):
+        documents += [each.document for each in Loader().load((samples / file).read_text(), file) if each.document]
+    assert not [str(each) for each in analyze(documents) if each.level is not Level.INFO]

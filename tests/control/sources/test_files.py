@@ -1,0 +1,270 @@
+"""Files as a source: published whole, again after every change, never torn."""
+
+from __future__ import annotations
+
+import math
+import os
+from pathlib import Path
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from meshd.config.documents.directory import DirectoryStore
+from meshd.config.documents.merge import Merged
+from meshd.config.documents.source import SourceSet
+from meshd.config.documents.version import Change
+from meshd.config.yaml.loader import Loader
+from meshd.control.sources.files import FileSource, ManualWatcher, NativeWatcher, PollingWatcher, inline, make_watcher
+from meshd.control.sources.merger import SourceMerger
+
+
+def namespace(name: str, comment: str = "") -> str:
+    return f"# {comment}\napiVersion: v1\nkind: Namespace\nmetadata: {{name: {name}}}\n"
+
+
+class Mesh:
+    """A directory, its source and an ingest, on virtual time."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self.watcher = ManualWatcher()
+        self.time = 1e12
+        store = DirectoryStore([root], Loader(), wall_clock=lambda: self.time)
+        self.source = FileSource(store, lambda: self.watcher, run_sync=inline, rescan=math.inf)
+        self.names: list[str] = []
+        self.codes: list[str] = []
+        self.changes: list[Change] = []
+        self.ingest = SourceMerger(self._hear)
+
+    def _hear(self, merged: Merged, change: Change) -> None:
+        self.names = [each.name for each in merged.documents]
+        self.codes = [each.code for each in merged.findings]
+        self.changes.append(change)
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.ingest.run)
+            nursery.start_soon(self.source.run, self.ingest.accept)
+
+    async def settle(self) -> None:
+        self.watcher.changed()
+        await trio.sleep(2)
+
+
+@pytest.fixture
+def mesh(tmp_path: Path, nursery: trio.Nursery) -> Mesh:
+    made = Mesh(tmp_path)
+    nursery.start_soon(made.run)
+    return made
+
+
+async def test_the_life_of_a_file(mesh: Mesh, autojump_clock: MockClock) -> None:
+    file = mesh.root / "a.yaml"
+    await mesh.settle()
+    assert mesh.names == []
+    file.write_text(namespace("a"))
+    await mesh.settle()
+    assert mesh.names == ["a"]
+    file.write_text(namespace("b", "longer"))
+    await mesh.settle()
+    assert mesh.names == ["b"]
+    file.unlink()
+    await mesh.settle()
+    assert mesh.names == []
+
+
+async def test_a_half_written_file_changes_nothing(mesh: Mesh, autojump_clock: MockClock) -> None:
+    file = mesh.root / "a.yaml"
+    whole = namespace("a") + "---\n" + namespace("b") + "---\n" + namespace("c")
+    file.write_text(whole)
+    await mesh.settle()
+    file.write_text(whole[: whole.rindex("}")])
+    await mesh.settle()
+    assert mesh.names == ["a", "b", "c"]
+    assert mesh.codes == ["MD0001", "MD0008"]
+    file.write_text(whole + "# saved\n")
+    await mesh.settle()
+    assert (mesh.names, mesh.codes) == (["a", "b", "c"], [])
+
+
+async def test_a_broken_document_never_takes_down_what_worked(mesh: Mesh, autojump_clock: MockClock) -> None:
+    (mesh.root / "a.yaml").write_text(namespace("a") + "---\n" + namespace("b"))
+    (mesh.root / "c.yaml").write_text(namespace("c"))
+    await mesh.settle()
+    for text in (
+        "kind: [",
+        "\x00",
+        "a: " + "[" * 100_000,
+        "a: " + "x" * 10_000_000,
+        namespace("b").replace("{", "{x: 1, "),
+    ):
+        (mesh.root / "a.yaml").write_text(text)
+        (mesh.root / "d.yaml").write_text(namespace("d"))
+        await mesh.settle()
+        expected = ["a", "b", "c", "d"] if "Namespace" not in text else ["b", "c", "d"]
+        assert mesh.names == expected, text[:40]
+        assert mesh.codes
+        (mesh.root / "d.yaml").unlink()
+        (mesh.root / "a.yaml").write_text(namespace("a") + "---\n" + namespace("b") + "# mended\n")
+        await mesh.settle()
+        assert mesh.names == ["a", "b", "c"]
+
+
+async def test_a_directory_that_went_away_takes_nothing_with_it(mesh: Mesh, autojump_clock: MockClock) -> None:
+    (mesh.root / "a.yaml").write_text(namespace("a"))
+    await mesh.settle()
+    moved = mesh.root.rename(mesh.root.with_name("moved"))
+    await mesh.settle()
+    assert mesh.names == ["a"]
+    assert mesh.codes == ["MD0007"]
+    moved.rename(mesh.root)
+    await mesh.settle()
+    assert (mesh.names, mesh.codes) == (["a"], [])
+
+
+async def test_what_takes_long_is_done_when_it_is_quiet(tmp_path: Path, autojump_clock: MockClock) -> None:
+    seen: list[str] = []
+
+    def after() -> bool:
+        """A disk that is full at first."""
+        seen.append("after")
+        return seen.count("after") > 1
+
+    watcher = ManualWatcher()
+    store = DirectoryStore([tmp_path], Loader(), wall_clock=lambda: 1e12)
+    source = FileSource(store, lambda: watcher, run_sync=inline, rescan=1.0, after=after)
+    with trio.move_on_after(9.5):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(source.run, lambda _: seen.append("published"))
+            await trio.sleep(0.1)
+            (tmp_path / "a.yaml").write_text(namespace("a"))
+            watcher.changed()
+    assert seen == ["published", "published", "after", "after"]
+
+
+async def test_what_is_left_to_do_is_done_before_the_end(tmp_path: Path, autojump_clock: MockClock) -> None:
+    seen: list[str] = []
+    store = DirectoryStore([tmp_path], Loader(), wall_clock=lambda: 1e12)
+    source = FileSource(store, ManualWatcher, run_sync=inline, after=lambda: not seen.append("after"))  # type: ignore[func-returns-value]
+    with trio.move_on_after(0.1):
+        await source.run(lambda _: seen.append("published"))
+    assert seen == ["published", "after"]
+
+
+async def test_an_unchanged_set_is_not_published_again(tmp_path: Path, autojump_clock: MockClock) -> None:
+    (tmp_path / "a.yaml").write_text(namespace("a"))
+    published: list[SourceSet] = []
+    store = DirectoryStore([tmp_path], Loader(), wall_clock=lambda: 1e12)
+    with trio.move_on_after(100):
+        await FileSource(store, lambda: PollingWatcher(1.0), run_sync=inline).run(published.append)
+    assert len(published) == 1
+
+
+async def test_a_file_is_not_read_while_it_is_written(
+    tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    """Where nobody tells when a change is over, a look may fall between two halves of it."""
+    file = tmp_path / "a.yaml"
+    file.write_text(namespace("a") + "---\n" + namespace("b"))
+    published: list[list[str]] = []
+    store = DirectoryStore([file], Loader(), wall_clock=lambda: 1e12)
+    source = FileSource(store, lambda: PollingWatcher(0.5), run_sync=inline)
+    nursery.start_soon(source.run, lambda found: published.append([each.document.name for each in found.entries]))
+    await trio.sleep(0.98)
+    file.write_text("")
+    await trio.sleep(0.04)
+    file.write_text(namespace("a"))
+    await trio.sleep(0.04)
+    file.write_text(namespace("a") + "---\n" + namespace("c"))
+    await trio.sleep(1)
+    assert published == [["a", "b"], ["a", "c"]]
+
+
+async def test_only_what_changes_what_proxies_do_is_content(mesh: Mesh, autojump_clock: MockClock) -> None:
+    file = mesh.root / "a.yaml"
+    file.write_text(namespace("a", "one"))
+    await mesh.settle()
+    mesh.changes.clear()
+    os.utime(file, (5e11, 5e11))
+    await mesh.settle()
+    file.write_text(namespace("a", "two"))
+    await mesh.settle()
+    assert mesh.changes == [], "touched, and with another comment"
+    file.write_text("\n" + namespace("a", "two"))
+    await mesh.settle()
+    assert mesh.changes == [Change.PLACES]
+    file.rename(mesh.root / "b.yaml")
+    await mesh.settle()
+    assert mesh.changes == [Change.PLACES, Change.PLACES]
+    (mesh.root / "b.yaml").write_text(namespace("b"))
+    await mesh.settle()
+    assert mesh.changes[2:] == [Change.CONTENT]
+
+
+async def test_another_line_is_news_though_the_time_is_kept(mesh: Mesh, autojump_clock: MockClock) -> None:
+    file = mesh.root / "a.yaml"
+    text = "apiVersion: v1\nkind: Namespace\nmetadata:\n  name: a\n"
+    for place in ("kind", "metadata"):
+        other = mesh.root / "a.tmp"
+        other.write_text(text.replace(place, f"# a comment\n{place}"))
+        os.utime(other, (5e11, 5e11))
+        other.replace(file)
+        await mesh.settle()
+        mesh.time += 10
+    assert mesh.changes == [Change.CONTENT, Change.PLACES]
+
+
+async def test_look(tmp_path: Path, autojump_clock: MockClock) -> None:
+    """Asked, it publishes though nothing has changed; also when it was asked before it waits."""
+    published: list[SourceSet] = []
+    store = DirectoryStore([tmp_path], Loader(), wall_clock=lambda: 1e12)
+    source = FileSource(store, ManualWatcher, run_sync=inline, rescan=math.inf)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(source.run, published.append)
+        await trio.sleep(1)
+        for count in (2, 3):
+            source.look()
+            await trio.sleep(1)
+            assert len(published) == count
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("native", [True, False], ids=["native", "rescan"])
+async def test_a_real_directory(tmp_path: Path, native: bool) -> None:
+    """Real time, real events: write, rename over, new subdirectory, delete."""
+    published: list[SourceSet] = []
+    changed = trio.Event()
+
+    def publish(found: SourceSet) -> None:
+        nonlocal changed
+        published.append(found)
+        changed.set()
+        changed = trio.Event()
+
+    async def wait_names(*names: str) -> None:
+        with trio.fail_after(20):
+            while not published or {entry.key.name for entry in published[-1].entries if entry.key} != set(names):
+                await changed.wait()
+
+    store = DirectoryStore([tmp_path], Loader(), wall_clock=lambda: 0.0)
+    watcher = make_watcher([str(tmp_path)]) if native else ManualWatcher()
+    assert isinstance(watcher, NativeWatcher) is native
+    source = FileSource(store, lambda: watcher, rescan=math.inf if native else 0.05)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(source.run, publish)
+        await wait_names()
+        if native:
+            # The kernel is asked when the watcher is made, so that nothing after this line can be missed.
+            await trio.testing.wait_all_tasks_blocked()
+        (tmp_path / "a.yaml").write_text(namespace("a"))
+        await wait_names("a")
+        (tmp_path / "a.yaml.tmp").write_text(namespace("b"))
+        (tmp_path / "a.yaml.tmp").replace(tmp_path / "a.yaml")
+        await wait_names("b")
+        (tmp_path / "sub").mkdir()
+        (tmp_path / "sub" / "c.yaml").write_text(namespace("c"))
+        await wait_names("b", "c")
+        (tmp_path / "a.yaml").unlink()
+        await wait_names("c")
+        nursery.cancel_scope.cancel()

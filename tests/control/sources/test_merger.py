@@ -1,0 +1,194 @@
+"""Quiet, then one hand-over."""
+
+from __future__ import annotations
+
+import itertools
+from itertools import pairwise
+
+import attrs
+import pytest
+import trio
+from trio.testing import MockClock
+
+from meshd.config.documents.merge import Merged
+from meshd.config.documents.source import Entry, SourceSet
+from meshd.config.documents.version import Change
+from meshd.config.kinds.networking.virtual_service import VirtualService
+from meshd.config.yaml.document import Document, Origin
+from meshd.control.sources.merger import PATIENCE, SOON, SourceMerger
+
+
+class Listener:
+    """Notes when it was told, and of what."""
+
+    def __init__(self) -> None:
+        self.calls: list[tuple[float, list[str]]] = []
+        self.changes: list[Change] = []
+
+    def __call__(self, merged: Merged, change: Change) -> None:
+        self.calls.append((round(trio.current_time(), 3), [each.name for each in merged.documents]))
+        self.changes.append(change)
+
+
+def of(*names: str, source: str = "files") -> SourceSet:
+    return SourceSet.of(source, [Document.of(VirtualService(), name) for name in names])
+
+
+async def test_a_change_takes_effect_after_a_quiet_moment(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    listener = Listener()
+    ingest = SourceMerger(listener)
+    nursery.start_soon(ingest.run)
+    start = trio.current_time()
+    ingest.accept(of("a"))
+    await trio.sleep(0.01)
+    ingest.accept(of("a", "b"))
+    await trio.sleep(0.05)
+    # Soon after another one it waits a little longer for more.
+    ingest.accept(of("a"))
+    await trio.sleep(0.08)
+    ingest.accept(of("a", "c"))
+    await trio.sleep(5)
+    assert listener.calls == [(round(start + 0.03, 3), ["a", "b"]), (round(start + 0.24, 3), ["a", "c"])]
+
+
+async def test_what_a_source_has_gathered_is_not_waited_for_again(
+    autojump_clock: MockClock, nursery: trio.Nursery
+) -> None:
+    listener = Listener()
+    ingest = SourceMerger(listener)
+    nursery.start_soon(ingest.run)
+    await trio.sleep(5)
+    start = trio.current_time()
+    ingest.accept(attrs.evolve(of("a"), gathered=True))
+    await trio.sleep(5)
+    # Another source has something as well, and may have more of it.
+    ingest.accept(of("r", source="registrations"))
+    ingest.accept(attrs.evolve(of("b"), gathered=True))
+    await trio.sleep(5)
+    assert listener.calls == [(start, ["a"]), (round(start + 5 + SOON, 3), ["b", "r"])]
+
+
+async def test_a_stream_of_changes_takes_effect_every_second(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    listener = Listener()
+    ingest = SourceMerger(listener)
+    nursery.start_soon(ingest.run)
+    start = trio.current_time()
+    for count in range(50):
+        ingest.accept(of(*(f"n{number:02}" for number in range(count + 1))))
+        await trio.sleep(0.06)
+    await trio.sleep(5)
+    times = [round(time - start, 2) for time, _ in listener.calls]
+    assert times[0] == SOON
+    assert len(times) == 4
+    assert all(later - earlier <= 1.1 for earlier, later in pairwise(times))
+    assert len(listener.calls[-1][1]) == 50
+
+
+async def test_nothing_is_handed_over_before_every_source_has_spoken(
+    autojump_clock: MockClock, nursery: trio.Nursery
+) -> None:
+    listener = Listener()
+    ingest = SourceMerger(listener, expected=("files", "registrations"))
+    nursery.start_soon(ingest.run)
+    ingest.accept(of("a"))
+    await trio.sleep(5)
+    assert listener.calls == []
+    ingest.accept(SourceSet("registrations"))
+    await trio.sleep(5)
+    assert [names for _, names in listener.calls] == [["a"]]
+
+
+async def test_a_source_that_is_silent_holds_the_others_up_for_a_while(
+    autojump_clock: MockClock, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
+) -> None:
+    listener = Listener()
+    ingest = SourceMerger(listener, required=("files",), expected=("consul", "registrations"))
+    nursery.start_soon(ingest.run)
+    start = trio.current_time()
+    ingest.accept(of("a"))
+    ingest.accept(of("r", source="registrations"))
+    await trio.sleep(PATIENCE - 1)
+    assert (listener.calls, ingest.pending) == ([], True)
+    await trio.sleep(2)
+    assert listener.calls == [(round(start + PATIENCE, 3), ["a", "r"])]
+    assert not ingest.pending
+    (record,) = caplog.records
+    assert record.__dict__["sources"] == "consul"
+    ingest.accept(of("c", source="consul"))
+    await trio.sleep(1)
+    assert listener.calls[1][1] == ["a", "c", "r"]
+
+
+async def test_nothing_goes_on_without_what_is_required(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    listener = Listener()
+    ingest = SourceMerger(listener, required=("files",), expected=("consul",))
+    nursery.start_soon(ingest.run)
+    ingest.accept(of("r", source="registrations"))
+    await trio.sleep(100 * PATIENCE)
+    assert (listener.calls, ingest.pending) == ([], True)
+    ingest.accept(of("a"))
+    await trio.sleep(1)
+    assert [names for _, names in listener.calls] == [["a", "r"]], "consul had its time"
+
+
+async def test_what_changes_nothing_goes_no_further(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    listener = Listener()
+    ingest = SourceMerger(listener)
+    nursery.start_soon(ingest.run)
+    for names in ((), (), ("a", "b"), ("b", "a"), ("a",)):
+        ingest.accept(of(*names))
+        await trio.sleep(5)
+        assert not ingest.pending
+    assert [names for _, names in listener.calls] == [[], ["a", "b"], ["a"]]
+    ingest.forget()
+    ingest.accept(of("a"))
+    await trio.sleep(5)
+    assert len(listener.calls) == 4
+
+
+async def test_what_the_process_lives_by_already_is_no_news(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    listener = Listener()
+    documents = tuple(entry.document for entry in of("a").entries if entry.document is not None)
+    ingest = SourceMerger(listener, known=Merged(documents))
+    nursery.start_soon(ingest.run)
+    ingest.accept(of("a"))
+    await trio.sleep(5)
+    assert listener.calls == []
+
+
+@pytest.mark.parametrize("order", list(itertools.permutations(("consul", "files", "kubernetes"))))
+async def test_which_of_two_objects_counts_does_not_depend_on_who_came_first(order: tuple[str, ...]) -> None:
+    found: list[Merged] = []
+    ingest = SourceMerger(lambda merged, _: found.append(merged))
+    for name in order:
+        document = Document.of(VirtualService(hosts=(name,)), "a", origin=Origin(name))
+        ingest.accept(SourceSet(name, (Entry(document.key, document),)))
+    ingest.flush()
+    (document,) = found[0].documents
+    assert document.resource.hosts == ("kubernetes",)
+    assert [str(each.origin) for each in found[0].findings] == ["consul", "files"]
+
+
+async def test_an_idle_ingest_does_nothing(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    listener = Listener()
+    nursery.start_soon(SourceMerger(listener).run)
+    await trio.sleep(100)
+    assert listener.calls == []
+
+
+async def test_the_times_are_settings(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    listener = Listener()
+    ingest = SourceMerger(listener, quiet=2.0, soon=1.5, longest=3.0)
+    nursery.start_soon(ingest.run)
+    start = trio.current_time()
+    ingest.accept(of("a"))
+    await trio.sleep(10)
+    assert listener.calls[0][0] == round(start + 1.5, 3)
+
+
+async def test_flush_does_not_wait() -> None:
+    listener = Listener()
+    ingest = SourceMerger(listener)
+    ingest.accept(of("a"))
+    ingest.flush()
+    assert len(listener.calls) == 1

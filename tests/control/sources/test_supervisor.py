@@ -1,0 +1,143 @@
+"""Sources fail one by one, and are tried again."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from random import Random
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from meshd.config.documents.source import SourceSet
+from meshd.config.kinds.problems import Level
+from meshd.config.model.findings import CANNOT_BE_READ, Finding
+from meshd.control.sources.supervisor import BUG, RetryBackoff, SourceStatus, State, Supervisor
+from meshd.errors import ConnectionLost
+from tests.control.sources.test_merger import of
+
+START = 1_000.0
+
+
+class Registry:
+    """Publishes, then does what it is told: an error to raise, None to end, or to stay."""
+
+    def __init__(self, name: str, *ends: BaseException | None, silent: bool = False) -> None:
+        self.name = name
+        self.ends = list(ends)
+        self.silent = silent
+        self.runs: list[float] = []
+
+    async def run(self, publish: Callable[[SourceSet], None]) -> None:
+        self.runs.append(trio.current_time())
+        if not self.silent:
+            publish(of("a", "b", source=self.name))
+        await trio.sleep(1)
+        if not self.ends:
+            self.silent = False
+            publish(of("a", source=self.name))
+            await trio.sleep_forever()
+        end = self.ends.pop(0)
+        if end is not None:
+            raise end
+
+
+class Rig:
+    def __init__(self, nursery: trio.Nursery, *sources: Registry, pauses: RetryBackoff = RetryBackoff()) -> None:
+        began = trio.current_time()
+        self.published: list[SourceSet] = []
+        self.supervisor = Supervisor(
+            sources,
+            self.published.append,
+            wall_clock=lambda: START + trio.current_time() - began,
+            rng=Random(1),
+            pauses=pauses,
+        )
+        nursery.start_soon(self.supervisor.run)
+
+    def status(self, name: str) -> SourceStatus:
+        return self.supervisor.status[name]
+
+
+async def test_one_fails_and_the_others_do_not_notice(
+    autojump_clock: MockClock, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO)
+    lost = ConnectionLost("consul at 127.0.0.1:8500 hung up")
+    bad, good = Registry("consul", lost, OSError("no route"), lost, silent=True), Registry("files")
+    rig = Rig(nursery, bad, good)
+    assert rig.status("consul") == SourceStatus("consul", State.WAITING, START)
+    await trio.sleep(1.01)
+    assert rig.status("consul") == SourceStatus("consul", State.FAILING, START + 1, problem=str(lost), failures=1)
+    assert rig.status("files") == SourceStatus("files", State.WORKING, START, objects=1)
+    await trio.sleep(100)
+    assert len(good.runs) == 1
+    assert rig.status("consul").state is State.WORKING
+    assert (rig.status("consul").problem, rig.status("consul").failures) == ("", 3)
+    assert [(each.levelname, each.__dict__["source"]) for each in caplog.records] == [
+        ("ERROR", "consul"),
+        ("INFO", "consul"),
+    ], "once for each change of state"
+    assert caplog.records[0].exc_info is None
+
+
+async def test_it_keeps_what_it_had(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    rig = Rig(nursery, Registry("consul", ConnectionLost("gone")), pauses=RetryBackoff(10, 10))
+    await trio.sleep(3)
+    assert rig.status("consul").state is State.FAILING
+    assert rig.status("consul").objects == 2
+    assert len(rig.published) == 1, "nothing tells that its objects are gone"
+
+
+@pytest.mark.parametrize("end", [KeyError("x"), None, ExceptionGroup("", [ConnectionLost("x"), KeyError("y")])])
+async def test_a_bug_is_told_as_one_and_tried_again(
+    end: Exception | None, autojump_clock: MockClock, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
+) -> None:
+    bad, good = Registry("consul", end), Registry("files")
+    rig = Rig(nursery, bad, good)
+    await trio.sleep(1.01)
+    assert rig.status("consul").state is State.FAILING
+    assert BUG in rig.status("consul").problem
+    (record,) = caplog.records
+    assert (record.exc_info is not None) == (end is not None)
+    await trio.sleep(10)
+    assert rig.status("consul").state is State.WORKING
+
+
+async def test_a_group_of_expected_errors_is_expected(
+    autojump_clock: MockClock, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
+) -> None:
+    rig = Rig(nursery, Registry("consul", ExceptionGroup("", [ConnectionLost("x")])))
+    await trio.sleep(1.01)
+    assert rig.status("consul").problem == "x"
+    assert caplog.records[0].exc_info is None
+
+
+async def test_the_pauses_grow_and_begin_anew_after_a_good_time(
+    autojump_clock: MockClock, nursery: trio.Nursery
+) -> None:
+    bad = Registry("consul", *(ConnectionLost("x") for _ in range(9)))
+    Rig(nursery, bad, pauses=RetryBackoff(1, 8))
+    await trio.sleep(300)
+    waits = [later - earlier - 1 for earlier, later in zip(bad.runs, bad.runs[1:], strict=False)]
+    for wait, whole in zip(waits, (1, 2, 4, 8, 8, 8, 8, 8, 8), strict=True):
+        assert whole / 2 <= wait <= whole
+
+
+async def test_what_it_could_not_read_is_its_problem(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    class Half(Registry):
+        async def run(self, publish: Callable[[SourceSet], None]) -> None:
+            publish(SourceSet(self.name, findings=(Finding(CANNOT_BE_READ, Level.ERROR, "cannot be read: gone"),)))
+            await trio.sleep_forever()
+
+    rig = Rig(nursery, Half("files"))
+    await trio.sleep(1)
+    assert rig.status("files") == SourceStatus(
+        "files", State.WORKING, START, problem="error MD0007: cannot be read: gone"
+    )
+
+
+async def test_names_differ() -> None:
+    with pytest.raises(ValueError, match="have the same name"):
+        Supervisor((Registry("a"), Registry("a")), print, wall_clock=lambda: 0, rng=Random(1))

@@ -1,0 +1,264 @@
+"""Operators change the configuration of a mesh that lives: a directory, a control plane, proxies, on virtual time."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import attrs
+import pytest
+import trio
+
+from meshd.app.control import program as control_program
+from meshd.app.control import stores
+from meshd.control.api.operator.roles import NOBODY, Operator, Role
+from meshd.control.ca.issuer import Refusal
+from meshd.control.sources.files import PollingWatcher
+from meshd.errors import ConfigError
+from meshd.protocol.messages.operator import (
+    ChangeRequest,
+    HistoryRequest,
+    ObjectName,
+    ObjectsRequest,
+    RollbackRequest,
+    SentText,
+    WaitRequest,
+)
+from meshd.protocol.messages.proxy import write
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.testing import Mesh
+from meshd.testing.config import MemoryStore
+
+pytestmark = pytest.mark.slow
+
+
+ANNA = Operator("anna", Role.EDITOR)
+EVA = Operator("eva", Role.VIEWER)
+ROUTE = """\
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: reviews}
+spec:
+  hosts: [reviews]
+  http:
+  - headers: {response: {set: {x-say: hello}}}
+    route: [{destination: {host: reviews}}]
+"""
+OTHER = ROUTE.replace("hello", "good morning")
+
+
+@attrs.define
+class Shop:
+    """A mesh whose store is a directory, and its operators."""
+
+    mesh: Mesh
+    store: Path
+
+    async def ask(self, question: str, asked: object = None, operator: Operator = ANNA) -> Any:
+        """The answer's JSON."""
+        changes = self.mesh.control.office.api.questions.changes
+        assert changes is not None
+        body = b"" if asked is None else write(asked)
+        return json.loads((await changes.answer(changes.asked[question], body, operator)).body)
+
+    async def apply(self, text: str, operator: Operator = ANNA, **how: Any) -> Any:
+        return await self.ask("apply", ChangeRequest((SentText("sent.yaml", text),), **how), operator)
+
+    async def said(self) -> str:
+        """What the route lets the service say."""
+        return (await self.mesh.call("productpage", "GET", "http://reviews:9080/")).headers.get("x-say", "")
+
+
+Open = Callable[[Mesh], Awaitable[Shop]]
+
+
+@pytest.fixture
+def open_shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Open:
+    store = tmp_path / "store"
+    store.mkdir()
+
+    async def open_it(mesh: Mesh) -> Shop:
+        settings = attrs.evolve(mesh.control.program.settings, store=store)
+        monkeypatch.setattr(stores, "make_watcher", lambda _: PollingWatcher())
+        monkeypatch.setattr(MemoryStore, "clean", True)
+        monkeypatch.setattr(mesh.control, "_make", lambda: control_program.ControlPlane(settings))
+        await mesh.control.restart()
+        await mesh.service("reviews")
+        await mesh.service("productpage")
+        return Shop(mesh, store)
+
+    return open_it
+
+
+async def test_what_is_applied_is_in_force_when_the_answer_comes(mesh: Mesh, open_shop: Open) -> None:
+    shop = await open_shop(mesh)
+    answer = await shop.apply(ROUTE)
+    assert [(each["action"], each["object"]) for each in answer["changes"]] == [
+        ("created", "VirtualService default/reviews")
+    ]
+    assert (shop.store / "applied/default/VirtualService-reviews.yaml").read_text() == ROUTE
+    (row,) = (await shop.ask("objects", ObjectsRequest("vs", texts=True)))["objects"]
+    assert (row["origin"], row["text"].count("resourceVersion")) == (
+        "applied/default/VirtualService-reviews.yaml:1:1",
+        1,
+    )
+    done = await shop.ask("wait", WaitRequest(answer["version"], 10), EVA)
+    assert (done["done"], done["proxies"], done["version"]) == (True, 2, answer["version"])
+    assert await shop.said() == "hello"
+
+
+async def test_all_or_nothing_is_applied(mesh: Mesh, open_shop: Open) -> None:
+    shop = await open_shop(mesh)
+    answer = await shop.apply(f"{ROUTE}---\n{OTHER.replace('name: reviews', 'name: more').replace('hosts', 'hsots')}")
+    assert (answer["code"], answer["findings"][0]["reference"]) == ("unusable", "sent.yaml:14:3")
+    # Together with what is there it would be an error.
+    answer = await shop.apply(ROUTE.replace("{host: reviews}", "{host: nobody}"))
+    assert answer["code"] == "refused"
+    assert [each["code"] for each in answer["findings"] if each["level"] == "Error"] == ["IST0101"]
+    assert list(shop.store.iterdir()) == []
+    assert (await shop.apply(ROUTE.replace("{host: reviews}", "{host: nobody}"), force=True))["version"]
+
+
+async def test_who_may_look_changes_nothing(mesh: Mesh, open_shop: Open) -> None:
+    shop = await open_shop(mesh)
+    for operator, why in ((EVA, "eva has the role viewer"), (NOBODY, "the console port does not accept changes")):
+        with pytest.raises(Refusal, match=why) as raised:
+            await shop.apply(ROUTE, operator)
+        assert raised.value.status == 403
+        answer = await shop.apply(ROUTE, operator, dry_run=True)
+        assert "good morning" not in answer["changes"][0]["after"]
+        assert "x-say: hello" in answer["changes"][0]["after"]
+    assert list(shop.store.iterdir()) == []
+
+
+async def test_the_past_can_be_seen_and_had_again(mesh: Mesh, open_shop: Open) -> None:
+    shop = await open_shop(mesh)
+    (shop.store / "mine.yaml").write_text(f"# mine\n{ROUTE}")
+    await shop.mesh.sleep(5)
+    first = (await shop.ask("history"))["version"]
+    (shop.store / "mine.yaml").write_text(f"# mine, later\n{OTHER}")
+    await shop.mesh.sleep(5)
+    assert await shop.said() == "good morning"
+    # A remark is no change, and is not lost by one.
+    (shop.store / "mine.yaml").write_text(f"# mine, later, with a remark\n{OTHER}")
+    await shop.mesh.sleep(5)
+    newest, _, *_ = (await shop.ask("history", operator=EVA))["changes"]
+    assert (newest["by"], newest["files"]) == ("", ["mine.yaml"])
+    (change,) = (await shop.ask("history", HistoryRequest(newest["version"])))["changes"]
+    assert "hello" in change["objects"][0]["before"]
+    assert "good morning" in change["objects"][0]["after"]
+    answer = await shop.ask("rollback", RollbackRequest())
+    assert answer["version"] == first
+    assert (shop.store / "mine.yaml").read_text() == f"# mine\n{ROUTE}"
+    assert await shop.said() == "hello"
+    newest = (await shop.ask("history"))["changes"][0]
+    assert (newest["by"], newest["how"]) == ("anna", f"rollback to {first}")
+    assert "files" not in newest
+    # And back again.
+    await shop.ask("rollback", RollbackRequest())
+    assert (shop.store / "mine.yaml").read_text() == f"# mine, later, with a remark\n{OTHER}"
+
+
+async def test_objects_are_taken_away_unless_others_need_them(mesh: Mesh, open_shop: Open) -> None:
+    shop = await open_shop(mesh)
+    service = "apiVersion: v1\nkind: Service\nmetadata: {name: shop}\nspec: {ports: [{name: http, port: 80}]}\n"
+    await shop.apply(f"{service}---\n{ROUTE.replace('{host: reviews}', '{host: shop}')}")
+    gone = ObjectName("svc", "shop")
+    assert (await shop.ask("delete", ChangeRequest(objects=(gone,))))["code"] == "refused"
+    everything = ChangeRequest(objects=(gone, ObjectName("VirtualService", "reviews")))
+    answer = await shop.ask("delete", everything)
+    assert [each["action"] for each in answer["changes"]] == ["deleted", "deleted"]
+    assert list(shop.store.iterdir()) == []
+    with pytest.raises(Refusal, match="there is no Service default/shop"):
+        await shop.ask("delete", everything)
+    assert "changes" not in await shop.ask("delete", attrs.evolve(everything, missing=True))
+
+
+async def test_a_service_that_a_sidecar_also_registers_can_be_deleted(mesh: Mesh, open_shop: Open) -> None:
+    shop = await open_shop(mesh)
+    await shop.apply(ROUTE)
+    declared = "apiVersion: v1\nkind: Service\nmetadata: {name: reviews}\nspec: {ports: [{name: http, port: 9080}]}\n"
+    await shop.apply(declared)
+    answer = await shop.ask("delete", ChangeRequest(objects=(ObjectName("svc", "reviews"),)))
+    assert [each["action"] for each in answer["changes"]] == ["deleted"]
+    assert await shop.said() == "hello"
+
+
+async def test_a_version_that_was_seen_must_still_be_in_force(mesh: Mesh, open_shop: Open) -> None:
+    shop = await open_shop(mesh)
+    seen = (await shop.apply(ROUTE))["version"]
+    await shop.apply(OTHER, since=seen[:8])
+    with pytest.raises(Refusal, match="the version in force is not") as raised:
+        await shop.apply(ROUTE, since=seen)
+    assert raised.value.code == "conflict"
+
+
+async def test_a_proxy_that_does_not_run_it_is_named(mesh: Mesh, open_shop: Open) -> None:
+    shop = await open_shop(mesh)
+    await shop.apply(ROUTE)
+    await shop.ask("wait", WaitRequest("", 10))
+    with mesh.unplugged(mesh.workload("productpage").ip):
+        await shop.apply(OTHER)
+        found = await shop.ask("wait", WaitRequest("", 3))
+        assert not found["done"]
+        assert [each["status"] for each in found["waiting"]] == ["STALE"]
+    with pytest.raises(Refusal, match="there is no version"):
+        await shop.ask("wait", WaitRequest("3f2a9c", 3))
+
+
+async def test_a_killed_proxy_does_not_run_it(mesh: Mesh, open_shop: Open) -> None:
+    shop = await open_shop(mesh)
+    assert (await shop.ask("wait", WaitRequest("", 10)))["done"]
+    node, *_ = mesh.control.office.nodes
+    mesh.control.office.nodes.broke_off(node)
+    (found,) = (await shop.ask("wait", WaitRequest()))["waiting"]
+    assert (found["name"], found["status"]) == (f"{node.key.name}.default", "UNKNOWN")
+    assert "its connection to the control plane ended" in found["reason"]
+
+
+async def test_nobody_waits_for_a_proxy_that_has_refused(mesh: Mesh, open_shop: Open) -> None:
+    shop = await open_shop(mesh)
+    await shop.apply(ROUTE)
+    await shop.ask("wait", WaitRequest("", 10))
+    poller = mesh.workload("productpage").proxy.program.feed.agent._poller  # type: ignore[union-attr]
+    real = poller._apply
+
+    def apply(snapshot: Snapshot) -> None:
+        if "good morning" in repr(snapshot):
+            raise ConfigError("this one cannot say good morning")
+        real(snapshot)
+
+    poller._apply = apply
+    await shop.apply(OTHER)
+    before = trio.current_time()
+    found = await shop.ask("wait", WaitRequest("", 20))
+    assert trio.current_time() - before < 5
+    assert [(each["status"], each["reason"]) for each in found["waiting"]] == [
+        ("REFUSED", "this one cannot say good morning")
+    ]
+
+
+async def test_two_who_change_at_once_come_one_after_the_other(mesh: Mesh, open_shop: Open) -> None:
+    shop = await open_shop(mesh)
+    found: list[Any] = []
+
+    async def apply(name: str) -> None:
+        found.append(
+            await shop.apply(ROUTE.replace("name: reviews", f"name: {name}").replace("[reviews]", f"[{name}.example]"))
+        )
+
+    async with trio.open_nursery() as nursery:
+        for name in ("one", "two", "three"):
+            nursery.start_soon(apply, name)
+    assert len({each["version"] for each in found}) == 3
+    assert len(list((shop.store / "applied/default").iterdir())) == 3
+
+
+async def test_the_audit_log_says_who_did_what(mesh: Mesh, open_shop: Open) -> None:
+    shop = await open_shop(mesh)
+    await shop.apply(ROUTE)
+    lines = (shop.mesh.control.state / "audit.log").read_text().splitlines()
+    (line,) = [each for each in map(json.loads, lines) if each["event"] == "configuration_changed"]
+    assert (line["by"], line["how"], line["objects"]) == ("anna", "apply", "created VirtualService default/reviews")

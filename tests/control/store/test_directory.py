@@ -1,0 +1,170 @@
+"""A directory is changed as a whole or not at all, whatever happens."""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from meshd.certs import files as certs_files
+from meshd.config.kinds.registry import GATEWAY_API, NETWORKING
+from meshd.config.yaml.document import Key
+from meshd.control.store import directory as module
+from meshd.control.store.directory import Folder
+from meshd.control.store.plan import ABSENT, ConcurrentChange, NotWritable, digest_of
+
+
+async def inline(function: Callable[[], None]) -> None:
+    function()
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Folder:
+    (tmp_path / "mesh").mkdir()
+    (tmp_path / "state").mkdir(mode=0o700)
+    return Folder(tmp_path / "mesh", tmp_path / "state", inline)
+
+
+def files(folder: Folder) -> dict[str, bytes]:
+    """Everything there is, hidden files too."""
+    return {str(path.relative_to(folder.root)): path.read_bytes() for path in folder.root.rglob("*") if path.is_file()}
+
+
+async def test_files_come_change_and_go_together(folder: Folder) -> None:
+    (folder.root / "a.yaml").write_bytes(b"a")
+    (folder.root / "b.yaml").write_bytes(b"b")
+    expected = {"a.yaml": digest_of(b"a"), "b.yaml": digest_of(b"b"), "applied/x/c.yaml": ABSENT}
+    await folder.replace({"a.yaml": b"A", "b.yaml": None, "applied/x/c.yaml": b"C"}, expected)
+    assert files(folder) == {"a.yaml": b"A", "applied/x/c.yaml": b"C"}
+    await folder.replace({"applied/x/c.yaml": None}, {"applied/x/c.yaml": digest_of(b"C")})
+    assert sorted(path.name for path in folder.root.iterdir()) == ["a.yaml"]
+    assert list(folder.state.iterdir()) == []
+
+
+async def test_what_somebody_has_changed_meanwhile_is_his(folder: Folder) -> None:
+    (folder.root / "a.yaml").write_bytes(b"by hand")
+    with pytest.raises(ConcurrentChange, match=r"a\.yaml was changed at the same time"):
+        await folder.replace({"b.yaml": b"B"}, {"a.yaml": digest_of(b"a"), "b.yaml": ABSENT})
+    with pytest.raises(ConcurrentChange):
+        await folder.replace({"a.yaml": b"A"}, {"a.yaml": ABSENT})
+    assert files(folder) == {"a.yaml": b"by hand"}
+
+
+async def test_a_full_disk_changes_nothing(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
+    real = certs_files.write_beside
+
+    def full(path: Path, data: bytes, *, flush: bool = True, mode: int = 0o600) -> Path:
+        if path.name == "b.yaml":
+            raise OSError(errno.ENOSPC, "No space left on device")
+        return real(path, data, flush=flush, mode=mode)
+
+    monkeypatch.setattr(certs_files, "write_beside", full)
+    with pytest.raises(NotWritable, match="no space left on device"):
+        await folder.replace({"a.yaml": b"A", "b.yaml": b"B"}, {"a.yaml": ABSENT, "b.yaml": ABSENT})
+    assert files(folder) == {}
+
+
+@pytest.mark.parametrize("moved", [0, 1, 2])
+async def test_a_change_that_was_cut_short_is_ended_by_whoever_comes_next(
+    folder: Folder, monkeypatch: pytest.MonkeyPatch, moved: int
+) -> None:
+    """As after ``kill -9`` or a power cut between two files."""
+    (folder.root / "a.yaml").write_bytes(b"a")
+    (folder.root / "b.yaml").write_bytes(b"b")
+    real, count = module._carry_out, 0
+
+    def killed(move: module.Move) -> None:
+        nonlocal count
+        if count == moved:
+            raise KeyboardInterrupt
+        count += 1
+        real(move)
+
+    expected = {"a.yaml": digest_of(b"a"), "b.yaml": digest_of(b"b"), "c.yaml": ABSENT}
+    monkeypatch.setattr(module, "_carry_out", killed)
+    with pytest.raises(KeyboardInterrupt):
+        await folder.replace({"a.yaml": b"A", "b.yaml": None, "c.yaml": b"C"}, expected)
+    monkeypatch.setattr(module, "_carry_out", real)
+    again = Folder(folder.root, folder.state, inline)
+    with again.unchanging():
+        assert files(again) == {"a.yaml": b"A", "c.yaml": b"C"}
+    with again.unchanging():
+        assert files(again) == {"a.yaml": b"A", "c.yaml": b"C"}
+
+
+def test_what_was_begun_and_not_noted_is_swept_up(folder: Folder) -> None:
+    process = subprocess.Popen(["true"])
+    process.wait()
+    begun = folder.root / f".a.yaml.{process.pid}.0123abcd"
+    begun.write_bytes(b"half of i")
+    (folder.root / ".git").mkdir()
+    (folder.root / ".git" / "HEAD").write_bytes(b"x")
+    with folder.unchanging():
+        assert files(folder) == {".git/HEAD": b"x"}
+
+
+async def test_who_edits_a_file_before_a_change_is_ended_keeps_what_he_wrote(
+    folder: Folder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def killed(_: module.Move) -> None:
+        raise KeyboardInterrupt
+
+    real = module._carry_out
+    monkeypatch.setattr(module, "_carry_out", killed)
+    with pytest.raises(KeyboardInterrupt):
+        await folder.replace({"a.yaml": b"A", "b.yaml": b"B"}, {"a.yaml": ABSENT, "b.yaml": ABSENT})
+    monkeypatch.setattr(module, "_carry_out", real)
+    (folder.root / "a.yaml").write_bytes(b"by hand")
+    with Folder(folder.root, folder.state, inline).unchanging():
+        assert files(folder) == {"a.yaml": b"by hand", "b.yaml": b"B"}
+
+
+async def test_rights_stay_and_a_secret_is_private(folder: Folder) -> None:
+    (folder.root / "a.yaml").write_bytes(b"a")
+    (folder.root / "a.yaml").chmod(0o640)
+    texts = {"a.yaml": b"A", "b.yaml": b"B", "s.yaml": b"kind: Secret"}
+    await folder.replace(texts, {"a.yaml": digest_of(b"a"), "b.yaml": ABSENT, "s.yaml": ABSENT})
+    umask = os.umask(0o022)
+    os.umask(umask)
+    modes = {name: (folder.root / name).stat().st_mode & 0o777 for name in texts}
+    assert modes == {"a.yaml": 0o640, "b.yaml": 0o666 & ~umask, "s.yaml": 0o600}
+
+
+async def test_a_link_stays_one(folder: Folder, tmp_path: Path) -> None:
+    (tmp_path / "real.yaml").write_bytes(b"a")
+    (folder.root / "a.yaml").symlink_to(tmp_path / "real.yaml")
+    await folder.replace({"a.yaml": b"A"}, {"a.yaml": digest_of(b"a")})
+    assert (folder.root / "a.yaml").is_symlink()
+    assert (tmp_path / "real.yaml").read_bytes() == b"A"
+
+
+def test_every_object_has_a_file_of_its_own(folder: Folder) -> None:
+    keys = [
+        Key(NETWORKING, "VirtualService", "default", "reviews"),
+        Key(NETWORKING, "Gateway", "default", "web"),
+        Key(GATEWAY_API, "Gateway", "default", "web"),
+        Key("", "Namespace", "", "shop"),
+        Key(NETWORKING, "VirtualService", "default", "a" * 253),
+        Key(NETWORKING, "VirtualService", "default", "a" * 252 + "b"),
+    ]
+    names = [folder.place_of(key) for key in keys]
+    assert names[0] == "applied/default/VirtualService-reviews.yaml"
+    assert names[3] == "applied/Namespace-shop.yaml"
+    assert len({name.lower() for name in names}) == len(keys)
+    assert all(len(Path(name).name) < 220 for name in names)
+
+
+@pytest.mark.slow
+def test_a_change_can_have_more_files_than_fit_in_a_small_journal(folder: Folder) -> None:
+    long = "/".join(["x" * 200] * 15)
+    moves = [{"file": str(folder.root / f"{number}" / long), "staged": "", "before": ABSENT} for number in range(1500)]
+    journal = folder.state / module.NOTE
+    journal.write_text(json.dumps(moves))
+    assert journal.stat().st_size > 4 * 1024 * 1024
+    with folder.unchanging():
+        assert not journal.exists()

@@ -1,0 +1,263 @@
+"""Several control planes with one etcd see the same documents and the same past."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from meshd.app.control.stores import EtcdAt, services_of
+from meshd.app.process.runtime import open_dependencies
+from meshd.config.documents.source import SourceSet
+from meshd.config.documents.version import marks_of
+from meshd.config.model.cache import IncrementalCache
+from meshd.control.store.changes import AnnouncedChange, Change, ConfigurationHistory
+from meshd.control.store.etcd import EtcdStore, pack, unpack
+from meshd.control.store.plan import ABSENT, ConcurrentChange, NotWritable, digest_of
+from meshd.errors import ConfigError
+from meshd.net.address import Address
+from meshd.net.clients import ClientContext, ServiceError
+from meshd.net.clients.etcd import EtcdClient
+from tests.etcd_server import Etcd, etcd, needs_etcd
+
+SERVICE = b"apiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec: {ports: [{name: http, port: 80}]}\n"
+OTHER = SERVICE.replace(b"80", b"81")
+
+
+class Plane:
+    """What a control plane does with its store."""
+
+    def __init__(self, store: EtcdStore) -> None:
+        self.store = store
+        self.sets: list[SourceSet] = []
+        self.failure: ServiceError | ConfigError | None = None
+
+    async def run(self) -> None:
+        """As the supervisor: one that fails is run again."""
+        while True:
+            try:
+                await self.store.run(self._publish)
+            except* (ServiceError, ConfigError) as group:
+                leaf: BaseException = group
+                while isinstance(leaf, BaseExceptionGroup):
+                    leaf = leaf.exceptions[0]
+                assert isinstance(leaf, ServiceError | ConfigError)
+                self.failure = leaf
+            await trio.sleep(0.1)
+
+    def _publish(self, found: SourceSet) -> None:
+        self.failure = None
+        self.sets.append(found)
+        documents = [entry.document for entry in found.entries if entry.document is not None]
+        self.store.record(marks_of(documents, IncrementalCache()), self.store.held.digests, 0.0)
+
+    @property
+    def names(self) -> list[str]:
+        return [entry.file for entry in self.sets[-1].entries] if self.sets else ["nothing yet"]
+
+    async def until(self, true: Callable[[], object]) -> None:
+        with trio.fail_after(30):
+            while True:
+                if true():
+                    return
+                await trio.sleep(0.02)
+
+
+@asynccontextmanager
+async def planes(*servers: Etcd, count: int = 2, mark: Path | None = None, **access: Any) -> AsyncIterator[list[Plane]]:
+    at = EtcdAt(tuple(Address("127.0.0.1", server.port) for server in servers), **access)
+    async with open_dependencies() as world, trio.open_nursery() as nursery:
+        outside = ClientContext(world.network, world.resolver, world.timers, world.rng, world.wall_clock)
+
+        def connect() -> EtcdClient:
+            return EtcdClient(services_of(at), at.login, outside)
+
+        found = [Plane(EtcdStore(connect, at.prefix, world.wall_clock, mark=mark)) for _ in range(count)]
+        for plane in found:
+            nursery.start_soon(plane.run)
+        yield found
+        nursery.cancel_scope.cancel()
+
+
+def test_the_head_is_what_it_was() -> None:
+    change = Change("3f2a", 1.0, "anna", "apply", ("a",), (("created", "Service default/web"),), 1, {"a": ("", "b")})
+    past = ConfigurationHistory({"x": "y"}, {"a": "b"}, (change,), "1")
+    assert unpack(pack(past)) == past
+    for nonsense in (b"", b"nonsense", pack(past)[:-5]):
+        with pytest.raises(ConfigError, match="cannot be read"):
+            unpack(nonsense)
+
+
+@needs_etcd
+@pytest.mark.slow
+async def test_what_one_changes_all_have(tmp_path: Path) -> None:
+    with etcd(tmp_path) as server:
+        async with planes(server) as (one, other):
+            await one.until(lambda: one.names == other.names == [])
+            one.store.tell(AnnouncedChange("anna", "apply", {"web": digest_of(SERVICE)}))
+            await one.store.replace({"web": SERVICE}, {"web": ABSENT})
+            await other.until(lambda: one.names == other.names == ["web"])
+            assert one.store.past.version == other.store.past.version
+            newest = other.store.past.changes[0]
+            assert (newest.by, newest.objects) == ("anna", (("created", "Service default/web"),))
+            # Whoever decided by an older form hears so, and nothing is lost.
+            await other.store.replace({"web": OTHER}, {"web": digest_of(SERVICE)})
+            await one.until(lambda: one.store.read_text("web") == OTHER)
+            with pytest.raises(ConcurrentChange):
+                await one.store.replace({"web": SERVICE}, {"web": digest_of(SERVICE)})
+            assert other.store.text(digest_of(SERVICE)) == SERVICE
+            # Another that starts now knows all of it, the past too.
+            async with planes(server, count=1) as (third,):
+                await third.until(lambda: third.names == ["web"])
+                assert third.store.shared == one.store.shared
+                assert third.store.text(digest_of(SERVICE)) == SERVICE
+
+
+@needs_etcd
+@pytest.mark.slow
+async def test_of_two_at_once_one_wins_and_the_other_is_told(tmp_path: Path) -> None:
+    with etcd(tmp_path) as server:
+        async with planes(server) as both:
+            await both[0].until(lambda: all(plane.names == [] for plane in both))
+            told = []
+
+            async def change(plane: Plane, name: str) -> None:
+                text = SERVICE.replace(b"web", name.encode())
+                try:
+                    await plane.store.replace({name: text}, {name: ABSENT})
+                except ConcurrentChange:
+                    told.append(name)
+
+            for turn in range(5):
+                async with trio.open_nursery() as nursery:
+                    for index, plane in enumerate(both):
+                        nursery.start_soon(change, plane, f"s{turn}{index}")
+                await both[0].until(lambda: both[0].store.shared == both[1].store.shared)
+            assert len(both[0].store.held.digests) == 10 - len(told)
+            assert told
+            for plane in both:
+                await plane.until(lambda plane=plane: len(plane.names) == 10 - len(told))  # type: ignore[misc]
+
+
+@needs_etcd
+@pytest.mark.slow
+async def test_a_server_that_goes_and_comes_takes_nothing_away(tmp_path: Path) -> None:
+    with etcd(tmp_path) as server:
+        async with planes(server) as (one, other):
+            await one.until(lambda: one.names == other.names == [])
+            await one.store.replace({"web": SERVICE}, {"web": ABSENT})
+            await other.until(lambda: other.names == ["web"])
+            server.kill()
+            await one.until(lambda: one.failure is not None)
+            with pytest.raises(NotWritable, match="etcd"):
+                await one.store.replace({"web": OTHER}, {"web": digest_of(SERVICE)})
+            assert one.names == ["web"]
+            server.start()
+            # What was compacted meanwhile does not matter.
+            revision = server.ask("kv/range", {"key": "YQ=="})["header"]["revision"]
+            server.ask("kv/compaction", {"revision": revision})
+            await one.until(lambda: one.failure is None and one.store.looking is False)
+            await one.store.replace({"web": OTHER}, {"web": digest_of(SERVICE)})
+            await other.until(lambda: other.store.read_text("web") == OTHER)
+            # An emptied store is a mishap, and no configuration.
+            server.ask("kv/deleterange", {"key": "AA==", "range_end": "AA=="})
+            await one.until(lambda: isinstance(one.failure, ConfigError))
+            assert "so the store is empty" in str(one.failure)
+            assert one.names == ["web"]
+
+
+@needs_etcd
+@pytest.mark.slow
+async def test_a_large_change_is_one(tmp_path: Path) -> None:
+    with etcd(tmp_path) as server:
+        async with planes(server) as (one, other):
+            await one.until(lambda: one.names == other.names == [])
+            texts = {f"s{number}": SERVICE.replace(b"web", b"s%d" % number) for number in range(1000)}
+            await one.store.replace(dict(texts), dict.fromkeys(texts, ABSENT))
+            await other.until(lambda: len(other.names) == 1000)
+            assert [len(found.entries) for found in other.sets] == [0, 1000]
+            await other.store.replace(dict.fromkeys(texts), {name: digest_of(text) for name, text in texts.items()})
+            await one.until(lambda: one.names == [])
+            assert one.store.text(digest_of(texts["s7"])) == texts["s7"]
+            with pytest.raises(NotWritable, match="the limit of etcd"):
+                await one.store.replace({"big": b"#" * 2_000_000}, {"big": ABSENT})
+
+
+@needs_etcd
+@pytest.mark.slow
+async def test_a_password_is_shown_and_tokens_are_renewed(tmp_path: Path) -> None:
+    with etcd(tmp_path, "--auth-token-ttl", "1") as server:
+        for path, asked in (
+            ("user/add", {"name": "root", "password": "pass"}),
+            ("role/add", {"name": "root"}),
+            ("user/grant", {"user": "root", "role": "root"}),
+            ("enable", {}),
+        ):
+            server.ask(f"auth/{path}", asked)
+        async with planes(server, count=1, login=("root", "pass")) as (one,):
+            await one.until(lambda: one.names == [])
+            # The token is worth nothing by then.
+            await trio.sleep(3)
+            await one.store.replace({"web": SERVICE}, {"web": ABSENT})
+            await one.until(lambda: one.names == ["web"])
+        async with planes(server, count=1, login=("root", "wrong")) as (one,):
+            await one.until(lambda: one.failure)
+            assert "authentication failed" in str(one.failure)
+
+
+@needs_etcd
+@pytest.mark.slow
+async def test_another_server_is_asked_when_one_is_silent(tmp_path: Path) -> None:
+    with etcd(tmp_path / "one") as server:
+        gone = Etcd(tmp_path / "gone")
+        async with planes(gone, server, count=1) as (one,):
+            await one.until(lambda: one.names == [])
+            await one.store.replace({"web": SERVICE}, {"web": ABSENT})
+            await one.until(lambda: one.names == ["web"])
+
+
+@needs_etcd
+@pytest.mark.slow
+async def test_over_tls_both_prove_who_they_are(tmp_path: Path) -> None:
+    certificate, key = tmp_path / "web.crt", tmp_path / "web.key"
+    subject = ("-subj", "/CN=etcd", "-addext", "subjectAltName=IP:127.0.0.1")
+    options = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2")
+    command = ("openssl", "req", "-x509", *options, *subject, "-keyout", str(key), "-out", str(certificate))
+    await trio.run_process(command, capture_stderr=True)
+    flags = ("--cert-file", certificate, "--key-file", key, "--trusted-ca-file", certificate, "--client-cert-auth")
+    with etcd(tmp_path, *map(str, flags), scheme="https") as server:
+        access = {"authority": certificate, "certificate": certificate, "key": key}
+        async with planes(server, count=1, **access) as (one,):
+            await one.until(lambda: one.names == [])
+            await one.store.replace({"web": SERVICE}, {"web": ABSENT})
+            await one.until(lambda: one.names == ["web"])
+        async with planes(server, count=1, authority=certificate) as (one,):
+            await one.until(lambda: one.failure)
+
+
+@needs_etcd
+@pytest.mark.slow
+async def test_a_lost_configuration_is_not_an_empty_one(tmp_path: Path) -> None:
+    mark = tmp_path / "mark"
+    with etcd(tmp_path / "etcd") as server:
+        async with planes(server, count=1, mark=mark) as (one,):
+            await one.until(lambda: one.names == [])
+            assert not mark.exists(), "there was no configuration yet"
+            await one.store.replace({"web": SERVICE}, {"web": ABSENT})
+        server.kill()
+        shutil.rmtree(server.directory / "data")
+        server.start()
+        async with planes(server, count=1, mark=mark) as (again,):
+            await again.until(lambda: again.failure)
+            assert f"remove the file {mark}" in str(again.failure)
+            assert again.sets == [], "the proxies keep their policies"
+            # Another control plane restores the configuration.
+            async with planes(server, count=1) as (other,):
+                await other.until(lambda: other.names == [])
+                await other.store.replace({"web": SERVICE}, {"web": ABSENT})
+            await again.until(lambda: again.names == ["web"])

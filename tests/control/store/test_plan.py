@@ -1,0 +1,187 @@
+"""What is written for a wish, and what is refused."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from meshd.config.documents.source import read_entries
+from meshd.config.documents.text import WrittenResource, read_written
+from meshd.config.kinds.registry import NETWORKING
+from meshd.config.yaml.document import Key, Origin
+from meshd.config.yaml.loader import Loader
+from meshd.control.store.plan import (
+    ABSENT,
+    Action,
+    ChangeNotPossible,
+    Held,
+    Present,
+    digest_of,
+    plan_apply,
+    plan_delete,
+    plan_texts,
+)
+
+ROUTE = """\
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: reviews}  # why
+spec: {hosts: [reviews]}
+"""
+OTHER = ROUTE.replace("hosts: [reviews]", "hosts: [reviews, ratings]")
+OWN = "applied/VirtualService-reviews.yaml"
+KEY = Key(NETWORKING, "VirtualService", "default", "reviews")
+
+
+def store(**files: str) -> Present:
+    """A store with these files; "own" is that of the applied route."""
+    texts = {OWN if name == "own" else f"{name}.yaml": text for name, text in files.items()}
+    entries = tuple(each for name, text in texts.items() for each in read_entries(Loader(), text, name))
+
+    def read(name: str) -> bytes | None:
+        return texts[name].encode() if name in texts else None
+
+    return Present(Held(entries), lambda key: f"applied/{key.kind}-{key.name}.yaml", str, read)
+
+
+def wanted(text: str, namespace: str = "default") -> tuple[WrittenResource, ...]:
+    return read_written(Loader(namespace=namespace), text, "sent.yaml")[0]
+
+
+def test_a_new_object_is_written_as_it_came() -> None:
+    plan = plan_apply(wanted(ROUTE), store())
+    assert [step.action for step in plan.steps] == [Action.CREATED]
+    assert plan.texts == {OWN: ROUTE.encode()}
+    assert plan.expected == {OWN: ABSENT}
+
+
+def test_one_that_was_applied_is_replaced_and_one_that_is_the_same_stays() -> None:
+    plan = plan_apply(wanted(OTHER), store(own=ROUTE))
+    assert [step.action for step in plan.steps] == [Action.CONFIGURED]
+    assert (plan.texts, plan.expected) == ({OWN: OTHER.encode()}, {OWN: digest_of(ROUTE.encode())})
+    plan = plan_apply(wanted(f"# another comment\n{ROUTE}"), store(own=ROUTE))
+    assert ([step.action for step in plan.steps], plan.texts) == ([Action.UNCHANGED], {})
+
+
+def test_a_text_that_is_there_to_the_letter_is_not_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A pipeline applies a whole mesh for each change of a line."""
+    there, same = store(own=ROUTE), wanted(ROUTE)
+    with pytest.raises(ChangeNotPossible, match="occurs twice"):
+        plan_apply((*same, *same), there)
+    there = store(own=ROUTE)
+    monkeypatch.setattr(Present, "objects", None)
+    plan = plan_apply(same, there)
+    assert ([step.action for step in plan.steps], plan.texts) == ([Action.UNCHANGED], {})
+    assert plan.expected == {OWN: digest_of(ROUTE.encode())}
+
+
+def test_what_stands_in_a_file_by_hand_is_not_touched() -> None:
+    with pytest.raises(
+        ChangeNotPossible, match=r"reviews is written by hand at mine\.yaml:1:1: change it there"
+    ) as raised:
+        plan_apply(wanted(OTHER), store(mine=ROUTE))
+    assert raised.value.code == "by_hand"
+    # What says the same is no quarrel.
+    assert plan_apply(wanted(ROUTE), store(mine=ROUTE)).texts == {}
+    # Who only looks sees the difference, and that it would be refused.
+    (step,) = plan_apply(wanted(OTHER), store(mine=ROUTE), looking=True).steps
+    assert (step.action, step.problem[:6]) == (Action.CONFIGURED, "Virtua")
+
+
+def test_an_applied_file_to_which_somebody_has_added_is_his() -> None:
+    with pytest.raises(ChangeNotPossible, match="by hand"):
+        plan_apply(wanted(OTHER), store(own=f"{ROUTE}---\n{ROUTE.replace('name: reviews', 'name: more')}"))
+
+
+def test_an_object_with_a_mistake_is_there_all_the_same() -> None:
+    with pytest.raises(ChangeNotPossible, match=r"by hand at mine\.yaml:1:1"):
+        plan_apply(wanted(ROUTE), store(mine=ROUTE.replace("hosts", "hsots")))
+
+
+def test_what_was_changed_since_it_was_read_is_not_overwritten() -> None:
+    (before,) = wanted(ROUTE)
+    edited = before.with_metadata("resourceVersion", before.stamp).replace("[reviews]", "[reviews, details]")
+    plan = plan_apply(wanted(edited), store(own=ROUTE))
+    assert plan.texts == {OWN: ROUTE.replace("[reviews]", "[reviews, details]").encode()}
+    for present, why in (
+        (store(own=OTHER), "has changed since you read it"),
+        (store(), "has been deleted in the meantime"),
+    ):
+        with pytest.raises(ChangeNotPossible, match=why) as raised:
+            plan_apply(wanted(edited), present)
+        assert raised.value.code == "conflict"
+
+
+def test_output_that_nobody_has_changed_has_no_effect() -> None:
+    """``meshd get -o yaml`` prints everything, and all of it can be applied again."""
+    (before,) = wanted(ROUTE)
+    shown = before.with_metadata("resourceVersion", before.stamp)
+    edited = shown.replace("[reviews]", "[reviews, details]")
+    # The same change a second time, although its stamp is older.
+    again = plan_apply(wanted(edited), store(own=ROUTE.replace("[reviews]", "[reviews, details]")))
+    assert ([step.action for step in again.steps], again.texts) == ([Action.UNCHANGED], {})
+    # From another mesh: nobody has deleted it here.
+    new = plan_apply(wanted(edited), attrs.evolve(store(), was_deleted=lambda _key: False))
+    assert [step.action for step in new.steps] == [Action.CREATED]
+
+
+def test_a_registered_resource_is_not_written_down() -> None:
+    (registered,) = wanted(ROUTE)
+    there = attrs.evolve(store(), registered=lambda _key: registered.stamp)
+    assert plan_apply(wanted(ROUTE), there).texts == {}
+    assert list(plan_apply(wanted(OTHER), there).texts) == [OWN]
+
+
+def test_a_secret_with_hidden_values_is_unchanged() -> None:
+    secret = "apiVersion: v1\nkind: Secret\nmetadata: {name: web}\nstringData: {a: %s}\n"
+    there = store(mine=secret % "b")
+    plan = plan_apply(wanted(secret % "(hidden)"), there)
+    assert ([step.action for step in plan.steps], plan.texts) == ([Action.UNCHANGED], {})
+    with pytest.raises(ChangeNotPossible, match="has hidden values"):
+        plan_apply(wanted((secret % "(hidden)").replace("name: web", "name: web, labels: {x: y}")), there)
+
+
+def test_a_namespace_that_was_given_is_written_down() -> None:
+    (text,) = plan_apply(wanted(ROUTE, "shop"), store()).texts.values()
+    assert text is not None
+    (again,) = wanted(text.decode())
+    assert (str(again.key), b"# why" in text) == ("VirtualService shop/reviews", True)
+
+
+def test_an_object_is_given_once_and_whole() -> None:
+    with pytest.raises(ChangeNotPossible, match=r"occurs twice: at sent\.yaml:1:1 and at sent\.yaml:6:1"):
+        plan_apply(wanted(f"{ROUTE}---\n{OTHER}"), store())
+    hidden = "apiVersion: v1\nkind: Secret\nmetadata: {name: web}\ndata: {a: (hidden)}\n"
+    with pytest.raises(ChangeNotPossible, match="has hidden values"):
+        plan_apply(wanted(hidden), store())
+    # Who compares all that there is with what `meshd get` has shown is told that this could not be.
+    (step,) = plan_apply(wanted(hidden), store(), looking=True).steps
+    assert (step.action, "has hidden values" in step.problem) == (Action.UNCHANGED, True)
+    assert step.after is not None
+    assert step.after.entry.findings == ()
+
+
+def test_what_was_applied_can_be_taken_away() -> None:
+    plan = plan_delete([KEY], store(own=ROUTE))
+    assert (plan.texts, [step.action for step in plan.steps]) == ({OWN: None}, [Action.DELETED])
+    with pytest.raises(ChangeNotPossible, match="by hand"):
+        plan_delete([KEY], store(mine=ROUTE))
+    with pytest.raises(ChangeNotPossible, match="there is no VirtualService default/reviews in the store"):
+        plan_delete([KEY], store())
+    with pytest.raises(ChangeNotPossible, match="in the store: it comes from registration, so remove it there"):
+        plan_delete([KEY], store(), others={KEY: Origin("registration")})
+    assert plan_delete([KEY], store(), missing=True).steps == ()
+    # Of two forms the applied one is meant.
+    assert plan_delete([KEY], store(mine=ROUTE, own=ROUTE)).texts == {OWN: None}
+
+
+def test_files_become_what_they_were_unless_they_say_the_same() -> None:
+    present = store(mine=f"# newer\n{ROUTE}", yours=ROUTE.replace("reviews", "ratings"))
+    then = {"mine.yaml": ROUTE.encode(), "yours.yaml": None, "gone.yaml": ROUTE.replace("reviews", "x").encode()}
+    plan = plan_texts(then, present)
+    assert plan.texts == {"yours.yaml": None, "gone.yaml": then["gone.yaml"]}
+    assert {(step.key.name, step.action) for step in plan.steps} == {
+        ("reviews", Action.UNCHANGED),
+        ("ratings", Action.DELETED),
+        ("x", Action.CREATED),
+    }

@@ -1,0 +1,293 @@
+"""One service, asked over a memory network: limits, tries, redirects, and what an error says."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from email.utils import formatdate
+
+import attrs
+import pytest
+import trio
+from trio.testing import MockClock
+
+from meshd.errors import ConfigError, ConnectionLost
+from meshd.net.clients import Limits, Service, ServiceError
+from tests.fakes import FakeUpstream, answer, hang, pieces, reset
+from tests.net.clients.conftest import Place
+
+SECRET = ("authorization", "Bearer secret")
+
+
+@attrs.frozen
+class Count:
+    number: int
+
+
+async def test_a_request(place: Place) -> None:
+    client = place.client("http://service/v1/", headers=(SECRET,))
+    response = await client.request("PUT", "/x?y=z", headers=(("x-a", "b"),), body=b"hello")
+    assert (response.status, response.body) == (200, b"upstream")
+    (request,) = place.upstream.requests
+    assert (request.method, request.target, request.authority, request.body) == (
+        b"PUT",
+        b"/v1/x?y=z",
+        b"service",
+        b"hello",
+    )
+    assert request.headers.get(b"authorization") == b"Bearer secret"
+    assert request.headers.get(b"accept-encoding") == b"identity"
+    assert request.headers.get(b"x-a") == b"b"
+    client.close()
+
+
+async def test_a_url_without_a_path_is_asked_as_it_is(place: Place) -> None:
+    await place.client("http://service/keys/").request("GET")
+    assert place.upstream.requests[0].target == b"/keys/"
+
+
+async def test_questions_in_json(place: Place) -> None:
+    place.upstream.default = answer(body=b'{"number": 5, "more": 1}')
+    client = place.client()
+    assert await client.ask(Count, "/count") == Count(5)
+    assert await client.ask(Count, "/count", body=b"{}") == Count(5)
+    assert [request.method for request in place.upstream.requests] == [b"GET", b"POST"]
+    place.upstream.default = answer(body=b'{"number": "5"}')
+    with pytest.raises(ServiceError, match=r"the service sent an unexpected response.*: number: expected a whole"):
+        await client.ask(Count, "/count")
+
+
+async def test_what_passes_is_tried_again_with_pauses(place: Place, autojump_clock: MockClock) -> None:
+    place.upstream.script(reset(), answer(503), answer())
+    assert (await place.client().request("GET")).status == 200
+    assert [request.at for request in place.upstream.requests] == pytest.approx([0, 0.1, 0.3])
+    assert autojump_clock.current_time() == pytest.approx(0.3)
+
+
+async def test_only_so_often(place: Place, autojump_clock: MockClock) -> None:
+    del autojump_clock
+    place.upstream.default = answer(503, b'{"message": "sealed"}')
+    with pytest.raises(ServiceError, match=r"^the service responded with status 503: sealed$") as raised:
+        await place.client(limits=Limits(tries=4)).request("GET")
+    assert (raised.value.status, len(place.upstream.requests)) == (503, 4)
+
+
+@pytest.mark.parametrize("status", [400, 403, 404, 500, 501])
+async def test_what_stays_is_not_tried_again(place: Place, status: int) -> None:
+    place.upstream.default = answer(status)
+    with pytest.raises(ServiceError, match=str(status)):
+        await place.client().request("GET")
+    assert len(place.upstream.requests) == 1
+
+
+async def test_what_may_not_be_repeated(place: Place, autojump_clock: MockClock) -> None:
+    place.upstream.script(reset())
+    with pytest.raises(ServiceError, match="did not respond"):
+        await place.client().request("POST", body=b"x")
+    assert len(place.upstream.requests) == 1
+    place.upstream.script(reset())
+    assert (await place.client().request("POST", body=b"x", repeatable=True)).status == 200
+
+    # Nobody was there, so nobody has seen it.
+    late = FakeUpstream()
+    place.nursery.start_soon(later, place, late)
+    assert (await place.client("http://service:81").request("POST", body=b"x")).status == 200
+    assert len(late.requests) == 1
+    assert autojump_clock.current_time() < 1
+
+
+async def later(place: Place, upstream: FakeUpstream) -> None:
+    await trio.sleep(0.05)
+    await place.serve(upstream, 81)
+
+
+async def test_the_service_says_when(place: Place, autojump_clock: MockClock) -> None:
+    place.upstream.script(answer(429, headers=[(b"retry-after", b"5")]))
+    assert (await place.client().request("GET")).status == 200
+    assert autojump_clock.current_time() == pytest.approx(6)
+    date = formatdate(place.world.wall_clock() + 10, usegmt=True).encode()
+    place.upstream.script(answer(503, headers=[(b"retry-after", date)]))
+    await place.client().request("GET")
+    assert 6 + 8 < autojump_clock.current_time() <= 6 + 12
+
+
+async def test_a_service_that_says_when_is_asked_as_long_as_there_is_time(
+    place: Place, autojump_clock: MockClock
+) -> None:
+    place.upstream.default = answer(503, headers=[(b"retry-after", b"2")])
+    with pytest.raises(ServiceError, match="the next request in 2 s"):
+        await place.client(limits=Limits(total=20)).request("GET")
+    assert 12 < autojump_clock.current_time() < 20
+    assert len(place.upstream.requests) > Limits().tries
+
+
+async def test_who_would_be_too_late_does_not_wait(place: Place, autojump_clock: MockClock) -> None:
+    place.upstream.default = answer(503, headers=[(b"retry-after", b"60")])
+    with pytest.raises(ServiceError, match="the next request in 60 s") as raised:
+        await place.client().request("GET")
+    assert raised.value.retry_after == 60
+    assert autojump_clock.current_time() == 0
+
+
+async def test_each_try_and_all_of_them_have_a_deadline(place: Place, autojump_clock: MockClock) -> None:
+    place.upstream.default = hang()
+    with pytest.raises(ServiceError, match="did not respond: timeout after 2 s"):
+        await place.client(limits=Limits(answer=2, total=60, tries=2)).request("GET")
+    assert autojump_clock.current_time() == pytest.approx(4.1)
+    with pytest.raises(ServiceError, match="did not respond: timeout after 5 s"):
+        await place.client(limits=Limits(answer=3, total=5)).request("GET")
+    assert autojump_clock.current_time() == pytest.approx(9.1)
+
+
+async def test_an_answer_that_trickles(place: Place, autojump_clock: MockClock) -> None:
+    place.upstream.default = pieces([b"x"] * 100, gap=1)
+    with pytest.raises(ServiceError, match="timeout after 15 s"):
+        await place.client(limits=Limits(tries=1)).request("GET")
+    assert autojump_clock.current_time() == pytest.approx(15)
+
+
+async def test_an_answer_is_bounded_while_it_comes(place: Place) -> None:
+    place.upstream.default = pieces([bytes(1000)] * 100)
+    with pytest.raises(ServiceError, match="more than 5000 bytes, which is the limit"):
+        await place.client(limits=Limits(body=5000)).request("GET")
+    assert len(place.upstream.requests) == 1
+
+
+async def test_nothing_is_decompressed(place: Place) -> None:
+    place.upstream.default = answer(headers=[(b"content-encoding", b"gzip")])
+    with pytest.raises(ServiceError, match="content coding 'gzip'"):
+        await place.client().request("GET")
+
+
+async def test_connections_are_bounded_and_kept(place: Place, autojump_clock: MockClock) -> None:
+    place.upstream.default = answer(delay=1)
+    client = place.client(limits=Limits(connections=3))
+    async with trio.open_nursery() as nursery:
+        for _ in range(9):
+            nursery.start_soon(client.request, "GET")
+    assert autojump_clock.current_time() == pytest.approx(3)
+    assert (place.upstream.connections, len(place.upstream.requests)) == (3, 9)
+
+
+async def test_cancellation_closes_the_connection(place: Place, autojump_clock: MockClock) -> None:
+    del autojump_clock
+    place.upstream.default = hang()
+    with trio.move_on_after(1) as scope:
+        await place.client().request("GET")
+    assert scope.cancelled_caught
+    await trio.testing.wait_all_tasks_blocked()
+    assert place.upstream.open == 0
+    assert place.network.wires == ()
+
+
+def redirect(location: str, status: int = 302) -> object:
+    return answer(status, headers=[(b"location", location.encode())])
+
+
+@pytest.mark.parametrize("location", ["/there?a", "there?a", "http://service/there?a#b", "http://SERVICE:80/there?a"])
+async def test_redirects_within_the_service(place: Place, location: str) -> None:
+    place.upstream.script(redirect(location))
+    assert (await place.client(headers=(SECRET,)).request("GET", "/here")).status == 200
+    assert [request.target for request in place.upstream.requests] == [b"/here", b"/there?a"]
+
+
+@pytest.mark.parametrize(
+    "location",
+    [
+        "http://other/",
+        "//other/",
+        "https://service/",
+        "http://service:81/",
+        "http://service.other/",
+        "file:///x",
+        "",
+        "http://[/",
+    ],
+)
+async def test_redirects_to_strangers_are_not_followed(place: Place, location: str) -> None:
+    strangers = [FakeUpstream(), FakeUpstream(), FakeUpstream()]
+    place.names |= {"other": ("10.0.0.2",), "service.other": ("10.0.0.2",)}
+    await place.serve(strangers[0], 80, "10.0.0.2")
+    await place.serve(strangers[1], 81)
+    await place.serve(strangers[2], 443)
+    place.upstream.script(redirect(location))
+    with pytest.raises(
+        ServiceError,
+        match="and meshd does not follow redirects to other servers; if the service has moved there, configure that URL",
+    ):
+        await place.client(headers=(SECRET,)).request("GET")
+    assert not any(stranger.connections for stranger in strangers)
+
+
+async def test_redirects_of_what_changes_something_and_without_end(place: Place) -> None:
+    place.upstream.default = redirect("/", 307)
+    with pytest.raises(ServiceError, match="sent more than 3 redirects"):
+        await place.client().request("GET")
+    assert len(place.upstream.requests) == 4
+    with pytest.raises(ServiceError, match="redirects to /, and meshd does not follow redirects to other servers"):
+        await place.client().request("POST", body=b"x")
+    assert len(place.upstream.requests) == 5
+
+
+async def test_errors_say_who_what_and_what_mends_it(place: Place, autojump_clock: MockClock) -> None:
+    del autojump_clock
+
+    async def said(url: str = "http://service") -> str:
+        with pytest.raises(ServiceError) as raised:
+            await place.client(url).request("GET")
+        return str(raised.value)
+
+    place.names["cloud"] = ("169.254.169.254",)
+    assert await said("http://service:81") == (
+        "the service did not respond: 10.0.0.1:81: connection refused; check that it is running at this address"
+    )
+    assert await said("http://cloud/latest/meta-data") == (
+        "the service has a forbidden address: cloud has the address 169.254.169.254, to which meshd never connects "
+        "(link-local; most clouds serve the credentials of the machine there); configure the real address of the service"
+    )
+    place.upstream.default = answer(403, b"")
+    assert (await said()).endswith("responded with status 403; check the credentials for this service")
+    place.upstream.default = answer(404, b"<html>")
+    assert (await said()).endswith("responded with status 404; check the URL")
+    place.upstream.default = answer(400, b'{"errors": ["a\\u001b[1m", "b"], "mend": "do c"}')
+    assert (await said()).endswith("status 400: a?[1m, b; do c")
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "service",
+        "ftp://service/",
+        "http://",
+        "http://u:secret@service/",
+        "http://u:secret@service:x/",
+        "http://é/",
+        "http://[::1",
+    ],
+)
+def test_urls_that_cannot_be_used(url: str) -> None:
+    with pytest.raises(ConfigError, match="URL") as raised:
+        Service("x", url)
+    assert "secret" not in str(raised.value)
+
+
+def test_credentials_are_in_no_error_and_no_repr() -> None:
+    with pytest.raises(ConfigError) as raised:
+        Service("x", "http://x", (("authorization", "Bearer secret\n"),))
+    assert "line break" in str(raised.value)
+    assert "secret" not in str(raised.value) + repr(Service("x", "http://x", (SECRET,)))
+
+
+async def test_a_kept_connection_that_died_costs_no_try(place: Place) -> None:
+    client = place.client(limits=Limits(tries=1))
+    await client.request("GET")
+    place.network.wires[0].client.abort(ConnectionLost("cut"))
+    assert (await client.request("GET")).status == 200
+
+
+@pytest.mark.slow
+def test_only_a_structured_answer_loads_what_structures_it() -> None:
+    """A sidecar may ask others, but cannot afford the library for that."""
+    program = "import sys, meshd.net.clients; print(sorted({'cattrs', 'cryptography', 'yaml'} & set(sys.modules)))"
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert done.stdout == "[]\n"

@@ -1,0 +1,144 @@
+"""Programs that speak HTTP/2 in the world, against our server over real sockets, and a real server against our client."""
+
+from __future__ import annotations
+
+import shutil
+from functools import partial
+from pathlib import Path
+
+import pytest
+import trio
+
+from meshd.errors import ConnectionLost
+from meshd.net.address import Address
+from meshd.net.http.h2.client import connect_h2
+from meshd.net.http.headers import RequestHead
+from meshd.net.http.server import serve_connection
+from meshd.net.network import SocketNetwork
+from meshd.net.poller import EdgePoller
+from meshd.net.timers import Timers
+from tests.net.http.conftest import echo
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+NGINX = """
+pid {folder}/nginx.pid; error_log /dev/null crit; daemon off; master_process off;
+events {{ worker_connections 64; }}
+http {{
+  access_log off; client_body_temp_path {folder}; proxy_temp_path {folder}; fastcgi_temp_path {folder};
+  uwsgi_temp_path {folder}; scgi_temp_path {folder};
+  server {{ listen 127.0.0.1:{port} http2; root {folder}; add_trailer x-sum 1; }}
+}}
+"""
+
+
+def program(name: str) -> str:
+    """Where it is; the test is skipped when it is not installed."""
+    found = shutil.which(name, path="/usr/local/bin:/usr/bin:/usr/sbin:/bin")
+    if found is None:
+        pytest.skip(f"{name} is not installed")
+    return found
+
+
+@pytest.fixture
+async def network(nursery: trio.Nursery) -> SocketNetwork:
+    poller = EdgePoller()
+    await nursery.start(poller.run)
+    return SocketNetwork(poller)
+
+
+@pytest.fixture
+async def url(network: SocketNetwork, nursery: trio.Nursery, timers: Timers) -> str:
+    """Where requests are echoed."""
+    listener = network.listen(Address("127.0.0.1", 0))
+
+    async def accept() -> None:
+        try:
+            while True:
+                connection = await listener.accept()
+                nursery.start_soon(partial(serve_connection, connection, echo, timers=timers))
+        finally:
+            listener.close()
+
+    nursery.start_soon(accept)
+    return f"http://{listener.address}/x"
+
+
+async def run(*command: str) -> str:
+    """What a program says."""
+    done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
+    assert done.returncode == 0, done.stderr.decode(errors="replace")
+    return done.stdout.decode(errors="replace")
+
+
+async def test_curl(url: str, tmp_path: Path) -> None:
+    body = tmp_path / "body"
+    body.write_bytes(b"0123456789" * 100_000)
+    curl = (program("curl"), "-sS", "--max-time", "30", "--http2-prior-knowledge")
+    assert (await run(*curl, "-w", "%{http_version}", url)).endswith("|2")
+    assert "x-large=" + "v" * 40_000 in await run(*curl, "-H", "x-large: " + "v" * 40_000, url)
+    assert (await run(*curl, "--data-binary", f"@{body}", url)).endswith("0123456789" * 100_000)
+    assert "HTTP/2 200" in await run(*curl, "-I", url)
+    assert (await run(*curl, "-o", "/dev/null", "-w", "%{http_code}", "-H", "x-larger: " + "v" * 62_000, url)) == "431"
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        (),
+        ("-b", "200"),
+        ("--continuation",),
+        ("-w", "10"),
+        ("-c", "0"),
+        ("-c", "100", "--encoder-header-table-size", "50"),
+        ("--expect-continue",),
+        ("--trailer", "x-sum: 1"),
+        ("--no-content-length",),
+    ],
+)
+async def test_nghttp(url: str, tmp_path: Path, options: tuple[str, ...]) -> None:
+    body = tmp_path / "body"
+    body.write_bytes(b"0123456789" * 20_000)
+    nghttp = (program("nghttp"), "-v", "-n", "-t", "30", "-m", "20", *options)
+    for more in ((), ("-d", str(body))):
+        if more or "--trailer" not in options:
+            told = await run(*nghttp, *more, url)
+            assert told.count(":status: 200") == 20, told[-2000:]
+            assert "RST_STREAM" not in told
+
+
+async def test_h2load(url: str) -> None:
+    told = await run(program("h2load"), "-n", "3000", "-c", "5", "-m", "50", url)
+    assert "3000 succeeded, 0 failed, 0 errored" in told
+
+
+async def test_nginx(network: SocketNetwork, nursery: trio.Nursery, timers: Timers, tmp_path: Path) -> None:
+    program("nginx")
+    probe = network.listen(Address("127.0.0.1", 0))
+    address = probe.address
+    probe.close()
+    (tmp_path / "file").write_bytes(b"x" * 300_000)
+    (tmp_path / "nginx.conf").write_text(NGINX.format(folder=tmp_path, port=address.port))
+    server = await nursery.start(trio.run_process, [program("nginx"), "-c", str(tmp_path / "nginx.conf")])
+    try:
+        with trio.fail_after(30):
+            while True:
+                try:
+                    connection = await network.connect(address)
+                    break
+                except ConnectionLost:
+                    await trio.sleep(0.05)
+            client = await connect_h2(connection, nursery, timers=timers)
+            for _ in range(5):
+                stream = client.open()
+                await stream.send_head(RequestHead(b"GET", b"/file", b"h"), end=True)
+                head = await stream.receive_head()
+                size = 0
+                while not stream.body.ended:
+                    size += len(await stream.body.receive())
+                assert (head.status, size) == (200, 300_000)
+                assert stream.body.trailers is not None
+                stream.finish()
+            client.close()
+    finally:
+        server.terminate()

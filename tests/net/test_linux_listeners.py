@@ -1,0 +1,37 @@
+"""What the kernel says of who listens."""
+
+from __future__ import annotations
+
+import socket
+import sys
+
+import pytest
+
+from meshd.net.address import Address
+from meshd.net.linux import listens
+from tests.ports import free_port
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="asks Linux")
+
+
+@pytest.mark.parametrize(
+    ("family", "host", "both", "heard"),
+    [
+        (socket.AF_INET, "127.0.0.1", False, {"127.0.0.1"}),
+        (socket.AF_INET, "0.0.0.0", False, {"127.0.0.1", "127.0.0.2"}),
+        (socket.AF_INET6, "::", True, {"127.0.0.1", "127.0.0.2", "::1"}),
+        (socket.AF_INET6, "::", False, {"::1"}),
+    ],
+)
+def test_it_knows_at_which_addresses(family: int, host: str, both: bool, heard: set[str]) -> None:
+    if family == socket.AF_INET6 and not socket.has_dualstack_ipv6():
+        pytest.skip("no IPv6 here")
+    # The system may give a port of IPv6 at which another program listens with IPv4.
+    port = free_port()
+    with socket.create_server((host, port), family=family, dualstack_ipv6=both):
+        assert {each for each in ("127.0.0.1", "127.0.0.2", "::1") if listens(Address(each, port))} == heard
+    assert not listens(Address("127.0.0.1", port))
+
+
+def test_a_name_is_for_others_to_look_up() -> None:
+    assert not listens(Address("localhost", 1))

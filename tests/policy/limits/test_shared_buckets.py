@@ -1,0 +1,78 @@
+"""A limit holds for all processes of a proxy, whichever of them gets a request."""
+
+from __future__ import annotations
+
+import mmap
+import random
+
+import attrs
+import pytest
+
+from meshd.app.workers.limits import TABLE, Place, SharedNotes
+from meshd.policy.limits.filter import RateLimiter
+from meshd.protocol.snapshot.filters import RateLimit
+from tests.policy.limits.test_filter import LIMIT, exchange, limiter
+
+
+@attrs.frozen
+class One:
+    """One of several processes (``Processes``)."""
+
+    notes: SharedNotes
+
+
+def processes(count: int, *limits: RateLimit) -> list[RateLimiter]:
+    """The same limits in each of them. Their clocks have nothing in common, as trio's."""
+    memory = mmap.mmap(-1, count * TABLE)
+    books = [SharedNotes(memory, 0, Place(index, count), ahead=1000.0 - 17.0 * index) for index in range(count)]
+    return [limiter(*limits, processes=One(book)) for book in books]
+
+
+def ask(items: list[RateLimiter], which: int, at: float, **of: str) -> bool:
+    """Whether a request passes that one of the processes gets."""
+    return items[which].request(exchange(at + 17.0 * which, **of)) is None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("by", [(), ("source.ip",)])
+@pytest.mark.parametrize("count", [2, 5])
+def test_n_a_second_and_a_burst_pass_at_ten_times_the_load(by: tuple[str, ...], count: int) -> None:
+    requests, burst, seconds = 50, 20, 8
+    items = processes(count, attrs.evolve(LIMIT, requests=requests, seconds=1.0, burst=burst, by=by))
+    rng = random.Random(4)
+    moments = sorted(rng.uniform(0, seconds) for _ in range(10 * requests * seconds))
+    passed = sum(ask(items, rng.randrange(count), at) for at in moments)
+    assert passed == pytest.approx(requests * seconds + burst, rel=0.02)
+
+
+def test_whoever_comes_by_one_process_alone_has_the_whole_limit() -> None:
+    items = processes(4, attrs.evolve(LIMIT, burst=8, by=("source.ip",)))
+    assert [ask(items, 2, 0.0) for _ in range(10)].count(True) == 8
+
+
+def test_a_process_that_has_long_slept_knows_what_others_did() -> None:
+    items = processes(2, attrs.evolve(LIMIT, burst=60))
+    assert ask(items, 1, 0.0)
+    # An hour later one process lets a whole burst through; the other must not give another.
+    assert sum(ask(items, 0, 3600.0) for _ in range(70)) == 60
+    assert [ask(items, 1, 3600.0), ask(items, 1, 3601.5), ask(items, 1, 3601.5)] == [False, True, False]
+
+
+def test_requests_of_the_same_moment_are_not_lost() -> None:
+    """Two processes look before either has written."""
+    one, two = (item._meters[0].room for item in processes(2, attrs.evolve(LIMIT, burst=3)))
+    asked = exchange(0.0), exchange(17.0)
+    for room, request in ((one, asked[0]), (two, asked[1])):
+        assert room.left(b"", request) >= 1.0
+    one.take(b"", asked[0])
+    two.take(b"", asked[1])
+    assert int(one.left(b"", asked[0])) == int(two.left(b"", asked[1])) == 1
+
+
+def test_limits_and_values_do_not_mix() -> None:
+    limit = attrs.evolve(LIMIT, burst=1, by=("request.path",))
+    items = processes(2, limit, attrs.evolve(limit, resource="RateLimit default/other", burst=3, by=("source.ip",)))
+    answers = [
+        ask(items, number % 2, 0.0, path=path) for number, path in enumerate(("/a", "/b", "/a", "/b", "/c", "/d"))
+    ]
+    assert answers == [True, True, False, False, True, False]

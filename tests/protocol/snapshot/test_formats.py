@@ -1,0 +1,206 @@
+"""What the snapshot gains between releases: named, and never sent to a proxy that does not know it."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from pathlib import Path
+from typing import Any
+
+import attrs
+import pytest
+
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.codec import Codecs
+from meshd.protocol.snapshot.formats import FEATURES, FIRST, FORMAT, Feature, by_part
+from tests.protocol.snapshot.schema import schema
+
+FORMATS = {int(path.stem): path for path in (Path(__file__).parent / "formats").glob("*.txt")}
+"""What each released format has, as that release's own code said (``schema.py``)."""
+
+GUARDS = {
+    *("Authorization", "AuthorizationPolicy", "AuthorizationRule", "Source", "Operation", "Condition"),
+    *("DownstreamTls", "UpstreamTls", "TlsMode", "ConnectionLimits"),
+    *("StringMatch", "MatchKind", "HeaderMatch", "QueryMatch", "RouteMatch", "FilterChainMatch"),
+}
+"""Whatever these gain decides who gets through, or which rule counts."""
+
+NOT_STRICTER = {
+    "AuthorizationPolicy.stands_in",
+    "AuthorizationPolicy.reason",
+    "DownstreamTls.certificates",
+    "DownstreamTls.trust_anyone",
+}
+"""Whoever does not know these lets in no more than others."""
+
+
+def released(number: int) -> dict[str, str]:
+    return dict(line.split(": ", 1) for line in FORMATS[number].read_text(encoding="utf-8").splitlines())
+
+
+@pytest.mark.parametrize("number", sorted(FORMATS))
+def test_a_proxy_of_a_released_format_gets_exactly_what_that_format_has(number: int) -> None:
+    features = by_part()
+    known, now = released(number), schema(lambda part: part not in features or features[part].since <= number)
+    classes = {part.partition(".")[0] for part in known}
+    new = sorted(part for part in now.keys() - known.keys() if part.partition(".")[0] in classes)
+    assert new == [], (
+        f"new since format {number}: write a line for each into FEATURES of meshd/protocol/snapshot/formats.py"
+    )
+    changed = {part: (known[part], now[part]) for part in now.keys() & known.keys() if known[part] != now[part]}
+    assert changed == {}, (
+        f"proxies of format {number} read these otherwise. A class that a union has gained is a line of FEATURES; "
+        "anything else stays as it was, with something new beside it"
+    )
+    assert now.keys() <= known.keys()
+    needed = sorted(part for part in known.keys() - now.keys() if "." in part and " = " not in known[part])
+    assert needed == [], f"proxies of format {number} cannot do without these"
+
+
+@pytest.mark.slow
+def test_features_are_of_a_format_and_name_what_there_is() -> None:
+    assert {feature.since for feature in FEATURES} <= set(range(FIRST + 1, FORMAT + 1))
+    names = {part.partition(".")[0] for part in schema()}
+    unknown = [part for part in by_part() if part not in schema() and part not in names]
+    assert unknown == [], "no field, class, member or branch of the snapshot has this name"
+    assert len(by_part()) == sum(len(feature.covers) for feature in FEATURES), "a part came once"
+
+
+def test_what_decides_who_gets_through_protects() -> None:
+    lax = [part for part, feature in by_part().items() if part.partition(".")[0] in GUARDS and not feature.protects]
+    assert set(lax) == NOT_STRICTER
+
+
+def test_only_a_registration_is_written_for_its_reader() -> None:
+    others = {"CertificateRequest", "PollStatus", "PartsRequest"}
+    assert [part for part in by_part() if part.partition(".")[0] in others] == [], "say it in a header"
+
+
+def test_what_a_feature_covers_can_be_left_out() -> None:
+    parts = schema()
+    needed = [part for part in by_part() if "." in part and part in parts and _is_needed_field(part, parts[part])]
+    assert needed == [], "a new field needs a default"
+
+
+def _is_needed_field(part: str, what: str) -> bool:
+    return not part.startswith("Snapshot.") and " = " not in what and not what.startswith("'")
+
+
+# How a codec leaves out, marks, and goes on without.
+
+
+class Colour(StrEnum):
+    RED = "red"
+    BLUE = "blue"
+
+
+@attrs.frozen
+class Old:
+    text: str = ""
+
+
+@attrs.frozen
+class Fancy:
+    many: tuple[int, ...] = ()
+
+
+@attrs.frozen
+class Guard:
+    limit: int = 1
+
+
+@attrs.frozen
+class Whole:
+    name: str
+    colour: Colour = Colour.RED
+    colours: tuple[Colour, ...] = ()
+    side: Old | Fancy | Guard | None = None
+    sides: tuple[Old | Fancy | Guard, ...] = ()
+    hashing: Fancy | None = None
+    quota: int = 0
+
+
+@attrs.frozen
+class Strict:
+    side: Old | Fancy
+
+
+NEW = (
+    Feature("fancy things", 2, "Fancy", "Whole.hashing", protects=False),
+    Feature("blue", 2, "Colour.BLUE", protects=False),
+    Feature("quotas", 2, "Whole.quota", protects=True),
+    Feature("guards", 2, "Guard", protects=True),
+)
+
+FULL = Whole(
+    "n", Colour.BLUE, (Colour.BLUE, Colour.RED), Fancy((1,)), (Old("a"), Fancy((2,)), Old("b")), hashing=Fancy()
+)
+
+
+def test_what_a_reader_lacks_is_left_out_and_told() -> None:
+    codecs = Codecs(1, features=NEW)
+    assert codecs.of(Whole).write(FULL) == {
+        "name": "n",
+        "colours": ["red"],
+        "sides": [{"type": "Old", "text": "a"}, {"type": "Old", "text": "b"}],
+    }
+    assert codecs.take_without() == ("blue", "fancy things")
+    assert codecs.take_without() == ()
+    assert codecs.of(Whole).write(Whole("n")) == {"name": "n"}
+    assert codecs.take_without() == ()
+
+
+@pytest.mark.parametrize(
+    ("value", "what"), [(Whole("n", quota=1), "quotas"), (Whole("n", sides=(Old(), Guard())), "guards")]
+)
+def test_what_protects_is_not_left_out(value: Whole, what: str) -> None:
+    with pytest.raises(
+        ConfigError, match=f"the new configuration needs {what}, which this release of the proxy does not support"
+    ):
+        Codecs(1, features=NEW).of(Whole).write(value)
+
+
+def test_a_reader_that_knows_it_gets_it_marked_if_it_could_do_without() -> None:
+    codecs = Codecs(2, features=NEW)
+    value = attrs.evolve(FULL, quota=3)
+    plain: Any = codecs.of(Whole).write(value)
+    assert plain["quota"] == 3
+    assert plain["hashing?"] == {}
+    assert plain["colour"] == "blue?"
+    assert plain["sides"][1] == {"type": "Fancy?", "many": [2]}
+    assert codecs.of(Whole).read(plain, "$") == value
+    assert codecs.take_without() == ()
+    assert "?" not in str(Codecs(features=NEW).of(Whole).write(value)), "people see no marks"
+
+
+def test_a_release_leaves_aside_what_it_does_not_know_and_may_do_without() -> None:
+    plain: Any = {
+        "name": "n",
+        "later?": {"x": 1},
+        "colour": "green?",
+        "colours": ["red", "green?"],
+        "side": {"type": "Later?", "x": 1},
+        "sides": [{"type": "Old"}, {"type": "Later?"}, {"type": "Old", "text": "b", "font?": 1}],
+    }
+    codecs = Codecs()
+    assert codecs.of(Whole).read(plain, "$") == Whole("n", colours=(Colour.RED,), sides=(Old(), Old("b")))
+    assert codecs.take_without() == ("Colour.green", "Later", "Old.font", "Whole.later")
+
+
+@pytest.mark.parametrize(
+    "plain",
+    [
+        {"name": "n", "later": 1},
+        {"name": "n", "colour": "green"},
+        {"name": "n", "sides": [{"type": "Later"}]},
+        {"name": "n", "sides": [{"type": "Old", "later": 1}]},
+    ],
+)
+def test_what_has_no_mark_is_refused(plain: Any) -> None:
+    with pytest.raises(ConfigError):
+        Codecs().of(Whole).read(plain, "$")
+
+
+def test_a_lenient_reader_leaves_every_unknown_field_aside() -> None:
+    codecs = Codecs(lenient=True)
+    plain: Any = {"name": "n", "later": 1, "sides": [{"type": "Old", "later": 1}]}
+    assert codecs.of(Whole).read(plain, "$") == Whole("n", sides=(Old(),))

@@ -1,0 +1,101 @@
+"""What a proxy asks the control plane about what all count together, over its real way there."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from meshd.errors import MeshdError
+from meshd.protocol.snapshot.filters import Quota, Quotas
+from meshd.protocol.snapshot.limits import MOST_ASKS, Allowance, Ask
+from meshd.proxy.agent.leases import GAP
+from tests.proxy.agent.rig import AgentRig, ControlRig
+from tests.proxy.snapshots import forward, inbound, route
+
+Launch = Callable[..., AgentRig]
+
+PLANS, MONTHLY = (Allowance(f"Quota default/{name}", 1000, period="month") for name in ("plans", "monthly"))
+
+
+@pytest.fixture
+async def agent(control: ControlRig, launch: Launch) -> AgentRig:
+    filters = (Quotas((Quota(PLANS), Quota(MONTHLY))),)
+    found = inbound(route(forward("app")), filters=filters, clusters=["app"], endpoints={"app": ["10.0.0.1:1"]})
+    control.publish(reviews=found)
+    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    await trio.sleep(3)
+    return rig
+
+
+def asked(control: ControlRig) -> int:
+    return [path for _, path in control.requests].count("/v1/leases")
+
+
+@pytest.mark.slow
+async def test_what_is_asked_together_goes_together(
+    control: ControlRig, agent: AgentRig, autojump_clock: MockClock
+) -> None:
+    granted: list[int] = []
+
+    async def ask(allowance: Allowance, key: str) -> None:
+        (lease,) = await agent.agent.pool.ask(allowance, [Ask(key, "1", wanted=5, needed=5)])
+        granted.append(lease.granted)
+
+    async with trio.open_nursery() as nursery:
+        for number in range(20):
+            nursery.start_soon(ask, PLANS if number % 2 else MONTHLY, str(number))
+    assert granted == [5] * 20
+    assert asked(control) == 1
+
+
+@pytest.mark.slow
+async def test_a_proxy_asks_no_more_often_than_it_may(
+    control: ControlRig, agent: AgentRig, autojump_clock: MockClock
+) -> None:
+    began = trio.current_time()
+    for _ in range(200):
+        await agent.agent.pool.ask(PLANS, [Ask(str(number), "1") for number in range(MOST_ASKS)])
+    assert trio.current_time() - began >= 199 * GAP
+
+
+@pytest.mark.slow
+async def test_without_a_control_plane_it_is_told_soon(
+    control: ControlRig, agent: AgentRig, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    await agent.agent.pool.ask(PLANS, [Ask("a", "1", used=7)])
+    await trio.sleep(1)
+    await control.stop()
+    began = trio.current_time()
+    with pytest.raises(MeshdError):
+        await agent.agent.pool.ask(PLANS, [Ask("a", "1")])
+    assert trio.current_time() - began < 3
+    await control.start(nursery)
+    control.publish(reviews=agent.applied[-1])
+    await trio.sleep(20)
+    (lease,) = await agent.agent.pool.ask(PLANS, [Ask("a", "1", used=7, told=7)])
+    assert lease.left == 993
+
+
+@pytest.mark.slow
+async def test_one_who_gives_up_spoils_it_for_nobody(
+    control: ControlRig, agent: AgentRig, autojump_clock: MockClock
+) -> None:
+    async def ask() -> None:
+        assert await agent.agent.pool.ask(PLANS, [Ask("a", "1")])
+
+    async with trio.open_nursery() as nursery:
+        with trio.move_on_after(0.0001):
+            nursery.start_soon(ask)
+            nursery.start_soon(ask)
+            await agent.agent.pool.ask(PLANS, [Ask("a", "1")])
+
+
+@pytest.mark.slow
+async def test_what_is_not_ours_is_refused_with_a_reason(
+    control: ControlRig, agent: AgentRig, autojump_clock: MockClock
+) -> None:
+    with pytest.raises(MeshdError, match="has no shared limit 'Quota other/plans'"):
+        await agent.agent.pool.ask(Allowance("Quota other/plans", 1, period="day"), [Ask("a", "1")])

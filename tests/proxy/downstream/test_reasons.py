@@ -1,0 +1,124 @@
+"""Why a connection was refused, in words for people: plain text, TLS, server name, ALPN and client certificates."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.protocol.snapshot.chains import ConnectionFacts, select_chain
+from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
+from meshd.proxy.downstream.reasons import handshake_reason, no_chain_reason
+from tests.analysis.explain.documents import documents
+
+STRICT = """
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: {name: default, namespace: istio-system}
+spec: {mtls: {mode: STRICT}}
+"""
+SERVICE = """
+apiVersion: v1
+kind: Service
+metadata: {name: web, namespace: default}
+spec:
+  selector: {app: web}
+  ports: [{name: http, port: 80, targetPort: 8080}]
+"""
+GATEWAY = """
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: {name: shop, namespace: default}
+spec:
+  selector: {app: web}
+  servers:
+  - port: {number: 443, name: https, protocol: HTTPS}
+    tls: {mode: SIMPLE, credentialName: shop}
+    hosts: [shop.example]
+  - port: {number: 9443, name: tls, protocol: TLS}
+    tls: {mode: PASSTHROUGH}
+    hosts: ["*"]
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: db, namespace: default}
+spec:
+  hosts: [db.example]
+  gateways: [shop]
+  tls:
+  - match: [{port: 9443, sniHosts: [db.example]}]
+    route: [{destination: {host: web}}]
+"""
+
+
+def listener(text: str, kind: str = "sidecar", name: str = "virtualInbound") -> Listener:
+    scope = ProxyAttributes(kind, "default", labels=(("app", "web"),), address="10.0.0.1", app_ports=(8080,))  # type: ignore[arg-type]
+    found = compile_snapshot(Mesh.of(documents(text)), scope)
+    return next(each for each in found.listeners if each.name == name)
+
+
+@pytest.mark.parametrize(
+    ("text", "name", "facts", "parts"),
+    [
+        (
+            f"{STRICT}---{SERVICE}",
+            "virtualInbound",
+            ConnectionFacts(8080),
+            (
+                "sent plain text",
+                "STRICT for port 8080, set by PeerAuthentication istio-system/default:",
+                "through a sidecar",
+            ),
+        ),
+        (
+            SERVICE,
+            "virtualInbound",
+            ConnectionFacts(8080, "web", "tls", ("h2",)),
+            ("TLS that is not that of the mesh",),
+        ),
+        (GATEWAY, "0.0.0.0_443", ConnectionFacts(443), ("sent plain text", "port 443 accepts only TLS: use https://")),
+        (
+            GATEWAY,
+            "0.0.0.0_443",
+            ConnectionFacts(443, "other.example", "tls"),
+            ("'other.example'", "have only the hosts shop.example", "add the host to the Gateway"),
+        ),
+        (GATEWAY, "0.0.0.0_443", ConnectionFacts(443, "", "tls"), ("without a server name (SNI)",)),
+        (
+            GATEWAY,
+            "0.0.0.0_9443",
+            ConnectionFacts(9443, "x.example", "tls"),
+            ("'x.example'", "only the hosts db.example"),
+        ),
+    ],
+)
+def test_no_filter_chain(text: str, name: str, facts: ConnectionFacts, parts: tuple[str, ...]) -> None:
+    found = listener(text, "gateway" if text is GATEWAY else "sidecar", name)
+    assert select_chain(found, facts) is None, "the test is about refused connections"
+    reason = no_chain_reason(found, facts)
+    assert [part for part in parts if part not in reason] == [], reason
+    assert len(reason) < 300
+
+
+MESH = FilterChain("c", tls=DownstreamTls(), strict="PeerAuthentication default/web")
+MUTUAL = FilterChain("c", tls=DownstreamTls("kubernetes://shop", "kubernetes://shop-cacert"))
+
+
+@pytest.mark.parametrize(
+    ("error", "chain", "parts"),
+    [
+        ("the peer has no certificate", MESH, ("without a certificate", "STRICT", "PeerAuthentication default/web")),
+        ("the peer has no certificate", MUTUAL, ("sent no certificate", "tls.mode MUTUAL", "configure")),
+        ("the TLS handshake failed: http request", MESH, ("sent plain text", "STRICT")),
+        ("the TLS handshake failed: http request", MUTUAL, ("sent plain text", "use https://")),
+        ("the peer's certificate is refused: certificate has expired", MUTUAL, ("the client's", "renew")),
+        ("the peer is spiffe://b/ns/x/sa/y, expected a workload of a", MESH, ("the client is", "trustDomainAliases")),
+        ("..., because no trusted certificate authority signed it", MUTUAL, ("the Secret shop",)),
+        ("..., because no trusted certificate authority signed it", MESH, ("join this mesh",)),
+        ("something new", MESH, ("something new",)),
+    ],
+)
+def test_failed_handshakes(error: str, chain: FilterChain, parts: tuple[str, ...]) -> None:
+    reason = handshake_reason(error, chain, 8080)
+    assert [part for part in parts if part not in reason] == [], reason

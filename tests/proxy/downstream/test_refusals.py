@@ -1,0 +1,87 @@
+"""What is refused before it is a request leaves a record all the same."""
+
+from __future__ import annotations
+
+import json
+import logging
+
+import pytest
+import trio
+import trio.testing
+
+from meshd.net.http.limits import HttpLimits
+from meshd.net.log_limit import FIRST
+from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.route import DirectResponse
+from meshd.proxy.limits import ProxyLimits
+from meshd.telemetry.recorder.json import Wanted, render_records
+from tests.proxy.rig import EPOCH, Rig
+from tests.proxy.snapshots import assemble, gateway, route
+
+HELLO = gateway(route(DirectResponse(200, "hi")))
+HEADS = {
+    "two hosts": (
+        b"GET /a HTTP/1.1\r\nHost: h\r\nHost: h\r\n\r\n",
+        400,
+        "GET /a -",
+        "the request has more than one Host header",
+    ),
+    "no host": (b"GET /a HTTP/1.1\r\n\r\n", 400, "GET /a -", "no Host header"),
+    "too large": (b"GET /a HTTP/1.1\r\nHost: h\r\nA: " + b"x" * 62_000, 431, "GET /a h", "--limit max-head"),
+    "too long": (b"GET /" + b"a" * 40_000, 414, "GET /" + "a" * 255 + " -", "--limit max-uri"),
+    "old": (b"GET /a HTTP/1.0\r\nHost: h\r\n\r\n", 426, "GET /a h", "ISTIO_META_HTTP10"),
+    "slow": (b"GET /a HTTP/1.1\r\nHost: h\r\n", 408, "GET /a h", "--limit header-timeout"),
+    "no http": (b"\x16\x03\x01\0\0", 400, "- - -", "the client sent TLS"),
+}
+
+
+def records(rig: Rig) -> list[dict[str, object]]:
+    """What `meshd tap` would show, newest first."""
+    shown = render_records(rig.engine.world.recorder, Wanted(), now=trio.current_time(), wall=EPOCH)
+    return json.loads(b"".join(shown))["requests"]
+
+
+@pytest.mark.parametrize(("head", "status", "asked", "why"), HEADS.values(), ids=HEADS.keys())
+async def test_a_head_that_is_refused_is_told_of(nursery, autojump_clock, head, status, asked, why):
+    rig = await Rig.start(nursery, HELLO, http_limits=HttpLimits(header_timeout=3))
+    connection = await rig.network.connect(rig.address())
+    await connection.send(head)
+    assert (await connection.receive()).startswith(b"HTTP/1.1 %d " % status)
+    connection.close()
+    [line] = await rig.logs()
+    assert f"{line['method']} {line['path']} {line['authority']}".replace("None", "-") == asked
+    assert (line["response_code"], line["response_flags"]) == (status, "DPE")
+    [record] = records(rig)
+    assert why in record["reason"]
+    assert record["id"], "meshd why finds it"
+    assert f'response_code="{status}"' in rig.metrics()
+
+
+async def test_a_connection_that_nobody_takes_is_told_of(nursery, autojump_clock):
+    """As Envoy writes it: in place of a request's answer stands NR, and why."""
+    only_tls = FilterChain("tls", FilterChainMatch(server_names=("h",)), tcp=TcpProxy((("c", 1),)))
+    listener = Listener("0.0.0.0_443", 443, Direction.GATEWAY, (only_tls,))
+    rig = await Rig.start(nursery, assemble((listener,), (), ["c"], None))
+    for said in (b"", b"hello"):
+        connection = await rig.network.connect(rig.address("0.0.0.0_443"))
+        await connection.send(said)
+        connection.close()
+        await trio.testing.wait_all_tasks_blocked()
+    [line] = await rig.logs()
+    assert (line["method"], line["response_flags"], line["response_code_details"]) == (
+        None,
+        "NR",
+        "filter_chain_not_found",
+    )
+
+
+async def test_of_many_that_find_no_room_the_first_are_told_of(nursery, autojump_clock, caplog):
+    caplog.set_level(logging.INFO)
+    rig = await Rig.start(nursery, HELLO, limits=ProxyLimits(connections_per_source=1))
+    for _ in range(50):
+        await rig.network.connect(rig.address())
+    await trio.testing.wait_all_tasks_blocked()
+    told = records(rig)
+    assert len(told) == FIRST
+    assert "--limit connections-per-source" in told[0]["reason"]

@@ -1,0 +1,209 @@
+"""A real Envoy with generated routes and meshd's own router, asked the same: who gets a request, and as what?
+
+Every cluster is one server that tells what it has got. What each proxy adds to any request is left out.
+"""
+
+from __future__ import annotations
+
+import http.client
+import json
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from threading import Thread
+from typing import Any
+
+import attrs
+
+from meshd.exchange import Reply
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.protocol.snapshot.route import Forward
+from meshd.proxy.envoy.filters.chain import FILTER
+from meshd.proxy.http.router import RouteEntry, Selector, Target
+from tests.interop.envoy import FILTERS, http_listener, running
+from tests.proxy.routing import exchange
+
+ADDED = frozenset(
+    (
+        # Envoy tells of another host only where a route asks for it.
+        "x-envoy-original-host",
+        *("host", "x-forwarded-proto", "x-request-id", "x-envoy-attempt-count", "x-envoy-expected-rq-timeout-ms"),
+        *("content-length", "server", "date", "x-envoy-upstream-service-time", "content-type", "connection"),
+    )
+)
+TOLD = {"x-cluster": "%UPSTREAM_CLUSTER_RAW%", "x-route": "%ROUTE_NAME%"}
+"""What Envoy tells of its choice."""
+
+SESSIONS = {"name": FILTER, "typed_config": {"@type": f"{FILTERS}.http.stateful_session.v3.StatefulSession"}}
+
+
+@attrs.frozen
+class Ask:
+    """One request."""
+
+    target: str = "/"
+    host: str = "a"
+    method: str = "GET"
+    headers: tuple[tuple[str, str], ...] = ()
+
+
+@attrs.frozen
+class Seen:
+    """What became of it. A header is a name and its value, in no order."""
+
+    status: int
+    route: str = ""
+    cluster: str = ""
+    location: str = ""
+    body: str = ""
+    answered: tuple[tuple[str, str], ...] = ()
+    got: tuple[tuple[str, str], ...] = ()
+    """The request as its server got it, the first line as ``:method`` and so on."""
+
+
+class _Teller(BaseHTTPRequestHandler):
+    """Answers with what it was asked."""
+
+    protocol_version = "HTTP/1.1"
+    wbufsize = -1
+
+    def answer(self) -> None:
+        self.rfile.read(int(self.headers.get("content-length") or 0))
+        # ``path`` has fewer slashes at its beginning than were sent.
+        said = [(":method", self.command), (":path", self.requestline.split()[1]), (":authority", self.headers["host"])]
+        body = json.dumps([*said, *self.headers.items()]).encode()
+        self.send_response(200)
+        self.send_header("x-teller", "1")
+        self.send_header("content-length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(b"" if self.command == "HEAD" else body)
+
+    do_GET = do_POST = do_PUT = do_DELETE = do_OPTIONS = do_HEAD = answer  # noqa: N815 - the library's spelling
+
+    def log_message(self, *_: object) -> None:
+        """Nobody reads it."""
+
+
+@contextmanager
+def asked(
+    folder: Path, configurations: Mapping[str, dict[str, Any]], filters: Sequence[dict[str, Any]] = (SESSIONS,)
+) -> Iterator[dict[str, http.client.HTTPConnection]]:
+    """An Envoy with a listener for each route configuration; gives connections to them by name."""
+    server = ThreadingHTTPServer(("127.0.0.1", 0), _Teller)
+    server.daemon_threads = True
+    Thread(target=server.serve_forever, daemon=True).start()
+    told = [{"header": {"key": name, "value": value}} for name, value in TOLD.items()]
+    router = {"name": "envoy.filters.http.router", "typed_config": {"@type": f"{FILTERS}.http.router.v3.Router"}}
+    listeners = [
+        http_listener(name, [], route_config={**each, "response_headers_to_add": told}, http_filters=[*filters, router])
+        for name, each in configurations.items()
+    ]
+    clusters = [_cluster(name, server.server_port) for name in sorted(_clusters(configurations.values()))]
+    try:
+        with running(folder, {"listeners": listeners, "clusters": clusters}) as ports, ExitStack() as open_ones:
+            client = http.client.HTTPConnection
+            yield {
+                name: open_ones.enter_context(closing(client("127.0.0.1", port, timeout=10)))
+                for name, port in ports.items()
+            }
+    finally:
+        server.shutdown()
+        server.server_close()
+
+
+def _clusters(found: Iterable[Any]) -> set[str]:
+    """Every cluster that a configuration speaks of."""
+    names: set[str] = set()
+    for each in found:
+        for host in each["virtual_hosts"]:
+            for action in (route.get("route", {}) for route in host["routes"]):
+                names.update(name for name in (action.get("cluster"),) if name)
+                names.update(one["name"] for one in action.get("weighted_clusters", {}).get("clusters", ()))
+    return names
+
+
+def _cluster(name: str, port: int) -> dict[str, Any]:
+    address = {"socket_address": {"address": "127.0.0.1", "port_value": port}}
+    endpoints = [{"lb_endpoints": [{"endpoint": {"address": address}}]}]
+    return {"name": name, "type": "STATIC", "load_assignment": {"cluster_name": name, "endpoints": endpoints}}
+
+
+def by_envoy(connection: http.client.HTTPConnection, ask: Ask) -> Seen:
+    """What Envoy does with a request."""
+    connection.putrequest(ask.method, ask.target, skip_host=True, skip_accept_encoding=True)
+    for name, value in (("host", ask.host), *ask.headers):
+        connection.putheader(name, value)
+    connection.endheaders()
+    answer = connection.getresponse()
+    body = answer.read()
+    headers = [(name, value) for name, value in answer.getheaders() if name not in {*TOLD, "x-teller", "location"}]
+    told = dict(answer.getheaders())
+    forwarded = "x-teller" in told
+    return Seen(
+        answer.status,
+        told.get("x-route", ""),
+        told["x-cluster"] if forwarded else "",
+        told.get("location", ""),
+        "" if forwarded else body.decode(),
+        _told(headers),
+        _told(json.loads(body)) if forwarded and body else (),
+    )
+
+
+def by_meshd(select: Selector, ask: Ask, port: int, cluster: str) -> Seen:
+    """What meshd's router does with it, when chance picks the same cluster as for Envoy."""
+    lines = [(name.encode(), value.encode()) for name, value in ask.headers]
+    head = RequestHead(ask.method.encode(), ask.target.encode(), ask.host.encode(), Headers.of(lines), scheme=b"http")
+    entry = select(head)
+    if isinstance(entry, Reply):
+        return _replied(entry)
+    seen = exchange(head, destination_port=port)
+    seen.virtual_host = entry.virtual_host
+    answer = ResponseHead(200, Headers(), length=None)
+    if entry.forward is None:
+        reply = entry.reply(seen)
+        entry.edit_response(seen, answer)
+        return attrs.evolve(_replied(reply), route=entry.route.name, answered=_plain(answer.headers))
+    target = _target(entry, entry.forward, cluster)
+    seen.cluster = target.cluster
+    target.edit_request(seen, head)
+    target.edit_response(seen, answer)
+    said = [(":method", head.method), (":path", head.target), (":authority", head.authority)]
+    got = [(name, value.decode()) for name, value in said]
+    return Seen(
+        200,
+        entry.route.name,
+        target.cluster,
+        answered=_plain(answer.headers),
+        got=tuple(sorted((*got, *_plain(head.headers)))) if ask.method != "HEAD" else (),
+    )
+
+
+def _target(entry: RouteEntry, forward: Forward, cluster: str) -> Target:
+    for target, weighted in zip(entry.targets, forward.clusters, strict=True):
+        if target.cluster == cluster and (weighted.weight or len(entry.targets) == 1):
+            return target
+    return entry.targets[0]
+
+
+def _replied(reply: Reply) -> Seen:
+    headers = {name.decode(): value.decode() for name, value in reply.headers}
+    return Seen(reply.status, location=headers.get("location", ""), body=reply.body.decode())
+
+
+def _told(lines: Sequence[Sequence[str]]) -> tuple[tuple[str, str], ...]:
+    path = next((value for name, value in lines if name == ":path"), "")
+    # Envoy speaks of a rewrite even where it changes nothing.
+    idle = ("x-envoy-original-path", path)
+    return tuple(
+        sorted(
+            (name.lower(), value.strip())
+            for name, value in lines
+            if name.lower() not in ADDED and (name, value) != idle
+        )
+    )
+
+
+def _plain(headers: Headers) -> tuple[tuple[str, str], ...]:
+    return _told([(name.decode(), value.decode()) for name, value in headers.items()])

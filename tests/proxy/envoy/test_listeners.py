@@ -1,0 +1,87 @@
+"""Envoy is told of filter chains so that it takes the one that meshd takes."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from itertools import product
+from pathlib import Path
+
+import attrs
+import pytest
+import yaml
+
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.chains import ConnectionFacts, select_chain
+from meshd.protocol.snapshot.cluster import Cluster, Discovery
+from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.envoy.listeners import captures, placed_chains
+from tests.config.compiler.rendering import compiled
+from tests.config.compiler.test_golden import FOLDER, RULE, scope_of
+
+BOUND = 31006
+"""Where listeners are really bound."""
+PROTOCOLS = ((), ("http/1.1",), ("h2c",), ("istio-http/1.1", "istio"), ("istio",), ("h2", "http/1.1"), ("smtp",))
+CASES = ("inbound-permissive", "inbound-strict-but-one-port", "egress-proxy", "gateway-tls", "connection-rules")
+
+
+def snapshot_of(name: str) -> Snapshot:
+    configuration, scope, _ = RULE.split((FOLDER / f"{name}.yaml").read_text())
+    return compiled(configuration, scope_of(scope))
+
+
+def connections(listener: Listener) -> Iterator[ConnectionFacts]:
+    """Everything that its chains could tell apart."""
+    ports = {chain.match.destination_port for chain in listener.chains} - {0}
+    names = {name.replace("*", "one") for chain in listener.chains for name in chain.match.server_names}
+    for port, name, protocols in product((*ports, 4711), (*names, ""), PROTOCOLS):
+        yield ConnectionFacts(port, name, "tls", protocols, "10.0.0.1")
+        yield ConnectionFacts(port, "", "raw_buffer", protocols[:1], "10.0.0.1")
+
+
+def chosen(listener: Listener, facts: ConnectionFacts, clusters: dict[str, Cluster]) -> FilterChain | None:
+    """By Envoy, whose rules for choosing are meshd's."""
+    placed = placed_chains(listener, BOUND, clusters)
+    told = attrs.evolve(listener, chains=tuple(attrs.evolve(each.chain, match=each.match) for each in placed))
+    found = select_chain(told, facts)
+    by_identity = {id(one): each for one, each in zip(told.chains, placed, strict=True)}
+    if found is None or found is listener.default_chain:
+        return found
+    return None if by_identity[id(found)].closed else by_identity[id(found)].chain
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_the_same_chain_is_taken(case: str) -> None:
+    snapshot = snapshot_of(case)
+    clusters = {each.name: each for each in snapshot.clusters}
+    for listener in snapshot.listeners:
+        if not listener.bound:
+            continue
+        meant = listener.default_destination_port or listener.port
+        for facts in connections(listener):
+            captured = captures(listener) and facts.destination_port != BOUND
+            if captured:
+                assert chosen(listener, facts, clusters) is select_chain(listener, facts), facts
+            direct = attrs.evolve(facts, destination_port=BOUND)
+            expected = select_chain(listener, attrs.evolve(facts, destination_port=meant))
+            found = chosen(listener, direct, clusters)
+            circle = expected is not None and expected.tcp is not None and "Passthrough" in str(expected.tcp.clusters)
+            assert found is (None if circle and captures(listener) else expected), facts
+
+
+def listener_of(*chains: FilterChain) -> Listener:
+    return Listener("a", 80, Direction.GATEWAY, chains)
+
+
+def test_twins_are_refused_by_name() -> None:
+    tcp = TcpProxy((("a", 1),))
+    one = FilterChain("one", FilterChainMatch(server_names=("a.example", "b.example")), tcp=tcp)
+    other = FilterChain("other", FilterChainMatch(server_names=("b.example",)), tcp=tcp)
+    with pytest.raises(ConfigError, match=re.escape("one and other both match server name b.example")):
+        placed_chains(listener_of(one, other), BOUND, {"a": Cluster("a", Discovery.ENDPOINTS)})
+
+
+def test_cases_are_there() -> None:
+    assert all(yaml.safe_load_all((Path(FOLDER) / f"{name}.yaml").read_text()) for name in CASES)

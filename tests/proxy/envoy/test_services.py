@@ -1,0 +1,104 @@
+"""Filters that ask somebody: for an issuer's keys, or whether a request may pass."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup
+from meshd.protocol.snapshot.filters import (
+    AuthorizationPolicy,
+    AuthorizationRule,
+    ExternalAuthorization,
+    Operation,
+    TokenRule,
+    TokenRules,
+)
+from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, RouteMatch, StringMatch
+from meshd.protocol.snapshot.route import DirectResponse, Route, RouteTable, VirtualHost
+from meshd.proxy.envoy.filters.chain import http_filters, network_filters
+from meshd.proxy.envoy.filters.jwt import keys_cluster
+from meshd.proxy.envoy.filters.rbac import ConnectionOrigin
+from meshd.proxy.envoy.grpc import more_clusters
+from tests.proxy.envoy.filters.test_chain import left
+
+FETCHED = TokenRule("https://me.ex", keys_url="https://me.ex/keys", timeout=2)
+ADMIN = AuthorizationRule(operations=(Operation(paths=(StringMatch(MatchKind.PREFIX, "/admin"),)),))
+GUARD = ExternalAuthorization(
+    "guard",
+    (AuthorizationPolicy("ns[a]-policy[p]", (ADMIN,)),),
+    cluster="outbound|9000||guard",
+    host="guard",
+    grpc=True,
+    own_ports=(9000,),
+)
+
+
+def test_an_issuers_keys_have_a_cluster_of_their_own() -> None:
+    [made] = http_filters((TokenRules((FETCHED, TokenRule("b", keys='{"keys":[]}'))),), (), left)
+    remote = made["typed_config"]["providers"]["rule-0-0"]["remote_jwks"]
+    assert remote["http_uri"] == {"uri": FETCHED.keys_url, "cluster": "keys|https|443|me.ex", "timeout": "2s"}
+    [(cluster, group)] = more_clusters((TokenRules((FETCHED, FETCHED)),), {}, {})
+    assert (cluster.name, cluster.discovery) == ("keys|https|443|me.ex", Discovery.DNS)
+    assert cluster.tls is not None
+    assert cluster.tls.sni == "me.ex"
+    assert group == EndpointGroup(cluster.name, (Endpoint("me.ex", 443),))
+
+
+@pytest.mark.parametrize(
+    ("url", "message"),
+    [
+        ("", "set its jwksUri"),
+        ("ftp://me.ex/", "is not a valid URL"),
+        ("http://169.254.169.254/keys", "169.254.169.254: link-local"),
+    ],
+)
+def test_keys_that_envoy_cannot_get_are_refused(url: str, message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
+        keys_cluster(attrs.evolve(FETCHED, keys_url=url))
+
+
+def test_nobody_but_the_proxy_speaks_by_its_headers() -> None:
+    rule = TokenRule(
+        "a", keys='{"keys":[]}', payload_header="x-payload", claim_headers=(("X-User", "sub"), ("user", "sub"))
+    )
+    first, _ = http_filters((TokenRules((rule,)),), (), left)
+    [removal] = first["typed_config"]["mutations"]["request_mutations"]
+    assert removal == {"remove_on_match": {"key_matcher": {"safe_regex": {"regex": "x[-_]payload|x[-_]user"}}}}
+
+
+def test_who_is_asked_by_grpc_is_spoken_to_by_http2() -> None:
+    service = Cluster(GUARD.cluster, port=9000)
+    group = EndpointGroup(GUARD.cluster, (Endpoint("10.0.0.1", 9000),))
+    [(cluster, endpoints)] = more_clusters((GUARD, GUARD), {service.name: service}, {service.name: group})
+    assert cluster == attrs.evolve(service, name=f"{service.name}-by-grpc", http2=True)
+    assert endpoints == attrs.evolve(group, cluster=cluster.name)
+    chooser, asks = http_filters((GUARD,), (), left, arrival=ConnectionOrigin(port=80))
+    assert asks["typed_config"]["grpc_service"]["envoy_grpc"] == {"cluster_name": cluster.name, "authority": "guard"}
+    names = [*chooser["typed_config"]["shadow_rules"]["policies"]]
+    assert names == ["istio-ext-authz-guard-ns[a]-policy[p]-rule[0]"]
+
+
+def test_an_authorizer_is_not_asked_about_questions() -> None:
+    assert http_filters((GUARD,), (), left, arrival=ConnectionOrigin(port=9000)) == []
+    chooser, _ = network_filters((GUARD,), left)
+    [policy] = chooser["typed_config"]["shadow_rules"]["policies"].values()
+    assert policy["permissions"] == [
+        {"and_rules": {"rules": [{"not_rule": {"destination_port": 9000}}, {"any": True}]}}
+    ]
+
+
+def test_an_authorizer_that_cannot_be_asked_lets_nobody_in() -> None:
+    [made] = http_filters((attrs.evolve(GUARD, trouble="there is none"),), (), left)
+    assert made["typed_config"]["rules"]["action"] == "DENY"
+
+
+def test_a_route_that_a_token_gives_is_no_way_past_an_authorizer() -> None:
+    claim = HeaderMatch("[group]", StringMatch(MatchKind.EXACT, "a"))
+    routes = [Route("r", RouteMatch(claims=claims), DirectResponse(200)) for claims in ((), (claim,))]
+    plain, late = (RouteTable("80", (VirtualHost("all", ("*",), (route,)),)) for route in routes)
+    asked = attrs.evolve(GUARD, unrouted=True)
+    assert http_filters((asked,), (plain,), left)
+    with pytest.raises(ConfigError, match="whose route depends on a token"):
+        http_filters((asked,), (plain, late), left)

@@ -1,0 +1,116 @@
+"""Requests that name where they go, whatever their client was connecting to (DYNAMIC_DNS)."""
+
+from __future__ import annotations
+
+import ssl
+
+import attrs
+import pytest
+
+from meshd.errors import ConnectionLost
+from meshd.net.address import Address
+from meshd.net.memory import MemoryNetwork, StaticResolver, Wire
+from meshd.net.tls.connection import wrap_client
+from meshd.protocol.snapshot.cluster import Discovery
+from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import Snapshot
+from tests.proxy.rig import Rig
+from tests.proxy.snapshots import cluster, forward, outbound, route
+
+NAMES = {
+    "both.example.test": ("2001:db8::1", "10.0.0.3"),
+    "api.example.test": ("10.0.0.1",),
+    "other.example.test": ("10.0.0.2",),
+    "proxy.example.test": ("127.0.0.1",),
+}
+VIRTUAL = "240.240.0.9"
+
+
+def snapshot() -> Snapshot:
+    """HTTP and TLS for a wildcard."""
+    dynamic = [
+        cluster(name, discovery=Discovery.ORIGINAL_DESTINATION, dynamic_dns=True, port=443) for name in ("h", "t")
+    ]
+    http = outbound(route(forward("h")), clusters=dynamic)
+    tls = FilterChain("tls", FilterChainMatch(transport_protocol="tls"), tcp=TcpProxy((("t", 1),)))
+    return attrs.evolve(
+        http, listeners=(*http.listeners, Listener("0.0.0.0_443", 443, Direction.OUTBOUND, (tls,), bound=False))
+    )
+
+
+async def captured(nursery, port: int) -> Rig:
+    """A sidecar whose clients were going to a virtual address, which leads nowhere."""
+    network = MemoryNetwork()
+    network.silent.add("2001:db8::1")
+    rig = await Rig.start(nursery, snapshot(), network=network, resolver=StaticResolver(NAMES))
+
+    def mark(wire: Wire) -> None:
+        if wire.client.peer.port == 15001:
+            wire.captured_from = Address(VIRTUAL, port)
+
+    network.on_wire = mark
+    return rig
+
+
+@pytest.mark.parametrize(
+    ("host", "server"),
+    [
+        ("both.example.test", "10.0.0.3:80"),
+        ("api.example.test", "10.0.0.1:80"),
+        ("other.example.test:8080", "10.0.0.2:8080"),
+    ],
+)
+async def test_a_request_goes_where_its_host_is(nursery, autojump_clock, host, server) -> None:
+    rig = await captured(nursery, 80)
+    backend = await rig.upstream(server)
+    assert (await rig.client.get(rig.address("virtualOutbound"), host=host)).status == 200
+    assert [request.authority.decode() for request in backend.requests] == [host]
+
+
+@pytest.mark.parametrize(
+    ("host", "flag"), [("nowhere.example.test", "DF"), ("proxy.example.test:15001", "UH"), ("a:b", "")]
+)
+async def test_who_names_nothing_that_is_there_hears_it(nursery, autojump_clock, host, flag) -> None:
+    rig = await captured(nursery, 80)
+    reply = await rig.client.get(rig.address("virtualOutbound"), host=host)
+    assert reply.status == (503 if flag else 400)
+    assert (reply.header("x-meshd-reason") or "").startswith(flag)
+
+
+async def test_a_handshake_goes_where_its_server_name_is(nursery, autojump_clock) -> None:
+    rig = await captured(nursery, 443)
+    listener = rig.network.listen(Address("10.0.0.2", 443))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+
+    async def call(name: str | None) -> None:
+        context.check_hostname = name is not None
+        with pytest.raises(ConnectionLost):
+            await wrap_client(await rig.network.connect(rig.address("virtualOutbound")), context, server_hostname=name)
+
+    nursery.start_soon(call, "other.example.test")
+    connection = await listener.accept()
+    assert b"other.example.test" in await connection.receive()
+    connection.abort(ConnectionLost("seen enough"))
+    await call("nowhere.example.test")
+    await call(None)
+    await rig.log_writer.flush()
+    assert b"nowhere.example.test: " in rig.sink.data
+    assert b"has no server name (SNI)" in rig.sink.data
+
+
+async def test_a_dropped_address_of_the_other_family_gets_no_more_requests(nursery, autojump_clock) -> None:
+    class Names:
+        ipv4 = "10.0.0.1"
+
+        async def resolve(self, host: str) -> tuple[str, ...]:
+            return ("2001:db8::1", self.ipv4)
+
+    names = Names()
+    rig = await Rig.start(nursery, snapshot(), resolver=names)
+    backends = {address: await rig.upstream(f"{address}:80") for address in ("10.0.0.1", "10.0.0.2")}
+    for address, backend in backends.items():
+        names.ipv4 = address
+        for _ in range(2):
+            assert (await rig.client.get(rig.address("virtualOutbound"), host="api.example.test")).status == 200
+        assert len(backend.requests) == 2

@@ -1,0 +1,46 @@
+"""Why a connection has no destination: `--bind` with a wrong port, an unknown host, or a port of the proxy itself."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from meshd.app.proxy.binds import listener_name
+from meshd.app.settings import ServiceBind
+from meshd.exchange import ConnectionInfo
+from meshd.net.address import Address
+from meshd.protocol.snapshot.cluster import Cluster
+from meshd.protocol.snapshot.matches import Direction
+from meshd.proxy.reasons import closed_connection_reason
+
+REDIS = "redis.default.svc.cluster.local"
+CLUSTERS = (
+    Cluster("BlackHoleCluster"),
+    Cluster(f"outbound|6380||{REDIS}", service=REDIS, service_name="redis", service_namespace="default", port=6380),
+)
+INFO = ConnectionInfo(Direction.OUTBOUND, Address("127.0.0.1", 5), Address("10.9.9.9", 5432), 5432, captured=True)
+
+
+def bound(host: str, port: int) -> ConnectionInfo:
+    return attrs.evolve(INFO, listener=listener_name(ServiceBind(host, port, Address("127.0.0.1", port))))
+
+
+@pytest.mark.parametrize(
+    ("info", "parts"),
+    [
+        (bound("redis", 6379), ("without a port 6379; its ports are 6380", "correct --bind redis:6379")),
+        (bound("redis.default", 6379), ("its ports are 6380",)),
+        (bound("rediz", 6380), ("names a service that does not exist", "like it: redis.default")),
+        (INFO, ("10.9.9.9:5432 is not a service of the mesh", "REGISTRY_ONLY", "add a ServiceEntry")),
+        (attrs.evolve(INFO, server_name="api.example.com"), ("api.example.com is not a service",)),
+        (
+            attrs.evolve(INFO, chain="virtualOutbound-blackhole tcp"),
+            ("did not send HTTP", "--bind SERVICE:PORT=ADDRESS"),
+        ),
+        (attrs.evolve(INFO, direction=Direction.INBOUND), ("is a port of this proxy itself",)),
+    ],
+)
+def test_the_reason_has_the_cause_and_the_fix(info: ConnectionInfo, parts: tuple[str, ...]) -> None:
+    reason = closed_connection_reason(CLUSTERS, info, "default")
+    assert [part for part in parts if part not in reason] == [], reason
+    assert "BlackHole" not in reason

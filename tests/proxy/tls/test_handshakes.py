@@ -1,0 +1,267 @@
+"""What a gateway's server shows, and whom it lets in."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import ssl
+
+import attrs
+import pytest
+import trio
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.x509.oid import ExtendedKeyUsageOID
+
+from meshd.certs.spiffe.federation import write_federated_roots
+from meshd.certs.tls.contexts import Credential, TlsContexts
+from meshd.certs.tls.pinning import read_leaf
+from meshd.errors import MeshdError
+from meshd.net.memory import memory_pair
+from meshd.net.tls.connection import TlsConnection, wrap_client
+from meshd.protocol.snapshot.listener import DownstreamTls
+from meshd.proxy.tls.handshakes import TlsKeys, accept, check_server_settings
+from tests.certs.pki import RATINGS, REVIEWS, make_crl
+from tests.net.tls.test_connection import both
+from tests.proxy.rig import EPOCH
+from tests.proxy.test_mtls import CA, OTHER_CA, FakeSecret, Holder, issue
+
+RSA = rsa.generate_private_key(65537, 2048)
+
+
+def secret(identity, **more: str) -> FakeSecret:
+    return FakeSecret(identity.chain_pem, identity.key_pem, **more)
+
+
+def der(identity) -> bytes:
+    return ssl.PEM_cert_to_DER_cert(identity.chain_pem[: identity.chain_pem.index("-----END") + 26])
+
+
+def client(shown=None, *, ciphers: str = "", roots: str = CA.root_pem) -> ssl.SSLContext:
+    """A client's context of its own, as settings are changed on it."""
+    credential = None if shown is None else Credential(shown.chain_pem, shown.key_pem)
+    contexts = TlsContexts(Holder(None), wall_clock=lambda: EPOCH)
+    context = contexts.web_client(roots_pem=roots, credential=credential, verify_host=False)
+    if ciphers:
+        context.maximum_version = ssl.TLSVersion.TLSv1_2
+        context.set_ciphers(ciphers)
+    return context
+
+
+@attrs.define
+class Server:
+    """One listener's TLS."""
+
+    tls: DownstreamTls
+    secrets: dict[str, FakeSecret]
+    own: Holder = attrs.field(factory=lambda: Holder(issue(REVIEWS)))
+
+    @property
+    def keys(self) -> TlsKeys:
+        return TlsKeys(TlsContexts(self.own, wall_clock=lambda: EPOCH), self.own, self.secrets, read_file=str)
+
+    async def meet(self, context: ssl.SSLContext, name: str = "shop.example") -> tuple[object, object]:
+        """The client's connection and the server's, or why there is none."""
+        near, far = memory_pair()
+
+        async def be_client() -> object:
+            connection = await wrap_client(near, context, server_hostname=name)
+            return await connection.receive() and connection
+
+        async def be_server() -> object:
+            try:
+                connection = await accept(self.keys, far, self.tls, name)
+            except MeshdError:
+                far.close()
+                raise
+            await connection.send(b"welcome")
+            return connection
+
+        return await both(be_client, be_server)
+
+
+def shown_to(connection: object) -> bytes:
+    assert isinstance(connection, TlsConnection), connection
+    return connection.ssl_object.getpeercert(binary_form=True) or b""
+
+
+@pytest.mark.parametrize(
+    ("name", "ciphers", "wanted"),
+    [
+        ("shop.example", "ECDHE-RSA-AES128-GCM-SHA256", "old"),
+        ("shop.example", "ECDHE-ECDSA-AES128-GCM-SHA256", "new"),
+        ("a.other.example", "ECDHE-RSA-AES128-GCM-SHA256", "other"),
+        ("a.other.example", "", "other"),
+        ("nobody.example", "ECDHE-RSA-AES128-GCM-SHA256", "old"),
+    ],
+)
+async def test_a_client_is_shown_the_certificate_that_suits_it(name: str, ciphers: str, wanted: str) -> None:
+    """By the host that it asks for, then by the kinds of keys that it knows."""
+    known = {
+        "old": issue(None, dns=["shop.example"], key=RSA),
+        "new": issue(None, dns=["shop.example"]),
+        "other": issue(None, dns=["*.other.example"], key=RSA),
+    }
+    tls = DownstreamTls("old", "", require_client_certificate=False, certificates=("gone", "new", "other"))
+    server = Server(tls, {each: secret(identity) for each, identity in known.items()})
+    met, _ = await server.meet(client(ciphers=ciphers), name)
+    assert shown_to(met) == der(known[wanted])
+
+
+@pytest.mark.parametrize(("curve", "accepted"), [("prime256v1", True), ("secp384r1", True), ("secp521r1", False)])
+async def test_a_client_uses_one_of_the_configured_curves(curve: str, accepted: bool) -> None:
+    tls = DownstreamTls("own", "", require_client_certificate=False, ecdh_curves=("P-384", "P-256"))
+    server = Server(tls, {"own": secret(issue(None, dns=["shop.example"]))})
+    context = client()
+    context.set_ecdh_curve(curve)
+    met, _ = await server.meet(context)
+    assert isinstance(met, TlsConnection) is accepted
+
+
+def spki(identity) -> str:
+    key = x509.load_der_x509_certificate(der(identity)).public_key()
+    plain = key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+    return hashlib.sha256(plain).hexdigest()
+
+
+PARTNER, REVOKED, STRANGER = (
+    issue(None, dns=["a"], key=RSA),
+    issue(None, dns=["b"]),
+    issue(None, dns=["a"], ca=OTHER_CA),
+)
+LISTS = make_crl(CA, REVOKED, next_update=EPOCH + 60)
+OLD_LISTS = make_crl(CA, REVOKED, next_update=EPOCH - 60)
+
+
+@pytest.mark.parametrize(
+    ("settings", "shown", "why"),
+    [
+        ({"certificate_hashes": (hashlib.sha256(der(PARTNER)).hexdigest(),)}, PARTNER, ""),
+        (
+            {"certificate_hashes": (hashlib.sha256(der(PARTNER)).hexdigest(),)},
+            REVOKED,
+            "neither its hash nor the hash of its key",
+        ),
+        ({"certificate_hashes": ("0" * 64,), "key_hashes": (spki(PARTNER),)}, PARTNER, ""),
+        ({"key_hashes": (spki(PARTNER),)}, REVOKED, "neither its hash nor the hash of its key"),
+        ({"key_hashes": (spki(STRANGER),)}, STRANGER, "unable to get local issuer"),
+        ({"revocations": "lists"}, PARTNER, ""),
+        ({"revocations": "lists"}, REVOKED, "has been revoked"),
+        ({"revocations": "lists"}, STRANGER, "unable to get local issuer"),
+        ({"revocations": "old"}, PARTNER, "the revocation list is outdated"),
+        ({"revocations": "gone"}, PARTNER, "the secret gone is missing or has no revocation lists"),
+        ({"subject_alt_names": ("a",), "key_hashes": (spki(REVOKED),)}, REVOKED, "none of the names a"),
+    ],
+)
+async def test_who_is_let_in(settings: dict[str, object], shown, why: str) -> None:
+    web = secret(issue(None, dns=["shop.example"]), ca_pem=CA.root_pem)
+    lists = {"lists": FakeSecret("", "", crl_pem=LISTS), "old": FakeSecret("", "", crl_pem=OLD_LISTS)}
+    server = Server(DownstreamTls("web", "web", **settings), {"web": web, **lists})  # type: ignore[arg-type]
+    _, served = await server.meet(client(shown))
+    assert why in str(served) if why else isinstance(served, TlsConnection), served
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+async def test_anyone_may_be_let_in_and_is_not_taken_for_somebody(version: ssl.TLSVersion) -> None:
+    """Twice, as who came before must not vouch for those after."""
+    tls = DownstreamTls("web", "web", require_client_certificate=False, trust_anyone=True, subject_alt_names=("a",))
+    server = Server(tls, {"web": secret(issue(None, dns=["shop.example"]), ca_pem=CA.root_pem)})
+    for_servers = issue(None, dns=["a"], ca=OTHER_CA, usages=[ExtendedKeyUsageOID.SERVER_AUTH])
+    for shown, vouched in (
+        (PARTNER, True),
+        (REVOKED, False),
+        (STRANGER, False),
+        (STRANGER, False),
+        (for_servers, False),
+    ):
+        context = client(shown)
+        context.maximum_version = version
+        _, served = await server.meet(context)
+        assert isinstance(served, TlsConnection), served
+        assert served.tls is not None
+        assert (served.tls.peer_certificate, served.tls.vouched, served.tls.peer_uri) == (der(shown), vouched, "")
+    _, served = await server.meet(client())
+    assert isinstance(served, TlsConnection), served
+    server.tls = attrs.evolve(tls, require_client_certificate=True)
+    assert "no certificate" in str((await server.meet(client()))[1])
+
+
+async def test_the_meshs_own_clients_can_be_revoked_by_a_file_and_anyone_is_nobody() -> None:
+    gone, good = issue(RATINGS), issue(RATINGS)
+    crl = FakeSecret("", "", crl_pem=make_crl(CA, gone, next_update=EPOCH + 60))
+    server = Server(DownstreamTls(trust_domains=("cluster.local",), revocations="lists"), {"lists": crl})
+    assert "has been revoked" in str((await server.meet(client(gone)))[1])
+    _, served = await server.meet(client(good))
+    assert isinstance(served, TlsConnection), served
+    server.tls = DownstreamTls(trust_domains=("cluster.local",), trust_anyone=True)
+    for shown, known in ((good, RATINGS), (issue(RATINGS, ca=OTHER_CA), "")):
+        _, served = await server.meet(client(shown))
+        assert isinstance(served, TlsConnection), served
+        assert served.tls is not None
+        assert served.tls.peer_uri == known
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("anyone", [False, True])
+async def test_what_the_mesh_knows_of_its_peers_counts_beside_other_settings(anyone: bool) -> None:
+    """Roots of another trust domain vouch for it alone, and who is banned is nobody, wherever lists or anybody are taken."""
+    stranger = "spiffe://other.example/ns/a/sa/b"
+    banned = issue("spiffe://cluster.local/ns/default/sa/stolen")
+    known = attrs.evolve(
+        issue(REVIEWS), foreign_pem=write_federated_roots({"other.example": OTHER_CA.pem}), banned=banned.spiffe_id
+    )
+    crl = FakeSecret("", "", crl_pem="".join(make_crl(ca, next_update=EPOCH + 60) for ca in (CA, OTHER_CA)))
+    settings = {"trust_anyone": True} if anyone else {"revocations": "lists"}
+    tls = DownstreamTls(trust_domains=("cluster.local", "other.example"), **settings)  # type: ignore[arg-type]
+    server = Server(tls, {"lists": crl}, Holder(known))
+    old = CA.issue(RATINGS, not_before=EPOCH - 3600, not_after=EPOCH - 60)
+    for shown, named in (
+        (issue(RATINGS), RATINGS),
+        (issue(stranger, ca=OTHER_CA), stranger),
+        (issue(RATINGS, ca=OTHER_CA), ""),
+        (issue(stranger), ""),
+        (banned, ""),
+        (old, ""),
+    ):
+        _, served = await server.meet(client(shown))
+        assert isinstance(served, TlsConnection) is (anyone or bool(named)), (shown.spiffe_id, served)
+        if isinstance(served, TlsConnection):
+            assert served.tls is not None
+            assert (served.tls.peer_uri, served.tls.vouched) == (named, bool(named))
+
+
+async def test_a_secret_is_renewed_while_connections_live() -> None:
+    first, second = issue(None, dns=["shop.example"]), issue(None, dns=["shop.example"])
+    server = Server(DownstreamTls("web", "", require_client_certificate=False), {"web": secret(first)})
+    old, served = await server.meet(client())
+    server.secrets["web"] = secret(second)
+    new, _ = await server.meet(client())
+    assert (shown_to(old), shown_to(new)) == (der(first), der(second))
+    assert isinstance(old, TlsConnection)
+    assert isinstance(served, TlsConnection)
+    async with trio.open_nursery() as ask_nursery:
+        ask_nursery.start_soon(served.send, b"still here")
+        assert await old.receive() == b"still here"
+
+
+def test_what_cannot_work_is_said_beforehand() -> None:
+    good, other = issue(None, dns=["a"]), issue(None, dns=["b"])
+    broken = FakeSecret(good.chain_pem, other.key_pem)
+    server = Server(DownstreamTls("a", "", certificates=("b",)), {"a": secret(good), "b": broken})
+    assert "does not match the certificate" in check_server_settings(server.keys, server.tls)
+    server.tls = DownstreamTls("a", "r", revocations="r")
+    server.secrets["r"] = FakeSecret("", "", CA.root_pem, CA.root_pem)
+    assert "there is no revocation list" in check_server_settings(server.keys, server.tls)
+
+
+def test_a_leaf_is_read_as_a_real_library_reads_it() -> None:
+    for identity in (PARTNER, REVOKED):
+        assert read_leaf(der(identity)).key_hash == spki(identity)
+    assert read_leaf(der(issue(None, dns=["A.example", "*.b.example"], ips=["10.0.0.1"]))).hosts == (
+        "a.example",
+        "*.b.example",
+    )
+    assert read_leaf(der(PARTNER)).key_kind != read_leaf(der(REVOKED)).key_kind
+    with pytest.raises(MeshdError):
+        read_leaf(base64.b64decode("MAA="))

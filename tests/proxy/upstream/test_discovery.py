@@ -1,0 +1,192 @@
+"""Hosts that are names: how long an answer holds, what a change of it does, and which address a connection goes to."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from meshd.errors import ConnectionLost
+from meshd.net.memory import MemoryNetwork
+from meshd.protocol.snapshot.cluster import Discovery
+from tests.fakes import FakeUpstream, answer
+from tests.proxy.rig import Rig
+from tests.proxy.snapshots import cluster, forward, gateway, route
+
+
+class Names:
+    """Answers for ``good``; for ``silent`` only after half a minute, with a failure."""
+
+    async def resolve(self, host: str) -> tuple[str, ...]:
+        if host != "good":
+            await trio.sleep(30)
+            raise ConnectionLost("no answer")
+        return ("10.0.0.1",)
+
+
+class Service:
+    """A name service (``NameService``) of one name. Set ``answer`` (None: nobody answers) and ``ttl``."""
+
+    def __init__(self, *answer: str, ttl: float = 0.0) -> None:
+        self.answer: tuple[str, ...] | None = answer
+        self.ttl = ttl
+        self.asked: list[float] = []
+
+    async def resolve(self, host: str) -> tuple[str, ...]:
+        raise AssertionError("what is remembered is not asked for")
+
+    async def look_up(self, host: str) -> tuple[str, ...]:
+        self.asked.append(round(trio.current_time()))
+        if self.answer is None:
+            raise ConnectionLost("no answer")
+        return self.answer
+
+    async def lifetime(self, host: str) -> float:
+        return self.ttl
+
+
+async def rig_with(
+    nursery: trio.Nursery, names: object, endpoints: tuple[str, ...] = ("api:80",), **more: object
+) -> Rig:
+    clusters = [cluster("c", discovery=Discovery.DNS, **more)]
+    snapshot = gateway(route(forward("c")), clusters=clusters, endpoints={"c": list(endpoints)})
+    return await Rig.start(nursery, snapshot, resolver=names)
+
+
+async def served_by(rig: Rig, *addresses: str) -> dict[str, FakeUpstream]:
+    """Backends at port 80 of these addresses."""
+    return {address: await rig.upstream(f"{address}:80") for address in addresses}
+
+
+async def counted(rig: Rig, backends: dict[str, FakeUpstream], times: int = 12) -> dict[str, int]:
+    """How many of so many requests each backend gets, without those that get none."""
+    before = {address: len(backend.requests) for address, backend in backends.items()}
+    for _ in range(times):
+        await rig.get()
+    counts = {address: len(backend.requests) - before[address] for address, backend in backends.items()}
+    return {address: count for address, count in counts.items() if count}
+
+
+async def test_what_is_known_is_used(nursery, autojump_clock) -> None:
+    rig = await rig_with(nursery, Names(), ("silent:80", "good:80"))
+    await rig.upstream("10.0.0.1:80")
+    began = trio.current_time()
+    assert (await rig.get()).status == 200
+    assert trio.current_time() - began < 1
+    await trio.sleep(31)
+    assert rig.engine.upstreams["c"].trouble == "silent cannot be resolved: no answer"
+    assert (await rig.get()).status == 200
+
+
+async def test_a_name_is_looked_up_when_its_answer_ends(nursery, autojump_clock) -> None:
+    names = Service("10.0.0.1", "10.0.0.2", ttl=7)
+    rig = await rig_with(nursery, names, dns_refresh=20.0)
+    backends = await served_by(rig, "10.0.0.1", "10.0.0.2", "10.0.0.3")
+    assert set(await counted(rig, backends)) == {"10.0.0.1", "10.0.0.2"}
+    names.answer, names.ttl = ("10.0.0.3",), 0
+    await trio.sleep(8)
+    assert await counted(rig, backends) == {"10.0.0.3": 12}
+    await trio.sleep(40)
+    assert names.asked == [0, 7, 27, 47]
+
+
+@pytest.mark.parametrize(
+    ("answer", "logical", "status"),
+    [(None, False, 200), (None, True, 200), ((), False, 503), ((), True, 200)],
+    ids=["silence", "silence, logical", "no address", "no address, logical"],
+)
+async def test_only_an_answer_takes_hosts_away(nursery, autojump_clock, answer, logical, status) -> None:
+    names = Service("10.0.0.1", ttl=5)
+    rig = await rig_with(nursery, names, logical_dns=logical)
+    await rig.upstream("10.0.0.1:80")
+    assert (await rig.get()).status == 200
+    names.answer = answer
+    await trio.sleep(6)
+    reply = await rig.get()
+    assert reply.status == status
+    if status == 503:
+        assert rig.engine.upstreams["c"].trouble == "api has no address"
+    names.answer = ("10.0.0.1",)
+    await trio.sleep(2.5)
+    assert (await rig.get()).status == 200
+
+
+async def test_a_logical_host_is_at_another_address_for_each_connection(nursery, autojump_clock) -> None:
+    names = Service("10.0.0.1", "10.0.0.2", ttl=5)
+    rig = await rig_with(nursery, names, logical_dns=True)
+    backends = await served_by(rig, "10.0.0.1", "10.0.0.2", "10.0.0.3")
+    assert await counted(rig, backends) == {"10.0.0.1": 12}
+    names.answer = ("10.0.0.3",)
+    await trio.sleep(6)
+    assert await counted(rig, backends) == {"10.0.0.1": 12}, "the connection that is there stays"
+    backends["10.0.0.1"].stop()
+    await trio.sleep(1)
+    assert await counted(rig, backends) == {"10.0.0.3": 12}
+    assert (await rig.logs())[-1]["upstream_host"] == "api:80"
+
+
+async def test_a_logical_host_that_leaves_may_still_connect(nursery, autojump_clock) -> None:
+    rig = await rig_with(nursery, Service("10.0.0.1"), logical_dns=True)
+    await trio.sleep(1)
+    upstream = rig.engine.upstreams["c"]
+    host = upstream.only
+    assert host is not None
+    assert host.dial is not None
+    upstream.set_endpoints([])
+    assert [str(address) for address in host.dial()] == ["10.0.0.1:80"]
+
+
+async def test_connections_of_a_logical_host_take_turns(nursery, autojump_clock) -> None:
+    rig = await rig_with(nursery, Service("10.0.0.1", "10.0.0.2"), logical_dns=True, max_requests_per_connection=1)
+    backends = await served_by(rig, "10.0.0.1", "10.0.0.2")
+    assert await counted(rig, backends) == {"10.0.0.1": 6, "10.0.0.2": 6}
+
+
+async def test_the_other_family_is_tried_when_one_leads_nowhere(nursery, autojump_clock) -> None:
+    network = MemoryNetwork()
+    network.silent.add("2001:db8::1")
+    clusters = [cluster(name, discovery=Discovery.DNS, logical_dns=name == "l") for name in ("s", "l")]
+    snapshot = gateway(
+        route(forward("s"), "/s"), route(forward("l")), clusters=clusters, endpoints={"s": ["api:80"], "l": ["api:80"]}
+    )
+    rig = await Rig.start(nursery, snapshot, network=network, resolver=Service("2001:db8::1", "10.0.0.1"))
+    await rig.upstream("10.0.0.1:80")
+    began = trio.current_time()
+    for path in ("/s", "/s", "/l"):
+        assert (await rig.get(path)).status == 200
+    assert trio.current_time() - began < 1
+
+
+async def test_two_names_of_one_address_give_it_the_weight_of_both(nursery, autojump_clock) -> None:
+    rig = await rig_with(nursery, Service("10.0.0.1"), ("api:80", "also:80"))
+    await rig.upstream("10.0.0.1:80")
+    assert (await rig.get()).status == 200
+    host = rig.engine.upstreams["c"].only
+    assert host is not None
+    assert host.weight == 2
+
+
+@pytest.mark.parametrize("more", [{}, {"http2": True}, {"client_protocol": True}], ids=["h1", "h2", "views"])
+@pytest.mark.parametrize("busy", [False, True])
+async def test_a_dropped_address_of_the_other_family_gets_no_more_requests(nursery, autojump_clock, more, busy) -> None:
+    async def behave(stream, received) -> None:
+        await trio.sleep(30 if received.target == b"/slow" else 0)
+        await answer(200, b"")(stream, received)
+
+    async def slow() -> None:
+        assert (await rig.get("/slow", http2=True)).status == 200
+
+    names = Service("2001:db8::1", "10.0.0.1", ttl=5)
+    rig = await rig_with(nursery, names, **more)
+    old, new = [await rig.upstream(f"10.0.0.{number}:80", behaviour=behave) for number in (1, 2)]
+    async with trio.open_nursery() as running:
+        for _ in range(10):
+            assert (await rig.get(http2=True)).status == 200
+            if busy:
+                running.start_soon(slow)
+        await trio.sleep(1)
+        names.answer = ("2001:db8::1", "10.0.0.2")
+        await trio.sleep(6)
+    before = len(old.requests)
+    for _ in range(20):
+        assert (await rig.get(http2=True)).status == 200
+    assert (len(old.requests), len(new.requests)) == (before, 20)

@@ -1,0 +1,273 @@
+"""Consistent hashing through a proxy: equal requests go to one host."""
+
+from __future__ import annotations
+
+from array import array
+from collections import Counter
+
+import pytest
+import trio.testing
+
+from meshd.net.memory import StaticResolver
+from meshd.protocol.snapshot.cluster import Discovery, HashCookie, Hashing, HashTable
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.route import RetryPolicy
+from meshd.proxy.upstream import hashing as upstream_hashing
+from meshd.proxy.upstream.affinity import cookie_value, key_of, xxhash64
+from meshd.proxy.upstream.balancer import RequestSource
+from meshd.proxy.upstream.endpoint import Host
+from meshd.proxy.upstream.hashing import Consistent
+from tests.fakes import RawUpstream, answer
+from tests.proxy.rig import Rig
+from tests.proxy.routing import exchange, request
+from tests.proxy.snapshots import cluster, endpoint, forward, gateway, route, tcp
+
+HOSTS = [f"10.0.0.{at}:9080" for at in range(1, 6)]
+
+
+def hashed(hashing: Hashing | None, *, retry: RetryPolicy | None = None, version: str = "1") -> Snapshot:
+    clusters = [cluster("c", hashing=hashing)]
+    return gateway(route(forward("c", retry=retry)), clusters=clusters, endpoints={"c": HOSTS}, version=version)
+
+
+async def started(nursery, snapshot: Snapshot) -> Rig:
+    rig = await Rig.start(nursery, snapshot)
+    for host in HOSTS:
+        await rig.upstream(host)
+    return rig
+
+
+@pytest.mark.parametrize(
+    "table", [Hashing(header="x-user"), Hashing(header="x-user", table=HashTable.MAGLEV, size=101)]
+)
+async def test_equal_headers_go_to_one_host(nursery, autojump_clock, table: Hashing) -> None:
+    rig = await started(nursery, hashed(table))
+    found = {}
+    for user in [b"%d" % at for at in range(20)]:
+        served = {(await rig.get(headers=[(b"x-user", user)])).body for _ in range(3)}
+        assert len(served) == 1
+        found[user] = served.pop()
+    assert len(set(found.values())) > 2
+    assert len({(await rig.get()).body for _ in range(30)}) > 2, "without the header: anywhere"
+
+
+async def test_a_new_configuration_may_begin_and_end_it(nursery, autojump_clock) -> None:
+    rig = await started(nursery, hashed(None))
+    user = [(b"x-user", b"7")]
+
+    async def served() -> int:
+        return len({(await rig.get(headers=user)).body for _ in range(20)})
+
+    assert await served() > 1
+    rig.apply(hashed(Hashing(header="x-user"), version="2"))
+    assert await served() == 1
+    rig.apply(hashed(None, version="3"))
+    assert await served() > 1
+
+
+async def test_a_cookie_is_given_once_and_leads_back(nursery, autojump_clock) -> None:
+    rig = await started(nursery, hashed(Hashing(cookie=HashCookie("user", "/", 0))))
+    first = await rig.get()
+    given = first.header("set-cookie")
+    assert given is not None
+    assert given.endswith("; Path=/; HttpOnly")
+    cookie = given.partition(";")[0].encode()
+    for _ in range(5):
+        again = await rig.get(headers=[(b"cookie", cookie)])
+        assert (again.body, again.header("set-cookie")) == (first.body, None)
+
+
+async def test_destinations_of_one_route_have_one_key(nursery, autojump_clock) -> None:
+    """As Istio's: both want a header hashed, so it is hashed twice, whichever of the two a request goes to."""
+    hashing = Hashing(header="x-user", size=64)
+    clusters = [cluster("c", hashing=hashing), cluster("d", hashing=hashing)]
+    rig = await started(
+        nursery, gateway(route(forward("c", "d")), clusters=clusters, endpoints={"c": HOSTS, "d": HOSTS})
+    )
+    balancer = Consistent([(100, [(1, [Host(endpoint(host)) for host in HOSTS])])], hashing, lambda: 0.0)
+    for user in ("1", "2", "3", "4", "5"):
+        expected = balancer.pick(RequestSource(exchange(request(x_user=user)), (hashing, hashing))).name
+        for _ in range(5):
+            assert (await rig.get(headers=[(b"x-user", user.encode())])).body.decode() == expected
+
+
+async def test_without_a_lifetime_no_cookie_is_made(nursery, autojump_clock) -> None:
+    rig = await started(nursery, hashed(Hashing(cookie=HashCookie("user"))))
+    assert (await rig.get()).header("set-cookie") is None
+
+
+async def test_replies_of_our_own_give_no_cookie(nursery, autojump_clock) -> None:
+    rig = await Rig.start(nursery, hashed(Hashing(cookie=HashCookie("user", ttl=9))))
+    got = await rig.get()
+    assert (got.status, got.header("set-cookie")) == (503, None)
+
+
+async def test_a_second_try_avoids_the_first_host(nursery, autojump_clock) -> None:
+    retry = RetryPolicy(attempts=1, on=("5xx",), ignore_previous_hosts=True, host_selection_attempts=5)
+    rig = await Rig.start(nursery, hashed(Hashing(header="x-user"), retry=retry))
+    backends = [await rig.upstream(host, behaviour=answer(503)) for host in HOSTS]
+    for at in range(20):
+        await rig.get(headers=[(b"x-user", b"%d" % at)])
+        assert {len(backend.requests) for backend in backends} == {0, 1}
+        for backend in backends:
+            backend.requests.clear()
+
+
+async def test_bytes_go_by_their_source(nursery, autojump_clock) -> None:
+    more = [cluster("c", hashing=Hashing(source=True))]
+    rig = await Rig.start(nursery, tcp(("c", 1), endpoints={"c": HOSTS}, more=more))
+
+    async def name(connection, raw) -> None:
+        await connection.send(str(connection.local).encode())
+
+    for host in HOSTS:
+        await nursery.start(RawUpstream(name).run, rig.network, rig.address().parse(host))
+    served = set()
+    for _ in range(10):
+        connection = await rig.network.connect(rig.address())
+        served.add(await connection.receive())
+        connection.close()
+    assert len(served) == 1
+
+
+async def test_names_are_hashed_by_their_addresses(nursery, autojump_clock) -> None:
+    addresses = [host.partition(":")[0] for host in HOSTS]
+
+    def snapshot(hashing: Hashing | None, version: str) -> Snapshot:
+        clusters = [cluster("c", discovery=Discovery.DNS, hashing=hashing)]
+        return gateway(route(forward("c")), clusters=clusters, endpoints={"c": ["web:9080"]}, version=version)
+
+    rig = await Rig.start(nursery, snapshot(None, "1"), resolver=StaticResolver({"web": tuple(addresses)}))
+    for host in HOSTS:
+        await rig.upstream(host)
+    await trio.testing.wait_all_tasks_blocked()
+    rig.apply(snapshot(Hashing(header="x-user"), "2"))
+    assert len({(await rig.get(headers=[(b"x-user", b"7")])).body for _ in range(20)}) == 1
+
+
+@pytest.mark.parametrize(
+    ("hashing", "hashed_text"),
+    [
+        (Hashing(header="x-user"), b"jo"),
+        (Hashing(header="X-User"), b"jo"),
+        (Hashing(header="host"), b"reviews"),
+        (Hashing(header="other"), None),
+        (Hashing(query="q"), b"1"),
+        (Hashing(query="r"), b""),
+        (Hashing(query="other"), None),
+        (Hashing(cookie=HashCookie("c")), b"v"),
+        (Hashing(cookie=HashCookie("other")), None),
+        (Hashing(source=True), b"10.1.2.3"),
+        (Hashing(), None),
+    ],
+)
+def test_what_is_hashed(hashing: Hashing, hashed_text: bytes | None) -> None:
+    asked = exchange(request("/?q=1&r&q=2", x_user="jo", cookie="b=w; c=v"))
+    assert key_of([hashing], asked) == (None if hashed_text is None else xxhash64(hashed_text))
+
+
+def test_a_client_behind_trusted_hops_is_the_source() -> None:
+    asked = exchange()
+    asked.remote_host = "2001:DB8::0:1"
+    assert key_of([Hashing(source=True)], asked) == xxhash64(b"2001:db8::1")
+
+
+@pytest.mark.parametrize(
+    ("line", "value"),
+    [("c=v", b"v"), ('a=b;c="v"', b"v"), ("cc=w; c=v; c=x", b"v"), ("c; c=v=w", b"v=w"), ("a=b", b""), ("C=v", b"")],
+)
+def test_cookies(line: str, value: bytes) -> None:
+    assert cookie_value(request(cookie=line).headers, b"c") == value
+
+
+class HashCounter(trio.abc.Instrument):
+    """Counts the hashes for tables in each step of a task."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.steps = [0]
+        monkeypatch.setattr(upstream_hashing, "xxhash64", self._hash)
+
+    def _hash(self, *arguments) -> int:
+        self.steps[-1] += 1
+        return xxhash64(*arguments)
+
+    def before_task_step(self, _task: trio.lowlevel.Task) -> None:
+        self.steps.append(0)
+
+
+def test_a_large_ring_is_sorted_in_small_steps(monkeypatch) -> None:
+    sorted_in_step: Counter[int] = Counter()
+    step = 0
+
+    class CountingArray(array):
+        def extend(self, sorted_part) -> None:
+            if self.typecode == "Q":
+                sorted_in_step[step] += len(sorted_part)
+            super().extend(sorted_part)
+
+    monkeypatch.setattr(upstream_hashing, "array", CountingArray)
+    for _ in upstream_hashing.make_ring(HOSTS[:2], [0.5, 0.5], 16384):
+        step += 1
+    assert sorted_in_step.total() == 16384
+    assert max(sorted_in_step.values()) <= 1000
+
+
+async def test_tables_are_made_beside_the_traffic(nursery, autojump_clock, monkeypatch) -> None:
+    """Until the new one is there the old one serves, without the hosts that have gone."""
+    rig = await started(nursery, hashed(Hashing(header="x-user"), version="1"))
+    upstream = rig.engine.upstreams["c"]
+    assert upstream.coming is not None, "begun when the hosts came, not at the first request"
+    before = {at: (await rig.get(headers=[(b"x-user", b"%d" % at)])).body.decode() for at in range(20)}
+    assert upstream.coming is None
+    more = [f"10.0.{at}.1:9080" for at in range(100, 250)]
+    clusters = [cluster("c", hashing=Hashing(header="x-user", table=HashTable.RING))]
+    rig.apply(gateway(route(forward("c")), clusters=clusters, endpoints={"c": HOSTS[1:] + more}, version="2"))
+    assert upstream.coming is not None
+    for at, host in before.items():
+        asker = RequestSource(exchange(request(x_user=str(at))), ())
+        found = upstream.pick(asker).name
+        assert found == host if host != HOSTS[0] else found in HOSTS[1:]
+    hashes = HashCounter(monkeypatch)
+    trio.lowlevel.add_instrument(hashes)
+    await trio.testing.wait_all_tasks_blocked()
+    trio.lowlevel.remove_instrument(hashes)
+    assert upstream.coming is None
+    assert len(hashes.steps[1:]) > 20
+    assert sum(hashes.steps) >= 1024
+    assert max(hashes.steps) <= 100
+
+
+async def test_the_first_request_to_a_name_waits_for_its_table(nursery, autojump_clock, monkeypatch) -> None:
+    clusters = [cluster("c", discovery=Discovery.DNS, hashing=Hashing(header="x-user", size=4096))]
+    rig = await Rig.start(nursery, resolver=StaticResolver({"web": ("10.0.0.1", "10.0.0.2")}))
+    for host in HOSTS[:2]:
+        await rig.upstream(host)
+    rig.apply(gateway(route(forward("c")), clusters=clusters, endpoints={"c": ["web:9080"]}))
+    hashes = HashCounter(monkeypatch)
+    trio.lowlevel.add_instrument(hashes)
+    assert (await rig.get()).status == 200
+    trio.lowlevel.remove_instrument(hashes)
+    assert sum(hashes.steps) >= 4096
+    assert max(hashes.steps) <= 100
+
+
+async def test_whoever_is_called_need_not_wait_for_the_tables_of_others(nursery, autojump_clock) -> None:
+    names = [f"c{at}" for at in range(20)]
+    clusters = [cluster(name, hashing=Hashing(header="x-user")) for name in names]
+    rig = await started(
+        nursery, gateway(route(forward("c19")), clusters=clusters, endpoints=dict.fromkeys(names, HOSTS))
+    )
+    assert (await rig.get()).status == 200
+    waiting = [name for name in names if rig.engine.upstreams[name].coming is not None]
+    assert len(waiting) > 10
+    await trio.testing.wait_all_tasks_blocked()
+    assert all(rig.engine.upstreams[name].coming is None for name in names)
+
+
+async def test_hosts_may_change_before_there_is_a_first_table(nursery, autojump_clock) -> None:
+    rig = await started(nursery, hashed(Hashing(header="x-user")))
+    clusters = [cluster("c", hashing=Hashing(header="x-user"))]
+    rig.apply(gateway(route(forward("c")), clusters=clusters, endpoints={"c": HOSTS[:2]}, version="2"))
+    assert (await rig.get()).body.decode() in HOSTS[:2]
+    rig.apply(hashed(None, version="3"))
+    assert (await rig.get()).status == 200

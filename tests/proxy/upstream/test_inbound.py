@@ -1,0 +1,99 @@
+"""The addresses from which and to which a sidecar connects to its application."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.app.proxy.sources.plain import plain_snapshot
+from meshd.app.proxy.warnings import loopback_warning
+from meshd.config.model.mesh import Mesh
+from meshd.net.address import Address
+from meshd.net.memory import MemoryNetwork, Wire
+from meshd.protocol.snapshot.cluster import Discovery, Peer
+from meshd.proxy.upstream.inbound import CALLED_HOST, with_original_destinations
+from tests.config.compiler.rendering import SIDECAR, compiled
+from tests.config.model.documents import documents
+from tests.proxy.rig import Rig
+
+POD = attrs.evolve(SIDECAR, address="10.0.0.5", app_host=CALLED_HOST, app_ports=(), labels=(("app", "app"),))
+
+
+def ingress(fields: str) -> str:
+    return (
+        "{apiVersion: networking.istio.io/v1, kind: Sidecar, metadata: {name: app}, spec: {workloadSelector: "
+        f"{{labels: {{app: app}}}}, ingress: [{{port: {{number: 80, name: http, protocol: HTTP}}, {fields}}}]}}}}"
+    )
+
+
+@pytest.mark.parametrize(
+    ("fields", "discovery", "port", "endpoints", "source"),
+    [
+        ("", Discovery.ORIGINAL_DESTINATION, 80, [], ""),
+        ("defaultEndpoint: ':81'", Discovery.ORIGINAL_DESTINATION, 81, [], ""),
+        ("defaultEndpoint: '127.0.0.1:81'", Discovery.ENDPOINTS, 80, [("127.0.0.1", 81)], ""),
+        ("defaultEndpoint: '[::1]:81'", Discovery.ENDPOINTS, 80, [("::1", 81)], ""),
+        ("defaultEndpoint: '0.0.0.0:81'", Discovery.ENDPOINTS, 80, [("10.0.0.5", 81)], "127.0.0.6"),
+        ("captureMode: NONE", Discovery.ENDPOINTS, 80, [("127.0.0.1", 80)], "127.0.0.6"),
+    ],
+)
+def test_only_a_sidecar_resource_leads_to_loopback(fields, discovery, port, endpoints, source) -> None:
+    snapshot = with_original_destinations(compiled(ingress(fields), POD))
+    (cluster,) = (each for each in snapshot.clusters if each.name == "inbound|80||")
+    (group,) = (each for each in snapshot.endpoints if each.cluster == cluster.name)
+    assert (cluster.discovery, cluster.port, cluster.source_address) == (discovery, port, source)
+    assert [(each.host, each.port) for each in group.endpoints] == endpoints
+    assert not cluster.follows_clients, "the port declares HTTP/1.1"
+
+
+@pytest.mark.parametrize(("called", "status"), [("10.0.0.5", 200), ("10.0.0.6", 200), ("127.0.0.1", 503)])
+async def test_another_machine_reaches_each_address_but_loopback(nursery, autojump_clock, called, status) -> None:
+    network = MemoryNetwork()
+    snapshot = with_original_destinations(plain_snapshot(Address(CALLED_HOST, 80), Peer(), "http"))
+    rig = await Rig.start(nursery, snapshot, network=network)
+    backend = await rig.upstream(f"{called}:80")
+    sources = []
+
+    def redirect(wire: Wire) -> None:
+        if wire.client.peer.port == 15006:
+            wire.captured_from = Address(called, 80)
+            wire.server.peer = Address("10.0.0.9", 40000)
+        else:
+            sources.append(wire.client.local.host)
+
+    network.on_wire = redirect
+    for _ in range(2):
+        assert (await rig.client.get(rig.address("virtualInbound"))).status == status
+    assert (len(backend.requests), sources) == ((2, ["127.0.0.6"]) if status == 200 else (0, []))
+
+
+@pytest.mark.parametrize(
+    ("upstream", "protocol", "warns"),
+    [
+        ("127.0.0.1:7000", "tcp", True),
+        ("127.0.0.1:5432", "", True),
+        ("[::1]:6379", "", True),
+        ("127.0.0.1:5432", "http", False),
+        ("127.0.0.1:8080", "", False),
+        ("10.0.0.5:5432", "tcp", False),
+    ],
+)
+def test_the_warning_for_tcp_services(upstream: str, protocol: str, warns: bool) -> None:
+    address = Address.parse(upstream)
+    assert (
+        "--upstream-source" in loopback_warning(plain_snapshot(address, Peer(), protocol), address, protocol)
+    ) is warns
+
+
+@pytest.mark.parametrize(("name", "warns"), [("tcp-db", True), ("http", False)])
+def test_the_warning_follows_the_port_of_a_service(name: str, warns: bool) -> None:
+    service = f"{{apiVersion: v1, kind: Service, metadata: {{name: app}}, spec: {{selector: {{app: app}}, ports: [{{name: {name}, port: 7000}}]}}}}"
+    snapshot = compiled(service, attrs.evolve(POD, app_host="127.0.0.1", app_ports=(7000,)))
+    assert bool(loopback_warning(snapshot, Address("127.0.0.1", 7000), "")) is warns
+
+
+def test_explain_uses_the_snapshot_of_the_sidecar() -> None:
+    resources = documents(ingress(""))
+    snapshot = MeshConfiguration(resources, Mesh.of(resources)).snapshot(POD)
+    assert [each.name for each in snapshot.clusters if each.captured_port] == ["inbound|80||"]

@@ -1,0 +1,74 @@
+"""Opaque connections through an HTTP proxy: here another meshd's outbound port."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from meshd.app.proxy.sources.plain import plain_snapshot
+from meshd.errors import ConnectionLost
+from meshd.net.address import Address
+from meshd.net.http.headers import ResponseHead
+from meshd.protocol.snapshot.cluster import Tunnel
+from tests.fakes import RawUpstream
+from tests.proxy.rig import Rig
+from tests.proxy.snapshots import NODE, cluster, tcp
+
+PROXY, THERE = "10.0.0.8:15001", "192.0.2.1:5432"
+
+
+async def shout(connection, raw):
+    await connection.send(b"hello ")
+    while data := await connection.receive():
+        await connection.send(data.upper())
+    await connection.send(b" BYE")
+    await connection.send_eof()
+
+
+def through(tunnel: Tunnel, **more: object):
+    return tcp(("c", 1), endpoints={"c": [PROXY]}, more=[cluster("c", tunnel=tunnel, **more)])
+
+
+async def talk(rig: Rig) -> bytes:
+    connection = await rig.network.connect(rig.address())
+    await connection.send(b"abc")
+    await connection.send_eof()
+    data = b""
+    while more := await connection.receive():
+        data += more
+    return data
+
+
+@pytest.mark.parametrize("http2", [False, True], ids=["http1", "http2"])
+async def test_a_tunnel(nursery, autojump_clock, http2) -> None:
+    rig = await Rig.start(nursery, through(Tunnel(THERE), http2=http2))
+    other = await Rig.start(nursery, plain_snapshot(None, NODE), network=rig.network.machine("10.0.0.8"))
+    await nursery.start(RawUpstream(shout).run, rig.network, Address.parse(THERE))
+    assert other.address("virtualOutbound").port == 15001
+    assert await talk(rig) == b"hello ABC BYE"
+
+
+async def test_by_post(nursery, autojump_clock) -> None:
+    async def proxy(stream, received) -> None:
+        assert (stream.request.method, stream.request.authority) == (b"POST", THERE.encode())
+        await stream.respond(ResponseHead(200, length=None), end=False)
+        while not stream.body.ended:
+            if data := await stream.body.receive():
+                await stream.send(data.upper())
+        await stream.send(b"", end=True)
+
+    rig = await Rig.start(nursery, through(Tunnel(THERE, post=True)))
+    await rig.upstream(PROXY, behaviour=proxy)
+    assert await talk(rig) == b"ABC"
+
+
+async def test_a_proxy_that_says_no(nursery, autojump_clock) -> None:
+    rig = await Rig.start(nursery, through(Tunnel("10.0.0.8:15001")))
+    await Rig.start(nursery, plain_snapshot(None, NODE), network=rig.network.machine("10.0.0.8"))
+    with pytest.raises(ConnectionLost):
+        await talk(rig)
+    await trio.testing.wait_all_tasks_blocked()
+    (line,) = await rig.logs()
+    assert line["response_flags"] == "UF,URX"
+    assert "with status 503" in str(line)
+    assert rig.engine.upstreams["c"].usage.connections == 0

@@ -1,0 +1,242 @@
+"""Batches, and collectors that hang, refuse, or cannot keep up: spans are lost, requests are not."""
+
+from __future__ import annotations
+
+import logging
+import tracemalloc
+from base64 import b64encode
+from collections.abc import Sequence
+
+import attrs
+import pytest
+import trio
+
+from meshd.callout import Answer, Question
+from meshd.net.grpc.wire import frame
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.protobuf import field, integer_field
+from meshd.protocol.snapshot.tracing import Collector, Form
+from meshd.telemetry.collectors import sender
+from meshd.telemetry.collectors.otlp import RETRY_INFO, pause_before_retry, rejected
+from meshd.telemetry.metrics.prometheus import Registry
+from meshd.telemetry.tracing import spans
+from tests.fakes import answer, hang, reset
+from tests.telemetry.tracing.collecting import MESSAGES, received
+from tests.telemetry.tracing.test_tracer import COLLECTOR, Street, tracing
+
+pytestmark = pytest.mark.slow
+
+
+def metric(street: Street, outcome: str) -> int:
+    """Spans that came to something."""
+    line = f'meshd_spans_total{{provider="otel",outcome="{outcome}"}} '
+    return next(
+        (int(each.removeprefix(line)) for each in street.rig.metrics().splitlines() if each.startswith(line)), 0
+    )
+
+
+async def test_spans_wait_a_moment_for_company(nursery, autojump_clock) -> None:
+    street = await Street.open(nursery, tracing())
+    for _ in range(3):
+        await street.ask()
+        await trio.sleep(0.2)
+    assert street.collector.requests == []
+    await trio.sleep(1)
+    (batch,) = street.collector.requests
+    assert len(received(street.collector)) == metric(street, "sent") == 3
+    assert (batch.method, batch.target, batch.authority) == (b"POST", b"/v1/traces", b"otel.test")
+    assert batch.headers.get(b"content-type") == b"application/x-protobuf"
+    assert batch.headers.get(b"traceparent").endswith(b"-00"), "or the collector's own sidecar would tell of it"
+
+
+async def test_grpc_and_headers_of_ones_own(nursery, autojump_clock, monkeypatch) -> None:
+    monkeypatch.setenv("OTEL_TOKEN", "secret")
+    collector = Collector(
+        Form.OTLP_GRPC,
+        "collector",
+        "otel.test",
+        headers=(("X-Tenant", "a"),),
+        headers_from_environment=(("authorization", "OTEL_TOKEN"), ("x-absent", "OTEL_NOTHING")),
+    )
+    street = await Street.open(nursery, attrs.evolve(tracing(), collector=collector))
+    yes = frame(MESSAGES.Response().SerializeToString())
+    street.collector.default = answer(200, yes, trailers=[(b"grpc-status", b"0")])
+    await street.ask()
+    assert len(await street.spans()) == 1
+    (call,) = street.collector.requests
+    assert call.target == b"/opentelemetry.proto.collector.trace.v1.TraceService/Export"
+    told = {name: value for name, value in call.headers.items() if name in {b"x-tenant", b"authorization", b"x-absent"}}
+    assert told == {b"x-tenant": b"a", b"authorization": b"secret"}
+    assert (metric(street, "sent"), metric(street, "lost")) == (1, 0)
+
+
+@pytest.mark.parametrize(
+    ("behaviour", "why"),
+    [
+        (answer(503), "it responded with status 503"),
+        (reset(), "at 10.0.0.2:4318"),
+        (hang(), "did not respond within 10 s"),
+        (None, "at 10.0.0.2:4318"),
+    ],
+    ids=["refuses", "resets", "hangs", "down"],
+)
+async def test_a_collector_that_does_not_take_them(nursery, autojump_clock, caplog, behaviour, why) -> None:
+    street = await Street.open(nursery, tracing())
+    if behaviour is None:
+        street.collector.stop()
+    else:
+        street.collector.default = behaviour
+    began = trio.current_time()
+    for _ in range(8):
+        assert (await street.ask()).status == 200
+        await trio.sleep(15)
+    assert trio.current_time() - began == pytest.approx(120), "no request has waited"
+    assert (metric(street, "sent"), metric(street, "lost")) == (0, 8)
+    await trio.sleep(30)
+    await street.ask()
+    await trio.sleep(15)
+    lines = [each for each in caplog.records if each.levelno == logging.WARNING]
+    assert "does not accept spans; they are sent again for a minute" in lines[0].message
+    assert [each.spans for each in lines[1:]] == [1, 8], "once a minute"
+    assert all(why in each.reason for each in lines)
+
+
+@pytest.mark.parametrize("behaviour", [answer(503), answer(429), answer(502), answer(504), None])
+async def test_a_restart_of_the_collector_loses_nothing(nursery, autojump_clock, behaviour) -> None:
+    street = await Street.open(nursery, tracing())
+    for _ in range(2):
+        if behaviour is None:
+            street.collector.stop()
+        else:
+            street.collector.default = behaviour
+        for _ in range(3):
+            await street.ask()
+            await trio.sleep(7)
+        if behaviour is None:
+            street.collector = await street.rig.upstream(COLLECTOR, "collector")
+        street.collector.default = answer()
+        await trio.sleep(sender.PAUSES.most + 2)
+    assert (metric(street, "sent"), metric(street, "lost")) == (6, 0)
+
+
+async def test_a_demanded_pause_is_kept(nursery, autojump_clock) -> None:
+    street = await Street.open(nursery, tracing())
+    street.collector.script(answer(429, headers=[(b"retry-after", b"30")]))
+    await street.ask()
+    await trio.sleep(25)
+    await street.ask()
+    assert len(street.collector.requests) == 1
+    await trio.sleep(15)
+    assert (metric(street, "sent"), metric(street, "lost")) == (2, 0)
+    # Only a proxy that ends does not wait.
+    street.collector.script(answer(503, headers=[(b"retry-after", b"30")]))
+    await street.ask()
+    await trio.sleep(2)
+    began = trio.current_time()
+    await street.rig.engine.drain()
+    assert trio.current_time() - began < 2
+    assert (metric(street, "sent"), metric(street, "lost")) == (3, 0)
+
+
+def _info(seconds: int) -> bytes:
+    """A status with a pause, as gRPC servers send it."""
+    info = field(1, RETRY_INFO) + field(2, field(1, integer_field(1, seconds)))
+    return b64encode(integer_field(1, 8) + field(2, b"slow down") + field(3, info)).rstrip(b"=")
+
+
+@pytest.mark.parametrize(
+    ("status", "headers", "pause"),
+    [
+        (200, [], None),
+        (400, [], None),
+        (500, [], None),
+        (503, [(b"retry-after", b"7")], 7),
+        (503, [(b"retry-after", b"soon")], 0),
+        (
+            429,
+            [(b"retry-after", b"Mon, 21 Dec 2026 07:00:30 GMT"), (b"date", b"Mon, 21 Dec 2026 07:00:00 GMT")],
+            30,
+        ),
+        (200, [(b"grpc-status", b"14")], 0),
+        (200, [(b"grpc-status", b"3")], None),
+        (200, [(b"grpc-status", b"8")], None),
+        (200, [(b"grpc-status", b"8"), (b"grpc-status-details-bin", _info(9))], 9),
+        (200, [(b"grpc-status", b"14"), (b"grpc-status-details-bin", b"\xff!")], 0),
+    ],
+)
+def test_which_errors_are_temporary(status: int, headers: list[tuple[bytes, bytes]], pause: float | None) -> None:
+    grpc = any(name == b"grpc-status" for name, _ in headers)
+    found = Answer(ResponseHead(status, Headers.of(headers)))
+    assert pause_before_retry(found, grpc=grpc) == pause
+
+
+async def test_what_a_collector_rejects_is_counted(nursery, autojump_clock) -> None:
+    street = await Street.open(nursery, tracing())
+    partial = MESSAGES.Response(partial_success=MESSAGES.Partial(rejected_spans=1, error_message="too old"))
+    street.collector.default = answer(200, partial.SerializeToString())
+    await street.ask()
+    await street.ask()
+    await trio.sleep(2)
+    assert (metric(street, "sent"), metric(street, "lost")) == (1, 1)
+    assert rejected(partial.SerializeToString()) == (1, "too old")
+
+
+async def test_more_than_may_wait_are_dropped(nursery, autojump_clock, monkeypatch) -> None:
+    monkeypatch.setattr(spans, "SPANS", attrs.evolve(sender.SPANS, most=3))
+    monkeypatch.setattr(sender, "BATCH", 2)
+    monkeypatch.setattr(sender, "TOGETHER", 1)
+    street = await Street.open(nursery, tracing())
+    street.collector.script(hang())
+    for asked in (2, 6):
+        for _ in range(asked):
+            await street.ask()
+        await trio.sleep(1.6)
+    await trio.sleep(20)
+    # The first two were under way when three more had room, and were sent again.
+    assert (metric(street, "sent"), metric(street, "lost")) == (5, 3)
+
+
+async def test_nothing_runs_when_nothing_waits(nursery, autojump_clock) -> None:
+    street = await Street.open(nursery, tracing())
+    await street.ask()
+    await trio.sleep(100)
+    await street.ask()
+    await trio.sleep(100)
+    assert len(street.collector.requests) == metric(street, "sent") == 2
+
+
+class Silence:
+    """A collector that never answers, and the proxy that asks it."""
+
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self.nursery = nursery
+
+    def question(self, told: Sequence[bytes]) -> Question:
+        return Question("collector", RequestHead(b"POST", b"/"), b"".join(told))
+
+    def lost(self, answer: object, sent: int) -> tuple[int, str]:
+        raise AssertionError("nobody answers")
+
+    def beside(self, work) -> None:
+        self.nursery.start_soon(work)
+
+    async def ask(self, question: Question) -> None:
+        await trio.sleep_forever()
+
+
+@pytest.mark.parametrize("kind", [sender.SPANS, sender.LOGS], ids=["spans", "logs"])
+async def test_memory_is_bounded_while_a_collector_hangs(nursery, autojump_clock, kind) -> None:
+    silence = Silence(nursery)
+    waiting = sender.Sender(silence, "otel", Registry(), kind)
+    tracemalloc.start()
+    try:
+        for number in range(100):
+            # Some are short and some as long as heads may be.
+            for _ in range(1000):
+                waiting.add_later(lambda *_, number=number: bytes(16384 if number % 2 else 64), silence, 0.0, 0.0)
+            await trio.sleep(0.1)
+        held = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    assert held < sender.MOST_BYTES + sender.BATCH_BYTES + 1_000_000
+    assert waiting._lost.value > 90_000

@@ -1,0 +1,157 @@
+"""The control plane is told who called whom, from what Istio's metrics have counted."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import attrs
+
+from meshd.errors import ResponseFlag
+from meshd.exchange import Exchange
+from meshd.protocol.messages.graph import CLIENT, HELD, LOST, SERVER, Seen
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import BothMeasures, Measures, MetricChange, ServedPort, Tag, Telemetry
+from meshd.telemetry.graph.reporter import SLICE, ServiceGraphReporter, Told
+from meshd.telemetry.metrics.istio import RequestMetrics, TcpMetrics, count_requests
+from meshd.telemetry.metrics.prometheus import Registry
+from meshd.telemetry.observers import ObserverContext, Reader
+from tests.telemetry.metrics.test_istio import CLUSTER, NODE, REVIEWS, exchange
+from tests.telemetry.records import tell
+
+SERVICE = "reviews.default.svc.cluster.local"
+
+
+class Rig:
+    def __init__(self) -> None:
+        self.registry = Registry()
+        telemetry = Telemetry(node=NODE, served=(ServedPort("inbound|9080||", "page.default.svc", "page", "default"),))
+        self.metrics = RequestMetrics(self.registry, telemetry, [CLUSTER])
+        self.tcp = TcpMetrics(self.registry, telemetry, [CLUSTER])
+        self.signals = ServiceGraphReporter(lambda: self.registry)
+
+    def count(self, direction: Direction, *flags: ResponseFlag, took: float = 0.012, **changes: Any) -> None:
+        found = exchange(direction, **changes)
+        found.flags.extend(flags)
+        tell(Reader(self.metrics.read), found, took)
+
+    def look(self) -> list[Told]:
+        return [told for some in self.signals.look() for told in some]
+
+    def tell(self) -> set[Seen]:
+        found = self.look()
+        for _, done in found:
+            done()
+        return {seen for seen, _ in found}
+
+
+def test_a_caller_tells_whom_it_called_and_how_that_went() -> None:
+    rig = Rig()
+    for status in (200, 200, 503):
+        rig.count(Direction.OUTBOUND, upstream_peer=REVIEWS, upstream_mtls=True, status=status, bytes_received=8)
+    assert rig.tell() == {
+        Seen(CLIENT, "http", "reviews-v2", "default", "v2", SERVICE, True, 3, 1, 150, (12.5,), (3,)),
+    }
+    assert rig.tell() == set(), "it was told"
+    rig.count(Direction.OUTBOUND, upstream_peer=REVIEWS, upstream_mtls=True, took=4000)
+    (seen,) = rig.tell()
+    assert (seen.requests, seen.errors, seen.times) == (1, 0, (3_600_000.0 * 2,))
+
+
+def test_what_could_not_be_told_is_told_later() -> None:
+    rig = Rig()
+    rig.count(Direction.OUTBOUND, upstream_peer=REVIEWS)
+    assert len(rig.look()) == 1
+    rig.count(Direction.OUTBOUND, upstream_peer=REVIEWS)
+    (seen,) = rig.tell()
+    assert seen.requests == 2
+
+
+def test_a_server_tells_who_called() -> None:
+    rig = Rig()
+    inbound = {"cluster": "inbound|9080||"}
+    rig.count(Direction.INBOUND, **inbound)
+    connection = attrs.evolve(
+        exchange(Direction.INBOUND).connection, mtls=True, principal="cluster.local/ns/jobs/sa/nightly"
+    )
+    rig.count(Direction.INBOUND, **inbound, connection=connection)
+    rig.count(Direction.INBOUND, **inbound, connection=connection, downstream_peer=REVIEWS, status=0)
+    common = {
+        "protocol": "http",
+        "service": "page.default.svc",
+        "requests": 1,
+        "bytes": 42,
+        "times": (12.5,),
+        "counts": (1,),
+    }
+    assert rig.tell() == {
+        Seen(SERVER, **common),
+        Seen(SERVER, workload="nightly", namespace="jobs", secure=True, **common),
+        Seen(SERVER, workload="reviews-v2", namespace="default", version="v2", secure=True, errors=1, **common),
+    }
+
+
+def test_what_went_nowhere_or_was_delayed_is_told_apart() -> None:
+    rig = Rig()
+    rig.count(Direction.OUTBOUND, ResponseFlag.NO_HEALTHY_UPSTREAM, status=503)
+    rig.count(Direction.OUTBOUND, ResponseFlag.DELAY_INJECTED, ResponseFlag.FAULT_INJECTED, status=500)
+    rig.count(Direction.OUTBOUND, ResponseFlag.DELAY_INJECTED, upstream_peer=REVIEWS)
+    rig.count(Direction.GATEWAY, ResponseFlag.NO_ROUTE, status=404, cluster="")
+    found = {(seen.way, seen.workload, seen.service): (seen.requests, seen.errors) for seen in rig.tell()}
+    assert found == {(LOST, "", SERVICE): (2, 2), (HELD, "reviews-v2", SERVICE): (1, 0), (LOST, "", ""): (1, 0)}
+
+
+def test_grpc_fails_by_its_own_status() -> None:
+    rig = Rig()
+    for status in (0, 5, 14):
+        rig.count(Direction.OUTBOUND, upstream_peer=REVIEWS, grpc=True, grpc_status=status)
+    (seen,) = rig.tell()
+    assert (seen.protocol, seen.requests, seen.errors) == ("grpc", 3, 1)
+
+
+def test_refusals_are_no_errors() -> None:
+    rig = Rig()
+    for status in (200, 401, 403, 404, 429, 500):
+        rig.count(Direction.INBOUND, status=status)
+    for status in (0, 5, 7, 8, 13, 16):
+        rig.count(Direction.INBOUND, grpc=True, grpc_status=status)
+    assert {(seen.protocol, seen.requests, seen.errors, seen.refused) for seen in rig.tell()} == {
+        ("http", 6, 1, 3),
+        ("grpc", 6, 1, 3),
+    }
+
+
+def test_bytes_of_open_connections_are_told() -> None:
+    rig = Rig()
+    made: Exchange = exchange(Direction.OUTBOUND, upstream_peer=REVIEWS, upstream_mtls=True)
+    series = rig.tcp.series(made)
+    series.opened.inc()
+    series.received.inc(5)
+    assert [(seen.protocol, seen.requests, seen.bytes) for seen in rig.tell()] == [("tcp", 1, 5)]
+    series.sent.inc(7)
+    assert [(seen.protocol, seen.requests, seen.bytes) for seen in rig.tell()] == [("tcp", 0, 7)]
+    made.flags.append(ResponseFlag.UPSTREAM_CONNECTION_FAILURE)
+    rig.tcp.count_failed(made)
+    assert [(seen.way, seen.requests, seen.errors) for seen in rig.tell()] == [(LOST, 1, 1)]
+
+
+def test_metrics_with_other_labels_tell_what_they_know() -> None:
+    changes = (
+        MetricChange("istio_requests_total", tags=(Tag("source_version", ""), Tag("path", "request.url_path"))),
+        MetricChange("istio_request_bytes", disabled=True),
+    )
+    registry = Registry()
+    measures = BothMeasures(Measures(changes=changes), Measures())
+    telemetry = Telemetry(node=NODE, measures=measures)
+    observe = count_requests(ObserverContext(telemetry, (CLUSTER,), registry, None, lambda: 0.0))
+    tell(observe, exchange(Direction.OUTBOUND, upstream_peer=REVIEWS), 1.0)
+    ((seen, _),) = [told for some in ServiceGraphReporter(lambda: registry).look() for told in some]
+    assert (seen.workload, seen.requests, seen.bytes, seen.times) == ("reviews-v2", 1, 42, (1000.0,))
+
+
+def test_many_series_are_looked_at_in_slices() -> None:
+    rig = Rig()
+    for number in range(2 * SLICE + 1):
+        rig.count(
+            Direction.OUTBOUND, upstream_host=str(number), upstream_peer=attrs.evolve(REVIEWS, workload=f"w{number}")
+        )
+    assert [len(some) for some in rig.signals.look()] == [0] * 8 + [2 * SLICE + 1]

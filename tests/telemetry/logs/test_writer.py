@@ -1,0 +1,337 @@
+"""The access log's buffer: prompt, bounded, and never in the way."""
+
+from __future__ import annotations
+
+import errno
+import os
+import tty
+from pathlib import Path
+
+import pytest
+import trio
+import trio.testing
+
+from meshd.errors import StartError
+from meshd.telemetry.logs.writer import BATCH, MOST_FILES, MOST_PENDING, LogStatistics, LogWriter, open_sink
+
+
+class FakeSink:
+    """Keeps what it is given; can be made to block or to fail."""
+
+    def __init__(self) -> None:
+        self.data: list[tuple[float, bytes]] = []
+        self.errors: list[OSError] = []
+        self.gate: trio.Event | None = None
+        self.reopened = 0
+        self.closed = False
+
+    async def write(self, data: bytes) -> None:
+        if self.gate is not None:
+            await self.gate.wait()
+        if self.errors:
+            raise self.errors.pop(0)
+        self.data.append((trio.current_time(), data))
+
+    def reopen(self) -> None:
+        self.reopened += 1
+
+    def close(self) -> None:
+        self.closed = True
+
+
+async def test_lines_wait_a_second_at_most(autojump_clock: object, nursery: trio.Nursery) -> None:
+    sink = FakeSink()
+    writer = LogWriter(sink)
+    nursery.start_soon(writer.run)
+    start = trio.current_time()
+    await trio.sleep(5)
+    writer.append(b"a\n")
+    await trio.sleep(0.4)
+    writer.append(b"b\n")
+    await trio.sleep(10)
+    assert [data for _, data in sink.data] == [b"a\nb\n"]
+    assert sink.data[0][0] - start == pytest.approx(6.0)
+    assert writer.statistics() == LogStatistics(buffered=0, written=2, dropped=0)
+    nursery.cancel_scope.cancel()
+
+
+async def test_a_full_buffer_is_written_at_once(autojump_clock: object, nursery: trio.Nursery) -> None:
+    sink = FakeSink()
+    writer = LogWriter(sink, flush_bytes=10)
+    nursery.start_soon(writer.run)
+    start = trio.current_time()
+    for _ in range(3):
+        writer.append(b"1234\n")
+    await trio.testing.wait_all_tasks_blocked()
+    assert [(at - start, data) for at, data in sink.data] == [(0.0, b"1234\n" * 3)]
+    nursery.cancel_scope.cancel()
+
+
+async def test_a_sink_that_blocks_costs_lines_and_nothing_else(autojump_clock: object, nursery: trio.Nursery) -> None:
+    sink = FakeSink()
+    sink.gate = trio.Event()
+    writer = LogWriter(sink, limit=50)
+    nursery.start_soon(writer.run)
+    writer.append(b"first 890\n")
+    await trio.sleep(2)
+    for _ in range(8):
+        writer.append(b"123456789\n")
+    assert writer.statistics() == LogStatistics(buffered=5, written=0, dropped=3)
+    sink.gate.set()
+    await trio.sleep(2)
+    assert [data for _, data in sink.data] == [b"first 890\n", b"123456789\n" * 5]
+    nursery.cancel_scope.cancel()
+
+
+async def test_a_full_disk_is_said_once_and_lived_with(
+    autojump_clock: object, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
+) -> None:
+    sink = FakeSink()
+    sink.errors = [OSError(errno.ENOSPC, "No space left on device") for _ in range(2)]
+    writer = LogWriter(sink)
+    nursery.start_soon(writer.run)
+    for _ in range(3):
+        writer.append(b"x\n")
+        await trio.sleep(2)
+    assert [record.message for record in caplog.records] == ["the access log cannot be written"]
+    assert writer.statistics() == LogStatistics(buffered=0, written=1, dropped=2)
+    nursery.cancel_scope.cancel()
+
+
+async def test_the_last_flush_takes_what_is_left() -> None:
+    sink = FakeSink()
+    writer = LogWriter(sink)
+    writer.append(b"x\n")
+    await writer.flush()
+    await writer.flush()
+    writer.reopen()
+    writer.close()
+    assert [data for _, data in sink.data] == [b"x\n"]
+    assert (sink.reopened, sink.closed) == (1, True)
+
+
+async def test_a_file_is_appended_to_and_followed_when_it_is_rotated(tmp_path: Path) -> None:
+    path = tmp_path / "access.log"
+    path.write_bytes(b"before\n")
+    sink = open_sink(str(path))
+    await sink.write(b"one\n")
+    path.rename(tmp_path / "access.log.1")
+    await sink.write(b"two\n")
+    sink.reopen()
+    await sink.write(b"three\n")
+    sink.close()
+    sink.close()
+    assert (tmp_path / "access.log.1").read_bytes() == b"before\none\ntwo\n"
+    assert path.read_bytes() == b"three\n"
+    assert oct(path.stat().st_mode & 0o777) == "0o640"
+
+
+async def test_a_file_that_cannot_be_reopened_goes_on_where_it_was(tmp_path: Path) -> None:
+    folder = tmp_path / "logs"
+    folder.mkdir()
+    sink = open_sink(str(folder / "access.log"))
+    folder.rename(tmp_path / "moved")
+    sink.reopen()
+    with pytest.raises(FileNotFoundError):
+        await sink.write(b"lost\n")
+    (tmp_path / "moved").rename(folder)
+    await sink.write(b"kept\n")
+    sink.close()
+    assert (folder / "access.log").read_bytes() == b"kept\n"
+
+
+@pytest.mark.parametrize("target", ["{}", "{}/none/access.log"])
+def test_a_path_that_cannot_be_written_is_refused(tmp_path: Path, target: str) -> None:
+    with pytest.raises(StartError, match="cannot write the access log") as refused:
+        open_sink(target.format(tmp_path))
+    assert refused.value.exit_code == 78
+
+
+async def test_a_file_is_written_without_a_thread(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def no_thread(*_given: object, **_settings: object) -> None:
+        raise AssertionError("a file is always ready")
+
+    monkeypatch.setattr(trio.to_thread, "run_sync", no_thread)
+    for target in (str(tmp_path / "access.log"), "/dev/null"):
+        sink = open_sink(target)
+        await sink.write(b"x" * 300_000)
+        sink.close()
+    assert (tmp_path / "access.log").stat().st_size == 300_000
+
+
+async def test_a_line_cut_off_by_an_error_does_not_swallow_the_next(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    path = tmp_path / "access.log"
+    sink = open_sink(str(path))
+    real = os.write
+    left = [6]  # bytes that still fit
+
+    def full(descriptor: int, data: memoryview) -> int:
+        if not left:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        return real(descriptor, data[: left.pop()])
+
+    monkeypatch.setattr(os, "write", full)
+    with pytest.raises(OSError, match="No space"):
+        await sink.write(b"one\ntwo\n")
+    with pytest.raises(OSError, match="No space"):
+        await sink.write(b"lost\n")
+    monkeypatch.setattr(os, "write", real)
+    await sink.write(b"three\n")
+    await sink.write(b"four\n")
+    sink.close()
+    assert path.read_bytes() == b"one\ntw\nthree\nfour\n"
+
+
+async def test_stdout_that_nobody_reads_does_not_hold_the_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    reader, pipe = os.pipe()
+    os.set_blocking(pipe, False)
+    sink = open_sink("-")
+    monkeypatch.setattr(sink, "_descriptor", pipe)
+    line = b"x" * 1023 + b"\n"
+    drained = 0
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(sink.write, line * 200)
+        # More than a pipe holds: the writer waits in its thread while this task goes on.
+        with trio.fail_after(30):
+            while drained < 200 * len(line):
+                drained += len(await trio.to_thread.run_sync(os.read, reader, 65536))
+    os.close(reader)
+    with pytest.raises(BrokenPipeError):
+        await sink.write(line)
+    os.close(pipe)
+    assert drained == 200 * len(line)
+
+
+async def test_a_terminal_gets_its_lines_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    reader, terminal = os.openpty()
+    tty.setraw(terminal)
+    sink = open_sink("-")
+    monkeypatch.setattr(sink, "_descriptor", terminal)
+    await sink.write(b"one\ntwo\n")
+    assert os.read(reader, 100) == b"one\ntwo\n"
+    os.close(reader)
+    os.close(terminal)
+
+
+async def test_lines_to_be_rendered_later_are_rendered_in_batches_and_in_order(autojump_clock: object) -> None:
+    sink = FakeSink()
+    writer = LogWriter(sink)
+    rendered: list[int] = []
+
+    def render(number: int) -> bytes:
+        rendered.append(number)
+        return b"%d\n" % number
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(writer.run)
+        await trio.testing.wait_all_tasks_blocked()
+        for number in range(BATCH - 1):
+            writer.append_later(render, number)
+        await trio.testing.wait_all_tasks_blocked()
+        assert rendered == []
+        assert writer.statistics().buffered == BATCH - 1
+        writer.append_later(render, BATCH - 1)
+        assert rendered == [], "whoever asks for a line must not wait for a batch of them"
+        await trio.testing.wait_all_tasks_blocked()
+        assert rendered == list(range(BATCH))
+        nursery.cancel_scope.cancel()
+    writer.append_later(render, BATCH)
+    await writer.flush()
+    assert b"".join(data for _, data in sink.data) == b"".join(b"%d\n" % number for number in range(BATCH + 1))
+    assert writer.statistics().written == BATCH + 1
+
+
+async def test_a_line_that_cannot_be_rendered_costs_only_itself(
+    autojump_clock: object, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
+) -> None:
+    sink = FakeSink()
+    writer = LogWriter(sink)
+    nursery.start_soon(writer.run)
+    await trio.testing.wait_all_tasks_blocked()
+    for number in range(2 * BATCH):
+        # Every eighth divides by nothing.
+        writer.append_later(lambda each: b"%d\n" % (each // (each % 8)), number)
+        await trio.sleep(0.1)
+    await trio.sleep(2)
+    assert b"".join(data for _, data in sink.data).count(b"\n") == 2 * BATCH * 7 // 8
+    assert writer.statistics() == LogStatistics(buffered=0, written=2 * BATCH * 7 // 8, dropped=2 * BATCH // 8)
+    assert len(caplog.records) == 1
+
+
+def test_lines_do_not_pile_up_when_nobody_finds_the_time() -> None:
+    rendered: list[int] = []
+    writer = LogWriter(FakeSink())
+
+    def render(number: int) -> bytes:
+        rendered.append(number)
+        return b"\n"
+
+    for number in range(MOST_PENDING):
+        assert rendered == []
+        writer.append_later(render, number)
+    assert rendered == list(range(MOST_PENDING))
+
+
+async def test_one_line_to_be_rendered_later_does_not_wait_for_ever(autojump_clock: object) -> None:
+    sink = FakeSink()
+    writer = LogWriter(sink)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(writer.run)
+        writer.append_later(lambda: b"alone\n")
+        await trio.sleep(1.5)
+        nursery.cancel_scope.cancel()
+    assert [data for _, data in sink.data] == [b"alone\n"]
+
+
+def contents(folder: Path) -> dict[str, str]:
+    return {each.name: each.read_text() for each in folder.iterdir()}
+
+
+async def test_other_files_are_written_beside_and_followed(autojump_clock: object, tmp_path: Path) -> None:
+    sink, path = FakeSink(), tmp_path / "errors.log"
+    writer = LogWriter(sink)
+    early = writer.beside(str(path))
+    assert writer.beside(str(path)) is early
+    assert not path.exists()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(writer.run)
+        await trio.testing.wait_all_tasks_blocked()
+        late = writer.beside(str(tmp_path / "late.log"))
+        early.append(b"a\n")
+        late.append(b"b\n")
+        await trio.sleep(2)
+        path.rename(tmp_path / "errors.log.1")
+        early.append(b"c\n")
+        await trio.sleep(2)
+        early.append(b"d\n")
+        writer.leave(str(path))
+        await trio.testing.wait_all_tasks_blocked()
+        late.append(b"e\n")
+        await writer.flush()
+        nursery.cancel_scope.cancel()
+    writer.leave(str(tmp_path / "late.log"))
+    assert contents(tmp_path) == {
+        "errors.log": "c\nd\n",
+        "errors.log.1": "a\n",
+        "late.log": "b\ne\n",
+    }
+    assert sink.data == []
+
+
+async def test_a_pipe_that_nobody_reads_costs_its_lines(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    os.mkfifo(tmp_path / "pipe")
+    writer = LogWriter(FakeSink()).beside(str(tmp_path / "pipe"))
+    writer.append(b"a\n")
+    await writer.flush()
+    assert writer.statistics().dropped == 1
+    assert [record.message for record in caplog.records] == ["the access log cannot be written"]
+
+
+def test_files_beside_are_few(caplog: pytest.LogCaptureFixture) -> None:
+    writer = LogWriter(FakeSink())
+    files = {id(writer.beside(f"/{number}")) for number in range(MOST_FILES)}
+    assert len(files) == MOST_FILES
+    assert writer.beside("/more") is writer
+    assert len(caplog.records) == 1

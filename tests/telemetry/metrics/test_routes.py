@@ -1,0 +1,53 @@
+"""Routes with statistics of their own."""
+
+from __future__ import annotations
+
+import re
+
+import attrs
+
+from meshd.protocol.snapshot.route import RetryPolicy
+from tests.fakes import answer, hang
+from tests.proxy.rig import Rig
+from tests.proxy.snapshots import forward, gateway, route
+
+A = "10.0.0.1:9080"
+
+
+def numbers(rig: Rig) -> dict[str, float]:
+    """The series of ``pay``, by their names and codes."""
+    found = {}
+    for line in rig.metrics().splitlines():
+        series = re.fullmatch(r'envoy_vhost_route_(\w+)\{envoy_virtual_host="vh",envoy_route="pay"(.*)\} (\S+)', line)
+        if series and "bucket" not in series[1]:
+            found[series[1] + "".join(re.findall(r'code(?:_class)?="(\d+)"', series[2]))] = float(series[3])
+    return found
+
+
+async def test_a_route_that_asks_is_counted_by_itself(nursery, autojump_clock):
+    retry = RetryPolicy(attempts=1, on=("5xx",))
+    critical = attrs.evolve(route(forward("a", retry=retry, timeout=2.0), "/pay"), stat_prefix="pay")
+    rig = await Rig.start(nursery, gateway(critical, route(forward("a")), endpoints={"a": [A]}))
+    backend = await rig.upstream(A)
+    backend.script(answer(503), answer(delay=0.5), answer(404), hang())
+    assert [(await rig.get("/pay")).status for _ in range(3)] == [200, 404, 504]
+    await rig.get("/other")
+    found = numbers(rig)
+    assert found.pop("upstream_rq_time_sum") > 2500
+    assert found == {
+        "upstream_rq_total": 4,
+        "upstream_rq_retry": 1,
+        "upstream_rq_timeout": 1,
+        "upstream_rq_time_count": 3,
+        "upstream_rq_xx2": 1,
+        "upstream_rq_xx4": 1,
+        "upstream_rq_xx5": 1,
+        "upstream_rq200": 1,
+        "upstream_rq404": 1,
+        "upstream_rq504": 1,
+    }
+
+
+async def test_where_no_route_asks_there_are_none(nursery, autojump_clock):
+    rig = await Rig.start(nursery, gateway(route(forward("a")), endpoints={"a": [A]}))
+    assert "envoy_vhost" not in rig.metrics()

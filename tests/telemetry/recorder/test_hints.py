@@ -1,0 +1,56 @@
+"""`meshd why` names the application that sent an error, and says if it did not pass on ``x-request-id``."""
+
+from __future__ import annotations
+
+import json
+
+import attrs
+
+from meshd.exchange import Exchange
+from meshd.protocol.snapshot.matches import Direction
+from meshd.telemetry.recorder.json import Wanted, render_records
+from meshd.telemetry.recorder.observer import Recorder
+from tests.telemetry.records import finished, tell
+
+
+def request(request_id: bytes, direction: Direction, started: float, status: int = 500) -> Exchange:
+    exchange = finished()
+    exchange.connection = attrs.evolve(exchange.connection, direction=direction)
+    exchange.request_id, exchange.started, exchange.status = request_id, started, status
+    exchange.detail, exchange.upstream_host = "via_upstream", "127.0.0.1:8080"
+    return exchange
+
+
+def reason(*exchanges: tuple[Exchange, float], **wanted: str) -> str:
+    """The reason of the last exchange, after these have ended at these times."""
+    recorder = Recorder(1_000_000, lambda: 0.0)
+    for exchange, ended in exchanges:
+        tell(recorder.reader("v1"), exchange, ended)
+    found = json.loads(b"".join(render_records(recorder, Wanted(**wanted), now=200.0, wall=200.0)))
+    return str(found["requests"][0]["reason"])
+
+
+def test_the_application_that_sent_the_error() -> None:
+    said = reason((request(b"aaaa", Direction.INBOUND, 100.0), 102.0), id="aaaa")
+    assert said == "the application at 127.0.0.1:8080 sent this response, not meshd: read its log"
+
+
+def test_an_application_that_does_not_pass_on_the_id() -> None:
+    called = request(b"bbbb-1", Direction.OUTBOUND, 100.5), 101.0
+    said = reason(called, (request(b"aaaa", Direction.INBOUND, 100.0), 102.0), id="aaaa")
+    assert "did not pass on the header x-request-id" in said
+    assert "bbbb-1 (reviews:9080)" in said
+
+
+def test_requests_with_a_received_id_are_no_proof() -> None:
+    other = request(b"bbbb", Direction.INBOUND, 99.0, 200), 101.5
+    called = request(b"bbbb", Direction.OUTBOUND, 100.5), 101.0
+    assert "x-request-id" not in reason(called, other, (request(b"aaaa", Direction.INBOUND, 100.0), 102.0), id="aaaa")
+    passed = request(b"aaaa", Direction.OUTBOUND, 100.5), 101.0
+    assert "x-request-id" not in reason(passed, (request(b"aaaa", Direction.INBOUND, 100.0), 102.0), id="aaaa")
+
+
+def test_only_errors_of_the_application_and_only_for_one_request() -> None:
+    assert reason((request(b"aaaa", Direction.INBOUND, 100.0, 200), 102.0), id="aaaa") == ""
+    assert reason((request(b"aaaa", Direction.OUTBOUND, 100.0), 102.0), id="aaaa") == ""
+    assert reason((request(b"aaaa", Direction.INBOUND, 100.0), 102.0)) == ""

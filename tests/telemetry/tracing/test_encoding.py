@@ -1,0 +1,27 @@
+"""OTLP's bytes, read by the library that meshd does without."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.net.protobuf import BrokenMessage
+from meshd.telemetry.collectors.otlp import encode_batch, encode_resource, rejected
+from meshd.telemetry.tracing.encoding import Span, encode_otlp_span
+from tests.telemetry.tracing.collecting import read_otlp
+
+TRACE, ID = b"0af7651916cd43dd8448eb211c80319c", b"b7ad6b7169203331"
+
+
+@pytest.mark.parametrize("length", [0, 1, 100, 115, 116, 117, 118, 119, 120, 127, 128, 200, 16384])
+def test_values_of_every_length(length: int) -> None:
+    tags = {"name": "x" * length, "n" * (length % 300 + 1): "é\udcff"}
+    span = Span(TRACE, ID, b"", "n", client=False, began=1.0, ended=2.0, tags=tags)
+    (told,) = read_otlp(encode_batch(encode_resource({"service.name": "s" * length}), [encode_otlp_span(span)]))
+    assert told.tags == {"name": "x" * length, "n" * (length % 300 + 1): "é?"}
+    assert (told.trace, told.id, told.service) == (TRACE.decode(), ID.decode(), "s" * length)
+
+
+@pytest.mark.parametrize("data", [b"\x0a", b"\x0a\x05ab", b"\x0b", b"\x08", b"\xff" * 12, b"\x09abc"])
+def test_what_is_no_message(data: bytes) -> None:
+    with pytest.raises(BrokenMessage):
+        rejected(data)

@@ -1,0 +1,58 @@
+"""Bytes to text: whichever way a file was saved, it says the same at the same places."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.config.yaml.parser import parse
+from meshd.text import NotText, read_text
+
+CLEAN = "# Grüße\na: 1\nb:\n- c: 'ü'\n"
+
+
+@pytest.mark.parametrize(
+    "saved",
+    [
+        CLEAN.encode(),
+        CLEAN.encode("utf-8-sig"),
+        CLEAN.encode("utf-16"),
+        ("\ufeff" + CLEAN).encode("utf-16-be"),
+        CLEAN.encode("utf-32"),
+        ("\ufeff" + CLEAN).encode("utf-32-be"),
+        CLEAN.encode("utf-16-le"),
+        CLEAN.encode("utf-16-be"),
+        CLEAN.encode("utf-32-le"),
+        CLEAN.encode("utf-32-be"),
+        CLEAN.replace("\n", "\r\n").encode(),
+        CLEAN.replace("\n", "\r\n").encode("utf-16"),
+        CLEAN.replace("\n", "\r").encode(),
+        CLEAN.replace("\n", "\r\n", 2).encode(),
+    ],
+)
+def test_the_same_text(saved: bytes) -> None:
+    assert read_text(saved) == CLEAN
+    assert parse(saved) == parse(CLEAN)
+
+
+def test_texts_that_were_put_together() -> None:
+    joined = "a: 1\n".encode("utf-8-sig") + "---\nb: 2\n".encode("utf-8-sig")
+    assert [tree.value for tree in parse(joined).trees] == [{"a": 1}, {"b": 2}]
+    assert read_text("a: '\ufeff'\n") == "a: '\ufeff'\n", "within a line it is text"
+
+
+@pytest.mark.parametrize(
+    ("saved", "place", "said"),
+    [
+        ("a: 1\nb: grün\n".encode("cp1252"), (2, 6), "the file is not UTF-8 text: the byte 0xFC is not valid"),
+        ("ü: 'ü\n".encode() + b"\xe9", (2, 1), "byte 0xE9"),
+        ("a: 1\nb".encode("utf-16") + b"\x00", (2, 2), "the file is not valid UTF-16-LE text"),
+    ],
+)
+def test_no_text(saved: bytes, place: tuple[int, int], said: str) -> None:
+    with pytest.raises(NotText, match=said) as caught:
+        read_text(saved)
+    assert caught.value.place == place
+
+
+def test_nothing() -> None:
+    assert read_text(b"") == read_text("") == ""

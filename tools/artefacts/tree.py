@@ -1,0 +1,85 @@
+"""The directory with meshd and its libraries that the single file, the Debian package and the image contain.
+
+Libraries with C code have one file for each version of Python. All of them are in this directory, so that one download
+works with all of these versions.
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from importlib.metadata import Distribution, distributions
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from tools.artefacts.archives import Member, files_below
+
+PYTHONS = ("3.11", "3.12", "3.13", "3.14")
+"""The versions that a release supports: those of the classifiers in ``pyproject.toml``."""
+FOR_ONE_PYTHON = re.compile(r"^Tag: cp3\d+-cp3\d+-", re.MULTILINE)
+ABOUT_PIP = ("RECORD", "INSTALLER", "REQUESTED", "direct_url.json")
+"""Files that describe one installation by pip. They contain paths of the build machine."""
+
+
+def install(wheel: Path, constraints: Path, target: Path) -> None:
+    """Install a wheel and its dependencies into an empty directory, for all versions of Python."""
+    _pip(target, "--constraint", str(constraints), str(wheel))
+    own = f"{sys.version_info.major}.{sys.version_info.minor}"
+    found = [each for each in distributions(path=[str(target)]) if _tags(each) and FOR_ONE_PYTHON.search(_tags(each))]
+    names = [f"{each.name}=={each.version}" for each in found]
+    for python in PYTHONS:
+        if python != own:
+            with TemporaryDirectory() as folder:
+                _pip(Path(folder), "--no-deps", "--only-binary=:all:", f"--python-version={python}", *names)
+                _add_extensions(Path(folder), target)
+    shutil.rmtree(target / "bin", ignore_errors=True)
+    for path in target.glob("*.dist-info/*"):
+        if path.name in ABOUT_PIP:
+            path.unlink()
+
+
+def _pip(target: Path, *arguments: str) -> None:
+    command = (sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--disable-pip-version-check")
+    subprocess.run([*command, "--target", str(target), *arguments], check=True)
+
+
+def _tags(distribution: Distribution) -> str:
+    return distribution.read_text("WHEEL") or ""
+
+
+def _add_extensions(other: Path, target: Path) -> None:
+    """Add the files that the libraries have only for another version of Python."""
+    for path in sorted(other.rglob("*")):
+        own = target / path.relative_to(other)
+        if path.name == "WHEEL":
+            own.write_text(
+                own.read_text().rstrip() + "\n" + "".join(re.findall(r"^Tag: .*\n", path.read_text(), re.MULTILINE))
+            )
+        elif path.is_dir() or path.name in ABOUT_PIP or path.parent == other / "bin":
+            continue
+        elif not own.exists():
+            own.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(path, own)
+        elif own.read_bytes() != path.read_bytes():
+            raise SystemExit(f"{path.relative_to(other)} is different in another version of Python")
+
+
+def environment(packages: Path, prefix: str, final: str) -> Iterator[Member]:
+    """A virtual environment that uses the Python of the system.
+
+    Args:
+        packages: The directory that ``install`` has filled.
+        prefix: The directory of the environment in the archive.
+        final: The directory from which the program runs.
+    """
+    start = f"#!/{final}/bin/python3\nfrom meshd.cli.main import main\n\nmain()\n"
+    yield Member(f"{prefix}/bin/meshd", start.encode(), 0o755)
+    yield Member(f"{prefix}/bin/python3", link="/usr/bin/python3")
+    yield Member(f"{prefix}/pyvenv.cfg", b"home = /usr/bin\ninclude-system-site-packages = false\n")
+    for python in PYTHONS:
+        # Python searches lib/python3.N/site-packages. All versions use the same directory.
+        yield Member(f"{prefix}/lib/python{python}", link=".")
+    yield from files_below(packages, f"{prefix}/lib/site-packages")

@@ -1,0 +1,115 @@
+"""Writes the reference of finding codes from the tables of the analyses.
+
+python -m tools.reference.analysis docs/reference/analysis.md          write it
+python -m tools.reference.analysis --check docs/reference/analysis.md  exit 1 if it is not current
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+
+from meshd.analysis.analyzers.help import FINDING_HELP
+from meshd.analysis.analyzers.registry import ANALYZERS, ON_REQUEST
+from meshd.config.model.codes import CODES, Code
+from tools.reference.page import write_or_check
+
+HEAD = """# Finding codes
+
+`make docs-reference` generates this page from the program; do not edit it.
+
+`meshd analyze PATH...` reads files and directories, checks every resource, and checks all of them together.
+It needs no mesh and no cluster.
+A running control plane does the same check for its configuration. It skips analyses marked *files only*, because they depend on the workloads that exist at the moment.
+
+`IST` codes are Istio's, with Istio's names, levels and meaning. `MD` codes are meshd's own.
+The meaning of a code never changes, and the code of a removed finding is never used again.
+
+## Rules of the analysis
+
+General:
+
+- Resources without a namespace belong to `default`, or to the namespace of `--namespace`.
+- An invalid resource still takes part in the analysis of the others, so one mistake causes only one finding.
+- Several equal findings of one resource become one, at the first place and with the lines of the others.
+  Where Istio reports every line (for example for a missing host, port or gateway), meshd does, too.
+- Istio's analyzers ignore the namespaces of Kubernetes itself, such as `kube-system`.
+- If a directory contains a file without any resource, the finding is an Info (MD0067). If you name the file itself, it is an error.
+
+Workloads and sidecars:
+
+- A Deployment, or another resource that creates pods, stands for its future pods.
+- If there are no Namespace resources, such pods count as part of the mesh. Otherwise their namespace needs the injection label.
+- If no resource describes a workload, policies without a matching workload are not reported (IST0127). The same applies to namespaces (IST0101).
+- If there are Deployments but no Pods, a subset without workloads and without a route is not reported (IST0173): it may belong to a future version.
+- In a running mesh, a subset without workloads is only an error if a route sends requests to it (IST0173). Otherwise it is a warning, so you can define the subset before you start the new version. In files, it is always an error, as in Istio.
+- Istio only checks whether any pod has the labels of a subset (IST0173). MD0066 reports subsets whose labels only belong to workloads of other services.
+- Resources with `targetRefs` need no workload (IST0127, IST0160).
+
+Gateways and hosts:
+
+- The default ingress gateway of Istio, `istio: ingressgateway` in `istio-system`, always exists, and so does its Service `istio-ingressgateway`, unless a resource defines them.
+  Its Service has the ports of older and newer releases of Istio. Istio's own analysis knows only four of them, and reports port 8080 of its Bookinfo example (IST0162).
+- `./gateway` is a gateway in the namespace of the VirtualService (IST0101, IST0132, IST0149), as for proxies.
+- A gateway's route without a subset is not reported if all workloads of the host belong to the selected subset (IST0140).
+- A DestinationRule for a wildcard applies to every host that it matches. One such host is enough (IST0174), and all of them have its subsets (IST0101).
+- A DestinationRule defines the subsets of a host outside the mesh in every namespace that sees the rule (IST0101), as for proxies.
+
+## Hide findings
+
+- For one run: `-S 'IST0118=Service default/*'`. Both sides may contain `*`.
+- Permanently: the annotation `galley.istio.io/analyze-suppress: IST0118,IST0108` on a resource. `*` means all codes.
+- `--output-threshold` sets the lowest level that is shown, `--failure-threshold` the lowest level with which the command fails.
+
+| exit code | meaning |
+|---|---|
+| 0 | no finding at or above the failure threshold |
+| 1 | a finding at or above the failure threshold |
+| 2 | wrong usage |
+| 65 | a file is not readable |
+
+"""
+
+TABLES = (("IST", "Istio's codes"), ("MD", "meshd's codes"))
+
+
+def page() -> str:
+    """The complete page."""
+    return HEAD + "\n".join(part for prefix, title in TABLES for part in _table(prefix, title)) + "\n"
+
+
+def _table(prefix: str, title: str) -> Iterator[str]:
+    yield f"## {title}"
+    yield ""
+    for code in sorted(CODES.values(), key=lambda each: each.code):
+        if code.code.startswith(prefix):
+            yield from _section(code)
+
+
+def _section(code: Code) -> Iterator[str]:
+    advice = FINDING_HELP[code.code]
+    yield f'<a id="{code.code.lower()}"></a>'
+    yield f"### {code.code} {code.name}"
+    yield ""
+    yield f"*{code.level.value}.* {advice.meaning}"
+    if advice.remedy:
+        yield f"**How to fix it:** {advice.remedy}"
+    if advice.why_not:
+        yield f"Not reported: {advice.why_not}"
+    found_by = _found_by(code.code)
+    if found_by:
+        yield f"Found by {', '.join(found_by)}."
+    yield ""
+
+
+def _found_by(code: str) -> list[str]:
+    """The analyzers that report a code."""
+    return [
+        f"`{analysis.name}`{' (files only)' if analysis.offline else ''}"
+        for analysis in (*ANALYZERS, *ON_REQUEST)
+        if code in analysis.codes
+    ]
+
+
+if __name__ == "__main__":
+    sys.exit(write_or_check(page()))

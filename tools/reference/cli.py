@@ -1,0 +1,114 @@
+"""Writes the reference of the command line from the commands themselves.
+
+python -m tools.reference.cli docs/reference/cli.md          write it
+python -m tools.reference.cli --check docs/reference/cli.md  exit 1 if it is not current
+"""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Iterator
+from functools import cache
+from typing import Any
+
+import typer
+
+from meshd.cli.commands import ALIASES, GROUPS, application
+from tools.reference.page import write_or_check
+
+app = application()
+
+HEAD = """# Command line
+
+`make docs-reference` generates this page from the program; do not edit it.
+
+You can set every flag with the environment variable in its description. The flag has priority over the variable.
+For a repeatable flag, separate the values in the variable with spaces.
+
+Addresses have the format `[HOST]:PORT`. Without a host, a listener uses every interface. With port 0, it uses any free port.
+
+| exit code | meaning |
+|---|---|
+| 0 | success |
+| 1 | failure while running |
+| 2 | wrong usage |
+| 65 | unusable configuration |
+| 69 | control plane not reachable |
+| 78 | the process cannot start with this configuration |
+
+| signal | effect |
+|---|---|
+| SIGTERM, SIGINT | drain, then stop. A second signal stops the process at once. |
+| SIGHUP | read static configuration again |
+| SIGUSR1 | open the log files again, after logrotate has renamed them |
+"""
+
+
+def page() -> str:
+    """The complete page."""
+    return HEAD + "".join(overview()) + "".join(sections(command_tree(), "meshd", "MESHD"))
+
+
+@cache
+def command_tree() -> Any:
+    """All commands with their flags. Typer needs a second to build them."""
+    return typer.main.get_command(app)
+
+
+def overview() -> Iterator[str]:
+    """All commands in the groups of ``meshd --help``, with links to their sections."""
+    yield "\n| command | purpose |\n|---|---|\n"
+    for heading, entries in GROUPS.items():
+        yield f"| **{heading}** | |\n"
+        for name, entry in entries.items():
+            short = "".join(f", `{alias}`" for alias, full in ALIASES.items() if full == name)
+            yield f"| [`{name}`](#{anchor(name)}){short} | {entry.about} |\n"
+
+
+def anchor(name: str) -> str:
+    """The anchor of the first section of a command."""
+    inner = getattr(command_tree().commands[name], "commands", {})
+    return "-".join(["meshd", name, *list(inner)[:1]])
+
+
+def sections(command: Any, name: str, prefix: str) -> Iterator[str]:
+    """A section for each command, in the order of ``--help``."""
+    for child_name, child in command.commands.items():
+        full, variable = f"{name} {child_name}", f"{prefix}_{child_name.upper().replace('-', '_')}"
+        if hasattr(child, "commands"):
+            yield from sections(child, full, variable)
+        else:
+            yield section(child, full, variable)
+
+
+def section(command: Any, name: str, prefix: str) -> str:
+    """One command: its purpose and its flags."""
+    arguments = [each for each in command.params if each.param_type_name == "argument"]
+    usage = " ".join([name, "[OPTIONS]", *(each.metavar or each.name.upper() for each in arguments)])
+    rows = "".join(row(each, prefix) for each in command.params if each.param_type_name == "option" and not each.hidden)
+    text = f"\n## {name}\n\n    {usage}\n\n{inspect.cleandoc(command.help or '')}\n"
+    return text + (f"\n| flag | meaning |\n|---|---|\n{rows}" if rows else "")
+
+
+def row(option: Any, prefix: str) -> str:
+    """One flag."""
+    flags = ", ".join(f"`{flag}`" for flag in option.opts)
+    value = "" if option.is_flag else f" `{(option.metavar or 'TEXT')}`"
+    longest = max(option.opts, key=len).lstrip("-").replace("-", "_").upper()
+    default = shown_default(option)
+    required = " Required." if option.required else ""
+    meaning = f"{option.help or ''}{required}{f' Default: {default}.' if default else ''} `{prefix}_{longest}`"
+    cells = [cell.replace("|", "\\|") for cell in (flags + value, meaning)]
+    return f"| {' | '.join(cells)} |\n"
+
+
+def shown_default(option: Any) -> str:
+    """The default as ``--help`` shows it, "" if there is none."""
+    if isinstance(option.show_default, str):
+        return option.show_default
+    return str(option.default) if option.default not in (None, "", False, ()) and not option.required else ""
+
+
+if __name__ == "__main__":
+    sys.exit(write_or_check(page()))

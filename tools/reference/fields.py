@@ -1,0 +1,276 @@
+"""Writes the reference of kinds and fields from their classes.
+
+python -m tools.reference.fields docs/reference/fields.md          write it
+python -m tools.reference.fields --check docs/reference/fields.md  exit 1 if it is not current
+"""
+
+from __future__ import annotations
+
+import inspect
+import sys
+import types
+from collections.abc import Iterable, Iterator, Mapping
+from enum import StrEnum
+from typing import Annotated, Any, Union, get_args, get_origin
+
+import attrs
+
+from meshd.config.kinds import fields as kinds_fields
+from meshd.config.kinds.mesh.config import MeshConfig, MeshNetworks
+from meshd.config.kinds.registry import FOREIGN_KINDS, GATEWAY_API, KINDS, Kind
+from meshd.durations import format_duration
+from tools.reference.page import write_or_check
+
+HEAD = """# Kinds and fields
+
+`make docs-reference` generates this page from the program; do not edit it.
+
+meshd knows every field that Istio has.
+
+## Unsupported fields
+
+meshd does not support these fields, or supports only a part of them:
+
+"""
+
+EXPLANATION = """
+Fields that are not in this table work as in Istio. The exception is settings for Istio's own programs or for Kubernetes: meshd ignores them.
+[Support](#support) explains the words in the last column.
+[Kinds](#kinds) also lists the kinds of resources that meshd does not support.
+
+## Support
+
+The tables on this page show the support of each field:
+
+| support | meaning |
+|---|---|
+| **supported** | The field has the effect that Istio's documentation describes. |
+| **in part** | The field has a part of its effect. A warning describes the missing part. |
+| **warned** | meshd checks the field, but it has no effect yet. If you set it to another value than the default, you get a warning (MD0002). |
+| **refused** | meshd does not support this field. Ignoring it would allow too many requests, so meshd rejects the resource. |
+| **noted** | The field only concerns Istio's own programs or Kubernetes. You get an info (MD0005). |
+
+All fields inside a *warned* field are *warned*, too.
+An unknown field is an error, and the message suggests similar names.
+
+Types are Istio's. `int32` and similar types have the range of their name, a duration has Go's format (`2s`, `1h30m`, `100ms`), and `bytes` is base64.
+You can write a whole number with a point (`1.0`) but not in quotes. `null` means the same as a missing field.
+If a default is empty, Istio's documentation describes the meaning of the missing field.
+
+## Kinds
+
+"""
+
+MESH_HEAD = """
+# Settings of the mesh
+
+Istio keeps these settings as text in the ConfigMap `istio` of the root namespace, with the keys `mesh` and `meshNetworks`.
+`--mesh-config` and `--mesh-networks` read them from files.
+Kubernetes does not check this text. So meshd reads it as Istio does, and also accepts original field names (`trust_domain`) and numbers in quotes.
+"""
+
+
+@attrs.frozen
+class Use:
+    """A class, and which of its fields have an effect."""
+
+    resource: type[Any]
+    has_effect: bool
+
+
+def status_of(resource: type[Any], name: str, *, has_effect: bool = True) -> str:
+    """The support of a field.
+
+    Args:
+        resource: The class of the field.
+        name: Its name in JSON.
+        has_effect: Whether the class as a whole has an effect.
+    """
+    if name in getattr(resource, "REFUSED", ()):
+        return "refused"
+    if name in getattr(resource, "IRRELEVANT", ()):
+        return "noted"
+    if name in getattr(resource, "UNSUPPORTED", ()) or not has_effect:
+        return "warned"
+    return "in part" if name in getattr(resource, "PARTLY", ()) else "supported"
+
+
+def classes(roots: Iterable[tuple[type[Any], bool]]) -> dict[type[Any], bool]:
+    """Every class within these, in the order of the page, and whether it has an effect anywhere."""
+    found: dict[type[Any], bool] = {}
+
+    def visit(resource: type[Any], *, has_effect: bool) -> None:
+        if resource in found and (found[resource] or not has_effect):
+            return
+        found[resource] = has_effect
+        for name, field in fields(resource):
+            inner = class_within(field.type)
+            if inner is not None:
+                status = status_of(resource, name, has_effect=has_effect)
+                visit(inner, has_effect=status in {"supported", "in part"})
+
+    for resource, has_effect in roots:
+        visit(resource, has_effect=has_effect)
+    return found
+
+
+def fields(resource: type[Any]) -> Iterator[tuple[str, Any]]:
+    """The fields of a class by their names in JSON."""
+    attrs.resolve_types(resource)
+    for field in attrs.fields(resource):
+        if field.init and not field.metadata.get("derived"):
+            yield field.name.removesuffix("_"), field
+
+
+def class_within(cls: Any) -> type[Any] | None:
+    """The class of a field, of a list's items, or of a mapping's values."""
+    if attrs.has(cls):
+        found: type[Any] = cls
+        return found
+    if get_origin(cls) is Annotated:
+        return None
+    return next((inner for each in get_args(cls) if (inner := class_within(each)) is not None), None)
+
+
+def type_text(cls: Any) -> str:
+    """A type as in Istio's documentation."""
+    origin = get_origin(cls)
+    if origin in (Union, types.UnionType):
+        if cls == kinds_fields.IntOrString:
+            return "int or string"
+        rest = [type_text(each) for each in get_args(cls) if each is not type(None)]
+        return " or ".join(dict.fromkeys("int or string" if set(rest) == {"int", "string"} else each for each in rest))
+    if origin is tuple:
+        return f"{type_text(get_args(cls)[0])}[]"
+    if origin is kinds_fields.Map:
+        return f"map of {type_text(get_args(cls)[1])}"
+    named = {
+        kinds_fields.Int32: "int32",
+        kinds_fields.Natural: "int32",
+        kinds_fields.UInt32: "uint32",
+        kinds_fields.Int64: "int64",
+        kinds_fields.UInt64: "uint64",
+    }
+    named |= {
+        kinds_fields.Base64: "bytes",
+        kinds_fields.Duration: "duration",
+        str: "string",
+        float: "double",
+        Any: "any",
+    }
+    if cls in named:
+        return named[cls]
+    if isinstance(cls, type) and issubclass(cls, StrEnum):
+        return ", ".join(f"`{member}`" for member in cls)
+    return link(cls) if attrs.has(cls) else str(cls.__name__)
+
+
+def default_text(field: Any) -> str:
+    """A default in the form of a resource, "" if a missing field has its own meaning."""
+    default = field.default
+    if default is attrs.NOTHING:
+        return "required"
+    if default in (None, "", ()) or isinstance(default, kinds_fields.Map) or attrs.has(type(default)):
+        return ""
+    if isinstance(default, bool):
+        return f"`{str(default).lower()}`"
+    if isinstance(default, tuple):
+        if any(attrs.has(type(each)) for each in default):
+            return "an empty one"
+        return f"`[{', '.join(map(str, default))}]`"
+    if "Duration" in str(field.type):
+        return f"`{format_duration(default)}`"
+    return f"`{default}`"
+
+
+def link(cls: type[Any]) -> str:
+    """A link to the section of a class."""
+    return f"[{cls.__name__}](#{anchor(cls)})"
+
+
+def anchor(cls: type[Any]) -> str:
+    """The anchor of a class. Its package distinguishes it from classes of the same name, such as the two Gateways."""
+    package = cls.__module__.removeprefix("meshd.config.kinds.").partition(".")[0]
+    return f"{package.replace('_', '-')}-{cls.__name__}".lower()
+
+
+def section(resource: type[Any], *, has_effect: bool) -> str:
+    """One class: its purpose, and its fields."""
+    about = inspect.cleandoc(resource.__doc__ or "").replace("``", "`")
+    rows = [
+        (name, type_text(field.type), default_text(field), status_of(resource, name, has_effect=has_effect))
+        for name, field in fields(resource)
+    ]
+    rows += [
+        (name, "", "", status_of(resource, name, has_effect=has_effect)) for name in field_names(resource)[len(rows) :]
+    ]
+    text = f'\n<a id="{anchor(resource)}"></a>\n\n### {resource.__name__}\n\n{about}\n'
+    if not rows:
+        return text
+    lines = "".join(f"| `{name}` | {kind} | {default} | {status} |\n" for name, kind, default, status in rows)
+    return f"{text}\n| field | type | default | |\n|---|---|---|---|\n{lines}"
+
+
+def unsupported_table(found: Mapping[type[Any], bool]) -> str:
+    """The fields that have no effect, or only a part of it.
+
+    Args:
+        found: The result of ``classes``. Classes without any effect are missing in the table, because it has the field
+            that contains them.
+    """
+    lines = []
+    for resource in (each for each, has_effect in found.items() if has_effect):
+        support = {name: status_of(resource, name) for name in field_names(resource)}
+        for status in ("refused", "warned", "in part"):
+            names = ", ".join(f"`{name}`" for name in support if support[name] == status)
+            lines += [f"| {link(resource)} | {names} | {status} |\n"] if names else []
+    return f"| resource or part | fields | support |\n|---|---|---|\n{''.join(lines)}"
+
+
+def field_names(resource: type[Any]) -> tuple[str, ...]:
+    """All fields of a class, at the end those that exist only in Istio."""
+    known = tuple(name for name, _ in fields(resource))
+    others = {*getattr(resource, "UNSUPPORTED", ()), *getattr(resource, "IRRELEVANT", ())}
+    return (*known, *sorted(others.difference(known)))
+
+
+def kinds_table() -> str:
+    """Every kind, and its support."""
+    rows = [(kind, "supported" if kind.supported else "warned: no effect yet (MD0003)") for kind in KINDS]
+    rows += [(kind, _foreign(kind)) for kind in FOREIGN_KINDS]
+    lines = []
+    for kind, status in rows:
+        versions = ", ".join(f"`{kind.group}/{each}`" if kind.group else f"`{each}`" for each in kind.versions)
+        name = link(kind.resource) if kind in KINDS else kind.name
+        lines.append(f"| {name} | {versions} | {status} |\n")
+    return f"| kind | versions | |\n|---|---|---|\n{''.join(lines)}"
+
+
+def _foreign(kind: Kind) -> str:
+    if kind.noted:
+        return kind.noted
+    if kind.group.endswith("istio.io"):
+        return "warned: not supported yet (MD0003); if it could refuse requests, proxies refuse its traffic (MD0160)"
+    return f"{'warned: no effect yet (MD0003)' if kind.group == GATEWAY_API else 'noted'}; analyses read it"
+
+
+def roots() -> tuple[tuple[type[Any], bool], ...]:
+    """The top-level classes."""
+    return tuple((kind.resource, kind.supported) for kind in KINDS)
+
+
+MESH_ROOTS = ((MeshConfig, True), (MeshNetworks, True))
+
+
+def page() -> str:
+    """The complete page."""
+    of_documents = classes(roots())
+    of_the_mesh = {each: effect for each, effect in classes(MESH_ROOTS).items() if each not in of_documents}
+    text = HEAD + unsupported_table({**of_documents, **of_the_mesh}) + EXPLANATION + kinds_table()
+    text += "".join(section(each, has_effect=effect) for each, effect in of_documents.items())
+    text += MESH_HEAD
+    return text + "".join(section(each, has_effect=effect) for each, effect in of_the_mesh.items())
+
+
+if __name__ == "__main__":
+    sys.exit(write_or_check(page()))

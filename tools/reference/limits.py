@@ -1,0 +1,215 @@
+"""Writes docs/reference/limits.md from the classes with the limits.
+
+python -m tools.reference.limits docs/reference/limits.md          write it
+python -m tools.reference.limits --check docs/reference/limits.md  exit 1 if it is not current
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import re
+import sys
+import textwrap
+from typing import Any
+
+import attrs
+
+from meshd.app.limits import GATEWAY, NOT_OF_PROXIES, OWN_FLAG, SIDECAR, Limits
+from meshd.config.documents.directory import DirectoryLimits
+from meshd.config.yaml import parser
+from meshd.control.graph.builder import GraphLimits
+from meshd.net.http.limits import HttpLimits
+from meshd.proxy.limits import DnsLimits, ProxyLimits
+from tools.reference.page import write_or_check
+
+HEAD = """# Limits
+
+`make docs-reference` generates this page from the program; do not edit it.
+
+Every limit of a sidecar or gateway has a default. This page shows how to change a limit, and lists all limits.
+
+| what you see | limit |
+|---|---|
+| status 431, for example because of large cookies or tokens | `max-head`; `max-headers` if there are more than 100 headers |
+| status 414, because the URL is too long | `max-uri` |
+| status 408, because the client sends too slowly | `header-timeout` for the headers, `body-timeout` for the body |
+| status 503 with the flag `OM` | `memory`: see [Overload](#overload) |
+| status 504 after one hour without data | `stream-idle-timeout` |
+| with many connections, new clients must wait or are refused | `connections`, `connections-per-listener`; also allow [more open files](../how-to/production.md#sizes) |
+| a client with many connections is refused | `connections-per-source` |
+| status 413, because an upload is too large | not a limit of this page: see [Uploads](../how-to/gateway.md#limit-the-size-of-uploads) |
+| status 429 | not a limit of this page: see [Rate limits](../how-to/rate-limits.md) |
+| a request ends after some seconds with the status 504 | not a limit of this page: see [Timeout](../how-to/traffic.md#timeout) |
+
+A request can pass through several proxies: a gateway, the sidecar of the caller, and the sidecar of the service. Change the limit at each of them.
+
+## Change a limit
+
+| where the proxy runs | what to do |
+|---|---|
+| in a terminal | Add the flag `--limit`, once for each limit, as in the example below. |
+| with systemd | Write `MESHD_GATEWAY_LIMIT="max-head=96k header-timeout=10s"` to `/etc/meshd/gateway.env`, or `MESHD_SIDECAR_LIMIT="..."` to `/etc/meshd/sidecar-NAME.env`. Then restart the unit. |
+| a gateway in Kubernetes | `kubectl -n meshd-system set env deployment/meshd-gateway MESHD_GATEWAY_LIMIT="max-head=96k"` |
+| a sidecar in Kubernetes | Add the container of the next example to the pod template of your Deployment. |
+
+```sh
+meshd gateway --limit connections-per-source=100 --limit header-timeout=10s
+```
+
+```yaml
+containers:
+- name: istio-proxy
+  image: auto
+  env: [{name: MESHD_SIDECAR_LIMIT, value: "max-head=96k"}]
+```
+
+Whole numbers may have the suffix `k`, `m` or `g` (powers of 1024), times `ms`, `s`, `m`, `h` or `d`.
+If the configuration sets a limit for a listener or cluster (for example the connection pool of a DestinationRule, or the timeout of a route), that value has priority.
+"""
+
+
+DETAILS = """
+## Metrics and logs
+
+| metric | counts |
+|---|---|
+| `meshd_downstream_connections`, `meshd_downstream_connections_total` | open connections, and all accepted connections |
+| `meshd_downstream_connections_refused_total{reason}` | refused connections: `limit`, `listener_limit`, `source_limit`, `overload`, `proxy_protocol`, `tls_handshake`, `no_filter_chain`, `denied`, `loop` |
+| `meshd_downstream_idle_connections_ended_total` | idle connections that were closed to accept new ones |
+| `meshd_downstream_connections_aged_total` | connections that were drained because of their age |
+| `meshd_downstream_protocol_errors_total` | request heads and frames that were invalid or too large (400, 408, 414, 426, 431, 501, GOAWAY) |
+| `meshd_downstream_slow_bodies_total` | request bodies that arrived too slowly (408) |
+| `meshd_relay_pipes`, `meshd_relay_pipes_refused_total` | pipes for TCP connections, and how often none was free |
+| `meshd_downstream_misdirected_requests_total` | requests for another server than that of their connection (421) |
+| `meshd_dns_requests_total{result="limit"}` | DNS queries above a limit |
+| `meshd_overload_active`, `meshd_overload_requests_refused_total` | whether the proxy is overloaded, and requests that were refused because of it (503, `OM`) |
+
+The proxy closes a refused connection at once, without a response.
+A refused request gets the status in the tables below, and its connection is closed.
+
+The log contains refused connections, invalid requests and failed connections to backends: the first ten of each kind per minute, and then one line with the number of further ones (`left_out`).
+With the log level `debug`, it contains all of them.
+
+## Overload
+
+The proxy checks its memory once a second, and ten times a second above half of the limit `memory`.
+Above the limit, it first frees unused memory.
+If that is not enough, it refuses new work:
+
+- Every request gets 503 with the response flag `OM` and `retry-after: 1`, and its connection is closed.
+- New TCP connections without HTTP are refused.
+- Readiness checks and metrics still work.
+
+The overload ends when the memory is 10 % below the limit, or when no connection is open.
+
+If the maximum number of connections is open, the proxy closes idle ones, first those with the shortest remaining idle timeout.
+If none is idle, new clients wait in the kernel's queue, at most for `connection-wait`.
+After that time, the proxy refuses new clients until a connection ends.
+
+## Collectors
+
+Spans and access logs wait in memory until their collector has received them, at most 4 MiB for each collector.
+This includes the batch that is being sent, which has at most 1 MiB.
+The proxy drops the rest and counts it in `meshd_spans_total{outcome="lost"}` and `meshd_collected_logs_total{outcome="lost"}`.
+Requests never wait for a collector.
+
+In a measurement, a gateway with 500 requests per second and two collectors that never responded used 7 MiB more memory after a minute than a gateway without collectors. Its response times were the same (`python -m benchmarks.collector --rate 500 --seconds 60`).
+"""
+
+
+FILES = """
+## Configuration files
+
+These limits apply to `meshd control`, `analyze`, `explain`, `test`, and to a proxy with `--config`.
+A file above a limit is not read, and an error names it. The other files are read.
+Time and memory grow with the number of resources. With 5,000 services, each with a workload, routes, subsets and a policy, a control plane needs about 250 MB.
+"""
+
+
+GRAPH = """
+## Service graph
+
+A control plane keeps the calls of the last hour, up to these limits.
+"""
+
+
+def option(match: re.Match[str]) -> str:
+    """The name of a limit as ``--limit`` expects it. Other names, for example of settings of Envoy, do not change."""
+    name = match[1]
+    known = {field.name for kind in (ProxyLimits, HttpLimits, DnsLimits) for field in attrs.fields(kind)}
+    is_ours = name in known and not match.string[: match.start()].endswith(("Envoy ", "Envoy's ", "nginx "))
+    return f"`{name.replace('_', '-')}`" if is_ours else match[0]
+
+
+def notes(kind: type[Any]) -> dict[str, str]:
+    """The docstring of each field."""
+    body = ast.parse(textwrap.dedent(inspect.getsource(kind))).body[0]
+    assert isinstance(body, ast.ClassDef)
+    found: dict[str, str] = {}
+    for statement, below in zip(body.body, body.body[1:], strict=False):
+        if isinstance(statement, ast.AnnAssign) and isinstance(statement.target, ast.Name):
+            assert isinstance(below, ast.Expr)
+            assert isinstance(below.value, ast.Constant)
+            text = " ".join(str(below.value.value).replace("``", "`").split())
+            found[statement.target.id] = re.sub(r"`(\w+)`", option, text)
+    return found
+
+
+def shown(field: attrs.Attribute[Any], limits: Limits, kind: type[Any]) -> str:
+    """A value in the format of ``--limit``."""
+    part = next(each for each in (limits.http, limits.proxy, limits.dns) if isinstance(each, kind))
+    value = getattr(part, field.name)
+    if isinstance(value, bool):
+        return "on" if value else "off"
+    if isinstance(field.default, float):
+        if value and value % 3600 == 0:
+            return f"{value / 3600:g}h"
+        return f"{value:g}s" if value else "0"
+    for size, unit in ((1024**2, "m"), (1024, "k")):
+        if value >= size and value % size == 0:
+            return f"{value // size}{unit}"
+    return str(value)
+
+
+def table(title: str, kind: type[Any]) -> str:
+    """The limits of one class."""
+    rows = [f"\n## {title}\n", "| name | sidecar | gateway | what it limits |", "|---|---|---|---|"]
+    said = notes(kind)
+    for field in attrs.fields(kind):
+        if field.name in NOT_OF_PROXIES:
+            continue
+        name = "--drain-timeout" if field.name in OWN_FLAG else field.name.replace("_", "-")
+        values = [shown(field, limits, kind) for limits in (SIDECAR, GATEWAY)]
+        if field.name in OWN_FLAG:
+            values = ["5s", "5s"]
+        rows.append(f"| `{name}` | {values[0]} | {values[1]} | {said[field.name]} |")
+    return "\n".join(rows) + "\n"
+
+
+def fixed(head: str, *kinds: type[Any]) -> str:
+    """Limits without a flag."""
+    rows = [head, "| at most | of |", "|---|---|"]
+    for kind in kinds:
+        said = notes(kind)
+        for field in attrs.fields(kind):
+            value = f"{field.default // parser.MIB} MiB" if field.default >= parser.MIB else f"{field.default:,}"
+            rows.append(f"| {value} | {said[field.name]} |")
+    return "\n".join(rows) + "\n"
+
+
+def page() -> str:
+    """The complete page."""
+    return (
+        HEAD
+        + table("Connections and the process", ProxyLimits)
+        + table("HTTP", HttpLimits)
+        + table("DNS queries", DnsLimits)
+        + DETAILS
+        + fixed(FILES, parser.Limits, DirectoryLimits)
+        + fixed(GRAPH, GraphLimits)
+    )
+
+
+if __name__ == "__main__":
+    sys.exit(write_or_check(page()))
