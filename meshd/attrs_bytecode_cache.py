@@ -7,7 +7,7 @@ cannot be written or found, attrs compiles as usual. ``python -m meshd.attrs_byt
 the first start. The module also frees what attrs leaves behind while it creates classes, which saves 4 MB.
 
 This module depends on two internals of attrs: ``attr._make`` calls ``compile`` by this name, and uses ``_SALT``. If
-either changes, nothing is found in the cache.
+either changes or the module is missing, attrs compiles as usual.
 """
 
 from __future__ import annotations
@@ -102,11 +102,11 @@ class Bytecode:
 
     def recall(self) -> None:
         """Give attrs the bytecode of earlier starts. Call this before any module with attrs classes is loaded."""
-        from attr import _make
-
         try:
+            from attr import _make
+
             beside = importlib.util.cache_from_source(__file__)
-        except NotImplementedError:
+        except (ImportError, NotImplementedError):
             return
         self._path = Path(beside).with_suffix(".classes")
         self._stored = _CacheFile(self._path)

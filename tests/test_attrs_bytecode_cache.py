@@ -8,9 +8,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import attrs
 import pytest
 
 import meshd
+from meshd.attrs_bytecode_cache import Bytecode
 
 CODE = """
 import sys
@@ -97,3 +99,13 @@ def test_it_can_be_made_before_the_first_start(tmp_path: Path) -> None:
 def test_where_nothing_can_be_written_nothing_is_missing(tmp_path: Path) -> None:
     tmp_path.joinpath("file").write_text("")
     assert start(tmp_path / "file") == ["True True Point(x=1, y='') Later(z=0.5)", "Last(x=1)"]
+
+
+def test_attrs_compiles_itself_if_its_private_module_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr("attr._make")
+    monkeypatch.setitem(sys.modules, "attr._make", None)
+    bytecode = Bytecode()
+    bytecode.recall()
+    point = attrs.make_class("Point", ["x"], frozen=True)
+    bytecode.keep()
+    assert point(1) == point(1)
