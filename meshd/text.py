@@ -1,4 +1,4 @@
-"""The text of a file in any common encoding, and text without characters that a terminal would interpret. Pure.
+"""Text from users: files in any common encoding, characters that a terminal would interpret, and misspelt names. Pure.
 
 Editors and shells of Windows write UTF-16, or a byte-order mark before UTF-8. The first bytes show both, and YAML 1.2
 (section 5.2) requires readers to support them. Other files are UTF-8. Legacy code pages cannot be distinguished from
@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import codecs
 import re
+from collections.abc import Iterable
 
 _MARKS = (
     # The marks of UTF-32 come first, because they begin with those of UTF-16, or look like them.
@@ -25,6 +26,8 @@ _WITHOUT_MARK = (
     (re.compile(rb"[^\0]\0"), "utf-16-le"),
 )
 _MARK_AT_LINE = re.compile("^\ufeff", re.MULTILINE)
+_LONGEST_NAME = 80
+"""The time of a comparison grows with the square of the length, so only the beginning of a name counts."""
 
 
 class NotText(ValueError):
@@ -42,6 +45,13 @@ def printable(text: str) -> str:
     if text.isprintable():
         return text
     return "".join(each if each.isprintable() else each.encode("unicode_escape").decode() for each in text)
+
+
+def similar_names(name: str, known: Iterable[str], *, most: int = 1, cutoff: float = 0.6) -> list[str]:
+    """The known names that a misspelt name may mean, the most similar one first. ``cutoff`` is between 0 and 1."""
+    from difflib import get_close_matches  # A process without such a mistake does not load it.
+
+    return get_close_matches(name[:_LONGEST_NAME], known, n=most, cutoff=cutoff)
 
 
 def read_text(source: bytes | str) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.config.yaml.parser import parse
-from meshd.text import NotText, read_text
+from meshd.text import NotText, read_text, similar_names
 
 CLEAN = "# Grüße\na: 1\nb:\n- c: 'ü'\n"
 
@@ -56,3 +56,10 @@ def test_no_text(saved: bytes, place: tuple[int, int], said: str) -> None:
 
 def test_nothing() -> None:
     assert read_text(b"") == read_text("") == ""
+
+
+def test_similar_names_are_sorted_and_limited() -> None:
+    known = ["reviews", "ratings", "review-db"]
+    assert similar_names("reviwes", known) == ["reviews"]
+    assert similar_names("review", known, most=3) == ["reviews", "review-db"]
+    assert similar_names("x" * 1_000_000, known) == []

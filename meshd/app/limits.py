@@ -15,6 +15,7 @@ import attrs
 from meshd.errors import ConfigError
 from meshd.net.http.limits import HOURS, MINUTES, SECONDS, HttpLimits
 from meshd.proxy.limits import DnsLimits, ProxyLimits
+from meshd.text import similar_names
 
 OWN_FLAG: Final = frozenset({"drain_timeout"})
 """Fields with their own flag."""
@@ -104,10 +105,7 @@ def parse(text: str) -> Setting:
         raise ConfigError(f"{text!r} is not a limit: expected NAME=VALUE, as in connections=1000")
     field = known.get(name)
     if field is None:
-        # Only needed after a spelling mistake.
-        import difflib
-
-        close = difflib.get_close_matches(name, known, 1)
+        close = similar_names(name, known)
         hint = f"did you mean {close[0].replace('_', '-')}?" if close else "docs/reference/limits.md lists all limits"
         raise ConfigError(f"there is no limit {written!r}; {hint}")
     number = _value(field, value.strip().lower())

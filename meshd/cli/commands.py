@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Collection, Mapping
-from difflib import get_close_matches
 from importlib import import_module
 from typing import Annotated, Any, Final, NamedTuple
 
@@ -15,6 +14,7 @@ import typer
 
 from meshd import __version__
 from meshd.cli.classes import Command, Group
+from meshd.text import similar_names
 
 WRONG_USAGE = 2
 
@@ -163,7 +163,7 @@ class Meshd(Group):
         """Find the command, or suggest commands with a similar name."""
         name = args[0]
         if name not in self.commands and not name.startswith("-"):
-            near = get_close_matches(name, [*COMMANDS, *ALIASES])
+            near = similar_names(name, [*COMMANDS, *ALIASES], most=3)
             asked = f" Did you mean {' or '.join(map(repr, near))}?" if near else ""
             ctx.fail(f"No such command {name!r}.{asked}")
         return super().resolve_command(ctx, args)

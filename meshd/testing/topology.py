@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import inspect
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -19,6 +18,7 @@ from meshd.config.model.discovery.kubernetes import known_of, service_account_of
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.hosts import overlaps, resolve, service_host
 from meshd.config.yaml.document import Document
+from meshd.text import similar_names
 
 if TYPE_CHECKING:
     from meshd.testing.apps import Script
@@ -66,7 +66,7 @@ def scripts(
     """
     options = [each for each in inspect.signature(method).parameters if each not in ("name", "by_version")]
     for version in by_version:
-        close = difflib.get_close_matches(version, options, n=1, cutoff=0.8)
+        close = similar_names(version, options, cutoff=0.8)
         if close:
             raise TypeError(
                 f"service({name!r}, {version}=...): did you mean {close[0]}=? For a version with this name,"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from difflib import get_close_matches
 
 import attrs
 
@@ -36,6 +35,7 @@ from meshd.config.model.hosts import matches_workload_name, service_aliases, wit
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import NodeStatus
+from meshd.text import similar_names
 
 # Finds the service or workload that a user's name refers to.
 
@@ -116,7 +116,7 @@ def unknown_name_error(world: MeshConfiguration, name: str, namespace: str) -> C
     known = dict(_known(world))
     bare = name.rpartition("/")[2].partition(".")[0][:LONGEST]
     every, whole_name = set(known.values()), name.rpartition("/")[2][:LONGEST]
-    alike = [near for said in (whole_name, bare) for near in get_close_matches(said, every, n=MOST_ALIKE, cutoff=ALIKE)]
+    alike = [near for said in (whole_name, bare) for near in similar_names(said, every, most=MOST_ALIKE, cutoff=ALIKE)]
     meant = [whole for whole, own in known.items() if own in alike]
     meant.sort(key=lambda whole: known[whole] != bare)
     more = ", ..." if len(known) > MOST_NAMED else ""

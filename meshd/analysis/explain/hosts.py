@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from difflib import get_close_matches
 from typing import Final
 
 import attrs
@@ -23,6 +22,7 @@ from meshd.config.model.discovery.services import Service, hidden_host_reason
 from meshd.config.model.hosts import covers, domains, is_ip
 from meshd.net.address import is_ip_literal
 from meshd.protocol.snapshot.matches import Direction
+from meshd.text import similar_names
 
 # Resolves names as a client does before it connects.
 
@@ -62,9 +62,6 @@ def _address(world: MeshConfiguration, call: Call, service: Service) -> str:
 FOR_STRANGERS: Final = frozenset({PASSTHROUGH, BLACK_HOLE, DYNAMIC_DNS, ALLOW_ANY, BLOCK_ALL, ALLOW_ANY_DYNAMIC_DNS})
 """The clusters and virtual hosts for calls to unknown hosts."""
 
-LONGEST: Final = 64
-"""The most characters of a host that are compared, because the comparison of long names is slow."""
-
 
 def why_unknown(world: MeshConfiguration, view: DecidingProxy, call: Call, decision: Decision) -> str:
     """Why a sidecar does not know the host of a call; "" if it does."""
@@ -101,7 +98,7 @@ def _like(world: MeshConfiguration, host: str) -> str:
     names = {
         name: None for each in world.mesh.services for name in (each.name, f"{each.name}.{each.namespace}", each.host)
     }
-    close = get_close_matches(host[:LONGEST], names, n=1, cutoff=0.75)
+    close = similar_names(host, names, cutoff=0.75)
     return f", but there is {close[0]}" if close else ""
 
 

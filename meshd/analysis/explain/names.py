@@ -8,15 +8,13 @@ and the namespace. In Kubernetes, it prints the pod and the namespace. People al
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from difflib import get_close_matches
 from typing import Final
 
 from meshd.analysis.explain.config import MeshConfiguration, account_of
 from meshd.config.model.discovery.kubernetes import KnownWorkload
 from meshd.config.model.proxy import ProxyAttributes
+from meshd.text import similar_names
 
-LONGEST: Final = 64
-"""The most characters of a name that are compared, because the comparison of long names is slow."""
 ALIKE: Final = 0.7
 
 
@@ -88,5 +86,5 @@ def similar_proxy(world: MeshConfiguration, name: str, namespace: str) -> str:
         f"{each.namespace}/{own}": None for each in world.pods.everything for own in (each.name, account_of(each))
     }
     wanted = name if "/" in name else f"{namespace}/{name}"
-    found = get_close_matches(wanted[:LONGEST], known, n=1, cutoff=ALIKE)
+    found = similar_names(wanted, known, cutoff=ALIKE)
     return found[0] if found else ""

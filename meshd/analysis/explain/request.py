@@ -6,7 +6,6 @@ send.
 
 from __future__ import annotations
 
-import difflib
 import json
 import re
 from collections.abc import Iterable, Iterator, Mapping
@@ -19,6 +18,7 @@ import attrs
 from meshd.errors import ConfigError
 from meshd.net.address import Address, is_ip_literal
 from meshd.protocol.snapshot.cluster import Peer
+from meshd.text import similar_names
 
 # A call to explain: one request or connection.
 
@@ -313,7 +313,7 @@ class ExplainRequest:
         """
         unknown = [key for key in said if key not in KEYS]
         if unknown:
-            close = difflib.get_close_matches(str(unknown[0]), KEYS, n=1)
+            close = similar_names(str(unknown[0]), KEYS)
             hint = f"; did you mean {close[0]!r}?" if close else f": known are {', '.join(KEYS)}"
             raise InvalidRequestSpec(f"{unknown[0]!r} is not an option of a call{hint}")
         if not said.get("url"):

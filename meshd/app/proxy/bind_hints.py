@@ -6,7 +6,6 @@ Only sidecars with such a mistake load this module.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from difflib import get_close_matches
 from typing import Final
 
 import attrs
@@ -15,6 +14,7 @@ from meshd.app.proxy.binds import names_of_service
 from meshd.app.settings import ServiceBind
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.root import Snapshot
+from meshd.text import similar_names
 
 MOST_NAMED: Final = 10
 MOST_SIMILAR: Final = 3
@@ -57,7 +57,7 @@ def _reason(bind: ServiceBind, there: set[int] | None, services: dict[str, set[i
     unknown = f"the mesh has no service {bind.host}"
     if not services:
         return f"{unknown}, and no other service that this sidecar can call"
-    similar = get_close_matches(bind.host.lower(), services, n=MOST_SIMILAR)
+    similar = similar_names(bind.host.lower(), services, most=MOST_SIMILAR)
     if similar:
         return f"{unknown}; similar names are {', '.join(similar)}"
     more = ", ..." if len(services) > MOST_NAMED else ""

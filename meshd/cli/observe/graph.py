@@ -8,7 +8,6 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from difflib import get_close_matches
 from typing import Final
 
 import attrs
@@ -18,7 +17,7 @@ from meshd.config.model.hosts import matches_workload_name
 from meshd.net.address import Address
 from meshd.net.clients import Service
 from meshd.protocol.messages.operator import GraphEdge, GraphNode, GraphResponse
-from meshd.text import printable
+from meshd.text import printable, similar_names
 
 # Gets the service graph from a control plane, and filters it.
 
@@ -112,7 +111,7 @@ def no_calls(graph: GraphResponse, names: tuple[str, ...]) -> str:
             f"there were no requests{whom} in the last {graph.seconds:.0f} s; new ones appear after some seconds{away}"
         )
     known = {word for node in graph.nodes for word in (node.name, node.service.partition(".")[0]) if word}
-    alike = dict.fromkeys(near for name in strangers for near in get_close_matches(name, known, n=1))
+    alike = dict.fromkeys(near for name in strangers for near in similar_names(name, known))
     hint = f"; did you mean {' or '.join(alike)}?" if alike else ""
     return f"the requests of the last {graph.seconds:.0f} s have no workload or service with the name {', '.join(strangers)}{hint}"
 

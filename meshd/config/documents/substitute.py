@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
-from difflib import get_close_matches
 from typing import Any, Final
 
 import attrs
@@ -40,6 +39,7 @@ from meshd.config.validation.security import DRY_RUN
 from meshd.config.validation.selectors import TARGETS
 from meshd.config.yaml.document import Document, Key, Path
 from meshd.config.yaml.loader import ENVELOPE, Loaded, Loader
+from meshd.text import similar_names
 
 WHOM: Final = ("selector", "targetRef", "targetRefs", "workloadSelector")
 NOBODY: Final = {"to": [{"operation": {"ports": ["0"]}}]}
@@ -140,7 +140,7 @@ def _text(value: object) -> str:
 
 def _with_selector(spec: Spec, kind: str) -> Spec | None:
     """The content with a valid selector or valid targets; None if it has one that cannot be read."""
-    names = [name for name in spec if get_close_matches(str(name), _SELECTOR_NAMES, n=1, cutoff=0.75)]
+    names = [name for name in spec if similar_names(str(name), _SELECTOR_NAMES, cutoff=0.75)]
     given = [name for name in names if spec[name] not in (None, {}, [], {"matchLabels": {}}, {"labels": {}})]
     # More labels would select fewer workloads, so a field with a correct name counts alone.
     written = [spec[name] for name in [each for each in given if each in WHOM] or given]

@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import base64
 import binascii
-import difflib
 import re
 import types
 from collections.abc import Callable, Collection, Iterable
@@ -32,6 +31,7 @@ from meshd.config.kinds.fields import Duration, Encoded, IntOrString, Map, Range
 from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, Level, Problem, error, info, warning
 from meshd.config.yaml.document import Path
 from meshd.durations import parse_duration
+from meshd.text import similar_names
 
 # Conversion of values that contain no others: text, numbers, durations, enumerations. Strict.
 
@@ -48,16 +48,12 @@ def suggestion(word: str, known: Iterable[str]) -> str:
     choices = sorted(known)
     lower = {choice.lower(): choice for choice in choices}
     flat = word.replace("_", "").replace("-", "").lower()
-    close = [lower[flat]] if flat in lower else difflib.get_close_matches(word[:_LONGEST_WORD], choices, n=1)
+    close = [lower[flat]] if flat in lower else similar_names(word, choices)
     if close:
         return f'; did you mean "{close[0]}"?'
     if 0 < len(choices) <= 6:
         return f"; known here: {', '.join(choices)}"
     return ""
-
-
-_LONGEST_WORD = 64
-"""The number of characters that are compared for a suggestion. This limits the time of the comparison."""
 
 
 def describe(value: object) -> str:

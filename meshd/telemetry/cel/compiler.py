@@ -21,6 +21,7 @@ from meshd.durations import parse_duration
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.regex import search
 from meshd.telemetry.cel.parser import CelError, Node, parse
+from meshd.text import similar_names
 
 # The operators and functions of CEL, and the conversion of values to text.
 
@@ -310,10 +311,9 @@ class _Compiler:
         return _applied(member, (self.run(node.parts[0]), lambda _: node.value))
 
     def _unknown(self, name: str) -> str:
-        from difflib import get_close_matches
 
         names, first = sorted(self._vocabulary), name.partition(".")[0]
-        if near := get_close_matches(name, names, 1, 0.8):
+        if near := similar_names(name, names, cutoff=0.8):
             return f"there is no attribute {name}; did you mean {near[0]}?"
         known = [each for each in names if each.startswith(f"{first}.")]
         return f"there is no attribute {name}; known attributes are {', '.join(known or sorted({each.partition('.')[0] for each in names}))}"

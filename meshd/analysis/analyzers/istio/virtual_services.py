@@ -11,7 +11,6 @@ Source of the other analyses: ``gateways.go``, ``jwtclaimroute.go``, ``conflicti
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
-from difflib import get_close_matches
 from typing import TypeAlias
 
 import attrs
@@ -37,6 +36,7 @@ from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import NameIndex
 from meshd.config.validation.matches import is_claim
 from meshd.config.yaml.document import Document, Key, Origin, Path
+from meshd.text import similar_names
 
 # Finds rules and matches that no request can reach, because an earlier one matches it.
 
@@ -529,7 +529,7 @@ def _full_name(known: HostIndex, written: str, namespace: str) -> str:
     name = written.partition(".")[0]
     alike = [name] if name in known.named else []
     if not alike and len(known.named) <= MOST_NAMES:
-        alike = get_close_matches(name, known.named, n=1, cutoff=0.8)
+        alike = similar_names(name, known.named, cutoff=0.8)
     if alike:
         meant = known.named[alike[0]]
         hidden = known.why_hidden(meant, namespace)

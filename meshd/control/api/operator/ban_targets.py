@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from difflib import get_close_matches
 from typing import Final
 
 import attrs
@@ -13,6 +12,7 @@ from meshd.config.model.hosts import matches_workload_name
 from meshd.control.audit import Issued
 from meshd.control.ca.bans import IDENTITY, NODE, Ban
 from meshd.errors import ConfigError, IdentityError
+from meshd.text import similar_names
 
 MOST_NAMED: Final = 10
 MOST_SIMILAR: Final = 3
@@ -80,7 +80,7 @@ def is_known(ban: Ban, owners: Iterable[CertificateOwner]) -> bool:
     return ban.kind not in {NODE, IDENTITY} or any(ban.name in {each.node, each.identity} for each in owners)
 
 
-def similar_names(ban: Ban, owners: Iterable[CertificateOwner]) -> tuple[str, ...]:
+def similar_targets(ban: Ban, owners: Iterable[CertificateOwner]) -> tuple[str, ...]:
     """The arguments of ``meshd cert ban`` for names that are similar to an unknown one."""
     owners = tuple(each for each in owners if each.namespace)
     accounts = {each.identity: f"{each.namespace}/{each.service_account}" for each in owners}
@@ -96,5 +96,5 @@ def similar_names(ban: Ban, owners: Iterable[CertificateOwner]) -> tuple[str, ..
 def _close(name: str, known: set[str]) -> list[str]:
     # The name of a node begins with its workload, followed by the machine.
     by_start = {start[:LONGEST]: each for each in sorted(known) for start in (each, each.partition(".")[0])}
-    found = get_close_matches(name[:LONGEST], by_start, n=MOST_SIMILAR)
+    found = similar_names(name, by_start, most=MOST_SIMILAR)
     return list(dict.fromkeys(by_start[each] for each in found))

@@ -11,7 +11,7 @@ import trio
 
 from meshd.certs.spiffe.id import SCHEME
 from meshd.control.api.context import ApiContext
-from meshd.control.api.operator.ban_targets import CertificateOwner, is_known, node_named, similar_names
+from meshd.control.api.operator.ban_targets import CertificateOwner, is_known, node_named, similar_targets
 from meshd.control.api.operator.roles import Operator, Role
 from meshd.control.api.proxy.handlers import JSON, Answer, Handler, Request
 from meshd.control.audit import Issued, live
@@ -109,7 +109,7 @@ class Banning:
         except OSError:
             return row
         ban = Ban(row.kind, row.name, row.since, row.reason)
-        return row if is_known(ban, owners) else attrs.evolve(row, known=False, similar=similar_names(ban, owners))
+        return row if is_known(ban, owners) else attrs.evolve(row, known=False, similar=similar_targets(ban, owners))
 
     def _owners(self) -> set[CertificateOwner]:
         return {CertificateOwner.of(each) for each in live(self.state / AUDIT_LOG, 0.0)}

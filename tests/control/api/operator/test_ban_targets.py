@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.control.api.operator.ban_targets import CertificateOwner, is_known, node_named, similar_names
+from meshd.control.api.operator.ban_targets import CertificateOwner, is_known, node_named, similar_targets
 from meshd.control.audit import Issued
 from meshd.control.ca.bans import IDENTITY, NODE, SERIAL, Ban
 from meshd.errors import ConfigError
@@ -67,7 +67,7 @@ def test_a_ban_is_found_when_the_log_has_been_rotated() -> None:
 def test_an_unknown_name_has_similar_ones(kind: str, name: str, similar: tuple[str, ...]) -> None:
     ban = Ban(kind, name, 0.0)
     assert not is_known(ban, OWNERS)
-    assert similar_names(ban, OWNERS)[: len(similar) or None] == similar
+    assert similar_targets(ban, OWNERS)[: len(similar) or None] == similar
 
 
 def test_known_names_need_no_valid_certificate() -> None:

@@ -7,7 +7,6 @@ from a known host is a mistake.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from difflib import get_close_matches
 from typing import Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
@@ -16,6 +15,7 @@ from meshd.config.kinds.problems import Problem
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import MESH, is_wildcard
 from meshd.config.yaml.document import Document
+from meshd.text import similar_names
 
 MISSPELT: Final = "MD0144"
 MOST_NAMES: Final = 2000
@@ -56,7 +56,7 @@ def _of_hosts(facts: AnalyzerContext, document: Document) -> Iterator[Problem]:
 
 def _meant(host: str, known: Iterable[str]) -> str:
     """The known host that differs from this one only by typing mistakes; "" if there is none."""
-    candidates = get_close_matches(host, known, n=5, cutoff=SIMILAR)
+    candidates = similar_names(host, known, most=5, cutoff=SIMILAR)
     return next((each for each in candidates if is_misspelt(host, each)), "")
 
 
