@@ -21,6 +21,7 @@ from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.config.yaml.document import Origin
 from meshd.errors import MeshdError
+from meshd.net.backoff import Backoff
 
 # Merges the resources of all sources into one set, after a short time without changes.
 
@@ -65,22 +66,7 @@ class SourceStatus:
         )
 
 
-@attrs.frozen
-class RetryBackoff:
-    """The pauses between a failure and the next attempt.
-
-    They double from ``first`` to ``most``, and are random within the upper half.
-    """
-
-    first: float = 1 * SECONDS
-    most: float = 5 * SECONDS
-
-    def after(self, failures: int, draw: float) -> float:
-        """Return the seconds to wait after this number of consecutive failures (1 or more).
-
-        ``draw`` is random in [0, 1].
-        """
-        return min(self.most, self.first * 2.0 ** min(failures - 1, 30)) * (0.5 + 0.5 * draw)
+PAUSES = Backoff(first=1 * SECONDS, most=5 * SECONDS)
 
 
 class Supervisor:
@@ -91,7 +77,7 @@ class Supervisor:
         publish: Called with every set.
         wall_clock: Seconds since the epoch.
         rng: For the pauses, so that several control planes do not reconnect to a registry at the same time.
-        pauses: See ``RetryBackoff``.
+        pauses: The pauses between a failure and the next attempt.
     """
 
     def __init__(
@@ -101,7 +87,7 @@ class Supervisor:
         *,
         wall_clock: Callable[[], float],
         rng: Random,
-        pauses: RetryBackoff = RetryBackoff(),
+        pauses: Backoff = PAUSES,
     ) -> None:
         self._publish = publish
         self._wall_clock = wall_clock

@@ -13,8 +13,9 @@ from trio.testing import MockClock
 from meshd.config.documents.source import SourceSet
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
-from meshd.control.sources.supervisor import BUG, RetryBackoff, SourceStatus, State, Supervisor
+from meshd.control.sources.supervisor import BUG, PAUSES, SourceStatus, State, Supervisor
 from meshd.errors import ConnectionLost
+from meshd.net.backoff import Backoff
 from tests.control.sources.test_merger import of
 
 START = 1_000.0
@@ -44,7 +45,7 @@ class Registry:
 
 
 class Rig:
-    def __init__(self, nursery: trio.Nursery, *sources: Registry, pauses: RetryBackoff = RetryBackoff()) -> None:
+    def __init__(self, nursery: trio.Nursery, *sources: Registry, pauses: Backoff = PAUSES) -> None:
         began = trio.current_time()
         self.published: list[SourceSet] = []
         self.supervisor = Supervisor(
@@ -83,7 +84,7 @@ async def test_one_fails_and_the_others_do_not_notice(
 
 
 async def test_it_keeps_what_it_had(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    rig = Rig(nursery, Registry("consul", ConnectionLost("gone")), pauses=RetryBackoff(10, 10))
+    rig = Rig(nursery, Registry("consul", ConnectionLost("gone")), pauses=Backoff(10, 10))
     await trio.sleep(3)
     assert rig.status("consul").state is State.FAILING
     assert rig.status("consul").objects == 2
@@ -118,7 +119,7 @@ async def test_the_pauses_grow_and_begin_anew_after_a_good_time(
     autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
     bad = Registry("consul", *(ConnectionLost("x") for _ in range(9)))
-    Rig(nursery, bad, pauses=RetryBackoff(1, 8))
+    Rig(nursery, bad, pauses=Backoff(1, 8))
     await trio.sleep(300)
     waits = [later - earlier - 1 for earlier, later in zip(bad.runs, bad.runs[1:], strict=False)]
     for wait, whole in zip(waits, (1, 2, 4, 8, 8, 8, 8, 8, 8), strict=True):
