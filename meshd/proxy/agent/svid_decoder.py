@@ -1,6 +1,6 @@
 """Decodes the X.509-SVID response of the Workload API without the protobuf library, which would cost a sidecar 3 MB. Pure.
 
-Source: ``workloadapi.proto`` of SPIFFE, and protocol buffers' encoding guide.
+Source: ``workloadapi.proto`` of SPIFFE.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from meshd.certs.spiffe.svid import Identity
 from meshd.certs.x509.parser import items, read_certificate
 from meshd.certs.x509.roots import to_pem
 from meshd.errors import IdentityError
+from meshd.net import protobuf
 
-_VARINT, _EIGHT_BYTES, _SIZED, _FOUR_BYTES = 0, 1, 2, 5
 _SVIDS, _LISTS, _FOREIGN = 1, 2, 3
 _ID, _CHAIN, _KEY, _BUNDLE = 1, 2, 3, 4
 
@@ -33,7 +33,7 @@ def read_svids(message: bytes, agent: str = "") -> tuple[Identity, ...]:
             read_lists(lists)
         shared = {"crl_pem": lists, "foreign_pem": _foreign(_all(message, _FOREIGN)), "lent_by": agent}
         found = tuple(_read_svid(each, shared) for each in _all(message, _SVIDS))
-    except (LookupError, ValueError) as error:
+    except (LookupError, ValueError, protobuf.BrokenMessage) as error:
         raise IdentityError("the response of the Workload API cannot be read") from error
     if not found:
         raise IdentityError("the response of the Workload API contains no identity")
@@ -92,27 +92,6 @@ def _all(message: bytes, number: int) -> list[bytes]:
 
 def _fields(message: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the fields with text, bytes or messages by number. Later versions may add other types."""
-    at = 0
-    while at < len(message):
-        key, at = _number(message, at)
-        kind = key & 7
-        if kind == _VARINT:
-            _, at = _number(message, at)
-            continue
-        size, at = _number(message, at) if kind == _SIZED else ({_EIGHT_BYTES: 8, _FOUR_BYTES: 4}[kind], at)
-        if at + size > len(message):
-            raise ValueError("cut short")
-        if kind == _SIZED:
-            yield key >> 3, message[at : at + size]
-        at += size
-
-
-def _number(message: bytes, at: int) -> tuple[int, int]:
-    """Return a number with seven bits a byte, the lowest first, and its end."""
-    value = shift = 0
-    while message[at] & 0x80:
-        value |= (message[at] & 0x7F) << shift
-        at, shift = at + 1, shift + 7
-        if shift > 63:
-            raise ValueError("no number")
-    return value | message[at] << shift, at + 1
+    for number, wire_type, value in protobuf.read(message):
+        if wire_type == protobuf.BYTES and isinstance(value, bytes):
+            yield number, value
