@@ -45,7 +45,6 @@ from meshd.certs.tls.contexts import Credential
 from meshd.errors import ConfigError
 from meshd.net.clients import ClientContext
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE, ACME_CHALLENGE
-from meshd.telemetry.metrics.prometheus import Registry
 
 logger = logging.getLogger(__name__)
 
@@ -81,18 +80,17 @@ class Turn(Protocol):
         ...
 
 
-class CertificateMetrics:
+class CertificateMetrics(Protocol):
     """The metrics about automatic certificates."""
 
-    def __init__(self, registry: Registry) -> None:
-        self.orders = registry.counter(
-            "meshd_acme_orders_total", "Orders of certificates by their result: issued or failed.", ("result",)
-        )
-        self.expiry = registry.gauge(
-            "meshd_acme_certificate_expiry_timestamp_seconds",
-            "When the certificate of a host expires, in seconds since the epoch. 0 if there is none yet.",
-            ("host",),
-        )
+    def count_order(self, result: str) -> None:
+        """Count an order whose result is ``issued`` or ``failed``."""
+
+    def set_expiry(self, host: str, not_after: float) -> None:
+        """Record when the certificate of a host expires; 0 if there is none yet."""
+
+    def clear_expiry(self) -> None:
+        """Forget the times of all hosts."""
 
 
 class AutomaticCertificates:
@@ -157,7 +155,7 @@ class AutomaticCertificates:
         known = self._records
         self._records = {host: known.get(host) or self._read(host) for host in hosts if host not in impossible}
         if known.keys() != self._records.keys():
-            self._metrics.expiry.clear()
+            self._metrics.clear_expiry()
             for record in self._records.values():
                 self._count(record)
             self._woken.set()
@@ -342,7 +340,7 @@ class AutomaticCertificates:
         return tuple(sorted(self.kinds, key=lambda kind: kind == failed))
 
     def _succeed(self, host: str, certificate: IssuedCertificate) -> None:
-        self._metrics.orders.labels("issued").inc()
+        self._metrics.count_order("issued")
         if host not in self._records:
             return
         self._change(CertificateRecord(host, certificate))
@@ -352,7 +350,7 @@ class AutomaticCertificates:
         )
 
     def _fail(self, host: str, error: AcmeError, challenge: str) -> None:
-        self._metrics.orders.labels("failed").inc()
+        self._metrics.count_order("failed")
         record = self._records.get(host)
         if record is None:
             return
@@ -483,7 +481,7 @@ class AutomaticCertificates:
 
     def _count(self, record: CertificateRecord) -> None:
         found = record.certificate
-        self._metrics.expiry.labels(record.host).set(found.not_after if found is not None else 0)
+        self._metrics.set_expiry(record.host, found.not_after if found is not None else 0)
 
 
 def _version(chain_pem: str) -> str:

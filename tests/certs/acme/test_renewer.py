@@ -14,9 +14,10 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from meshd.app.proxy.certs.acme import AcmeMetrics
 from meshd.certs.acme.jws import ExternalAccount
 from meshd.certs.acme.orders import Authority
-from meshd.certs.acme.renewer import AutomaticCertificates, CertificateMetrics, Customer
+from meshd.certs.acme.renewer import AutomaticCertificates, Customer
 from meshd.certs.acme.storage import StateFiles
 from meshd.net.address import Address
 from meshd.net.clients import ClientContext, Trust
@@ -54,7 +55,7 @@ class World:
         client = Authority(f"{URL}/directory", self.context, Trust(), "meshd/test")
         files = StateFiles(self.state, client.url)
         made = AutomaticCertificates(
-            client, files, Customer(email, external), self.context, lambda: CertificateMetrics(Registry())
+            client, files, Customer(email, external), self.context, lambda: AcmeMetrics(Registry())
         )
 
         async def publish() -> None:

@@ -18,7 +18,7 @@ from meshd.app.settings import AcmeSettings, GatewaySettings
 from meshd.certs.acme.jws import ExternalAccount
 from meshd.certs.acme.messages import HTTP, TLS_ALPN
 from meshd.certs.acme.orders import Authority
-from meshd.certs.acme.renewer import AutomaticCertificates, CertificateMetrics, Customer
+from meshd.certs.acme.renewer import AutomaticCertificates, Customer
 from meshd.certs.acme.snapshot import hosts_without_certificate, serves_plain_http, with_additions
 from meshd.certs.acme.storage import StateFiles
 from meshd.certs.spiffe.svid import IdentitySource, Secret
@@ -39,6 +39,29 @@ CERTIFICATES_PAGE = "/acme"
 """The page of the admin interface with the state of each host."""
 
 
+class AcmeMetrics:
+    """The ``CertificateMetrics`` in the registry of a process."""
+
+    def __init__(self, registry: Registry) -> None:
+        self._orders = registry.counter(
+            "meshd_acme_orders_total", "Orders of certificates by their result: issued or failed.", ("result",)
+        )
+        self._expiry = registry.gauge(
+            "meshd_acme_certificate_expiry_timestamp_seconds",
+            "When the certificate of a host expires, in seconds since the epoch. 0 if there is none yet.",
+            ("host",),
+        )
+
+    def count_order(self, result: str) -> None:
+        self._orders.labels(result).inc()
+
+    def set_expiry(self, host: str, not_after: float) -> None:
+        self._expiry.labels(host).set(not_after)
+
+    def clear_expiry(self) -> None:
+        self._expiry.clear()
+
+
 def create_certificates(
     settings: AcmeSettings, state: Path, world: ProcessDependencies, registry: Callable[[], Registry]
 ) -> AutomaticCertificates:
@@ -55,7 +78,7 @@ def create_certificates(
     external = ExternalAccount(settings.external_id, settings.external_key) if settings.external_id else None
     files = StateFiles(state, settings.directory)
     customer = Customer(settings.email, external)
-    return AutomaticCertificates(authority, files, customer, context, lambda: CertificateMetrics(registry()))
+    return AutomaticCertificates(authority, files, customer, context, lambda: AcmeMetrics(registry()))
 
 
 @attrs.frozen(eq=False)
