@@ -1,4 +1,4 @@
-"""Text from users: files in any common encoding, characters that a terminal would interpret, and misspelt names. Pure.
+"""Functions for text: files in any common encoding, base64url, escapes for terminals, and similar names. Pure.
 
 Editors and shells of Windows write UTF-16, or a byte-order mark before UTF-8. The first bytes show both, and YAML 1.2
 (section 5.2) requires readers to support them. Other files are UTF-8. Legacy code pages cannot be distinguished from
@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import codecs
 import re
+from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterable
 
 _MARKS = (
@@ -52,6 +53,21 @@ def similar_names(name: str, known: Iterable[str], *, most: int = 1, cutoff: flo
     from difflib import get_close_matches  # A process without such a mistake does not load it.
 
     return get_close_matches(name[:_LONGEST_NAME], known, n=most, cutoff=cutoff)
+
+
+def to_base64url(data: bytes) -> str:
+    """Encode bytes as base64url without padding (RFC 7515, section 2)."""
+    return urlsafe_b64encode(data).rstrip(b"=").decode("ascii")
+
+
+def from_base64url(text: str | bytes) -> bytes:
+    """Decode base64url with or without padding. Other ASCII characters are ignored.
+
+    Raises:
+        ValueError: the text is not ASCII, or has an impossible length.
+    """
+    data = text.encode("ascii") if isinstance(text, str) else text
+    return urlsafe_b64decode(data + b"=" * (-len(data) % 4))
 
 
 def read_text(source: bytes | str) -> str:

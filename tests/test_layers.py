@@ -62,9 +62,9 @@ PARTS = {
     "control.kubernetes.injection": "",
     "control": f"{MODEL} control.kubernetes.injection telemetry.calls certs net net.http net.clients",
     "analysis.analyzers": f"{MODEL} config.compiler control.kubernetes.injection certs",
-    "analysis.explain": f"{MODEL} {EXCHANGE} config.compiler analysis.analyzers proxy policy",
+    "analysis.explain": f"{MODEL} {EXCHANGE} config.compiler analysis.analyzers proxy policy certs",
     "analysis.describe": f"{MODEL} config.compiler analysis.explain",
-    "analysis.traffic": f"{MODEL} {EXCHANGE} analysis.explain telemetry.calls policy",
+    "analysis.traffic": f"{MODEL} {EXCHANGE} analysis.explain telemetry.calls policy certs",
 }
 # These packages connect the parts, so only ORDER limits them.
 UNLIMITED = frozenset({"app", "testing", "cli"})
@@ -72,8 +72,6 @@ UNLIMITED = frozenset({"app", "testing", "cli"})
 EXCEPTIONS = frozenset(
     {
         ("net.clients", "certs"),
-        ("certs.acme", "telemetry"),
-        ("certs.workload_api", "policy"),
         ("app", "cli"),
         ("testing", "cli"),
     }

@@ -406,7 +406,7 @@ def _token(claims: Any) -> tuple[tuple[str, str], ...]:
     """The header with which a caller sends a token with these claims: a mapping, or JSON."""
     if claims is None:
         return ()
-    from meshd.policy.jwt.tokens import make_unsigned_token
+    from meshd.certs.jwt.tokens import make_unsigned_token
 
     try:
         found = json.loads(claims) if isinstance(claims, str) else claims

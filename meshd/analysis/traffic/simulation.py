@@ -21,6 +21,7 @@ from meshd.analysis.explain.hops import Explanation, Hop, explain, hop, trace_ho
 from meshd.analysis.explain.hosts import resolve_call_address
 from meshd.analysis.explain.request import Call, ExplainRequest, RequestOptions, Tls
 from meshd.analysis.traffic.variants import PossibleRequest
+from meshd.certs.jwt.tokens import make_unsigned_token
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.security import AuthorizationPolicy
 from meshd.config.model.discovery.services import Service
@@ -32,7 +33,6 @@ from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.rules import gateways_of
 from meshd.errors import ConfigError
 from meshd.exchange import namespace_of
-from meshd.policy.jwt.tokens import make_unsigned_token
 from meshd.protocol.messages.calls import CallKind
 from meshd.protocol.snapshot.matches import Direction
 

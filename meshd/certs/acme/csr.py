@@ -14,11 +14,11 @@ from cryptography.x509.oid import ObjectIdentifier
 from meshd.certs.acme.problems import INVALID, AcmeError
 from meshd.certs.acme.records import IssuedCertificate
 from meshd.certs.acme.schedule import Lifetime, renewal_time
-from meshd.certs.jwt.signing import to_base64url
 from meshd.certs.tls.contexts import Credential
 from meshd.certs.tls.pinning import leaf_of
 from meshd.certs.x509.crypto import facts_of, key_to_pem, load_certificates, spki
 from meshd.errors import IdentityError
+from meshd.text import to_base64url
 
 PROOF: Final = ObjectIdentifier("1.3.6.1.5.5.7.1.31")
 """The extension acmeIdentifier (RFC 8737, section 3)."""

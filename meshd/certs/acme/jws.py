@@ -17,9 +17,9 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from meshd.certs.jwt import signing
-from meshd.certs.jwt.signing import to_base64url
 from meshd.certs.x509.crypto import key_to_pem
 from meshd.errors import ConfigError
+from meshd.text import to_base64url
 
 
 def to_json(value: Mapping[str, Any]) -> bytes:

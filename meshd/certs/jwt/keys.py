@@ -6,7 +6,6 @@ ignored. Only proxies that verify tokens load this module, because ``cryptograph
 
 from __future__ import annotations
 
-from base64 import urlsafe_b64decode
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
@@ -16,6 +15,8 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
+
+from meshd.text import from_base64url
 
 LEAST_RSA: Final = 2048
 """Bits (RFC 7518, section 3.3)."""
@@ -86,12 +87,8 @@ def _key(data: dict[str, Any]) -> Key | None:
     return Key(name, algorithms) if algorithms and isinstance(name, str) else None
 
 
-def _bytes(text: str) -> bytes:
-    return urlsafe_b64decode(text.encode("ascii") + b"=" * (-len(text) % 4))
-
-
 def _number(text: str) -> int:
-    return int.from_bytes(_bytes(text), "big")
+    return int.from_bytes(from_base64url(text), "big")
 
 
 def _rsa(data: dict[str, Any]) -> dict[str, Verify]:
@@ -129,7 +126,11 @@ def _curve(data: dict[str, Any]) -> dict[str, Verify]:
 
 
 def _edwards(data: dict[str, Any]) -> dict[str, Verify]:
-    return {"EdDSA": Ed25519PublicKey.from_public_bytes(_bytes(data["x"])).verify} if data["crv"] == "Ed25519" else {}
+    return (
+        {"EdDSA": Ed25519PublicKey.from_public_bytes(from_base64url(data["x"])).verify}
+        if data["crv"] == "Ed25519"
+        else {}
+    )
 
 
 _KINDS: Final[Mapping[str, Callable[[dict[str, Any]], dict[str, Verify]]]] = {

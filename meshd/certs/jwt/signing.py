@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-from base64 import urlsafe_b64encode
 from collections.abc import Mapping
 from typing import Final
 
@@ -16,13 +15,10 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 
+from meshd.text import to_base64url
+
 _HALF: Final = 32
 """The length in bytes of each of the two numbers of a signature, and of a coordinate of the key."""
-
-
-def to_base64url(data: bytes) -> str:
-    """Encode bytes without padding (RFC 7515, section 2)."""
-    return urlsafe_b64encode(data).rstrip(b"=").decode("ascii")
 
 
 def public_key_of(key: ec.EllipticCurvePrivateKey) -> dict[str, str]:

@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from meshd.certs.x509.crypto import is_ca, load_der
 from meshd.certs.x509.roots import der, split_pem
 from meshd.errors import IdentityError
+from meshd.text import to_base64url
 
 SECONDS = 1.0
 MINUTES = 60 * SECONDS
@@ -143,4 +144,4 @@ def _key(certificate: bytes) -> dict[str, Any]:
 def _number(value: int, size: int = 0) -> str:
     """Encode a number as in RFC 7518: base64url without padding, coordinates with full length (section 6.2.1.2)."""
     data = value.to_bytes(size or (value.bit_length() + 7) // 8)
-    return base64.urlsafe_b64encode(data).rstrip(b"=").decode("ascii")
+    return to_base64url(data)

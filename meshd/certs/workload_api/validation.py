@@ -13,9 +13,9 @@ from typing import Any
 import attrs
 
 from meshd.certs.jwt.keys import Key, read_keys
+from meshd.certs.jwt.tokens import BadToken, check_time, read_token
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.errors import IdentityError
-from meshd.policy.jwt.tokens import BadToken, check_time, read_token
 
 _KINDS = ("RS", "PS", "ES")
 _OF_SPIFFE = frozenset({"sub", "aud", "exp"})

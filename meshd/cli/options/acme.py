@@ -11,6 +11,7 @@ import typer
 
 from meshd.app.settings import LETS_ENCRYPT, AcmeSettings
 from meshd.cli.options import parsers
+from meshd.text import from_base64url
 
 FILE = "--acme-eab-key-file"
 
@@ -101,9 +102,7 @@ class AcmeOptions(NamedTuple):
 
 def _key(text: str) -> bytes:
     """Decode an HMAC key. Authorities print it as base64url, some of them as base64."""
-    from base64 import urlsafe_b64decode
-
     text = text.strip().replace("+", "-").replace("/", "_").rstrip("=")
     if re.fullmatch(r"[A-Za-z0-9_-]{16,}", text) is None or len(text) % 4 == 1:
         raise typer.BadParameter("the file does not contain a base64url key", param_hint=FILE)
-    return urlsafe_b64decode(text + "=" * (-len(text) % 4))
+    return from_base64url(text)

@@ -23,6 +23,7 @@ from meshd.certs.jwt import signing
 from meshd.certs.x509.crypto import key_to_pem
 from meshd.errors import IdentityError
 from meshd.protocol.messages.node import JwtResponse
+from meshd.text import to_base64url
 
 log = logging.getLogger(__name__)
 
@@ -137,4 +138,4 @@ def _read(data: bytes) -> _Key:
 
 
 def _encoded(value: object) -> str:
-    return signing.to_base64url(json.dumps(value, separators=(",", ":")).encode())
+    return to_base64url(json.dumps(value, separators=(",", ":")).encode())

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import json
 import re
-from base64 import urlsafe_b64encode
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
@@ -21,25 +20,25 @@ import attrs
 import trio
 
 from meshd.certs.jwt.keys import Key, read_keys
-from meshd.exchange import Exchange, HeadFilter, Next, Reply, Response
-from meshd.net.http.headers import RequestHead, ResponseHead
-from meshd.policy.context import FilterContext
-from meshd.policy.cors import ORIGIN, REQUESTED_METHOD
-from meshd.policy.jwt.jwks import KeySource, has_matching_key
-from meshd.policy.jwt.tokens import (
+from meshd.certs.jwt.tokens import (
     BadToken,
     Token,
-    TokenLocation,
     audience,
     check_audience,
     check_time,
     lifetime,
     read_token,
-    token_locations,
 )
+from meshd.exchange import Exchange, HeadFilter, Next, Reply, Response
+from meshd.net.http.headers import RequestHead, ResponseHead
+from meshd.policy.context import FilterContext
+from meshd.policy.cors import ORIGIN, REQUESTED_METHOD
+from meshd.policy.jwt.jwks import KeySource, has_matching_key
+from meshd.policy.jwt.tokens import TokenLocation, token_locations
 from meshd.protocol.snapshot.filters import TokenRule, TokenRules
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.protocol.snapshot.matching import text
+from meshd.text import to_base64url
 
 REMEMBERED: Final = 512
 """The maximum number of cached tokens for one place, about 4 KiB each. Beyond it, the oldest one is removed."""
@@ -141,7 +140,7 @@ def _as_header(value: Any) -> str:
     if isinstance(value, float) and value.is_integer():
         value = int(value)
     said = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
-    return urlsafe_b64encode(said.encode()).rstrip(b"=").decode() if isinstance(value, list | dict) else said
+    return to_base64url(said.encode()) if isinstance(value, list | dict) else said
 
 
 class TokenCheck:

@@ -7,7 +7,6 @@ keys in the configuration, and replaces those that a proxy would have to downloa
 from __future__ import annotations
 
 import json
-from base64 import urlsafe_b64encode
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
@@ -17,6 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from meshd.config.kinds.security import JWTRule, RequestAuthentication
 from meshd.config.yaml.document import Document
+from meshd.text import to_base64url
 
 _KEY: Final = Ed25519PrivateKey.from_private_bytes(b"The key of an issuer in tests...")
 """The key is always the same, so that each run of a case is identical. It has no use outside of tests."""
@@ -25,8 +25,8 @@ _ID: Final = "meshd test"
 
 def token(claims: Mapping[str, Any]) -> str:
     """A token with these claims."""
-    signed = ".".join(_encoded(json.dumps(part).encode()) for part in ({"alg": "EdDSA", "kid": _ID}, dict(claims)))
-    return f"{signed}.{_encoded(_KEY.sign(signed.encode()))}"
+    signed = ".".join(to_base64url(json.dumps(part).encode()) for part in ({"alg": "EdDSA", "kid": _ID}, dict(claims)))
+    return f"{signed}.{to_base64url(_KEY.sign(signed.encode()))}"
 
 
 def with_test_issuer(documents: Iterable[Document]) -> tuple[Document, ...]:
@@ -44,10 +44,6 @@ def _keys(rule: JWTRule) -> str:
     return json.dumps({"keys": [*written, *json.loads(KEYS)["keys"]]})
 
 
-def _encoded(data: bytes) -> str:
-    return urlsafe_b64encode(data).rstrip(b"=").decode()
-
-
 KEYS: Final = json.dumps(
     {
         "keys": [
@@ -55,7 +51,7 @@ KEYS: Final = json.dumps(
                 "kty": "OKP",
                 "crv": "Ed25519",
                 "kid": _ID,
-                "x": _encoded(_KEY.public_key().public_bytes(Encoding.Raw, PublicFormat.Raw)),
+                "x": to_base64url(_KEY.public_key().public_bytes(Encoding.Raw, PublicFormat.Raw)),
             }
         ]
     }

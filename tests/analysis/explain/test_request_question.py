@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.explain.request import ExplainRequest, InvalidRequestSpec, RequestOptions
-from meshd.policy.jwt.tokens import read_token
+from meshd.certs.jwt.tokens import read_token
 
 WHOLE = ExplainRequest(
     "POST",

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from meshd.certs.jwt.keys import read_keys
+from meshd.certs.jwt.tokens import read_token
 from meshd.control.ca.jwt import DAY, JwtAuthority
 from meshd.errors import IdentityError
-from meshd.policy.jwt.tokens import read_token
 
 SUBJECT = "spiffe://example.org/ns/shop/sa/payments"
 

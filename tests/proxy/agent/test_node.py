@@ -15,6 +15,7 @@ from trio.testing import MockClock
 
 from meshd.app.control.ca import steps_of
 from meshd.certs.authority import Lifetimes, Subject, make_root
+from meshd.certs.jwt.tokens import read_token
 from meshd.certs.spiffe.federation import FederatedTrust, write_federated_roots
 from meshd.certs.workload_api.identities import Entry, KeyringSnapshot, Selectors, TokenUnavailable
 from meshd.certs.x509.crypto import LocalKeyMaker, accept, describe
@@ -26,7 +27,6 @@ from meshd.errors import IdentityError, StartError
 from meshd.net.address import Address
 from meshd.net.backoff import Rate
 from meshd.net.memory import MemoryNetwork, StaticResolver
-from meshd.policy.jwt.tokens import read_token
 from meshd.proxy.agent import AgentConfig, AgentDependencies, node_svids
 from meshd.proxy.agent.client import ControlPlaneConnectionStatus
 from meshd.proxy.agent.node import NodeAgent

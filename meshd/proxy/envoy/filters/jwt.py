@@ -10,7 +10,6 @@ from __future__ import annotations
 import hashlib
 import json
 import re
-from base64 import urlsafe_b64encode
 from collections.abc import Iterator, Sequence
 from typing import Final
 from urllib.parse import urlsplit
@@ -22,6 +21,7 @@ from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, Endpoi
 from meshd.protocol.snapshot.filters import TokenRule, TokenRules
 from meshd.proxy.envoy.filters.rbac_matchers import FILTER, PAYLOAD
 from meshd.proxy.envoy.values import Json, duration, extension
+from meshd.text import to_base64url
 
 MINUTES: Final = 60.0
 REFRESH: Final = 5 * MINUTES
@@ -30,7 +30,7 @@ NOBODYS: Final = {
     "kty": "OKP",
     "crv": "Ed25519",
     "kid": "nobody",
-    "x": urlsafe_b64encode(hashlib.sha256(b"the key of nobody").digest()).rstrip(b"=").decode(),
+    "x": to_base64url(hashlib.sha256(b"the key of nobody").digest()),
 }
 """A public key whose private key cannot exist, because it is a digest."""
 _PORTS: Final = {"http": 80, "https": 443}
