@@ -22,8 +22,9 @@ from benchmarks.load import Door, wrk
 from benchmarks.policies import HERE
 from benchmarks.targets import backend, program, variant
 from meshd.app.workers.limits import TABLE, Place, SharedNotes
+from meshd.certs.tls.clients import client_tls
 from meshd.exchange import ConnectionInfo, Exchange, Reply
-from meshd.net.clients import ClientContext
+from meshd.net.clients.http import ClientContext
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.memory import MemoryNetwork
 from meshd.net.timers import Timers
@@ -107,7 +108,7 @@ def _for_plan(number: int) -> RateLimit:
 def _adapter(folder: Path) -> Callable[[Exchange], Reply | None]:
     (folder / "nothing.py").write_text(ADAPTER)
     network = MemoryNetwork()
-    world = ClientContext(network, network, Timers(), Random(1), lambda: 0.0)
+    world = ClientContext(network, network, Timers(), Random(1), lambda: 0.0, client_tls)
     made = make_adapter(
         Adapter("Adapter shop/nothing", "nothing.py", "adapter"),
         FilterContext(Random(1), adapters=str(folder), surroundings=world),

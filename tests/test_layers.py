@@ -40,7 +40,7 @@ PARTS = {
     "filter_state": "",
     "callout": "net.http",
     "exchange": "callout net net.http protocol.snapshot",
-    "certs": "net",
+    "certs": "net net.http net.clients",
     "certs.acme": "certs net net.http net.clients protocol.snapshot",
     "certs.workload_api": "certs net net.http net.grpc protocol.messages",
     "telemetry.cel": "protocol.snapshot",
@@ -71,7 +71,6 @@ UNLIMITED = frozenset({"app", "testing", "cli"})
 # Imports that break the rules. No others may be added.
 EXCEPTIONS = frozenset(
     {
-        ("net.clients", "certs"),
         ("app", "cli"),
         ("testing", "cli"),
     }

@@ -18,7 +18,7 @@ from meshd.app.pem import read_pem
 from meshd.certs.tls.contexts import Credential
 from meshd.config.yaml.parser import parse
 from meshd.errors import ConfigError
-from meshd.net.clients import Limits, Service, Trust
+from meshd.net.clients.service import Limits, Service, Trust
 
 # Reads the address of a Kubernetes API server and the credential for it from a kubeconfig file.
 

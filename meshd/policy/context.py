@@ -34,7 +34,7 @@ class BackgroundTasks(Protocol):
 
 
 class ServiceClientContext(Protocol):
-    """The dependencies of filters that call services: see ``meshd.net.clients.ClientContext``."""
+    """The dependencies of filters that call services: see ``meshd.net.clients.http.ClientContext``."""
 
     @property
     def errands(self) -> BackgroundTasks: ...

@@ -12,12 +12,14 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from meshd.certs.tls.clients import client_tls
 from meshd.config.model.gateway_api.status.conditions import Condition, ResourceStatus
 from meshd.control.kubernetes.election import LASTS, Election
 from meshd.control.kubernetes.status import StatusWriter
 from meshd.control.sources.kubernetes.client import ApiServer
 from meshd.errors import ConfigError
-from meshd.net.clients import ClientContext, Service, ServiceError
+from meshd.net.clients.http import ClientContext
+from meshd.net.clients.service import Service, ServiceError
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from tests.config.model.documents import documents
@@ -187,7 +189,7 @@ async def test_a_credential_that_cannot_be_read_ends_nothing(
     def unreadable() -> Service:
         raise ConfigError("/run/token cannot be read: No such file or directory")
 
-    world = ClientContext(MemoryNetwork(), StaticResolver({}), Timers(), Random(1), trio.current_time)
+    world = ClientContext(MemoryNetwork(), StaticResolver({}), Timers(), Random(1), trio.current_time, client_tls)
     election = attrs.evolve(Cluster().election("one"), server=ApiServer(unreadable, world))
     nursery.start_soon(election.run)
     await trio.sleep(60)

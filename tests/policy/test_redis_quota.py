@@ -13,9 +13,10 @@ from pathlib import Path
 import pytest
 import trio
 
+from meshd.certs.tls.clients import client_tls
 from meshd.net.abc import Connection
 from meshd.net.address import Address
-from meshd.net.clients import ClientContext
+from meshd.net.clients.http import ClientContext
 from meshd.net.clients.redis import RedisClient
 from meshd.net.clients.resp import read_server
 from meshd.net.memory import StaticResolver
@@ -180,7 +181,7 @@ async def test_proxies_count_together(mesh: Mesh, bridge: RawUpstream) -> None:
 @asynccontextmanager
 async def real_client(port: int) -> AsyncIterator[RedisClient]:
     async with open_socket_network() as network, trio.open_nursery() as nursery:
-        world = ClientContext(network, StaticResolver(), Timers(), random.Random(), time.time)
+        world = ClientContext(network, StaticResolver(), Timers(), random.Random(), time.time, client_tls)
         client = RedisClient(read_server(f"127.0.0.1:{port}"), world)
         client.keep(nursery.start_soon)
         yield client

@@ -15,6 +15,7 @@ from meshd.app.pem import read_pem
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs import files as certs_files
 from meshd.certs.authority import CaMaterial, Lifetimes
+from meshd.certs.tls.clients import client_context
 from meshd.certs.x509.crypto import describe
 from meshd.control.ca.authority import Authority, Lists, open_authority
 from meshd.control.ca.issuer import Issuer
@@ -25,7 +26,6 @@ from meshd.control.ca.signing.upstream import PROBE_LIMITS, Renewal, UpstreamCa,
 from meshd.control.ca.signing.vault import VaultAt
 from meshd.control.registry.status import Node
 from meshd.errors import ConfigError
-from meshd.net.clients import ClientContext as OutsideWorld
 from meshd.telemetry.metrics.prometheus import Registry
 
 logger = logging.getLogger(__name__)
@@ -114,7 +114,7 @@ class Upstream:
 
     def __init__(self, at: VaultAt, settings: ControlSettings, state: Path, world: ProcessDependencies) -> None:
         certs_files.ensure_directory(state)
-        outside = OutsideWorld(world.network, world.resolver, world.timers, world.rng, world.wall_clock)
+        outside = client_context(world)
         self._vault = Vault(at, outside)
         # Certificates expire with the CA that signs them. The CA must be valid long enough.
         ttl = max(at.ttl, 4 * min(settings.certificate_ttl, Lifetimes().most))

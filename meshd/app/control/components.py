@@ -92,10 +92,11 @@ def watch_domains(
 def _fetching(world: ProcessDependencies) -> Fetch:
     async def fetch(endpoint: Endpoint) -> bytes:
         # Few meshes use other trust domains.
-        from meshd.net.clients import ClientContext as OutsideWorld
-        from meshd.net.clients import Limits, Service, ServiceClient, Trust
+        from meshd.certs.tls.clients import client_context
+        from meshd.net.clients.http import ServiceClient
+        from meshd.net.clients.service import Limits, Service, Trust
 
-        outside = OutsideWorld(world.network, world.resolver, world.timers, world.rng, world.wall_clock)
+        outside = client_context(world)
         trust = Trust(endpoint.roots or None, spiffe_id=endpoint.spiffe_id)
         name = f"the bundle endpoint {endpoint.url}"
         client = ServiceClient(Service(name, endpoint.url, trust=trust, limits=Limits(body=MOST)), outside)
@@ -168,7 +169,7 @@ def _reviewer(path: Path, accounts: Iterable[str], world: ProcessDependencies) -
     # Few control planes have a cluster for this.
     from meshd.app.control.kubernetes.tokens import TokenReviewer
     from meshd.app.kubeconfig import read_kubeconfig
-    from meshd.net.clients import ClientContext as OutsideWorld
+    from meshd.certs.tls.clients import client_context
 
     try:
         access = read_kubeconfig(path.read_text("utf-8", "replace"), path.absolute().parent)
@@ -176,7 +177,7 @@ def _reviewer(path: Path, accounts: Iterable[str], world: ProcessDependencies) -
         raise ConfigError(f"--node-kubernetes {path} cannot be read: {error.strerror}") from error
     except ConfigError as error:
         raise ConfigError(f"--node-kubernetes {path}: {error}") from error
-    outside = OutsideWorld(world.network, world.resolver, world.timers, world.rng, world.wall_clock)
+    outside = client_context(world)
     return TokenReviewer(access, frozenset(accounts), outside)
 
 

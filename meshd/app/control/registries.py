@@ -17,11 +17,12 @@ import attrs
 from meshd.app.control.settings import ControlSettings, RegistryAt
 from meshd.app.pem import read_pem
 from meshd.app.process.runtime import ProcessDependencies
+from meshd.certs.tls.clients import client_context
 from meshd.certs.tls.contexts import Credential
 from meshd.config.documents.source import Source
 from meshd.errors import ConfigError, StartError
-from meshd.net.clients import ClientContext as OutsideWorld
-from meshd.net.clients import Limits, Service, Trust
+from meshd.net.clients.http import ClientContext
+from meshd.net.clients.service import Limits, Service, Trust
 
 # ``--registry URL``: additional sources of services. Each scheme has a line in a table.
 
@@ -152,8 +153,8 @@ def _checked(at: RegistryAt, parse_agent: Callable[[str, Mapping[str, str]], A])
     return agent
 
 
-def _client_context(world: ProcessDependencies) -> OutsideWorld:
-    return OutsideWorld(world.network, world.resolver, world.timers, world.rng, world.wall_clock)
+def _client_context(world: ProcessDependencies) -> ClientContext:
+    return client_context(world)
 
 
 def parse_consul(place: str, environ: Mapping[str, str]) -> ConsulAt:

@@ -15,6 +15,7 @@ from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import SCHEME, find_etcd, services_of
 from meshd.app.process.runtime import ProcessDependencies, expected_error, open_dependencies
 from meshd.certs import files
+from meshd.certs.tls.clients import client_context
 from meshd.cli.clients.state import UNREACHABLE
 from meshd.control.ca.authority import AUDIT_LOG, SIGNING_ROOT
 from meshd.control.ca.jwt import JwtAuthority
@@ -23,9 +24,8 @@ from meshd.control.replicas.state import MAKE, Encryption, EtcdState, Folder
 from meshd.control.replicas.sync import LOCK, Copy, begin, lock, read_mark
 from meshd.control.replicas.transactions import Replica
 from meshd.errors import ConfigError, StartError
-from meshd.net.clients import ClientContext as OutsideWorld
-from meshd.net.clients import Limits, ServiceError
 from meshd.net.clients.etcd import EtcdClient
+from meshd.net.clients.service import Limits, ServiceError
 from meshd.text import NotText, read_text
 
 CONFIG = 78
@@ -97,7 +97,7 @@ async def open_shared(store: Path, key: Path, state: Path, world: ProcessDepende
     at = find_etcd(str(store).removeprefix(SCHEME), os.environ)
     seal = read_key(key)
     files.ensure_directory(state)
-    outside = OutsideWorld(world.network, world.resolver, world.timers, world.rng, world.wall_clock)
+    outside = client_context(world)
     services = tuple(attrs.evolve(service, limits=LIMITS) for service in services_of(at))
     for _ in range(10):
         # A command that checks for a running control plane locks it for a moment.

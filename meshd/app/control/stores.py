@@ -16,6 +16,7 @@ from meshd.app.mesh_config import with_settings_of
 from meshd.app.pem import read_pem
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs import files as certs_files
+from meshd.certs.tls.clients import client_context
 from meshd.certs.tls.contexts import Credential
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.files import as_typed
@@ -28,8 +29,7 @@ from meshd.control.store.history import History, VersionHistory
 from meshd.control.store.plan import RecordingMemory
 from meshd.errors import ConfigError, ProtocolError, StartError
 from meshd.net.address import Address, is_loopback
-from meshd.net.clients import ClientContext as OutsideWorld
-from meshd.net.clients import Limits, Service, Trust
+from meshd.net.clients.service import Limits, Service, Trust
 
 if TYPE_CHECKING:
     from meshd.control.store.etcd import EtcdStore
@@ -74,7 +74,7 @@ def source_of(settings: ControlSettings, state: Path, world: ProcessDependencies
     from meshd.control.store.etcd import EtcdStore
     from meshd.net.clients.etcd import EtcdClient
 
-    outside = OutsideWorld(world.network, world.resolver, world.timers, world.rng, world.wall_clock)
+    outside = client_context(world)
     try:
         at = find_etcd(str(settings.store).removeprefix(SCHEME), os.environ)
         services_of(at)

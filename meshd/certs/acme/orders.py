@@ -35,8 +35,8 @@ from meshd.certs.acme.problems import (
 from meshd.certs.acme.records import BegunOrder, Proof
 from meshd.errors import ConfigError
 from meshd.net.address import Address
-from meshd.net.clients import ClientContext, Limits, Service, ServiceClient, ServiceError, Trust
-from meshd.net.clients.service import origin_of
+from meshd.net.clients.http import ClientContext, ServiceClient
+from meshd.net.clients.service import Limits, Service, ServiceError, Trust, origin_of
 from meshd.net.http.client import ClientResponse
 from meshd.net.http.retry_after import retry_after
 
@@ -190,7 +190,7 @@ class Authority:
             f"{scheme}://{Address(host, port)}",
             trust=self._trust,
             limits=LIMITS,
-            passing=frozenset(),
+            temporary=frozenset(),
         )
         return ServiceClient(service, self._world)
 

@@ -43,7 +43,7 @@ from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.storage import SecretMaterial
 from meshd.certs.tls.contexts import Credential
 from meshd.errors import ConfigError
-from meshd.net.clients import ClientContext
+from meshd.net.clients.http import ClientContext
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE, ACME_CHALLENGE
 
 logger = logging.getLogger(__name__)

@@ -34,7 +34,7 @@ from meshd.control.sources.sidecars.workloads import (
     join_groups,
 )
 from meshd.errors import MeshdError
-from meshd.net.clients import Service
+from meshd.net.clients.service import Service
 from meshd.protocol.messages.proxy import Registration, read
 
 # ``meshd analyze``: reads files and creates a report. Only the reading has side effects.

@@ -29,13 +29,14 @@ import trio
 from meshd import __version__
 from meshd.app.process.resources import processors
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
+from meshd.certs.tls.clients import client_context
 from meshd.cli.clients import control as clients_control
 from meshd.cli.clients.control import hot_restart_directory
 from meshd.cli.clients.proxy import Proxy, client_of, find
 from meshd.errors import MeshdError, StartError
 from meshd.net.address import Address
-from meshd.net.clients import ClientContext as OutsideWorld
-from meshd.net.clients import Limits, Service, ServiceClient, ServiceError
+from meshd.net.clients.http import ServiceClient
+from meshd.net.clients.service import Limits, Service, ServiceError
 from meshd.telemetry.recorder.json import MASK, is_secret, mask
 
 # Removal of secrets from texts that leave the machine.
@@ -244,7 +245,7 @@ def _directory(proxy: Proxy) -> str:
 
 
 async def _fetch(found: Gathered, world: ProcessDependencies, service: Service, wanted: dict[str, str]) -> None:
-    outside = OutsideWorld(world.network, world.resolver, world.timers, world.rng, world.wall_clock)
+    outside = client_context(world)
     client = ServiceClient(service, outside)
     try:
         await _ask(found, client, wanted)

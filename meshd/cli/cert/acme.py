@@ -19,7 +19,7 @@ from meshd.cli.clients import control as clients_control
 from meshd.cli.clients.control import hot_restart_directory
 from meshd.cli.clients.proxy import Proxy, client_of, find
 from meshd.errors import StartError
-from meshd.net.clients import ServiceError
+from meshd.net.clients.service import ServiceError
 from meshd.protocol.messages.proxy import CertificateStatus
 
 PAGE = "acme"

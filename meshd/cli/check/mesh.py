@@ -38,7 +38,7 @@ from meshd.cli.status.tables import rows_of
 from meshd.control.ca.signing.expiry import CURES, ROOT_SOON, expired
 from meshd.errors import StartError
 from meshd.net.address import Address, is_loopback
-from meshd.net.clients import Service
+from meshd.net.clients.service import Service
 from meshd.protocol.messages.health import (
     CONTROL,
     DAY,

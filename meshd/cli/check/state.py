@@ -19,6 +19,7 @@ from meshd.app.state import JOINED, node_name, read_control, state_home
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.storage import saved_identity
+from meshd.certs.tls.clients import client_context
 from meshd.certs.tls.contexts import Credential
 from meshd.cli.cert.acme import PAGE, statuses_of_page
 from meshd.cli.check.certs import certificates_of_proxy
@@ -26,7 +27,8 @@ from meshd.cli.check.machine import Found, Link, LocalProxy, Machine, Membership
 from meshd.cli.clients.control import hot_restart_directory
 from meshd.cli.clients.proxy import Proxy, client_of, fetch_recorded_requests, find
 from meshd.errors import StartError
-from meshd.net.clients import ClientContext, Limits, Service, ServiceClient, ServiceError, Trust
+from meshd.net.clients.http import ServiceClient
+from meshd.net.clients.service import Limits, Service, ServiceError, Trust
 from meshd.protocol.messages.health import ENOUGH, RECENT, HealthResponse
 from meshd.protocol.messages.proxy import CONTROL_PATH, NODE_HEADER
 
@@ -180,9 +182,7 @@ def _client(
     trust = Trust(roots, f"spiffe://{SpiffeId.parse(identity).trust_domain}{CONTROL_PATH}", own)
     url, headers = f"https://{address}", ((NODE_HEADER.decode(), node),) if node else ()
     service = Service(f"the control plane at {url}", f"{url}/v1/", headers, trust, LIMITS)
-    return ServiceClient(
-        service, ClientContext(world.network, world.resolver, world.timers, world.rng, world.wall_clock)
-    )
+    return ServiceClient(service, client_context(world))
 
 
 def _memberships(machine: Machine, environ: Mapping[str, str]) -> tuple[Membership, ...]:

@@ -27,12 +27,12 @@ from meshd.app.paths import RUNTIME as RUNTIME_OF_SERVICES
 from meshd.app.process.runtime import expected_error, open_dependencies
 from meshd.app.state import state_home
 from meshd.certs import files as certs_files
+from meshd.certs.tls.clients import client_context
 from meshd.control import discovery
 from meshd.errors import ConfigError, MeshdError, StartError
 from meshd.net.address import Address
-from meshd.net.clients import ClientContext as OutsideWorld
-from meshd.net.clients import Limits, Service, ServiceClient, ServiceError, Trust
-from meshd.net.clients.service import response_error_message
+from meshd.net.clients.http import ServiceClient
+from meshd.net.clients.service import Limits, Service, ServiceError, Trust, response_error_message
 from meshd.protocol.messages.proxy import CONTROL_PATH
 
 # The default mesh of a command: this user's mesh on this machine, or else that of ``meshd demo``.
@@ -290,7 +290,7 @@ def ask(
 
 async def _ask(service: Service, kind: type[T], question: str, bodies: Sequence[bytes | None]) -> list[T]:
     async with open_dependencies() as world:
-        outside = OutsideWorld(world.network, world.resolver, world.timers, world.rng, world.wall_clock)
+        outside = client_context(world)
         client = ServiceClient(service, outside)
         try:
             return [await client.ask(kind, question, body=body) for body in bodies]

@@ -19,12 +19,13 @@ import trio
 from meshd.app.hot_restart.protocol import Greeting, connect_running_processes
 from meshd.app.hot_restart.takeover import greeting_of
 from meshd.app.process.runtime import ProcessDependencies
+from meshd.certs.tls.clients import client_context
 from meshd.cli.clients.control import needs_sudo
 from meshd.config.model.hosts import matches_workload_name
 from meshd.errors import ConfigError, StartError
 from meshd.net.address import Address, is_everywhere
-from meshd.net.clients import ClientContext as OutsideWorld
-from meshd.net.clients import Limits, Service, ServiceClient, ServiceError
+from meshd.net.clients.http import ServiceClient
+from meshd.net.clients.service import Limits, Service, ServiceError
 from meshd.net.handover import Channel
 
 NO_PROXY = 69
@@ -157,7 +158,7 @@ async def client_of(world: ProcessDependencies, proxy: Proxy) -> AsyncIterator[S
     """The client for a proxy's admin interface. It closes its connections at the end of the block."""
     client = ServiceClient(
         Service(str(proxy), f"http://{proxy.admin}/", limits=LIMITS),
-        OutsideWorld(world.network, world.resolver, world.timers, world.rng, world.wall_clock),
+        client_context(world),
     )
     try:
         yield client
@@ -176,7 +177,7 @@ async def fetch_recorded_requests(client: ServiceClient, query: Mapping[str, str
     except ServiceError as error:
         if error.status == 404:
             raise ServiceError(
-                "the proxy", "does not remember requests, because its release is too old", mend="update it"
+                "the proxy", "does not remember requests, because its release is too old", hint="update it"
             ) from error
         raise
 

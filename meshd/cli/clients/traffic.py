@@ -8,8 +8,7 @@ import attrs
 
 from meshd.cli.clients import control as clients_control
 from meshd.errors import UNUSABLE, StartError
-from meshd.net.clients import ServiceError
-from meshd.net.clients.service import response_error_message
+from meshd.net.clients.service import ServiceError, response_error_message
 from meshd.protocol.messages.calls import RecordedCallsResponse
 from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
 from meshd.protocol.messages.operator import SentText

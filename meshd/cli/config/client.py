@@ -21,8 +21,7 @@ import attrs
 
 from meshd.cli.clients import control as clients_control
 from meshd.errors import UNUSABLE, ConfigError, MeshdError, StartError
-from meshd.net.clients import ServiceError
-from meshd.net.clients.service import response_error_message
+from meshd.net.clients.service import ServiceError, response_error_message
 from meshd.protocol.messages.operator import (
     MOST_SENT,
     ObjectRow,
@@ -145,7 +144,7 @@ def ask(control: str, kind: type[T], question: str, asked: Any = None) -> T:
         raise _refused(error) from error
     except StartError as error:
         why = error.__cause__
-        if question in CHANGES and isinstance(why, ServiceError) and not (why.status or why.unasked):
+        if question in CHANGES and isinstance(why, ServiceError) and not (why.status or why.unsent):
             message = f"{error}; the change may still have happened: check with `meshd history`"
             raise StartError(message, exit_code=error.exit_code) from error
         raise

@@ -17,8 +17,7 @@ from meshd.analysis.describe.format import Description
 from meshd.analysis.explain.request import ExplainRequest, InvalidRequestSpec
 from meshd.cli.clients import control as clients_control
 from meshd.errors import ConfigError, MeshdError
-from meshd.net.clients import ServiceError
-from meshd.net.clients.service import response_error_message
+from meshd.net.clients.service import ServiceError, response_error_message
 
 # ``meshd explain --control``: sends the requests to a running control plane.
 

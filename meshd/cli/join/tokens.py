@@ -32,8 +32,7 @@ from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.control.ca.tokens import Token, TokenStore
 from meshd.errors import IdentityError, MeshdError, StartError
 from meshd.net.address import Address, is_loopback
-from meshd.net.clients import ServiceError
-from meshd.net.clients.service import response_error_message
+from meshd.net.clients.service import ServiceError, response_error_message
 from meshd.net.linux import listens, own_addresses
 from meshd.protocol.messages.operator import RevokeRequest, TokenRequest, TokenResponse, TokensResponse
 from meshd.protocol.messages.proxy import write

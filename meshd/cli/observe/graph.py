@@ -15,7 +15,7 @@ import attrs
 from meshd.cli.clients import control as clients_control
 from meshd.config.model.hosts import matches_workload_name
 from meshd.net.address import Address
-from meshd.net.clients import Service
+from meshd.net.clients.service import Service
 from meshd.protocol.messages.operator import GraphEdge, GraphNode, GraphResponse
 from meshd.text import printable, similar_names
 

@@ -13,7 +13,7 @@ import attrs
 
 from meshd.cli.clients import control
 from meshd.errors import MeshdError
-from meshd.net.clients import Limits
+from meshd.net.clients.service import Limits
 from meshd.protocol.messages.operator import ObjectsRequest, ObjectsResponse
 from meshd.protocol.messages.proxy import write
 

@@ -13,15 +13,15 @@ import attrs
 import trio
 
 from meshd.app.process.runtime import expected_error, open_dependencies
+from meshd.certs.tls.clients import client_context
 from meshd.cli.clients import control as clients_control
 from meshd.cli.clients.control import hot_restart_directory
 from meshd.cli.clients.proxy import NO_PROXY, Proxy, ask_all, client_of, find
 from meshd.cli.observe.text import Hop, Record, in_order
 from meshd.errors import ConfigError, MeshdError, StartError
 from meshd.net.address import Address
-from meshd.net.clients import ClientContext as OutsideWorld
-from meshd.net.clients import Limits, Service, ServiceClient, ServiceError
-from meshd.net.clients.service import response_error_message
+from meshd.net.clients.http import ServiceClient
+from meshd.net.clients.service import Limits, Service, ServiceError, response_error_message
 from meshd.protocol.messages.proxy import write
 from meshd.protocol.messages.recorder import (
     MOST_SECONDS,
@@ -323,7 +323,7 @@ def tap_mesh(looking: TapOptions, control: str, show: Show, tell: Tell) -> None:
 
 async def _tap_mesh(service: Service, looking: TapOptions, asked: TapRequest, show: Show, tell: Tell) -> None:
     async with open_dependencies() as world:
-        outside = OutsideWorld(world.network, world.resolver, world.timers, world.rng, world.wall_clock)
+        outside = client_context(world)
         client = ServiceClient(service, outside)
         try:
             await watch_mesh(service, client, looking, asked, MeshTapOutput(show, tell))
@@ -345,7 +345,7 @@ async def watch_mesh(
         except ServiceError as error:
             if error.status == 400:
                 raise StartError(response_error_message(error.body), exit_code=2) from error
-            if answered == -math.inf or not error.passing:
+            if answered == -math.inf or not error.temporary:
                 raise clients_control.request_error(service, OTHERWISE, error) from error
             telling.trouble(str(error))
             await trio.sleep(AGAIN)

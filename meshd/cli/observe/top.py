@@ -18,6 +18,7 @@ import attrs
 import trio
 
 from meshd.app.process.runtime import open_dependencies
+from meshd.certs.tls.clients import client_context
 from meshd.cli.observe.graph import (
     ORDERS,
     Load,
@@ -32,8 +33,8 @@ from meshd.cli.observe.graph import (
     share,
 )
 from meshd.errors import MeshdError
-from meshd.net.clients import ClientContext as OutsideWorld
-from meshd.net.clients import Service, ServiceClient
+from meshd.net.clients.http import ServiceClient
+from meshd.net.clients.service import Service
 from meshd.protocol.messages.operator import GraphEdge, GraphResponse
 from meshd.text import printable
 
@@ -223,7 +224,7 @@ def watch(service: Service, top: Top) -> None:
 
 async def _watch(service: Service, top: Top) -> None:
     async with open_dependencies() as world:
-        outside = OutsideWorld(world.network, world.resolver, world.timers, world.rng, world.wall_clock)
+        outside = client_context(world)
         client = ServiceClient(service, outside)
         try:
             # The end of one task ends the command.

@@ -20,7 +20,7 @@ from meshd.control.api.operator.credentials import OPERATORS, OperatorStore, Rec
 from meshd.control.api.operator.roles import Role
 from meshd.errors import MeshdError, StartError
 from meshd.net.address import Address
-from meshd.net.clients import ServiceError
+from meshd.net.clients.service import ServiceError
 from meshd.protocol.messages.operator import OperatorResponse
 from meshd.protocol.messages.proxy import BundleResponse, read
 from meshd.proxy.agent.client import BootstrapTrust, Channel, ControlPlaneFailover, ControlPlaneRequest, Unreachable

@@ -9,8 +9,7 @@ from typing import Any, Final
 from meshd.analysis.explain.labels import action_text, match_text
 from meshd.cli.clients import control as clients_control
 from meshd.errors import ConfigError, MeshdError, StartError
-from meshd.net.clients import ServiceError
-from meshd.net.clients.service import response_error_message
+from meshd.net.clients.service import ServiceError, response_error_message
 from meshd.protocol.messages.operator import ConfigurationRequest, ConfigurationResponse
 from meshd.protocol.messages.proxy import write
 from meshd.protocol.snapshot.cluster import Cluster, TlsMode

@@ -12,8 +12,7 @@ from meshd.cli.clients import control as clients_control
 from meshd.config.model.hosts import matches_workload_name
 from meshd.errors import MeshdError
 from meshd.net.address import Address
-from meshd.net.clients import Service, ServiceError
-from meshd.net.clients.service import response_error_message
+from meshd.net.clients.service import Service, ServiceError, response_error_message
 from meshd.protocol.messages.proxy import Behind, ForgetRequest, ForgetResponse, NodesResponse, NodeStatus, write
 from meshd.protocol.messages.quota import QuotaRequest, QuotaRow, QuotasResponse
 

@@ -17,7 +17,7 @@ import attrs
 import trio
 
 from meshd.control.sources.kubernetes.client import CONFLICT, FORBIDDEN, MISSING, ApiServer
-from meshd.net.clients import ServiceError
+from meshd.net.clients.service import ServiceError
 
 logger = logging.getLogger(__name__)
 

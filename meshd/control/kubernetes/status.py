@@ -21,7 +21,7 @@ from meshd.config.model.routing.ingress_status import IngressStatus
 from meshd.config.yaml.document import Document
 from meshd.control.kubernetes.election import Election
 from meshd.control.sources.kubernetes.client import CONFLICT, FORBIDDEN, MISSING, ApiServer
-from meshd.net.clients import ServiceError
+from meshd.net.clients.service import ServiceError
 
 logger = logging.getLogger(__name__)
 

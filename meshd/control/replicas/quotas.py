@@ -19,8 +19,8 @@ from meshd.control.quotas.counters import lines, read_rows
 from meshd.control.quotas.leases import Accounts, News, Row
 from meshd.control.replicas.state import EtcdState
 from meshd.errors import ConfigError
-from meshd.net.clients import ServiceError
 from meshd.net.clients.etcd import Event
+from meshd.net.clients.service import ServiceError
 
 log = logging.getLogger(__name__)
 

@@ -26,7 +26,7 @@ from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.control.replicas.changes import Past, Step
 from meshd.control.replicas.state import MOST_BYTES, REPORTS, EtcdState, Folder, is_used, needs_no_agreement, protects
 from meshd.errors import ConfigError
-from meshd.net.clients import ServiceError
+from meshd.net.clients.service import ServiceError
 
 # The file in a state directory that identifies the mesh whose shared state it contains.
 

@@ -41,7 +41,8 @@ from meshd.control.sources.consul_catalog import (
 from meshd.control.sources.instances import Instance
 from meshd.errors import ConfigError
 from meshd.net.backoff import Backoff, Buckets, Rate
-from meshd.net.clients import ClientContext, Service, ServiceClient, ServiceError
+from meshd.net.clients.http import ClientContext, ServiceClient
+from meshd.net.clients.service import Service, ServiceError
 from meshd.net.http.client import ClientResponse
 
 # Requests to a Consul agent, with the present credential. Errors during a leader election are retried.
@@ -133,8 +134,8 @@ class Agent:
                 raise ServiceError(
                     self._current.name,
                     "shows no service, not even its own",
-                    mend="give the token the rights service:read and node:read",
-                    passing=True,
+                    hint="give the token the rights service:read and node:read",
+                    temporary=True,
                 )
             return Catalog(names, Index().after(_text(answer, INDEX)), _is_filtered(answer))
 
@@ -157,7 +158,7 @@ class Agent:
             # Agents can be configured to accept old responses (discovery_max_stale). The mesh then keeps its last data
             # instead.
             raise ServiceError(
-                self._current.name, "has servers without a leader, so its responses may be outdated", passing=True
+                self._current.name, "has servers without a leader, so its responses may be outdated", temporary=True
             )
         self._known = True
         return answer
@@ -172,8 +173,8 @@ class Agent:
                 now = trio.current_time()
                 # A blocking query may have waited for a long time before it failed.
                 since = since if failures else now
-                passing = error.passing or error.status >= 500
-                if not passing or not self._known or now - since >= PATIENCE:
+                temporary = error.temporary or error.status >= 500
+                if not temporary or not self._known or now - since >= PATIENCE:
                     raise
             failures += 1
             await trio.sleep(PAUSES.after(failures, self._world.rng.random()))
@@ -185,7 +186,7 @@ class Agent:
             raise ServiceError(
                 self._current.name,
                 f"sent an unexpected response: {error}",
-                mend="check that the URL is the address of a Consul agent",
+                hint="check that the URL is the address of a Consul agent",
             ) from error
 
     def _fresh(self) -> tuple[ServiceClient, ServiceClient]:
@@ -193,7 +194,7 @@ class Agent:
             service = self._service()
         except ConfigError as error:
             # Another program may be writing the file at this moment.
-            raise ServiceError(self._current.name, f"gets no request: {error}", passing=True) from error
+            raise ServiceError(self._current.name, f"gets no request: {error}", temporary=True) from error
         if service != self._current:
             # Running requests continue: the agent checked their credential when they began.
             self.close()

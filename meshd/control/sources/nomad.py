@@ -38,7 +38,8 @@ from meshd.control.sources.nomad_services import (
     with_health,
 )
 from meshd.errors import ConfigError
-from meshd.net.clients import ClientContext, Service, ServiceClient, ServiceError
+from meshd.net.clients.http import ClientContext, ServiceClient
+from meshd.net.clients.service import Service, ServiceError
 
 T = TypeVar("T")
 
@@ -104,14 +105,14 @@ class NomadApi:
             response = await self._client.request("GET", f"v1/{path}?{urlencode(query | self._region)}")
         except ServiceError as error:
             if error.status == HTTPStatus.FORBIDDEN:
-                raise ServiceError(name, "denies the request", mend=RIGHTS, status=error.status) from error
+                raise ServiceError(name, "denies the request", hint=RIGHTS, status=error.status) from error
             raise
         index = response.headers.get(b"x-nomad-index") or b""
         try:
             return read(response.body), int(index) if index.isdigit() and len(index) <= 20 else 0
         except ConfigError as error:
             mend = "check that the URL is the address of a Nomad agent"
-            raise ServiceError(name, f"sent an unexpected response: {error}", mend=mend) from error
+            raise ServiceError(name, f"sent an unexpected response: {error}", hint=mend) from error
 
 
 class NomadSource:

@@ -38,8 +38,8 @@ from meshd.control.store.changes import (
 )
 from meshd.control.store.plan import ConcurrentChange, Held, NotWritable, digest_of, place_of
 from meshd.errors import ConfigError
-from meshd.net.clients import ServiceError
 from meshd.net.clients.etcd import Compare, EtcdClient
+from meshd.net.clients.service import ServiceError
 
 KIB = 1024
 MIB = 1024 * KIB

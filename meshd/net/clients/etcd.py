@@ -281,7 +281,7 @@ class EtcdClient:
                     self._token, self._open = "", False
                     continue
                 silent += 1
-                elsewhere = error.passing or error.status >= 500 or _says(error, *ELSEWHERE)
+                elsewhere = error.temporary or error.status >= 500 or _says(error, *ELSEWHERE)
                 if not elsewhere or silent >= len(self._clients):
                     raise _explain(client, error) from error
                 self._at = (self._at + 1) % len(self._clients)
@@ -308,7 +308,7 @@ def _explain(client: StreamingServiceClient, error: ServiceError) -> ServiceErro
     mend = next((mend for text, mend in MENDING.items() if _says(error, text)), "")
     if not mend:
         return error
-    return ServiceError(client.name, "refuses the requests", mend=mend, status=error.status, body=error.body)
+    return ServiceError(client.name, "refuses the requests", hint=mend, status=error.status, body=error.body)
 
 
 def _news(said: Mapping[str, Any], revision: int) -> WatchBatch | None:
@@ -328,9 +328,9 @@ def _read(client: StreamingServiceClient, body: bytes) -> dict[str, Any]:
     if isinstance(found, dict) and (refused := _refusal(found)):
         text, code = refused
         status = GRPC_STATUS.get(code, 500)
-        raise ServiceError(client.name, f"returned an error: {text:.300}", status=status, passing=status >= 500)
+        raise ServiceError(client.name, f"returned an error: {text:.300}", status=status, temporary=status >= 500)
     if not isinstance(found, dict) or not found.keys() & {"header", "result"}:
-        raise ServiceError(client.name, "did not respond like an etcd server", mend="check the address")
+        raise ServiceError(client.name, "did not respond like an etcd server", hint="check the address")
     return found
 
 

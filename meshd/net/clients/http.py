@@ -14,17 +14,13 @@ The client does not accept compressed responses, so it never decompresses data.
 from __future__ import annotations
 
 import math
-import random
 from collections.abc import Callable, Iterable
-from pathlib import Path
+from random import Random
 from typing import TypeVar
 
 import attrs
 import trio
 
-from meshd.certs.spiffe.svid import Identity
-from meshd.certs.tls.contexts import TlsContexts
-from meshd.certs.tls.peers import verify_spiffe
 from meshd.errors import ConfigError, DeadlineExceeded, MeshdError, ProtocolError
 from meshd.net.abc import Connection, Network, Resolver
 from meshd.net.clients.dialer import Dialer
@@ -33,6 +29,7 @@ from meshd.net.clients.service import (
     REPEATABLE,
     Service,
     ServiceError,
+    Trust,
     check_response,
     next_url,
     to_service_error,
@@ -40,25 +37,25 @@ from meshd.net.clients.service import (
 from meshd.net.http.client import ClientResponse, ClientTls, HttpClient, Origin, StreamingResponse
 from meshd.net.timers import Timers
 
-# An HTTP client for one service outside the mesh, with retries and limits.
-
 ALPN = ("http/1.1",)
 MOST_REDIRECTS = 3
-MOST_ROOTS = 4 * 1024 * 1024
-"""The maximum size of a file of root certificates in bytes. Mozilla's file has 0.2 MB."""
 
 T = TypeVar("T")
+
+TlsFactory = Callable[[Trust, tuple[str, ...], Callable[[], float]], Callable[[], ClientTls]]
+"""Takes the trust, the ALPN protocols and the wall clock of a client. Its result is called for each connection."""
 
 
 @attrs.frozen
 class ClientContext:
-    """Network, clock and other dependencies of a client; ``timers`` must be running."""
+    """The dependencies of a client, from ``certs/tls/clients.py``; ``timers`` must be running."""
 
     network: Network
     resolver: Resolver
     timers: Timers
-    rng: random.Random
+    rng: Random
     wall_clock: Callable[[], float]
+    tls: TlsFactory
 
 
 @attrs.frozen
@@ -72,16 +69,6 @@ class Call:
     repeatable: bool
 
 
-@attrs.define
-class _NoIdentity:
-    """External services do not get the certificate of the workload.
-
-    The configuration can still give it as a credential.
-    """
-
-    current: Identity | None = None
-
-
 class ServiceClient:
     """Sends requests to one service. The creator of a client closes it."""
 
@@ -90,7 +77,7 @@ class ServiceClient:
         self._service = service
         self._world = world
         self._dialler = Dialer(world.network, world.resolver, limits.connect)
-        self._contexts = TlsContexts(_NoIdentity(), wall_clock=world.wall_clock)
+        self._tls = world.tls(service.trust, ALPN, world.wall_clock)
         # The whole mutable state: the kept connections, and the limit for connections in use.
         self._http = HttpClient(world.network, world.resolver, world.timers, connect=self._connect)
         self._places = trio.CapacityLimiter(limits.connections)
@@ -124,7 +111,7 @@ class ServiceClient:
         response = await self.request(
             "GET" if body is None else "POST", path, headers=headers, body=body or b"", repeatable=repeatable
         )
-        # Not at the top: this library costs memory (see the docstring of the package).
+        # cattrs costs 6 MB, which a sidecar without JSON responses does not need.
         from meshd.net.clients.json import decode_json
 
         try:
@@ -133,7 +120,7 @@ class ServiceClient:
             raise ServiceError(
                 self._service.name,
                 f"sent an unexpected response: {error}",
-                mend="check the URL and the version of the service",
+                hint="check the URL and the version of the service",
                 status=response.status,
             ) from error
 
@@ -165,7 +152,7 @@ class ServiceClient:
         own = (("accept-encoding", "identity"), *service.headers, *headers)
         with trio.move_on_after(service.limits.total) as whole:
             return await self._persist(Call(method, path, body, own, may_repeat), whole.deadline)
-        raise ServiceError(service.name, f"did not respond: timeout after {service.limits.total:g} s", passing=True)
+        raise ServiceError(service.name, f"did not respond: timeout after {service.limits.total:g} s", temporary=True)
 
     async def _persist(self, call: Call, deadline: float) -> ClientResponse:
         limits = self._service.limits
@@ -176,7 +163,7 @@ class ServiceClient:
                 async with self._places:
                     return await self._follow(call)
             except ServiceError as error:
-                again = error.passing and (call.repeatable or error.unasked)
+                again = error.temporary and (call.repeatable or error.unsent)
                 again = again and (tries < limits.tries or error.retry_after > 0)
                 pause = limits.pauses.after(tries, self._world.rng.random(), at_least=error.retry_after)
                 # If the next attempt would be too late, the caller gets the error now.
@@ -206,27 +193,6 @@ class ServiceClient:
     async def _connect(self, origin: Origin) -> Connection:
         scheme, host, port = origin
         return await self._dialler.connect(host, port, self._tls() if scheme == "https" else None)
-
-    def _tls(self) -> ClientTls:
-        trust = self._service.trust
-        context = self._contexts.web_client(
-            alpn=ALPN,
-            roots_pem=_read(trust.roots) if isinstance(trust.roots, Path) else trust.roots,
-            credential=trust.credential,
-            verify_host=not trust.spiffe_id,
-        )
-        return ClientTls(context, verify_spiffe(ids=(trust.spiffe_id,)) if trust.spiffe_id else None)
-
-
-def _read(roots: Path) -> str:
-    try:
-        with roots.open("rb") as file:
-            return file.read(MOST_ROOTS).decode("ascii", "replace")
-    except OSError as error:
-        raise ConfigError(f"cannot read the trusted root certificates: {error.strerror}", origin=str(roots)) from error
-
-
-# A client for responses that continue: the service sends a line for each event.
 
 
 class StreamingServiceClient(ServiceClient):
@@ -283,10 +249,10 @@ class StreamingServiceClient(ServiceClient):
             raise
         except DeadlineExceeded as error:
             problem = f"did not end its response within {lasts:g} s"
-            raise ServiceError(service.name, problem, passing=True) from error
+            raise ServiceError(service.name, problem, temporary=True) from error
         except MeshdError as error:
             raise to_service_error(service, error) from error
-        raise ServiceError(service.name, f"did not respond: timeout after {service.limits.answer:g} s", passing=True)
+        raise ServiceError(service.name, f"did not respond: timeout after {service.limits.answer:g} s", temporary=True)
 
 
 async def _split(response: StreamingResponse, take: Callable[[bytes], None], longest: int) -> None:

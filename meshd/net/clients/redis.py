@@ -20,8 +20,6 @@ from pathlib import Path
 import attrs
 import trio
 
-from meshd.certs.spiffe.svid import Identity
-from meshd.certs.tls.contexts import TlsContexts
 from meshd.errors import ConfigError, MeshdError
 from meshd.net.abc import Connection
 from meshd.net.backoff import Backoff
@@ -39,8 +37,7 @@ from meshd.net.clients.resp import (
     encode,
     log_in,
 )
-from meshd.net.clients.service import ServiceError
-from meshd.net.http.client import ClientTls
+from meshd.net.clients.service import ServiceError, Trust
 
 # One connection to a Redis server. The results come in the order of the commands.
 
@@ -244,13 +241,6 @@ class Script:
         return hashlib.sha1(self.text.encode(), usedforsecurity=False).hexdigest()
 
 
-@attrs.define
-class _NoIdentity:
-    """A Redis server does not get the certificate of the workload, unless the configuration gives it as a credential."""
-
-    current: Identity | None = None
-
-
 class RedisClient:
     """Sends commands to one Redis server. The creator starts ``run`` and closes the client."""
 
@@ -263,7 +253,7 @@ class RedisClient:
         self._limits = limits or RedisLimits()
         self._rng = world.rng
         self._dialler = Dialer(world.network, world.resolver, self._limits.connect)
-        self._contexts = TlsContexts(_NoIdentity(), wall_clock=world.wall_clock)
+        self._tls = world.tls(Trust(), (), world.wall_clock)
         self.trouble = ""
         """The current problem with Redis; "" if none is known."""
         # The rest of the mutable state: the connection; the commands that wait for a connection; the event that wakes
@@ -382,7 +372,7 @@ class RedisClient:
             question.fail(why)
 
     def _error(self, problem: str) -> ServiceError:
-        return ServiceError(str(self.server), problem, passing=True)
+        return ServiceError(str(self.server), problem, temporary=True)
 
     # The connection
 
@@ -440,7 +430,7 @@ class RedisClient:
 
     async def _connect(self) -> RedisConnection:
         server, limits = self._log_in(), self._limits
-        tls = ClientTls(self._contexts.web_client()) if server.tls else None
+        tls = self._tls() if server.tls else None
         try:
             with trio.fail_after(limits.connect):
                 connection = await self._dialler.connect(server.host, server.port, tls)

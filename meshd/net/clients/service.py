@@ -5,19 +5,16 @@ from __future__ import annotations
 import json
 import re
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 from urllib.parse import urljoin, urlsplit
 
 import attrs
 
-from meshd.certs.tls.contexts import Credential
 from meshd.errors import ConfigError, DeadlineExceeded, IdentityError, MeshdError, ProtocolError, TlsAlert
 from meshd.net.backoff import Backoff
 from meshd.net.clients.dialer import AddressBlocked, NotConnected
 from meshd.net.http.client import ClientResponse
 from meshd.net.http.retry_after import retry_after
-
-# The settings of a service outside the mesh: its address, its identity and its limits.
 
 SECONDS = 1.0
 MIB = 1024 * 1024
@@ -25,6 +22,15 @@ PASSING = frozenset({408, 425, 429, 502, 503, 504})
 """Status codes of temporary errors."""
 
 _VALUE = re.compile(r"[\t\x20-\x7e]*")
+
+
+class ClientCertificate(Protocol):
+    """A certificate chain (leaf first) and its key, as PEM text."""
+
+    @property
+    def chain_pem(self) -> str: ...
+    @property
+    def key_pem(self) -> str: ...
 
 
 @attrs.frozen
@@ -36,7 +42,7 @@ class Trust:
     connection, because it may be renewed."""
     spiffe_id: str = ""
     """The SPIFFE ID of the service; "" to check the host name of its URL instead."""
-    credential: Credential | None = None
+    credential: ClientCertificate | None = None
     """The client certificate of meshd."""
 
 
@@ -98,7 +104,7 @@ class Service:
     - ``name``: the name in messages, such as "the control plane at 10.0.0.1:15012".
     - ``url``: the beginning of all URLs; paths are appended to it.
     - ``headers``: mostly credentials. Every request has them, but only requests to this origin.
-    - ``passing``: the status codes of temporary errors.
+    - ``temporary``: the status codes of temporary errors.
     """
 
     name: str
@@ -106,7 +112,7 @@ class Service:
     headers: tuple[tuple[str, str], ...] = attrs.field(default=(), repr=False, validator=_check_headers)
     trust: Trust = Trust()
     limits: Limits = Limits()
-    passing: frozenset[int] = PASSING
+    temporary: frozenset[int] = PASSING
 
 
 class ServiceError(MeshdError):
@@ -115,11 +121,11 @@ class ServiceError(MeshdError):
     Args:
         service: The name of the service.
         problem: The problem, as a sentence without its beginning, which is the name.
-        mend: The fix.
+        hint: The fix.
         status: The HTTP status; 0 if there was none.
         body: The response, if there was one.
-        passing: Whether another attempt may succeed.
-        unasked: Whether the service has certainly not received the request.
+        temporary: Whether another attempt may succeed.
+        unsent: Whether the service has certainly not received the request.
         retry_after: The seconds before the next request that the service asks for; 0 if it does not ask.
     """
 
@@ -128,18 +134,18 @@ class ServiceError(MeshdError):
         service: str,
         problem: str,
         *,
-        mend: str = "",
+        hint: str = "",
         status: int = 0,
         body: bytes = b"",
-        passing: bool = False,
-        unasked: bool = False,
+        temporary: bool = False,
+        unsent: bool = False,
         retry_after: float = 0.0,
     ) -> None:
-        super().__init__(f"{service} {problem}{'; ' if mend else ''}{mend}")
+        super().__init__(f"{service} {problem}{'; ' if hint else ''}{hint}")
         self.status = status
         self.body = body
-        self.passing = passing
-        self.unasked = unasked
+        self.temporary = temporary
+        self.unsent = unsent
         self.retry_after = retry_after
 
 
@@ -173,7 +179,7 @@ def check_response(service: Service, response: ClientResponse, now: float) -> Cl
         raise ServiceError(
             service.name,
             f"sent a response with the content coding {coding!r:.40}, which meshd did not accept",
-            mend="check for a proxy in front of the service",
+            hint="check for a proxy in front of the service",
         )
     if 200 <= status < 300 or status == 304:
         return response
@@ -182,10 +188,10 @@ def check_response(service: Service, response: ClientResponse, now: float) -> Cl
     raise ServiceError(
         service.name,
         f"responded with status {status}{': ' if words else ''}{words}",
-        mend=f"it accepts the next request in {after:.0f} s" if after else _mending(status, known=bool(words)),
+        hint=f"it accepts the next request in {after:.0f} s" if after else _mending(status, known=bool(words)),
         status=status,
         body=response.body,
-        passing=status in service.passing,
+        temporary=status in service.temporary,
         retry_after=after,
     )
 
@@ -218,7 +224,7 @@ def next_url(service: Service, method: str, url: str, response: ClientResponse) 
         service.name,
         # The query is left out, because it may be a credential.
         f"redirects to {_one_line(location.partition('?')[0]) or 'an empty URL'}, and meshd does not follow redirects to other servers",
-        mend="if the service has moved there, configure that URL",
+        hint="if the service has moved there, configure that URL",
         status=response.status,
     )
 
@@ -230,17 +236,17 @@ def to_service_error(service: Service, error: MeshdError) -> ServiceError:
         return error
     if isinstance(error, AddressBlocked):
         return ServiceError(
-            service.name, f"has a forbidden address: {error}", mend="configure the real address of the service"
+            service.name, f"has a forbidden address: {error}", hint="configure the real address of the service"
         )
     if alert is not None:
         return ServiceError(
-            service.name, f"refused the TLS handshake: {alert}", mend="check which client certificate it expects"
+            service.name, f"refused the TLS handshake: {alert}", hint="check which client certificate it expects"
         )
     if isinstance(error, IdentityError):
         return ServiceError(
             service.name,
             f"did not prove its identity: {error}",
-            mend="check its certificate, and the certificate authorities that are configured for it",
+            hint="check its certificate, and the certificate authorities that are configured for it",
         )
     if isinstance(error, ProtocolError) and error.detail == "body_too_large":
         return ResponseTooLargeError(
@@ -250,17 +256,17 @@ def to_service_error(service: Service, error: MeshdError) -> ServiceError:
         return ServiceError(
             service.name,
             f"did not send a valid HTTP response: {error}",
-            mend="check the scheme and the port of the URL",
+            hint="check the scheme and the port of the URL",
         )
     if isinstance(error, ConfigError):
         return ServiceError(service.name, f"cannot be used: {error}")
-    unasked = isinstance(error, NotConnected)
+    unsent = isinstance(error, NotConnected)
     return ServiceError(
         service.name,
         f"did not respond: {f'timeout after {service.limits.answer:g} s' if isinstance(error, DeadlineExceeded) else error}",
-        mend="check that it is running at this address" if unasked else "",
-        passing=True,
-        unasked=unasked,
+        hint="check that it is running at this address" if unsent else "",
+        temporary=True,
+        unsent=unsent,
     )
 
 
@@ -274,8 +280,8 @@ def response_error_message(body: bytes, most: int = MOST_SAID) -> str:
     if not isinstance(data, dict):
         return ""
     words = [_words(data.get(name)) for name in ("message", "error_description", "error", "errors")]
-    mend = _words(data.get("mend"))
-    return _one_line("; ".join(part for part in (next(filter(None, words), ""), mend) if part), most)
+    hint = _words(data.get("mend"))
+    return _one_line("; ".join(part for part in (next(filter(None, words), ""), hint) if part), most)
 
 
 def _words(value: Any) -> str:

@@ -12,10 +12,11 @@ from typing import Any
 import attrs
 import trio
 
+from meshd.certs.tls.clients import client_context
 from meshd.errors import ConfigError, MeshdError
 from meshd.exchange import Exchange, Filter, HeadFilter, Next, Reply, Response
-from meshd.net.clients import ClientContext, Service, ServiceClient, ServiceError
-from meshd.net.clients.service import origin_of
+from meshd.net.clients.http import ServiceClient
+from meshd.net.clients.service import Service, ServiceError, origin_of
 from meshd.net.http.headers import ResponseHead
 from meshd.net.log_limit import LogLimit
 from meshd.policy.adapter import Answer, Fetched, Request
@@ -93,7 +94,7 @@ class Helper:
             raise ConfigError("requests to servers are not possible here")
         scheme, host, port = origin
         where = f"{scheme}://{f'[{host}]' if ':' in host else host}:{port}"
-        world = ClientContext(given.network, given.resolver, given.timers, given.rng, given.wall_clock)  # type: ignore[arg-type]
+        world = client_context(given)
         return ServiceClient(Service(f"the server at {where}", where), world)
 
 

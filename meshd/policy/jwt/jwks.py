@@ -11,17 +11,17 @@ from __future__ import annotations
 
 import json
 import logging
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
 from meshd.certs.jwt.keys import Key, read_keys
+from meshd.certs.tls.clients import client_context
 from meshd.errors import ConfigError, MeshdError
-from meshd.net.clients import ClientContext, Limits, Service, ServiceClient
+from meshd.net.clients.http import ServiceClient
+from meshd.net.clients.service import Limits, Service
 
 if TYPE_CHECKING:
-    from random import Random
-
     from meshd.exchange import Exchange
     from meshd.policy.context import ServiceClientContext
     from meshd.telemetry.metrics.prometheus import Registry
@@ -143,7 +143,7 @@ class KeySource:
 
     async def _ask(self, url: str, patience: float) -> Any:
         world = self._world
-        given = ClientContext(world.network, world.resolver, world.timers, cast("Random", world.rng), world.wall_clock)
+        given = client_context(world)
         limits = Limits(answer=patience, total=patience, body=LARGEST, connections=1)
         client = ServiceClient(Service(f"the issuer's server at {url.partition('?')[0]}", url, limits=limits), given)
         try:

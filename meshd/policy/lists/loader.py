@@ -13,20 +13,21 @@ from __future__ import annotations
 
 import logging
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Protocol, cast
+from typing import TYPE_CHECKING, Final, Protocol
 
 import attrs
 import trio
 
+from meshd.certs.tls.clients import client_context
 from meshd.errors import ConfigError, MeshdError
 from meshd.net.backoff import Backoff
-from meshd.net.clients import ClientContext, Limits, Service, ServiceClient, ServiceError
+from meshd.net.clients.http import ServiceClient
+from meshd.net.clients.service import Limits, Service, ServiceError
 from meshd.policy.lists.parser import LARGEST, Reader, SearchableList
 from meshd.policy.lists.urls import FILE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable
-    from random import Random
 
     from meshd.policy.context import FilterContext, Randomness, ServiceClientContext
     from meshd.telemetry.metrics.prometheus import Counter, Gauge, Registry
@@ -61,9 +62,7 @@ class FromUrl:
 
     def __init__(self, url: str, given: ServiceClientContext) -> None:
         self.name = url.partition("?")[0]
-        self._world = ClientContext(
-            given.network, given.resolver, given.timers, cast("Random", given.rng), given.wall_clock
-        )
+        self._world = client_context(given)
         self._service = Service(f"the server of {self.name}", url, limits=LIMITS)
         # The whole mutable state: the headers that identify the last version for the server.
         self._version: tuple[tuple[str, str], ...] = ()

@@ -15,8 +15,8 @@ from collections.abc import Mapping
 from hashlib import blake2b
 from typing import Final
 
-from meshd.net.clients import ServiceError
 from meshd.net.clients.redis import RedisClient, Script
+from meshd.net.clients.service import ServiceError
 from meshd.net.grpc.wire import Code
 from meshd.net.log_limit import LogLimit
 from meshd.policy.limits.leases.redis import open_redis

@@ -19,8 +19,10 @@ from meshd.certs.acme.jws import ExternalAccount
 from meshd.certs.acme.orders import Authority
 from meshd.certs.acme.renewer import AutomaticCertificates, Customer
 from meshd.certs.acme.storage import StateFiles
+from meshd.certs.tls.clients import client_tls
 from meshd.net.address import Address
-from meshd.net.clients import ClientContext, Trust
+from meshd.net.clients.http import ClientContext
+from meshd.net.clients.service import Trust
 from meshd.net.http.abc import ServerStream
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
@@ -85,7 +87,9 @@ async def world(nursery: trio.Nursery, tmp_path: Path) -> World:
     timers, network = Timers(), MemoryNetwork()
     nursery.start_soon(timers.run)
     clock: Callable[[], float] = lambda: BEGIN + trio.current_time()  # noqa: E731
-    context = ClientContext(network, StaticResolver({"ca.test": ("10.0.0.1",)}), timers, random.Random(1), clock)
+    context = ClientContext(
+        network, StaticResolver({"ca.test": ("10.0.0.1",)}), timers, random.Random(1), clock, client_tls
+    )
     authority = FakeAuthority(URL, clock)
 
     async def behave(stream: ServerStream, received: Received) -> None:

@@ -9,7 +9,7 @@ import pytest
 from meshd.cli.clients import control
 from meshd.cli.config import client
 from meshd.errors import StartError
-from meshd.net.clients import Service, ServiceError
+from meshd.net.clients.service import Service, ServiceError
 from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse, SentText
 
 
@@ -17,7 +17,7 @@ from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse, Sent
     ("question", "error", "unsure"),
     [
         ("apply", ServiceError("it", "does not respond"), True),
-        ("apply", ServiceError("it", "does not respond", unasked=True), False),
+        ("apply", ServiceError("it", "does not respond", unsent=True), False),
         ("apply", ServiceError("it", "responded with status 503", status=503), False),
         ("objects", ServiceError("it", "does not respond"), False),
     ],

@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping, Sequence
 import attrs
 import trio
 
-from meshd.net.clients import ServiceError
 from meshd.net.clients.etcd import Compare, Event, Item, WatchBatch
+from meshd.net.clients.service import ServiceError
 
 
 @attrs.define(eq=False)
@@ -68,7 +68,7 @@ class FakeClient:
         await trio.lowlevel.checkpoint()
         self.etcd.requests += 1
         if self.cut or self.etcd.away:
-            raise ServiceError("etcd", "does not answer", passing=True)
+            raise ServiceError("etcd", "does not answer", temporary=True)
 
     async def get(self, key: str) -> tuple[Item | None, int]:
         await self._ask()
@@ -142,5 +142,5 @@ class FakeClient:
             if found:
                 return WatchBatch(found, found[-1].revision)
             if revision > self.etcd.revision:
-                raise ServiceError("etcd", "has ended the connection", passing=True)
+                raise ServiceError("etcd", "has ended the connection", temporary=True)
             await self.etcd.changed.wait()

@@ -13,11 +13,11 @@ import trio
 from meshd.app.control.replication import LIMITS
 from meshd.app.control.stores import EtcdAt, services_of
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
+from meshd.certs.tls.clients import client_context
 from meshd.control.replicas.agreement import SharedStateUnavailable
 from meshd.net.address import Address
-from meshd.net.clients import ClientContext as OutsideWorld
-from meshd.net.clients import ServiceError
 from meshd.net.clients.etcd import Compare, EtcdClient
+from meshd.net.clients.service import ServiceError
 from tests.control.replicas.fake_etcd import FakeEtcd
 from tests.control.replicas.test_transactions import WEB, Plane
 from tests.etcd_server import Etcd, cluster, etcd, needs_etcd
@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.slow, needs_etcd]
 
 
 def client_of(world: ProcessDependencies, *servers: Etcd, login: tuple[str, str] | None = None) -> EtcdClient:
-    outside = OutsideWorld(world.network, world.resolver, world.timers, world.rng, world.wall_clock)
+    outside = client_context(world)
     at = EtcdAt(tuple(Address("127.0.0.1", server.port) for server in servers))
     return EtcdClient([attrs.evolve(each, limits=LIMITS) for each in services_of(at)], login, outside)
 

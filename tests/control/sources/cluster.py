@@ -11,11 +11,13 @@ from urllib.parse import parse_qs, urlsplit
 import attrs
 import trio
 
+from meshd.certs.tls.clients import client_tls
 from meshd.config.documents.source import SourceSet
 from meshd.control.sources.kubernetes.source import KubernetesSource
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.net.address import Address
-from meshd.net.clients import ClientContext, Service
+from meshd.net.clients.http import ClientContext
+from meshd.net.clients.service import Service
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import ResponseHead
 from meshd.net.memory import MemoryNetwork, StaticResolver
@@ -212,7 +214,7 @@ async def serve(nursery: trio.Nursery) -> tuple[ApiServer, ClientContext]:
     nursery.start_soon(timers.run)
     server = ApiServer(network, nursery)
     await server.start()
-    return server, ClientContext(network, StaticResolver({}), timers, Random(1), time.time)
+    return server, ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
 
 
 def make_rig(server: ApiServer, world: ClientContext, nursery: trio.Nursery) -> Rig:

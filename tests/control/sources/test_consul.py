@@ -10,6 +10,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from meshd.certs.tls.clients import client_tls
 from meshd.config.documents.merge import Merged
 from meshd.config.documents.source import SourceSet
 from meshd.config.documents.version import Change
@@ -18,7 +19,8 @@ from meshd.control.sources.consul import PATIENCE, ConsulSource
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.errors import ConfigError
-from meshd.net.clients import ClientContext, Service
+from meshd.net.clients.http import ClientContext
+from meshd.net.clients.service import Service
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from tests.control.sources.catalog import ADDRESS, Consul
@@ -54,7 +56,7 @@ async def _serve(nursery: trio.Nursery) -> tuple[Consul, ClientContext]:
     nursery.start_soon(timers.run)
     consul = Consul(network, nursery)
     await consul.start()
-    return consul, ClientContext(network, StaticResolver({}), timers, Random(1), time.time)
+    return consul, ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
 
 
 @pytest.fixture

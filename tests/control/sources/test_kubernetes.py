@@ -17,7 +17,7 @@ from meshd.control.sources.kubernetes.kinds import SERVICES, WATCHED, Resource
 from meshd.control.sources.kubernetes.source import KubernetesSource
 from meshd.control.sources.last_valid import LastValidResourceStore
 from meshd.control.sources.supervisor import State
-from meshd.net.clients import Service
+from meshd.net.clients.service import Service
 from tests.control.sources.cluster import ADDRESS, PATHS, SPECS, Rig, make_rig, routes, serve
 from tests.fakes import answer
 

@@ -15,7 +15,7 @@ from meshd.control.sources.kubernetes import client, source
 from meshd.control.sources.kubernetes.source import KubernetesSource
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.errors import ConfigError
-from meshd.net.clients import Limits, Service
+from meshd.net.clients.service import Limits, Service
 from tests.control.sources.cluster import ADDRESS, PATHS, Rig, make_rig, routes, serve
 from tests.fakes import answer
 

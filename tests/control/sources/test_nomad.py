@@ -11,11 +11,13 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from meshd.certs.tls.clients import client_tls
 from meshd.config.documents.source import SourceSet
 from meshd.control.sources.nomad import NomadSource
 from meshd.control.sources.supervisor import SourceStatus, State, Supervisor
 from meshd.net.address import Address
-from meshd.net.clients import ClientContext, Service
+from meshd.net.clients.http import ClientContext
+from meshd.net.clients.service import Service
 from meshd.net.http.abc import ServerStream
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
@@ -82,7 +84,7 @@ async def nomad(nursery: trio.Nursery) -> Nomad:
     network, timers, nomad = MemoryNetwork(), Timers(), Nomad()
     nursery.start_soon(timers.run)
     await nursery.start(nomad.upstream.run, network, ADDRESS)
-    context = ClientContext(network, StaticResolver({}), timers, Random(1), time.time)
+    context = ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
     source = NomadSource("nomad://", lambda: Service("Nomad", f"http://{ADDRESS}"), context)
     nomad.supervisor = Supervisor([source], nomad.sets.append, wall_clock=time.time, rng=Random(2))
     nursery.start_soon(nomad.supervisor.run)

@@ -13,9 +13,10 @@ import trio
 
 from meshd.app.control.kubernetes.store import read_service
 from meshd.app.process.runtime import open_dependencies
+from meshd.certs.tls.clients import client_context
 from meshd.control.sources.kubernetes.client import ApiServer
 from meshd.control.sources.kubernetes.kinds import Resource
-from meshd.net.clients import ClientContext, Service, ServiceError
+from meshd.net.clients.service import Service, ServiceError
 from tests.clusters import kubernetes, needs_kubernetes
 from tests.control.sources.cluster import ADDRESS, PATHS, serve
 
@@ -108,6 +109,6 @@ async def test_the_server_in_memory_answers_alike(tmp_path: Path, nursery: trio.
             )
 
         async with open_dependencies() as outside:
-            context = ClientContext(outside.network, outside.resolver, outside.timers, outside.rng, outside.wall_clock)
+            context = client_context(outside)
             ours = await story(ApiServer(lambda: read_service(str(real.kubeconfig()), os.environ), context), change)
     assert lacks(shape(ours), shape(theirs)) == []

@@ -11,12 +11,14 @@ from typing import Any
 import trio
 from trio.testing import MockClock
 
+from meshd.certs.tls.clients import client_tls
 from meshd.config.documents.source import SourceSet
 from meshd.config.model.mesh import Mesh
 from meshd.control.sources.kubernetes.kinds import SERVICES
 from meshd.control.sources.kubernetes.source import KubernetesSource
 from meshd.net.address import Address
-from meshd.net.clients import ClientContext, Service
+from meshd.net.clients.http import ClientContext
+from meshd.net.clients.service import Service
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import ResponseHead
 from meshd.net.memory import MemoryNetwork, StaticResolver
@@ -76,7 +78,7 @@ async def test_what_a_server_has_really_said(nursery: trio.Nursery, autojump_clo
     network, timers, recorded = MemoryNetwork(), Timers(), Recorded()
     nursery.start_soon(timers.run)
     await nursery.start(FakeUpstream(behaviour=recorded.behave).run, network, ADDRESS)
-    world = ClientContext(network, StaticResolver({}), timers, Random(1), time.time)
+    world = ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
     source = KubernetesSource(lambda: Service("the API server", f"http://{ADDRESS}"), world, watched=SERVICES)
     sets: list[SourceSet] = []
     nursery.start_soon(source.run, sets.append)

@@ -16,6 +16,7 @@ from typing import Any
 import attrs
 import trio
 
+from meshd.certs.tls.clients import client_tls
 from meshd.config.documents.source import SourceSet
 from meshd.control.sources.kubernetes.client import JSON, ApiServer
 from meshd.control.sources.kubernetes.kinds import Resource
@@ -23,7 +24,8 @@ from meshd.control.sources.kubernetes.source import KubernetesSource
 from meshd.control.store.kubernetes.writer import ClusterStore
 from meshd.control.store.plan import RecordingMemory
 from meshd.net.address import Address
-from meshd.net.clients import ClientContext, Service, ServiceError
+from meshd.net.clients.http import ClientContext
+from meshd.net.clients.service import Service, ServiceError
 from meshd.net.http.abc import ServerStream
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
@@ -114,7 +116,7 @@ async def play(nursery: trio.Nursery) -> tuple[Cluster, ClusterStore]:
     network, timers = MemoryNetwork(), Timers()
     nursery.start_soon(timers.run)
     await nursery.start(FakeUpstream(behaviour=behave).run, network, ADDRESS)
-    world = ClientContext(network, StaticResolver({}), timers, Random(1), time.time)
+    world = ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
     cluster = Cluster(lambda *_: None)
     return cluster, cluster.open(lambda: Service("the API server", f"http://{ADDRESS}"), world)
 

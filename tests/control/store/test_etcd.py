@@ -13,6 +13,7 @@ import trio
 
 from meshd.app.control.stores import EtcdAt, services_of
 from meshd.app.process.runtime import open_dependencies
+from meshd.certs.tls.clients import client_context
 from meshd.config.documents.source import SourceSet
 from meshd.config.documents.version import marks_of
 from meshd.config.model.cache import IncrementalCache
@@ -21,8 +22,8 @@ from meshd.control.store.etcd import EtcdStore, pack, unpack
 from meshd.control.store.plan import ABSENT, ConcurrentChange, NotWritable, digest_of
 from meshd.errors import ConfigError
 from meshd.net.address import Address
-from meshd.net.clients import ClientContext, ServiceError
 from meshd.net.clients.etcd import EtcdClient
+from meshd.net.clients.service import ServiceError
 from tests.etcd_server import Etcd, etcd, needs_etcd
 
 SERVICE = b"apiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec: {ports: [{name: http, port: 80}]}\n"
@@ -72,7 +73,7 @@ class Plane:
 async def planes(*servers: Etcd, count: int = 2, mark: Path | None = None, **access: Any) -> AsyncIterator[list[Plane]]:
     at = EtcdAt(tuple(Address("127.0.0.1", server.port) for server in servers), **access)
     async with open_dependencies() as world, trio.open_nursery() as nursery:
-        outside = ClientContext(world.network, world.resolver, world.timers, world.rng, world.wall_clock)
+        outside = client_context(world)
 
         def connect() -> EtcdClient:
             return EtcdClient(services_of(at), at.login, outside)

@@ -11,8 +11,10 @@ import attrs
 import pytest
 import trio
 
+from meshd.certs.tls.clients import client_tls
 from meshd.net.address import Address
-from meshd.net.clients import ClientContext, Service, ServiceClient
+from meshd.net.clients.http import ClientContext, ServiceClient
+from meshd.net.clients.service import Service
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from tests.fakes import FakeUpstream
@@ -53,7 +55,11 @@ async def place(nursery: trio.Nursery) -> Place:
     wall_clock: Callable[[], float] = time.time
     upstream = FakeUpstream()
     found = Place(
-        ClientContext(network, resolver, timers, Middle(), wall_clock), network, resolver.names, nursery, upstream
+        ClientContext(network, resolver, timers, Middle(), wall_clock, client_tls),
+        network,
+        resolver.names,
+        nursery,
+        upstream,
     )
     await found.serve(upstream)
     return found

@@ -9,8 +9,7 @@ from trio.testing import MockClock
 from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection
 from meshd.net.address import Address
-from meshd.net.clients import Dialer
-from meshd.net.clients.dialer import AddressBlocked, NotConnected
+from meshd.net.clients.dialer import AddressBlocked, Dialer, NotConnected
 from tests.fakes import RawUpstream
 from tests.net.clients.conftest import Place
 

@@ -10,8 +10,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.net.clients import Service, ServiceError
 from meshd.net.clients.etcd import EtcdClient, WatchBatch
+from meshd.net.clients.service import Service, ServiceError
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import ResponseHead
 from tests.fakes import FakeUpstream, Received, answer, read_body

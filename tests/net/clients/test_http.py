@@ -12,7 +12,7 @@ import trio
 from trio.testing import MockClock
 
 from meshd.errors import ConfigError, ConnectionLost
-from meshd.net.clients import Limits, Service, ServiceError
+from meshd.net.clients.service import Limits, Service, ServiceError
 from tests.fakes import FakeUpstream, answer, hang, pieces, reset
 from tests.net.clients.conftest import Place
 

@@ -8,8 +8,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.net.clients import Limits, Service, ServiceError
 from meshd.net.clients.http import StreamingServiceClient
+from meshd.net.clients.service import Limits, Service, ServiceError
 from tests.fakes import answer, hang, pieces
 from tests.net.clients.conftest import Place
 

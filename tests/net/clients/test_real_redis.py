@@ -13,9 +13,11 @@ import pytest
 import trio
 import trustme
 
-from meshd.net.clients import ClientContext, ServiceError
+from meshd.certs.tls.clients import client_tls
+from meshd.net.clients.http import ClientContext
 from meshd.net.clients.redis import RedisClient, Script
 from meshd.net.clients.resp import Answer, Command, RedisErrorReply, read_server
+from meshd.net.clients.service import ServiceError
 from meshd.net.memory import StaticResolver
 from meshd.net.network import open_socket_network
 from meshd.net.timers import Timers
@@ -28,7 +30,7 @@ pytestmark = [needs_redis, pytest.mark.slow]
 async def asking(url: str, logins: Path | None = None) -> AsyncIterator[RedisClient]:
     resolver = StaticResolver({"localhost": ("127.0.0.1",)})
     async with open_socket_network() as network, trio.open_nursery() as nursery:
-        world = ClientContext(network, resolver, Timers(), random.Random(), time.time)
+        world = ClientContext(network, resolver, Timers(), random.Random(), time.time, client_tls)
         client = RedisClient(read_server(url), world, logins=str(logins or ""))
         client.keep(nursery.start_soon)
         yield client

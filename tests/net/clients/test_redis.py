@@ -11,9 +11,9 @@ from trio.testing import MockClock
 
 from meshd.errors import ConfigError
 from meshd.net.abc import Connection
-from meshd.net.clients import ServiceError
 from meshd.net.clients.redis import RedisClient, RedisLimits
 from meshd.net.clients.resp import RedisServer, log_in, read_server
+from meshd.net.clients.service import ServiceError
 from tests.fake_redis import fake_redis
 from tests.fakes import RawUpstream
 from tests.net.clients.conftest import Place

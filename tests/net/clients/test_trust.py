@@ -11,7 +11,7 @@ import pytest
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls.contexts import Credential
 from meshd.certs.tls.peers import verify_names
-from meshd.net.clients import ServiceError, Trust
+from meshd.net.clients.service import ServiceError, Trust
 from tests.certs.pki import RATINGS, REVIEWS, make_ca
 from tests.fakes import FakeUpstream
 from tests.net.clients.conftest import HOST, Place

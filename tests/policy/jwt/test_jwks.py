@@ -10,8 +10,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from meshd.certs.tls.clients import client_tls
 from meshd.net.address import Address
-from meshd.net.clients import ClientContext
+from meshd.net.clients.http import ClientContext
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from meshd.policy.jwt.jwks import KeySource
@@ -54,7 +55,7 @@ async def test_the_document_names_its_issuer(
         answer(200, json.dumps({**named, "jwks_uri": "http://10.0.0.9/keys"}).encode()),
         answer(200, Signer().jwks.encode()),
     )
-    world = ClientContext(network, StaticResolver({}), timers, random.Random(1), time.time)
+    world = ClientContext(network, StaticResolver({}), timers, random.Random(1), time.time, client_tls)
     source = KeySource(ISSUER, "", world, Registry())
     await source.refresh(Requests(nursery), 5.0).wait()  # type: ignore[arg-type]
     assert bool(source.keys) is accepted

@@ -26,7 +26,8 @@ from meshd.protocol.snapshot.diff import replaced
 from meshd.telemetry.metrics.prometheus import Counter, Family, Gauge, Registry
 
 if TYPE_CHECKING:
-    from meshd.net.clients import ClientContext, Service
+    from meshd.net.clients.http import ClientContext
+    from meshd.net.clients.service import Service
 
 
 # The metrics about the control plane's sources.

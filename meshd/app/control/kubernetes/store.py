@@ -15,11 +15,12 @@ from meshd.app.control.settings import ControlSettings, RegistryAt
 from meshd.app.kubeconfig import KubeAccess, api_server, read_kubeconfig
 from meshd.app.mesh_config import with_settings_of
 from meshd.app.process.runtime import ProcessDependencies
+from meshd.certs.tls.clients import client_context
 from meshd.config.documents.source import SHARED, Source
 from meshd.config.model.discovery.networks import UNNAMED
 from meshd.errors import ConfigError, StartError
-from meshd.net.clients import ClientContext as OutsideWorld
-from meshd.net.clients import Limits, Service
+from meshd.net.clients.http import ClientContext
+from meshd.net.clients.service import Limits, Service
 
 if TYPE_CHECKING:
     from meshd.control.ca.issuer import Review
@@ -161,8 +162,8 @@ def _service(named: str, flag: str) -> Callable[[], Service]:
     return service
 
 
-def _outside(world: ProcessDependencies) -> OutsideWorld:
-    return OutsideWorld(world.network, world.resolver, world.timers, world.rng, world.wall_clock)
+def _outside(world: ProcessDependencies) -> ClientContext:
+    return client_context(world)
 
 
 def find_access(named: str, environ: Mapping[str, str], account: Path = ACCOUNT) -> KubeAccess:

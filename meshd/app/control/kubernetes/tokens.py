@@ -17,7 +17,8 @@ from meshd.app.kubeconfig import KubeAccess, api_server
 from meshd.control.ca.attestation import KubernetesNode
 from meshd.control.ca.issuer import Refusal, ServiceAccount
 from meshd.errors import ConfigError, IdentityError
-from meshd.net.clients import ClientContext, Limits, ServiceClient, ServiceError
+from meshd.net.clients.http import ClientContext, ServiceClient
+from meshd.net.clients.service import Limits, ServiceError
 from meshd.protocol.messages.proxy import is_name
 
 SECONDS = 1.0

@@ -22,8 +22,9 @@ from meshd.certs.acme.renewer import AutomaticCertificates, Customer
 from meshd.certs.acme.snapshot import hosts_without_certificate, serves_plain_http, with_additions
 from meshd.certs.acme.storage import StateFiles
 from meshd.certs.spiffe.svid import IdentitySource, Secret
+from meshd.certs.tls.clients import client_context
 from meshd.errors import ConfigError
-from meshd.net.clients import ClientContext, Trust
+from meshd.net.clients.service import Trust
 from meshd.protocol.snapshot.limits import Allowance, Ask, Lease
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE, Snapshot
 from meshd.proxy.admin.server import Action, Page
@@ -73,7 +74,7 @@ def create_certificates(
         world: The process.
         registry: Returns its metrics, which exist after the start.
     """
-    context = ClientContext(world.network, world.resolver, world.timers, world.rng, world.wall_clock)
+    context = client_context(world)
     authority = Authority(settings.directory, context, Trust(roots=settings.roots), f"meshd/{__version__}")
     external = ExternalAccount(settings.external_id, settings.external_key) if settings.external_id else None
     files = StateFiles(state, settings.directory)

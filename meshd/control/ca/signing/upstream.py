@@ -33,8 +33,8 @@ from meshd.certs.x509.parser import KeyAndRequest
 from meshd.control.ca.signing.vault import VaultAt
 from meshd.errors import ConfigError, IdentityError, MeshdError
 from meshd.net.backoff import Backoff
-from meshd.net.clients import ClientContext, Limits, Service, ServiceClient, ServiceError, Trust
-from meshd.net.clients.service import PASSING
+from meshd.net.clients.http import ClientContext, ServiceClient
+from meshd.net.clients.service import PASSING, Limits, Service, ServiceError, Trust
 from meshd.text import NotText, read_text
 
 # A CA above the mesh's own.
@@ -174,7 +174,7 @@ class Renewal:
             try:
                 await self._obtain()
             except ServiceError as error:
-                if not error.passing:
+                if not error.temporary:
                     raise ConfigError(str(error)) from error
                 failures += 1
                 self._say(error, logging.WARNING)
@@ -426,7 +426,7 @@ class Vault:
             raise ServiceError(
                 f"Vault at {self._at.url}",
                 f"sent an unexpected response: {error}",
-                mend="check that the URL is the address of a Vault server",
+                hint="check that the URL is the address of a Vault server",
                 status=answer.status,
             ) from error
 

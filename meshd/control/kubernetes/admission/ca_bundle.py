@@ -16,7 +16,7 @@ import trio
 
 from meshd.control.kubernetes.injection.selection import INJECT, PROXY, STATUS, part
 from meshd.control.sources.kubernetes.client import FORBIDDEN, MISSING, ApiServer
-from meshd.net.clients import ServiceError
+from meshd.net.clients.service import ServiceError
 
 logger = logging.getLogger(__name__)
 

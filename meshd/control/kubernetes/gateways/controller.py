@@ -42,7 +42,7 @@ from meshd.control.sources.kubernetes.client import CONFLICT, FORBIDDEN, MISSING
 from meshd.control.store.kubernetes.errors import is_judgement, is_namespace_terminating, right_in, status_message
 from meshd.control.store.plan import digest_of
 from meshd.net.backoff import Backoff
-from meshd.net.clients import ServiceError
+from meshd.net.clients.service import ServiceError
 
 logger = logging.getLogger(__name__)
 

@@ -28,9 +28,8 @@ from meshd.control.sources.kubernetes.cache import MOST, Objects, ObjectVersion
 from meshd.control.sources.kubernetes.kinds import PAGE, Resource
 from meshd.errors import ConfigError
 from meshd.net.backoff import Backoff
-from meshd.net.clients import ClientContext, Service, ServiceError
-from meshd.net.clients.http import StreamingServiceClient
-from meshd.net.clients.service import ResponseTooLargeError
+from meshd.net.clients.http import ClientContext, StreamingServiceClient
+from meshd.net.clients.service import ResponseTooLargeError, Service, ServiceError
 
 # Requests to a Kubernetes API server with the present credential.
 
@@ -211,14 +210,14 @@ class ApiServer:
             self.name,
             f"ends a watch: {status.get('message')}"[:300],
             status=code if isinstance(code, int) else 0,
-            passing=True,
+            temporary=True,
             retry_after=float(after) if isinstance(after, int) else 0.0,
         )
 
     def nonsense(self, what: str) -> ServiceError:
         """Return the error for a response that does not come from an API server."""
         return ServiceError(
-            self.name, f"sends {what}", mend="check that the URL is the address of a Kubernetes API server"
+            self.name, f"sends {what}", hint="check that the URL is the address of a Kubernetes API server"
         )
 
     def _read(self, text: bytes) -> dict[str, Any]:
@@ -235,7 +234,7 @@ class ApiServer:
             service = self._service()
         except (ConfigError, OSError) as error:
             # Another program may be writing the file with the credential at this moment.
-            raise ServiceError(self.name, f"cannot be reached: {error}", passing=True) from error
+            raise ServiceError(self.name, f"cannot be reached: {error}", temporary=True) from error
         if self._client is None or service != self._current:
             # Running requests continue: the server checked their credential when they began.
             self.close()

@@ -40,7 +40,8 @@ from meshd.control.sources.kubernetes.kinds import (
     versions_to_ask,
 )
 from meshd.errors import ConfigError
-from meshd.net.clients import ClientContext, Service, ServiceError
+from meshd.net.clients.http import ClientContext
+from meshd.net.clients.service import Service, ServiceError
 
 # Stores the objects of a cluster, for a control plane that starts while the API server does not respond.
 

@@ -18,7 +18,7 @@ from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Path, parse_path
 from meshd.control.sources.kubernetes.client import FORBIDDEN, MISSING
 from meshd.control.store.kubernetes.owners import Owned
-from meshd.net.clients import ServiceError
+from meshd.net.clients.service import ServiceError
 
 REFUSED: Final = "MD0130"
 ANOTHERS: Final = "MD0131"

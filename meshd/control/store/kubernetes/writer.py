@@ -61,7 +61,7 @@ from meshd.control.store.plan import (
     digest_of,
 )
 from meshd.errors import MeshdError
-from meshd.net.clients import ServiceError
+from meshd.net.clients.service import ServiceError
 
 # Reads and writes one object of a Kubernetes API server, also as a dry run.
 

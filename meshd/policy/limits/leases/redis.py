@@ -14,19 +14,16 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final
 
-from meshd.net.clients import ClientContext, ServiceError
+from meshd.certs.tls.clients import client_context
 from meshd.net.clients.redis import RedisClient, Script
 from meshd.net.clients.resp import Answer, read_server
+from meshd.net.clients.service import ServiceError
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.leases.ledger import LeaseStoreError
 from meshd.protocol.messages.quota import period_at
 from meshd.protocol.snapshot.limits import Allowance, Ask, Lease
-
-if TYPE_CHECKING:
-    from random import Random
-
 
 # The Redis clients for the policies of a proxy. Policies with the same server share one connection.
 
@@ -43,7 +40,7 @@ def open_redis(url: str, context: FilterContext) -> RedisClient | None:
     given = context.surroundings
     if given is None:
         return None
-    world = ClientContext(given.network, given.resolver, given.timers, cast("Random", given.rng), given.wall_clock)
+    world = client_context(given)
     logins = given.redis_logins
     return context.kept.find(("redis", server), lambda: RedisClient(server, world, logins=logins), RedisClient.close)
 

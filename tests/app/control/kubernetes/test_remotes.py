@@ -21,6 +21,7 @@ from trio.testing import MockClock
 from meshd.analysis.analyzers.registry import analyze
 from meshd.app.control.kubernetes.remotes import RemoteClusters, SourceMetrics, source_name
 from meshd.app.kubeconfig import KubeAccess
+from meshd.certs.tls.clients import client_tls
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.documents.merge import Merged
 from meshd.config.documents.source import SHARED, Source
@@ -33,7 +34,8 @@ from meshd.control.sources.kubernetes.source import ClusterObjectCache, Kubernet
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.net.address import Address
-from meshd.net.clients import ClientContext, Service
+from meshd.net.clients.http import ClientContext
+from meshd.net.clients.service import Service
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import ResponseHead
 from meshd.net.memory import MemoryNetwork, StaticResolver
@@ -125,7 +127,7 @@ async def start(nursery: trio.Nursery, state: Path, *running: str) -> Rig:
     servers = {name: Server(name) for name in SERVERS}
     for name in running or SERVERS:
         await nursery.start(servers[name].upstream.run, network, SERVERS[name])
-    world = ClientContext(network, StaticResolver({}), timers, Random(1), time.time)
+    world = ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
 
     def make(name: str, access: Callable[[], KubeAccess]) -> Source:
         def service() -> Service:

@@ -14,11 +14,12 @@ import trio
 
 from meshd.app.control.kubernetes.tokens import AccountReviewer, TokenReviewer
 from meshd.app.kubeconfig import KubeAccess, read_kubeconfig
+from meshd.certs.tls.clients import client_tls
 from meshd.control.ca.attestation import KubernetesNode
 from meshd.control.ca.issuer import Refusal, ServiceAccount
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.address import Address
-from meshd.net.clients import ClientContext
+from meshd.net.clients.http import ClientContext
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from tests.fakes import FakeUpstream, answer
@@ -55,7 +56,7 @@ async def cluster(nursery: trio.Nursery, tmp_path: Path) -> Cluster:
     nursery.start_soon(timers.run)
     await nursery.start(server.run, network, Address("10.0.0.1", 6443))
     (tmp_path / "token").write_text("ours\n")
-    world = ClientContext(network, StaticResolver({}), timers, Random(1), time.time)
+    world = ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
     access = KubeAccess("http://10.0.0.1:6443", token=tmp_path / "token")
     return Cluster(server, TokenReviewer(access, frozenset({"meshd-system/agent"}), world))
 

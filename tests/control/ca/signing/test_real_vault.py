@@ -24,12 +24,13 @@ import pytest
 import trio
 
 from meshd.certs.authority import Subject
+from meshd.certs.tls.clients import client_tls
 from meshd.certs.x509.crypto import make_key_and_request
 from meshd.control.ca.authority import open_authority
 from meshd.control.ca.signing.upstream import Renewal, UpstreamCa, Vault
 from meshd.control.ca.signing.vault import Login, VaultAt
 from meshd.errors import ConfigError
-from meshd.net.clients import ClientContext
+from meshd.net.clients.http import ClientContext
 from meshd.net.http.headers import Headers
 from meshd.net.memory import StaticResolver
 from meshd.net.network import SocketNetwork
@@ -127,7 +128,7 @@ def world(nursery: trio.Nursery) -> ClientContext:
     timers, poller = Timers(), make_poller()
     nursery.start_soon(timers.run)
     nursery.start_soon(poller.run)
-    return ClientContext(SocketNetwork(poller), StaticResolver({}), timers, random.Random(1), time.time)
+    return ClientContext(SocketNetwork(poller), StaticResolver({}), timers, random.Random(1), time.time, client_tls)
 
 
 async def test_it_signs_the_authority_of_the_mesh(

@@ -12,12 +12,13 @@ import pytest
 import trio
 
 from meshd.certs.authority import Subject
+from meshd.certs.tls.clients import client_tls
 from meshd.control.ca.authority import Authority, open_authority
 from meshd.control.ca.signing.upstream import Renewal, UpstreamCa, Vault
 from meshd.control.ca.signing.vault import Login, VaultAt
 from meshd.errors import ConfigError
 from meshd.net.address import Address
-from meshd.net.clients import ClientContext
+from meshd.net.clients.http import ClientContext
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from tests.certs.pki import DAY, REVIEWS, make_ca
@@ -60,7 +61,7 @@ async def place(tmp_path: Path, nursery: trio.Nursery) -> Place:
     vault = FakeVault(clock)
     await nursery.start(FakeUpstream("vault", vault.behave).run, network, HERE)
     resolver = StaticResolver({"vault": (HERE.host,)})
-    return Place(tmp_path, vault, ClientContext(network, resolver, timers, random.Random(1), clock), clock)
+    return Place(tmp_path, vault, ClientContext(network, resolver, timers, random.Random(1), clock, client_tls), clock)
 
 
 async def test_it_signs_an_intermediate_for_a_key_that_stays_here(place: Place) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from meshd.control.kubernetes.admission.ca_bundle import UninjectedPods, WebhookCaBundleUpdater
 from meshd.control.sources.kubernetes.client import ApiServer
-from meshd.net.clients import ServiceError
+from meshd.net.clients.service import ServiceError
 
 WEBHOOKS = "apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations/meshd"
 PODS = "api/v1/namespaces/meshd-system/pods"

@@ -19,7 +19,7 @@ from meshd.control.kubernetes.election import Election
 from meshd.control.kubernetes.gateways.controller import GatewayClassCreator, GatewayDeployer
 from meshd.control.kubernetes.gateways.plan import DeploymentPlan, deployment_plan
 from meshd.control.sources.kubernetes.client import ApiServer
-from meshd.net.clients import ServiceError
+from meshd.net.clients.service import ServiceError
 from tests.config.model.documents import documents
 from tests.control.kubernetes.gateways.test_objects import CLASS, SIDECAR
 from tests.control.kubernetes.gateways.test_plan import gateway

@@ -7,7 +7,7 @@ import json
 from meshd.config.documents.text import read_written
 from meshd.config.yaml.loader import Loader
 from meshd.control.store.kubernetes.errors import findings_in, is_judgement, right_in
-from meshd.net.clients import ServiceError
+from meshd.net.clients.service import ServiceError
 
 ROUTE = """\
 apiVersion: networking.istio.io/v1

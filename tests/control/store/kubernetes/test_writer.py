@@ -13,6 +13,7 @@ from trio.testing import MockClock
 
 from meshd.app.control.kubernetes.store import read_service
 from meshd.app.process.runtime import open_dependencies
+from meshd.certs.tls.clients import client_context
 from meshd.config.documents.text import read_written
 from meshd.config.kinds.aliases import plural
 from meshd.config.yaml.document import Key
@@ -29,7 +30,6 @@ from meshd.control.store.plan import (
     plan_delete,
     plan_texts,
 )
-from meshd.net.clients import ClientContext
 from tests.clusters import Cluster as RealCluster
 from tests.clusters import kubernetes, needs_kubernetes
 from tests.control.store.cluster import Cluster, keep, play
@@ -246,7 +246,7 @@ async def test_a_real_server(tmp_path: Path) -> None:
     with kubernetes(tmp_path) as real:
         _define(real)
         async with open_dependencies() as world:
-            outside = ClientContext(world.network, world.resolver, world.timers, world.rng, world.wall_clock)
+            outside = client_context(world)
             cluster = Cluster(lambda method, path, value: real.ask(method, f"/{path}", value))
             viewer = real.ask("POST", "/api/v1/namespaces/meshd-system/serviceaccounts/control/token", {"spec": {}})
             access = str(real.kubeconfig(viewer["status"]["token"]))

@@ -11,7 +11,8 @@ import attrs
 import pytest
 import trio
 
-from meshd.net.clients import ClientContext
+from meshd.certs.tls.clients import client_tls
+from meshd.net.clients.http import ClientContext
 from meshd.net.clients.redis import RedisClient
 from meshd.net.clients.resp import Answer, read_server
 from meshd.net.memory import StaticResolver
@@ -60,7 +61,7 @@ class Place:
 async def place(tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[Place]:
     with real_redis(tmp_path) as redis:
         async with open_socket_network() as network:
-            world = ClientContext(network, StaticResolver(), Timers(), random.Random(), time.time)
+            world = ClientContext(network, StaticResolver(), Timers(), random.Random(), time.time, client_tls)
             client = RedisClient(read_server(f"127.0.0.1:{redis.port}"), world)
             yield Place(redis, client, RedisLeaseStore(client, nursery.start_soon, time.time))
             client.close()
