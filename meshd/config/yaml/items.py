@@ -17,11 +17,10 @@ _ITEMS = re.compile(r"^items:[ ]*\n(?:[ ]*(?:#.*)?\n)*(?P<indentation>[ ]*)- ", 
 
 @attrs.frozen
 class Part:
-    """A part of a document. ``line`` is the number of lines before it, ``start`` the number of characters."""
+    """A part of a document. ``line`` is the number of lines before it."""
 
     text: str = attrs.field(repr=False)
     line: int
-    start: int
 
 
 @attrs.frozen
@@ -45,10 +44,23 @@ class SplitList:
     def items(self) -> Iterator[Part]:
         """The items. A space replaces the dash, so that all columns stay correct."""
         line = self.first_line
-        for start, end in zip(self.starts, (*self.starts[1:], self.after.start), strict=True):
+        for start, end in zip(self.starts, (*self.starts[1:], len(self.text) - len(self.after.text)), strict=True):
             dash = start + self.indentation
-            yield Part(f"{self.text[start:dash]} {self.text[dash + 1 : end]}", line, start)
+            yield Part(f"{self.text[start:dash]} {self.text[dash + 1 : end]}", line)
             line += self.text.count("\n", start, end)
+
+    def shortened(self, index: int) -> str:
+        """The document with empty lines in place of most items before the one at ``index``.
+
+        The first item and the previous item stay, because the message of a mistake may refer to their lines.
+        """
+        if index < 2:
+            return self.text
+        start, end = self.starts[1], self.starts[index - 1]
+        if "&" in self.text[:start]:
+            # An omitted item could define the same anchor again.
+            return self.text
+        return self.text[:start] + "\n" * self.text.count("\n", start, end) + self.text[end:]
 
 
 def split(text: str) -> SplitList | None:
@@ -64,5 +76,5 @@ def split(text: str) -> SplitList | None:
     starts = tuple(each.start() for each in re.compile(rf"^ {{{width}}}- ", re.MULTILINE).finditer(text, first, end))
     items_line = text.count("\n", 0, head.start())
     first_line = items_line + text.count("\n", head.start(), first)
-    after = Part(text[end:], first_line + text.count("\n", first, end), end)
+    after = Part(text[end:], first_line + text.count("\n", first, end))
     return SplitList(text, text[: head.start()], after, items_line, width, first_line, starts)

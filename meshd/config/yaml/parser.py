@@ -37,7 +37,7 @@ from yaml.events import (
     StreamEndEvent,
 )
 
-from meshd.config.yaml.items import Part, SplitList, split
+from meshd.config.yaml.items import SplitList, split
 from meshd.config.yaml.positions import Node, Positions, mark
 from meshd.config.yaml.subset import DEEPEST, Scalar, key_text, read_usual, resolve
 from meshd.text import NotText, printable, read_text
@@ -304,7 +304,6 @@ def _list(text: str, first_line: int, limits: Limits) -> tuple[Tree] | None:
     scalars: dict[str, Any] = {}
     items: list[Tree] = []
     nodes = 0
-    item: Part | None = None
     try:
         before = list(_document(found.before, first_line, limits, scalars))
         after = list(_document(found.after.text, first_line + found.after.line, limits, scalars))
@@ -315,22 +314,20 @@ def _list(text: str, first_line: int, limits: Limits) -> tuple[Tree] | None:
     except ValueError:
         return None
     except _Refused:
-        # Fields before the list that do not fit to it are an earlier mistake than one in an object.
-        if item is not None and _joined([*before, _listed(found, first_line, [])]) is not None:
-            _refuse_rest(found.text[item.start :], first_line + item.line, limits)
+        _raise_first_mistake(found.shortened(len(items)), first_line, limits)
         return None
     return None if nodes > limits.nodes_of(text) else _joined([*before, _listed(found, first_line, items), *after])
 
 
-def _refuse_rest(text: str, first_line: int, limits: Limits) -> None:
-    """Report the mistake in the first of these items, without reading the valid items before it again.
+def _raise_first_mistake(text: str, first_line: int, limits: Limits) -> None:
+    """Report the first mistake of a list whose valid items are omitted, so that they are not read again.
 
     Raises:
-        _Refused: the reason. Nothing is raised if it may depend on the other items.
+        _Refused: the reason. Nothing is raised if it may depend on the omitted items.
     """
     try:
-        for _ in _documents(f"items:\n{text}", first_line - 1, limits):
-            pass
+        # A mistake after the end of the first document is not reported here, because that document is valid.
+        next(_documents(text, first_line, limits), None)
     except _Refused as refused:
         if not refused.mistake.message.startswith(_OF_WHOLE_DOCUMENT):
             raise
@@ -351,6 +348,9 @@ def _joined(fields: list[Tree]) -> tuple[Tree] | None:
     for each in fields:
         node = each.marks.root
         if not isinstance(each.value, dict) or isinstance(node, int) or each.value.keys() & value.keys():
+            return None
+        if not each.value or any(each.marks.locate((name,))[1] != 1 for name in each.value):
+            # The fields are indented or in braces, so ``items`` does not belong to the same mapping.
             return None
         assert isinstance(node[1], dict)
         value |= each.value

@@ -116,6 +116,10 @@ def test_a_mistake_has_its_position_and_reason(broken: str) -> None:
 @settings(max_examples=200)
 @example(["items:", "items:", "- 'e"])
 @example(["- a: b", "items:", "- 'e"])
+@example(["  c: d", "items:", "- a: b"])
+@example(["  c: d", "items:", "- a: b", "- 'e"])
+@example(["items:", "- a: b", "- 'e", "- 'e"])
+@example(["kind: List", "items:", "- a: b", "- a: b", "- a: b", "- a: b", "- 'e", "- 'e"])
 def test_every_text_has_the_result_of_the_whole(lines: list[str]) -> None:
     agrees("\n".join(lines))
 
