@@ -25,7 +25,7 @@ ORDER = [
 EVERYWHERE = "errors text durations attrs_bytecode_cache"
 PROTOCOL = "protocol.snapshot protocol.messages"
 EXCHANGE = f"exchange callout filter_state net net.http {PROTOCOL}"
-KINDS = "config.kinds config.yaml"
+KINDS = "config.kinds config.yaml config.extensions"
 MODEL = f"{KINDS} config.model config.validation config.documents {PROTOCOL}"
 LANGUAGES = "policy policy.mixer.language telemetry.cel"
 PARTS = {
@@ -50,6 +50,8 @@ PARTS = {
     "policy": f"{EXCHANGE} {LANGUAGES} telemetry certs net.grpc net.protobuf net.clients",
     "config.kinds": KINDS,
     "config.yaml": KINDS,
+    # The loader imports these kinds, so they do not import the compiler.
+    "config.extensions": f"{KINDS} config.validation config.model {PROTOCOL} policy",
     "config.model": f"{MODEL} {LANGUAGES} net.http net.protobuf",
     "config.validation": f"{MODEL} {LANGUAGES} net.http",
     "config.documents": MODEL,

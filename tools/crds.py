@@ -16,21 +16,12 @@ from typing import Annotated, Any, Final, get_args, get_origin
 import attrs
 import yaml
 
+from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.aliases import SHORT, plural
 from meshd.config.kinds.fields import Duration
 from meshd.config.kinds.gateway_api import gateway, routes
 from meshd.config.kinds.gateway_api.references import DefaultScope, SessionPersistence
-from meshd.config.kinds.registry import (
-    FOREIGN_KINDS,
-    GATEWAY_API,
-    KINDS,
-    MESHD,
-    MIXER,
-    NETWORKING,
-    SECURITY,
-    TELEMETRY,
-    Kind,
-)
+from meshd.config.kinds.registry import FOREIGN_KINDS, GATEWAY_API, MESHD, MIXER, NETWORKING, SECURITY, TELEMETRY, Kind
 from meshd.control.sources.kubernetes.conversion import is_of_mesh
 from tools.reference.fields import fields
 

@@ -13,7 +13,7 @@ from meshd.certs.authority import Lifetimes
 from meshd.certs.workload_api.messages import WORKLOAD
 from meshd.certs.workload_api.server import WorkloadApiServer
 from meshd.certs.x509.crypto import LocalKeyMaker
-from meshd.config.kinds.meshd import ProcessSelectors, WorkloadIdentity
+from meshd.config.extensions.workload_identity import ProcessSelectors, WorkloadIdentity
 from meshd.config.model.resource import NamedResource
 from meshd.net.grpc.calls import ask
 from meshd.net.memory import MemoryNetwork, StaticResolver

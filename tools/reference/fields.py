@@ -15,9 +15,10 @@ from typing import Annotated, Any, Union, get_args, get_origin
 
 import attrs
 
+from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds import fields as kinds_fields
 from meshd.config.kinds.mesh.config import MeshConfig, MeshNetworks
-from meshd.config.kinds.registry import FOREIGN_KINDS, GATEWAY_API, KINDS, Kind
+from meshd.config.kinds.registry import FOREIGN_KINDS, GATEWAY_API, Kind
 from meshd.durations import format_duration
 from tools.reference.page import write_or_check
 
@@ -190,7 +191,8 @@ def link(cls: type[Any]) -> str:
 
 def anchor(cls: type[Any]) -> str:
     """The anchor of a class. Its package distinguishes it from classes of the same name, such as the two Gateways."""
-    package = cls.__module__.removeprefix("meshd.config.kinds.").partition(".")[0]
+    is_own = cls.__module__.startswith("meshd.config.extensions.")
+    package = "meshd" if is_own else cls.__module__.removeprefix("meshd.config.kinds.").partition(".")[0]
     return f"{package.replace('_', '-')}-{cls.__name__}".lower()
 
 

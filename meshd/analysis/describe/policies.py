@@ -58,7 +58,9 @@ def policies_of(world: MeshConfiguration, workloads: Iterable[PolicySubject]) ->
     # All workloads have the same order: by kind, then by namespace and name.
     order = {kind: place for place, kind in enumerate(_ORDER)}
     everybody = tuple(workloads)
-    lines = _lines(world, everybody, partial(_in_order, world.mesh), lambda policy: order[_rank(policy)])
+    lines = _lines(
+        world, everybody, partial(_in_order, world.mesh), lambda policy: order.get(_rank(policy), len(order))
+    )
     return (*_closure_lines(world, everybody), *lines)
 
 
@@ -116,18 +118,14 @@ _ORDER = (
     "Quota",
     "Adapter",
 )
-"""As in ``policy/chain.py``. For AuthorizationPolicies, it is their action."""
+"""As in ``policy/chain.py``. For AuthorizationPolicies, it is their action. Other kinds come last."""
 
 
 def _in_order(mesh: Mesh, whose: PolicySubject) -> Iterator[NamedResource[Any]]:
     everything: tuple[Iterable[NamedResource[Any]], ...] = (
-        mesh.header_policies,
         mesh.request_authentications,
         mesh.authorization_policies,
-        mesh.access_lists,
-        mesh.rate_limits,
-        mesh.quotas,
-        mesh.adapters,
+        mesh.extensions,
     )
     for policies in everything:
         yield from policies_for_workload(policies, whose.namespace, whose.labels, mesh.root_namespace)

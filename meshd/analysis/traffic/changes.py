@@ -11,6 +11,7 @@ from typing import Final
 
 import attrs
 
+from meshd.config.extensions.registry import POLICY_KINDS
 from meshd.config.kinds.fields import WorkloadSelector
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.entries import ServiceEntry
@@ -27,11 +28,7 @@ POLICIES: Final = frozenset(
         "AuthorizationPolicy",
         "PeerAuthentication",
         "RequestAuthentication",
-        "RateLimit",
-        "AccessList",
-        "HeaderPolicy",
-        "Quota",
-        "Adapter",
+        *(kind.name for kind in POLICY_KINDS),
     }
 )
 """Kinds that affect only calls to workloads in their namespace; in the root namespace, all calls."""

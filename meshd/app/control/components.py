@@ -23,8 +23,8 @@ from meshd.certs import files
 from meshd.certs.spiffe.bundle import MOST
 from meshd.certs.spiffe.federation import FederatedTrust
 from meshd.certs.x509.roots import split_pem
-from meshd.config.compiler.policies.meshd import quota_of
 from meshd.config.compiler.snapshot import ResultCache, compile_halves
+from meshd.config.extensions import quota
 from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
@@ -395,7 +395,9 @@ def _silent(state: Path, world: ProcessDependencies) -> SilentNodes:
 
 def _bank(state: Path, world: ProcessDependencies, publisher: Publisher[Any, ProxyAttributes]) -> SharedQuotas:
     def in_force() -> tuple[Quota, ...]:
-        return () if publisher.mesh is None else tuple(map(quota_of, publisher.mesh.quotas))
+        return (
+            () if publisher.mesh is None else tuple(map(quota.compile_quota, publisher.mesh.extensions_of(quota.Quota)))
+        )
 
     return SharedQuotas(state / QUOTAS, world.wall_clock, in_force)
 

@@ -21,9 +21,9 @@ from meshd.cli.clients import control
 from meshd.cli.files.config import Loaded, load
 from meshd.cli.files.input import STDIN, standard_input
 from meshd.cli.files.lists import findings_of_lists
+from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from meshd.config.kinds.problems import SYNTAX_ERROR, Level
-from meshd.config.kinds.registry import KINDS
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.config.yaml.document import Document, Origin
 from meshd.control.sources.sidecars.workloads import (

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import attrs
 
-from meshd.config.kinds.meshd import AccessList, AccessListRead
+from meshd.config.extensions.access_list import AccessList, AccessListRead
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document, Origin

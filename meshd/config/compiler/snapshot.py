@@ -14,21 +14,13 @@ import attrs
 from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.closures import close, closures_for
 from meshd.config.compiler.gateway import compile_gateway
-from meshd.config.compiler.http import path_normalization
 from meshd.config.compiler.inbound import Guard, compile_inbound, compile_known_as
 from meshd.config.compiler.names import by_cluster, by_name
 from meshd.config.compiler.outbound import OWN_LISTENERS, compile_outbound, secrets_of, special_clusters, with_reasons
 from meshd.config.compiler.policies import authz
 from meshd.config.compiler.policies.authn import OwnIssuer, compile_tokens, rules_for
 from meshd.config.compiler.policies.authz import CompiledAuthorizers, compile_external_authorization
-from meshd.config.compiler.policies.meshd import (
-    Callers,
-    compile_access_lists,
-    compile_adapters,
-    compile_all_rate_limits,
-    compile_header_policies,
-    compile_quotas,
-)
+from meshd.config.compiler.policies.extensions import compile_extensions
 from meshd.config.compiler.policies.mixer import compile_adapter_clusters, compile_mixer, compile_reports
 from meshd.config.compiler.policies.selection import mention_labels, telemetries_for
 from meshd.config.compiler.ports import bindable
@@ -43,9 +35,19 @@ from meshd.config.model.proxy import PROXY_PORTS, ProxyAttributes, peer_of, prob
 from meshd.config.model.routing.scope import policy_of
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.encoder import Half, join, united
+from meshd.protocol.snapshot.filters import (
+    AccessLists,
+    Adapter,
+    FilterSpec,
+    HeaderPolicies,
+    Quotas,
+    RateLimits,
+    RateLimitService,
+)
 from meshd.protocol.snapshot.formats import FORMAT
 from meshd.protocol.snapshot.listener import Listener
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.mixer_rules import MixerRules
 from meshd.protocol.snapshot.root import Snapshot, Telemetry
 from meshd.protocol.snapshot.route import RouteTable
 from meshd.protocol.snapshot.tracing import Tracing
@@ -179,31 +181,28 @@ def _guard(world: ProxyView) -> tuple[Guard, CompiledAuthorizers]:
     tokens = compile_tokens(rules, OwnIssuer.of(scope.trust_domain, mesh.jwks), reroute=world.at_edge)
     domains = (scope.trust_domain, *mesh.config.trustDomainAliases)
     authorization = authz.compile_authorization(policies, domains, tcp=False, tokens=bool(rules))
-    limited = compile_all_rate_limits(world, Callers(domains, tokens=bool(rules)))
-    adapters = compile_adapters(mesh.adapters, *place)
-    lists = compile_access_lists(mesh.access_lists, *place)
-    heads = compile_header_policies(mesh.header_policies, *place)
-    if heads is not None:
-        heads = attrs.evolve(heads, path_normalization=path_normalization(mesh.config), reroute=world.at_edge)
-    own = (lists, compile_quotas(mesh.quotas, *place), heads)
+    extensions = compile_extensions(world, domains, tokens=bool(rules))
     mixer = compile_mixer(world)
-    reroutes = any(each is not None and each.reroute for each in (tokens, heads))
+    policy_filters = sorted(extensions.http if mixer is None else (*extensions.http, mixer), key=_position)
+    reroutes = any(getattr(each, "reroute", False) for each in (tokens, *extensions.http))
     asked = compile_external_authorization(world, policies, domains, unrouted=reroutes)
     opaque = authz.compile_authorization(policies, domains, tcp=True, tokens=bool(rules))
     guard = Guard(
         policies=world.policies(scope.namespace),
-        http=tuple(
-            each
-            for each in (asked.http, tokens, authorization, *limited.filters, mixer, *own, *adapters)
-            if each is not None
-        ),
-        tcp=tuple(each for each in (asked.tcp, opaque, lists) if each is not None),
+        http=tuple(each for each in (asked.http, tokens, authorization, *policy_filters) if each is not None),
+        tcp=tuple(each for each in (asked.tcp, opaque, *extensions.tcp) if each is not None),
     )
     return guard, attrs.evolve(
         asked,
-        clusters=(*asked.clusters, *limited.clusters),
-        endpoints=(*asked.endpoints, *limited.endpoints),
+        clusters=(*asked.clusters, *extensions.clusters),
+        endpoints=(*asked.endpoints, *extensions.endpoints),
     )
+
+
+def _position(specification: FilterSpec) -> int:
+    """The place of a filter in a snapshot. It decides only the version; ``policy/chain.py`` orders the filters."""
+    order = (RateLimits, RateLimitService, MixerRules, AccessLists, Quotas, HeaderPolicies, Adapter)
+    return order.index(type(specification)) if type(specification) in order else len(order)
 
 
 def _assemble(

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 import attrs
 
+from meshd.config.extensions.registry import ACCESS_KINDS
 from meshd.config.kinds.fields import TRUE, Map, UntypedResource, freeze
 from meshd.config.kinds.mesh.reader import NAME, NAMESPACE
 from meshd.config.kinds.problems import Level
@@ -24,7 +25,6 @@ from meshd.config.kinds.registry import (
     EXTENSIONS,
     GATEWAY_API,
     INGRESS,
-    MESHD,
     MIXER,
     NETWORKING,
     SECURITY,
@@ -294,8 +294,7 @@ _FORMS: Final[Mapping[tuple[str, str], Callable[[Spec, set[Path]], Iterator[Spec
 _PLAIN: Final = frozenset(
     {
         (SECURITY, "RequestAuthentication"),
-        (MESHD, "AccessList"),
-        (MESHD, "Adapter"),
+        *ACCESS_KINDS,
         (NETWORKING, "Sidecar"),
         (NETWORKING, "EnvoyFilter"),
         (EXTENSIONS, "WasmPlugin"),

@@ -19,6 +19,7 @@ import attrs
 import yaml
 
 from meshd.config.documents.source import Entry, entry_of
+from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import Map, Metadata, UntypedResource
 from meshd.config.kinds.registry import kind_of
 from meshd.config.yaml.document import Document, Key, Origin
@@ -251,7 +252,7 @@ def as_object(document: Document) -> dict[str, Any]:
     if isinstance(document.resource, UntypedResource):
         return found | cast("dict[str, Any]", plain(document.resource.content))
     body = plain(document.resource)
-    return found | ({"spec": body} if kind_of(document.resource).in_spec else body)
+    return found | ({"spec": body} if kind_of(document.resource, KINDS).in_spec else body)
 
 
 def stamp_of(document: Document) -> str:

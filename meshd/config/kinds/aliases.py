@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.conversion import suggestion
-from meshd.config.kinds.registry import FOREIGN_KINDS, KINDS, Kind
+from meshd.config.kinds.registry import FOREIGN_KINDS, Kind
 from meshd.errors import ConfigError
 
 SHORT: Final[Mapping[str, str]] = {

@@ -1,6 +1,8 @@
-"""The list of all kinds that meshd supports. Pure.
+"""The kinds of Istio, the Gateway API and Kubernetes that meshd knows. Pure.
 
-``KINDS`` become typed resources. ``FOREIGN_KINDS`` configure no proxy of meshd; they are kept as ``UntypedResource``
+``config/extensions/registry.py`` adds the kinds of ``meshd.dev``, and has the list of all typed kinds.
+
+``FOREIGN_KINDS`` configure no proxy of meshd; they are kept as ``UntypedResource``
 for the analyses. Kinds of Istio and the Gateway API among them cause a warning, kinds of Kubernetes an info. Any
 other kind is one of three cases: its group is one of which meshd supports only the listed kinds (a warning), it does
 not concern a mesh (an info), or it is a mistake (an error with a suggestion).
@@ -20,7 +22,6 @@ from meshd.config.kinds.gateway_api.gateway import BackendTLSPolicy, ListenerSet
 from meshd.config.kinds.gateway_api.references import ReferenceGrant
 from meshd.config.kinds.gateway_api.routes import GRPCRoute, TCPRoute, TLSRoute
 from meshd.config.kinds.kubernetes import ConfigMap, Endpoints, EndpointSlice, Namespace, Secret, Service
-from meshd.config.kinds.meshd import AccessList, Adapter, HeaderPolicy, Quota, RateLimit, WorkloadIdentity
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.entries import ServiceEntry, WorkloadEntry, WorkloadGroup
 from meshd.config.kinds.networking.proxies import Gateway, ProxyConfig, Sidecar
@@ -104,7 +105,7 @@ class Kind:
         return f"{self.group}/{self.versions[0]}" if self.group else self.versions[0]
 
 
-KINDS: tuple[Kind, ...] = (
+ISTIO_KINDS: tuple[Kind, ...] = (
     Kind(NETWORKING, NETWORKING_VERSIONS, "VirtualService", VirtualService),
     Kind(NETWORKING, NETWORKING_VERSIONS, "DestinationRule", DestinationRule),
     Kind(NETWORKING, NETWORKING_VERSIONS, "Gateway", Gateway),
@@ -127,12 +128,9 @@ KINDS: tuple[Kind, ...] = (
     Kind(GATEWAY_API, ("v1",), "ListenerSet", ListenerSet),
     Kind(GATEWAY_API, ("v1", "v1alpha3"), "BackendTLSPolicy", BackendTLSPolicy),
     *(Kind(MIXER, ("v1alpha2",), name, resource) for name, resource in MIXER_KINDS.items()),
-    Kind(MESHD, ("v1",), "RateLimit", RateLimit),
-    Kind(MESHD, ("v1",), "Adapter", Adapter),
-    Kind(MESHD, ("v1",), "AccessList", AccessList),
-    Kind(MESHD, ("v1",), "HeaderPolicy", HeaderPolicy),
-    Kind(MESHD, ("v1",), "Quota", Quota),
-    Kind(MESHD, ("v1",), "WorkloadIdentity", WorkloadIdentity),
+)
+"""The kinds of Istio and of the Gateway API."""
+KUBERNETES_KINDS: tuple[Kind, ...] = (
     Kind(CORE, ("v1",), "Service", Service),
     Kind(CORE, ("v1",), "Endpoints", Endpoints, in_spec=False),
     Kind(DISCOVERY, ("v1", "v1beta1"), "EndpointSlice", EndpointSlice, in_spec=False),
@@ -186,8 +184,6 @@ PROTECTING_KINDS: frozenset[str] = frozenset(
         "AuthorizationPolicy",
         "PeerAuthentication",
         "RequestAuthentication",
-        "AccessList",
-        "Adapter",
         "WasmPlugin",
         "EnvoyFilter",
     }
@@ -225,13 +221,13 @@ def is_attached_kind(group: str, name: str) -> bool:
     return "." in group and group != MESHD and not group.endswith("istio.io") and name != "Kustomization"
 
 
-def kind_of(resource: object) -> Kind:
-    """The kind of a resource.
+def kind_of(resource: object, kinds: tuple[Kind, ...] = (*ISTIO_KINDS, *KUBERNETES_KINDS)) -> Kind:
+    """The kind of a resource, among ``kinds``.
 
     Raises:
         KeyError: The class belongs to no kind.
     """
-    for kind in KINDS:
+    for kind in kinds:
         if type(resource) is kind.resource:
             return kind
     raise KeyError(type(resource).__name__)

@@ -13,10 +13,11 @@ from typing import Any, Final
 
 import attrs
 
+from meshd.config.extensions.registry import POLICY_KINDS
+from meshd.config.extensions.workload_identity import WorkloadIdentity
 from meshd.config.kinds.fields import TRUE, Map, UntypedResource
 from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.mesh.config import MeshConfig
-from meshd.config.kinds.meshd import AccessList, Adapter, HeaderPolicy, Quota, RateLimit, WorkloadIdentity
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.proxies import Gateway, ProxyConfig, Sidecar
 from meshd.config.kinds.networking.virtual_service import VirtualService
@@ -143,11 +144,8 @@ class Mesh:
     peer_authentications: tuple[NamedResource[PeerAuthentication], ...] = ()
     authorization_policies: tuple[NamedResource[AuthorizationPolicy], ...] = ()
     request_authentications: tuple[NamedResource[RequestAuthentication], ...] = ()
-    rate_limits: tuple[NamedResource[RateLimit], ...] = ()
-    adapters: tuple[NamedResource[Adapter], ...] = ()
-    access_lists: tuple[NamedResource[AccessList], ...] = ()
-    header_policies: tuple[NamedResource[HeaderPolicy], ...] = ()
-    quotas: tuple[NamedResource[Quota], ...] = ()
+    extensions: tuple[NamedResource[Any], ...] = ()
+    """The policies of ``meshd.dev``, one kind after the other."""
     closures: tuple[Closure, ...] = ()
     mixer: Mixer = Mixer()
     """The policies of Istio 1.4."""
@@ -228,11 +226,7 @@ class Mesh:
             peer_authentications=owned("PeerAuthentication"),
             authorization_policies=owned("AuthorizationPolicy"),
             request_authentications=owned("RequestAuthentication"),
-            rate_limits=owned("RateLimit"),
-            adapters=owned("Adapter"),
-            access_lists=owned("AccessList"),
-            header_policies=owned("HeaderPolicy"),
-            quotas=owned("Quota"),
+            extensions=tuple(each for kind in POLICY_KINDS for each in owned(kind.name)),
             closures=found.closures(config),
             mixer=Mixer.of({kind: owned(kind) for kind in OF_MIXER if kind in kinds}),
             workload_identities=owned("WorkloadIdentity"),
@@ -251,6 +245,10 @@ class Mesh:
     def root_namespace(self) -> str:
         """The namespace whose policies apply to the whole mesh."""
         return self.config.rootNamespace
+
+    def extensions_of(self, kind: type[Resource]) -> tuple[NamedResource[Resource], ...]:
+        """The policies of one kind of ``meshd.dev``."""
+        return tuple(each for each in self.extensions if isinstance(each.resource, kind))
 
     def service(self, host: str, viewer: str) -> Service | None:
         """The service of a host as one namespace sees it: its own first, then the Kubernetes Service, then the oldest."""

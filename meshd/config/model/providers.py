@@ -16,7 +16,6 @@ from meshd.config.kinds.mesh.providers import (
     ExtensionProvider,
     LogFormat,
 )
-from meshd.config.kinds.meshd import RateLimitService
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.hosts import resolve
 from meshd.config.model.mesh import Mesh
@@ -110,22 +109,22 @@ def unusable_provider_reason(mesh: Mesh, names: frozenset[str]) -> str:
     return ""
 
 
-# Checks of the rate limit services that RateLimits use.
+# The services that filters call.
 
 
-def counter_of(mesh: Mesh, said: RateLimitService, namespace: str) -> Service:
-    """The service that a RateLimit names. If several namespaces have it, that of the RateLimit's own namespace counts.
+def find_service(mesh: Mesh, name: str, port: int, namespace: str) -> Service:
+    """The service that a policy names. If several namespaces have it, that of the policy's own namespace counts.
 
     Raises:
         ConfigError: There is no such service, or it does not have this port.
     """
-    host = resolve(said.host, namespace, mesh.domain)
+    host = resolve(name, namespace, mesh.domain)
     found = sorted(mesh.by_host.get(host, ()), key=lambda each: (each.namespace != namespace, each.namespace))
     if not found:
         raise ConfigError(f"there is no service {host}")
-    if found[0].port(said.port) is None:
-        ports = ", ".join(str(port.number) for port in found[0].ports)
-        raise ConfigError(f"the service {host} has no port {said.port}; it has {ports or 'none'}")
+    if found[0].port(port) is None:
+        ports = ", ".join(str(each.number) for each in found[0].ports)
+        raise ConfigError(f"the service {host} has no port {port}; it has {ports or 'none'}")
     return found[0]
 
 

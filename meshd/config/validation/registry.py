@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator
 
 import attrs
 
+from meshd.config.extensions.registry import MESHD_KINDS
 from meshd.config.kinds.kubernetes import ConfigMap, Endpoints, EndpointSlice, Service
-from meshd.config.kinds.meshd import AccessList, Adapter, HeaderPolicy, Quota, RateLimit, WorkloadIdentity
 from meshd.config.kinds.mixer import (
     AdapterInfo,
     Denier,
@@ -33,7 +33,6 @@ from meshd.config.validation import (
     fields,
     gateway_api,
     mesh,
-    meshd,
     mixer,
     proxies,
     security,
@@ -57,11 +56,6 @@ VALIDATORS: dict[type, Callable[[Document], Iterator[Problem]]] = {
     RequestAuthentication: security.validate_request_authentication,
     AuthorizationPolicy: security.validate,
     Telemetry: telemetry.validate,
-    RateLimit: meshd.validate_rate_limit,
-    Adapter: meshd.validate_adapter,
-    AccessList: meshd.validate_access_list,
-    HeaderPolicy: meshd.validate_header_policy,
-    Quota: meshd.validate_quota,
     Rule: mixer.rule,
     Handler: mixer.handler,
     Instance: mixer.instance,
@@ -69,12 +63,12 @@ VALIDATORS: dict[type, Callable[[Document], Iterator[Problem]]] = {
     **dict.fromkeys(mixer.RULES, mixer.settings),
     Template: mixer.template,
     AdapterInfo: mixer.adapter,
-    WorkloadIdentity: meshd.validate_workload_identity,
     Service: services.validate_service,
     ConfigMap: mesh.validate,
     Endpoints: services.validate_endpoints,
     EndpointSlice: services.validate_endpoint_slice,
     **gateway_api.VALIDATORS,
+    **{each.resource: each.problems for each in MESHD_KINDS},
 }
 """The function for each kind. Kinds that are not here (Secret, Namespace) have only the rules of their structure."""
 

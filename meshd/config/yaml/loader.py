@@ -17,6 +17,7 @@ from typing import Any
 
 import attrs
 
+from meshd.config.extensions.registry import ACCESS_KINDS, KINDS
 from meshd.config.kinds.conversion import Converter, describe, suggestion
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE, Map, Metadata, UntypedResource, freeze, look_up
 from meshd.config.kinds.kubernetes import ConfigMap
@@ -41,7 +42,6 @@ from meshd.config.kinds.registry import (
     CORE_KINDS,
     FOREIGN_KINDS,
     GATEWAY_API,
-    KINDS,
     MESHD,
     NOT_YET_GROUPS,
     OLD_SECURITY,
@@ -306,7 +306,8 @@ class Loader:
         meant = (
             kind
             for kind in self._kinds.values()
-            if kind.name in PROTECTING_KINDS and (kind.name == value["kind"] or f'"{kind.name}"?' in problem.message)
+            if (kind.name in PROTECTING_KINDS or (kind.group, kind.name) in ACCESS_KINDS)
+            and (kind.name == value["kind"] or f'"{kind.name}"?' in problem.message)
         )
         kind = next(meant, None) if problem.level is Level.ERROR else None
         if kind is None:

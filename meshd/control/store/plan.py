@@ -22,8 +22,9 @@ import attrs
 from meshd.config.documents.directory import Memory
 from meshd.config.documents.source import Entry, SourceSet
 from meshd.config.documents.text import STAMP, WrittenResource, is_hidden, is_same_secret, read_written
+from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE
-from meshd.config.kinds.registry import CORE, FOREIGN_KINDS, KINDS
+from meshd.config.kinds.registry import CORE, FOREIGN_KINDS
 from meshd.config.yaml.document import Key, Origin
 from meshd.config.yaml.loader import Loader
 from meshd.errors import MeshdError

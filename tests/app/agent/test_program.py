@@ -16,7 +16,7 @@ from meshd.app.agent.program import AgentProgram
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.settings import AgentSettings, ControlAccess, Listening, MachineCertificate
 from meshd.certs.workload_api.messages import WORKLOAD
-from meshd.config.kinds.meshd import ProcessSelectors, WorkloadIdentity
+from meshd.config.extensions.workload_identity import ProcessSelectors, WorkloadIdentity
 from meshd.config.model.resource import NamedResource
 from meshd.control import discovery
 from meshd.control.ca.attestation import AttestationMethods, KubernetesNode

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.aliases import SHORT, kinds_named
-from meshd.config.kinds.registry import FOREIGN_KINDS, KINDS
+from meshd.config.kinds.registry import FOREIGN_KINDS
 from meshd.errors import ConfigError
 
 

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.conversion import Converter, suggestion
 from meshd.config.kinds.fields import Map, PortSelector, StringMatch
 from meshd.config.kinds.kubernetes import Service
@@ -24,7 +25,6 @@ from meshd.config.kinds.networking.virtual_service import (
     VirtualService,
 )
 from meshd.config.kinds.problems import Level
-from meshd.config.kinds.registry import KINDS
 from meshd.config.kinds.security import AuthorizationPolicy, From, Source
 from meshd.config.yaml.document import format_path
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import Map, UntypedResource, freeze, look_up
-from meshd.config.kinds.registry import FOREIGN_KINDS, KINDS, Kind, kind_of
+from meshd.config.kinds.registry import FOREIGN_KINDS, Kind, kind_of
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.loader import Loaded, Loader
 

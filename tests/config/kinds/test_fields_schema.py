@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.mesh.config import MeshConfig, MeshNetworks
-from meshd.config.kinds.registry import KINDS
 from tests.corpus import corpus_path
 from tools.reference.fields import class_within, classes, fields, page, roots, status_of, type_text
 

@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 import meshd
+from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.networking.virtual_service import VirtualService
-from meshd.config.kinds.registry import KINDS, kind_of
+from meshd.config.kinds.registry import kind_of
 from tools.reference.fields import MESH_ROOTS, classes, fields, roots, status_of
 
 PACKAGE = Path(meshd.__file__).parent

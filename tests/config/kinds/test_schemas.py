@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 import yaml
 
+from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.conversion import Converter
 from meshd.config.kinds.problems import Level, Problem
-from meshd.config.kinds.registry import GATEWAY_API, KINDS, MIXER, Kind
+from meshd.config.kinds.registry import GATEWAY_API, MIXER, Kind
 from meshd.config.yaml.document import Path, format_path
 from tests.corpus import corpus_path
 from tools.reference.fields import class_within, fields

@@ -16,9 +16,10 @@ from hypothesis import strategies as st
 from meshd.analysis.analyzers.registry import analyze
 from meshd.config.documents.merge import apply_source_set, combine
 from meshd.config.documents.source import Entry, SourceSet, read_entries
+from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.problems import Level
-from meshd.config.kinds.registry import FOREIGN_KINDS, KINDS
+from meshd.config.kinds.registry import FOREIGN_KINDS
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.loader import Loader
 from tests.config.kinds.test_conversion import SHAPES, WORDS

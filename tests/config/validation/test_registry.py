@@ -6,8 +6,8 @@ import json
 
 import pytest
 
+from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.problems import Level
-from meshd.config.kinds.registry import KINDS
 from meshd.config.validation.registry import MOST_PROBLEMS, validate
 from meshd.config.yaml.loader import Loader
 from tests.config.validation.cases import said, text

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from meshd.config.kinds.registry import KINDS
+from meshd.config.extensions.registry import KINDS
 from meshd.config.yaml.parser import parse
 from tests.config.validation.cases import findings
 from tests.config.validation.crd_documents import DOCUMENTS

@@ -9,10 +9,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.networking.proxies import Gateway
 from meshd.config.kinds.problems import Level
-from meshd.config.kinds.registry import GATEWAY_API, KINDS, Kind
+from meshd.config.kinds.registry import GATEWAY_API, Kind
 from meshd.config.yaml.document import Key
 from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.parser import Limits

@@ -18,7 +18,7 @@ from meshd.certs.authority import Lifetimes
 from meshd.certs.renewal import Rotation
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.certs.x509.crypto import LocalKeyMaker
-from meshd.config.kinds.meshd import WorkloadIdentity
+from meshd.config.extensions.workload_identity import WorkloadIdentity
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.resource import NamedResource
 from meshd.control.api.context import ApiContext, ApiLimits

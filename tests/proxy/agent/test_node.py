@@ -19,7 +19,7 @@ from meshd.certs.jwt.tokens import read_token
 from meshd.certs.spiffe.federation import FederatedTrust, write_federated_roots
 from meshd.certs.workload_api.identities import Entry, KeyringSnapshot, Selectors, TokenUnavailable
 from meshd.certs.x509.crypto import LocalKeyMaker, accept, describe
-from meshd.config.kinds.meshd import ProcessSelectors, WorkloadIdentity
+from meshd.config.extensions.workload_identity import ProcessSelectors, WorkloadIdentity
 from meshd.config.model.resource import NamedResource
 from meshd.control.audit import live
 from meshd.control.ca.bans import IDENTITY, NODE, Ban

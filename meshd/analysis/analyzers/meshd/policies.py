@@ -16,9 +16,9 @@ from typing import Any, Final, TypeAlias
 
 from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
 from meshd.analysis.analyzers.index import WORKLOAD_KINDS
+from meshd.config.extensions.registry import POLICY_KINDS
 from meshd.config.kinds.fields import UntypedResource
 from meshd.config.kinds.kubernetes import Service
-from meshd.config.kinds.meshd import AccessList, Adapter, HeaderPolicy, Quota, RateLimit
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.entries import ServiceEntry
 from meshd.config.kinds.networking.proxies import ProxyConfig
@@ -38,11 +38,7 @@ FIELDS: Final[Mapping[type, tuple[str, ...]]] = {
     PeerAuthentication: ("selector", "matchLabels"),
     RequestAuthentication: ("selector", "matchLabels"),
     ProxyConfig: ("selector", "matchLabels"),
-    RateLimit: ("selector", "matchLabels"),
-    Adapter: ("selector", "matchLabels"),
-    AccessList: ("selector", "matchLabels"),
-    HeaderPolicy: ("selector", "matchLabels"),
-    Quota: ("selector", "matchLabels"),
+    **{kind.resource: ("selector", "matchLabels") for kind in POLICY_KINDS},
     DestinationRule: ("workloadSelector", "matchLabels"),
     ServiceEntry: ("workloadSelector", "labels"),
 }
@@ -54,7 +50,7 @@ FOREIGN_FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
     "TrafficExtension": ("selector", "matchLabels"),
 }
 
-FROM_ROOT_FOR_ALL: Final = (RequestAuthentication, ProxyConfig, RateLimit, Adapter, AccessList, HeaderPolicy, Quota)
+FROM_ROOT_FOR_ALL: Final = (RequestAuthentication, ProxyConfig, *(kind.resource for kind in POLICY_KINDS))
 """Kinds whose selector in the root namespace applies to workloads of all namespaces."""
 
 

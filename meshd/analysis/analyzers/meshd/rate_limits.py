@@ -7,10 +7,10 @@ from typing import Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
 from meshd.config.compiler.policies.authn import rules_for
-from meshd.config.kinds.meshd import Descriptor, Limit, RateLimit
+from meshd.config.extensions.rate_limit import Descriptor, Limit, RateLimit
 from meshd.config.kinds.problems import Problem
 from meshd.config.model.findings import Finding
-from meshd.config.model.providers import counter_of
+from meshd.config.model.providers import find_service
 from meshd.config.yaml.document import Document, Path
 from meshd.errors import ConfigError
 
@@ -33,7 +33,7 @@ def _service(facts: AnalyzerContext, document: Document) -> Iterator[Problem]:
     if said is None or facts.lost("Service", "ServiceEntry"):
         return
     try:
-        counter_of(facts.mesh, said, document.namespace)
+        find_service(facts.mesh, said.host, said.port, document.namespace)
     except ConfigError as error:
         then = "refused" if said.failureModeDeny else "allowed without a limit"
         yield meshd_problem(NEVER_COUNTS, ("spec", "service", "host"), f"requests are {then}: {error.message}")

@@ -77,11 +77,7 @@ def policies_in_other_namespaces(mesh: Mesh, scope: ProxyAttributes) -> tuple[st
     policies: Iterable[NamedResource[Any]] = (
         *mesh.authorization_policies,
         *mesh.request_authentications,
-        *mesh.access_lists,
-        *mesh.rate_limits,
-        *mesh.quotas,
-        *mesh.header_policies,
-        *mesh.adapters,
+        *mesh.extensions,
     )
     return tuple(
         str(policy)

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
+from meshd.config.extensions.registry import ACCESS_KINDS
 from meshd.config.kinds.fields import UntypedResource
-from meshd.config.kinds.registry import CORE, EXTENSIONS, MESHD, NETWORKING, SECURITY, is_attached_kind
+from meshd.config.kinds.registry import CORE, EXTENSIONS, NETWORKING, SECURITY, is_attached_kind
 from meshd.config.model.losses import envoy_filters, policies
 from meshd.config.model.losses.loss import Closure, Loss, Selection, accepts, closure_name, closure_reason
 from meshd.config.model.losses.targets import Targets
@@ -15,8 +16,7 @@ from meshd.config.yaml.document import Document
 POLICIES: Final = (
     (SECURITY, "AuthorizationPolicy"),
     (SECURITY, "RequestAuthentication"),
-    (MESHD, "AccessList"),
-    (MESHD, "Adapter"),
+    *ACCESS_KINDS,
 )
 """The supported kinds that decide about access and can have ``targetRefs``."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from meshd.certs.spiffe.id import SpiffeId
-from meshd.config.kinds.meshd import ProcessSelectors, WorkloadIdentity
+from meshd.config.extensions.workload_identity import ProcessSelectors, WorkloadIdentity
 from meshd.config.model.resource import NamedResource
 from meshd.errors import IdentityError
 from meshd.protocol.messages.node import MOST_ENTRIES, Entry, Selectors

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Mapping
 import attrs
 import trio
 
-from meshd.config.kinds.meshd import WorkloadIdentity
+from meshd.config.extensions.workload_identity import WorkloadIdentity
 from meshd.config.model.resource import NamedResource
 from meshd.control.api.proxy.handlers import JSON, Answer, Request, versions_of, wait_of
 from meshd.control.api.proxy.identities import entries_for

@@ -13,9 +13,10 @@ from typing import Any, Final, get_args
 import attrs
 
 from meshd.config.documents.source import read_entries
+from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.conversion import UNKNOWN_FIELD
 from meshd.config.kinds.problems import Level
-from meshd.config.kinds.registry import FOREIGN_KINDS, KINDS, MESHD, Kind
+from meshd.config.kinds.registry import FOREIGN_KINDS, MESHD, Kind
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Key
 from meshd.config.yaml.loader import ObjectLoader

@@ -16,7 +16,8 @@ import attrs
 
 from meshd.config.documents.text import LAST_APPLIED
 from meshd.config.documents.version import CLUSTER
-from meshd.config.kinds.registry import FOREIGN_KINDS, GATEWAY_API, KINDS, MESHD
+from meshd.config.extensions.registry import KINDS
+from meshd.config.kinds.registry import FOREIGN_KINDS, GATEWAY_API, MESHD
 from meshd.config.model.discovery.kubernetes import WORKLOAD_NAME, controller_of
 from meshd.config.yaml.document import Key
 from meshd.control.store.changes import UNKNOWN, ConfigurationHistory

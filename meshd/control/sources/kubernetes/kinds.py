@@ -8,13 +8,13 @@ from urllib.parse import quote, urlencode
 
 import attrs
 
+from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import UntypedResource
 from meshd.config.kinds.registry import (
     CORE,
     DISCOVERY,
     FOREIGN_KINDS,
     GATEWAY_API,
-    KINDS,
     MESHD,
     MIXER,
     NETWORKING,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.config.kinds.meshd import ProcessSelectors, WorkloadIdentity
+from meshd.config.extensions.workload_identity import ProcessSelectors, WorkloadIdentity
 from meshd.config.model.resource import NamedResource
 from meshd.control.api.proxy.identities import entries_for, is_meant
 from meshd.protocol.messages.node import Entry, Selectors

@@ -13,7 +13,7 @@ from trio.testing import MockClock
 
 from meshd.certs.authority import Subject
 from meshd.certs.x509.crypto import describe, load_certificates, make_key_and_request
-from meshd.config.kinds.meshd import ProcessSelectors, WorkloadIdentity
+from meshd.config.extensions.workload_identity import ProcessSelectors, WorkloadIdentity
 from meshd.config.model.resource import NamedResource
 from meshd.control.api.proxy.nodes import Identities
 from meshd.control.ca.bans import NODE, Ban

@@ -1,4 +1,4 @@
-"""RateLimits with a service: what proxies ask, and that they reach it."""
+"""Compilation of RateLimits that name a service."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""WorkloadIdentity alone."""
+"""Validation of WorkloadIdentities."""
 
 from __future__ import annotations
 

@@ -1,10 +1,9 @@
-"""Quotas: who is selected, and what a proxy is told."""
+"""Validation and compilation of Quotas."""
 
 from __future__ import annotations
 
 import pytest
 
-from meshd.config.compiler.policies.meshd import compile_quotas
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
@@ -12,7 +11,48 @@ from meshd.protocol.snapshot.decoder import decode
 from meshd.protocol.snapshot.encoder import allowances_of, encode
 from meshd.protocol.snapshot.filters import Quota, Quotas
 from meshd.protocol.snapshot.limits import Allowance
+from tests.config.extensions.filters import http_filter
 from tests.config.model.documents import documents
+from tests.config.validation.cases import said, text
+
+
+def problems(spec: str) -> list[str]:
+    return said(text("Quota", f"{{{spec}}}", api="meshd.dev/v1"))
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        "amount: 1, per: hour",
+        "amount: 10000, per: day, by: ['request.headers[x-api-key]', source.principal], timeZone: Europe/Berlin",
+        "amount: 10, per: month, cost: 10, costHeader: X-Cost, failureModeDeny: true, quotaHeaders: true",
+    ],
+)
+def test_good_quotas(spec: str) -> None:
+    assert problems(spec) == []
+
+
+@pytest.mark.parametrize(
+    ("spec", "message"),
+    [
+        ("amount: 1", 'the field "per" is missing'),
+        ("per: day", 'the field "amount" is missing'),
+        ("amount: 1, per: year", "it must be one of hour, day, week, month"),
+        ("amount: 0, per: day", "the amount must be at least 1"),
+        ("amount: 5, per: day, cost: 0", "the cost must be at least 1"),
+        ("amount: 5, per: day, cost: 6", "the cost of a request is higher than the amount (5)"),
+        ("amount: 5, per: day, costHeader: 'a b'", '"a b" is not a valid header name'),
+        ("amount: 5, per: day, redis: 'redis://me:secret@db:6379'", "other users can read a password"),
+        ("amount: 5, per: day, timeZone: Berlin", "write a name such as Europe/Berlin"),
+        ("amount: 5, per: day, by: [source.pricipal]", 'did you mean "source.principal"?'),
+        ("amount: 5, per: day, by: [header.x]", "a header is written request.headers[name]"),
+        ("amount: 5, per: day, by: [source.ip, source.ip]", '"source.ip" is here twice'),
+        (f"amount: 5, per: day, by: [{', '.join(['source.ip'] * 9)}]", "more than 8 attributes"),
+    ],
+)
+def test_mistakes(spec: str, message: str) -> None:
+    assert any(message in line for line in problems(spec)), problems(spec)
+
 
 TEXT = """
 apiVersion: meshd.dev/v1
@@ -38,9 +78,9 @@ def mesh(namespace: str = "default", labels: str = "app: web", dry: str = "false
 def test_a_quota_says_what_was_written() -> None:
     allowance = Allowance("Quota default/plans", 10000, period="day", time_zone="Europe/Berlin")
     quota = Quota(allowance, ("request.headers[x-api-key]",), 2, "x-cost", failure_deny=True, told=True)
-    found = compile_quotas(mesh().quotas, "default", (("app", "web"),), "istio-system")
+    found = http_filter(Quotas, mesh())
     assert found == Quotas((quota,))
-    tried = compile_quotas(mesh(dry="true").quotas, "default", (("app", "web"),), "istio-system")
+    tried = http_filter(Quotas, mesh(dry="true"))
     assert tried is not None
     assert tried.quotas[0].dry_run
 
@@ -50,7 +90,7 @@ def test_a_quota_says_what_was_written() -> None:
     [("default", "app: web", True), ("default", "app: other", False), ("other", "", False), ("istio-system", "", True)],
 )
 def test_whom_a_quota_is_for(namespace: str, labels: str, holds: bool) -> None:
-    found = compile_quotas(mesh(namespace, labels).quotas, "default", (("app", "web"),), "istio-system")
+    found = http_filter(Quotas, mesh(namespace, labels))
     assert (found is not None) is holds
 
 

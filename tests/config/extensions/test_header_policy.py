@@ -1,4 +1,4 @@
-"""HeaderPolicy alone."""
+"""Validation of HeaderPolicies."""
 
 from __future__ import annotations
 

@@ -1,0 +1,336 @@
+"""HeaderPolicy: how a workload changes the headers of requests and responses. Pure.
+
+A VirtualService changes headers, but only for the hosts that callers request. Istio 1.4 could also do it with Mixer
+rules. The fields of a HeaderPolicy have the names of a VirtualService.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Sequence
+from enum import StrEnum
+from typing import Final
+
+import attrs
+
+from meshd.config.extensions.abc import CompiledFilters, Compiler, Extension
+from meshd.config.kinds.fields import (
+    Map,
+    PolicyTargetReference,
+    StringMatch,
+    UInt32,
+    WorkloadSelector,
+)
+from meshd.config.kinds.networking.virtual_service import Headers, HTTPMatchRequest, HTTPRedirect, HTTPRewrite
+from meshd.config.kinds.problems import Problem, error
+from meshd.config.model.resource import NamedResource
+from meshd.config.validation import fields
+from meshd.config.validation.matches import headers, http_match, is_claim
+from meshd.config.yaml.document import Document, Path
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot import filters
+from meshd.protocol.snapshot.matches import RouteMatch
+
+
+@attrs.frozen
+class RequestMatch:
+    """A condition on requests: all fields must match, as in the ``match`` of a VirtualService."""
+
+    uri: StringMatch | None = None
+    ignoreUriCase: bool = False
+    method: StringMatch | None = None
+    scheme: StringMatch | None = None
+    authority: StringMatch | None = None
+    headers: Map[str, StringMatch] = Map()
+    withoutHeaders: Map[str, StringMatch] = Map()
+    queryParams: Map[str, StringMatch] = Map()
+
+
+class Algorithm(StrEnum):
+    """An algorithm for compression."""
+
+    GZIP = "gzip"
+    ZSTD = "zstd"
+
+
+@attrs.frozen
+class Compression:
+    """Compresses responses for clients that support it.
+
+    Without ``algorithms``, the proxy uses zstd and gzip. If a client accepts both equally, the first one is used. A
+    proxy compresses with zstd only if its Python has it: version 3.14, or the package ``zstandard``.
+
+    ``contentTypes`` are content types such as ``application/wasm`` and ``text/*``. Without them, the proxy compresses
+    text, JSON, JavaScript and XML. Responses with fewer than ``minLength`` bytes are not compressed.
+    """
+
+    algorithms: tuple[Algorithm, ...] = ()
+    contentTypes: tuple[str, ...] = ()
+    minLength: UInt32 = 512
+
+
+@attrs.frozen
+class ErrorPage:
+    """A page for browsers. It replaces the text of errors that the proxies of the mesh send themselves.
+
+    Browsers are clients that accept ``text/html``. Other clients still get the text. The proxy sends ``html`` without
+    a change. Error responses of applications do not change.
+    """
+
+    html: str
+    statuses: tuple[UInt32, ...] = (502, 503, 504)
+
+
+@attrs.frozen
+class HeaderRule:
+    """Changes for requests that match one of ``match``; without ``match``, for all requests.
+
+    The headers change first, then path and host. With ``redirect`` the proxy responds with a redirect, and no later
+    rule, policy or route gets the request. New paths, hosts and header values may contain Envoy's command operators,
+    such as ``%REQ(x-tenant)%``. If several rules with ``compression`` match, the last one applies.
+    The same is true for rules with an ``errorPage`` for the same status.
+    """
+
+    match: tuple[RequestMatch, ...] = ()
+    headers: Headers | None = None
+    rewrite: HTTPRewrite | None = None
+    redirect: HTTPRedirect | None = None
+    compression: Compression | None = None
+    errorPage: ErrorPage | None = None
+
+
+@attrs.frozen
+class HeaderPolicy:
+    """Changes requests before all policies and routes, and responses after them.
+
+    All rules that match apply, in their order. Each rule gets the request with the changes of the rules before it.
+    Policies and routes use the changed request.
+
+    It applies to the workloads of its namespace that ``selector`` selects. In the root namespace it applies to
+    workloads of all namespaces.
+    """
+
+    selector: WorkloadSelector | None = None
+    targetRefs: tuple[PolicyTargetReference, ...] = ()
+    rules: tuple[HeaderRule, ...] = ()
+
+
+# Validation.
+
+MOST_RULES = 100
+"""The maximum number of rules, because the proxy compares every request with all of them."""
+REDIRECTS = (301, 302, 303, 307, 308)
+LONGEST_PAGE = 32 * 1024
+"""Bytes. Every proxy gets the page for every inbound port of its workload."""
+CONTENT_TYPE = re.compile(r"[A-Za-z0-9!#$&^_.+-]+/(?:\*|[A-Za-z0-9!#$&^_.+-]+)")
+"""A media type without parameters (RFC 6838, section 4.2), or all types of a group."""
+
+
+def _validate(document: Document) -> Iterator[Problem]:
+    policy: HeaderPolicy = document.resource
+    path: Path = ("spec",)
+    if not policy.rules:
+        example = "rules: [{headers: {request: {set: {x-team: shop}}}}]"
+        yield error(path, f"there are no rules: write {example}", at_value=False)
+    if len(policy.rules) > MOST_RULES:
+        yield error((*path, "rules"), f"more than {MOST_RULES} rules", at_value=False)
+    for index, rule in enumerate(policy.rules):
+        yield from _rule(rule, (*path, "rules", index))
+
+
+def _rule(rule: HeaderRule, path: Path) -> Iterator[Problem]:
+    for index, match in enumerate(rule.match):
+        yield from _match(match, (*path, "match", index))
+    if all(each is None for each in (rule.headers, rule.rewrite, rule.redirect, rule.compression, rule.errorPage)):
+        why = "the rule has no effect: set headers, rewrite, redirect, compression or errorPage"
+        yield error(path, why, at_value=False)
+    immutable = tuple(_immutable_headers(rule.headers, (*path, "headers")))
+    yield from immutable or headers(rule.headers, (*path, "headers"))
+    if rule.rewrite is not None:
+        yield from _rewrite(rule.rewrite, (*path, "rewrite"))
+    if rule.redirect is not None:
+        yield from _redirect(rule.redirect, rule.rewrite, (*path, "redirect"))
+    if rule.compression is not None:
+        yield from _compression(rule.compression, (*path, "compression"))
+    if rule.errorPage is not None:
+        yield from _error_page(rule.errorPage, (*path, "errorPage"))
+
+
+def _error_page(page: ErrorPage, path: Path) -> Iterator[Problem]:
+    if not page.html.strip():
+        yield error((*path, "html"), "the page is empty: write its HTML")
+    size = len(page.html.encode())
+    if size > LONGEST_PAGE:
+        why = f"the page has {size} bytes, and the maximum is {LONGEST_PAGE}: load images and styles from another URL"
+        yield error((*path, "html"), why, at_value=False)
+    if not page.statuses:
+        yield error(
+            (*path, "statuses"), "the list is empty: write statuses such as [502, 503, 504], or remove the field"
+        )
+    for index, status in enumerate(page.statuses):
+        if not 400 <= status <= 599:
+            yield error((*path, "statuses", index), f"{status} is not the status of an error: use 400 to 599")
+
+
+def _compression(compression: Compression, path: Path) -> Iterator[Problem]:
+    for index, algorithm in enumerate(compression.algorithms):
+        if algorithm in compression.algorithms[:index]:
+            yield error((*path, "algorithms", index), f"{algorithm} is here twice")
+    for index, name in enumerate(compression.contentTypes):
+        here = (*path, "contentTypes", index)
+        if not CONTENT_TYPE.fullmatch(name):
+            yield error(here, f'"{name}" is not a content type such as application/wasm or text/*')
+        elif name.lower().startswith("application/grpc"):
+            yield error(here, "proxies do not compress gRPC: its messages have their own compression")
+
+
+def _match(match: RequestMatch, path: Path) -> Iterator[Problem]:
+    yield from http_match(_as_http_match(match), path)
+    for field in ("headers", "withoutHeaders"):
+        for name in getattr(match, field):
+            if is_claim(name):
+                why = "proxies verify tokens after header policies: use a VirtualService or an AuthorizationPolicy instead"
+                yield error((*path, field, name), why, at_value=False)
+
+
+def _immutable_headers(edits: Headers | None, path: Path) -> Iterator[Problem]:
+    from meshd.policy.headers.filter import immutable_header_reason
+
+    for side in ("request", "response"):
+        operations = getattr(edits, side, None)
+        if operations is None:
+            continue
+        for verb in ("set", "add", "remove"):
+            for index, name in enumerate(getattr(operations, verb)):
+                why = immutable_header_reason(name, request=side == "request")
+                if why:
+                    at = index if verb == "remove" else name
+                    yield error((*path, side, verb, at), f'"{name}" cannot be changed: it {why}', at_value=False)
+
+
+def _rewrite(rewrite: HTTPRewrite, path: Path) -> Iterator[Problem]:
+    from meshd.policy.headers.filter import compile_host, compile_path
+
+    pattern = rewrite.uriRegexRewrite
+    if rewrite.uri and pattern is not None:
+        yield error(path, "uri and uriRegexRewrite cannot both be given: choose one", at_value=False)
+    if not (rewrite.uri or rewrite.authority or pattern is not None):
+        yield error(path, "a rewrite needs uri, uriRegexRewrite or authority", at_value=False)
+    yield from _template(compile_path, rewrite.uri, (*path, "uri"))
+    yield from _template(compile_host, rewrite.authority, (*path, "authority"))
+    if pattern is None:
+        return
+    here = (*path, "uriRegexRewrite")
+    if not pattern.match or not pattern.rewrite:
+        yield error(here, "both match and rewrite are needed", at_value=False)
+    else:
+        yield from fields.regex(pattern.match, (*here, "match"), pattern.rewrite)
+        yield from fields.uri_path(pattern.rewrite, (*here, "rewrite"))
+
+
+def _template(compile_template: Callable[[str], object], text: str, path: Path) -> Iterator[Problem]:
+    """Check a text with operators, with the same function that the proxies use."""
+    try:
+        if text:
+            compile_template(text)
+    except ConfigError as caught:
+        yield error(path, caught.message)
+
+
+def _redirect(redirect: HTTPRedirect, rewrite: HTTPRewrite | None, path: Path) -> Iterator[Problem]:
+    from meshd.policy.headers.filter import compile_host, compile_path
+
+    if redirect.port is not None and redirect.derivePort is not None:
+        yield error(path, "port and derivePort cannot both be given: choose one", at_value=False)
+    paths = [name for name in ("uri", "prefixRewrite") if getattr(redirect, name)]
+    paths += [f"rewrite.{name}" for name in ("uri", "uriRegexRewrite") if getattr(rewrite, name, None)]
+    if len(paths) > 1:
+        yield error(path, f"{' and '.join(paths)} both set the path: choose one", at_value=False)
+    if redirect.authority and rewrite is not None and rewrite.authority:
+        yield error((*path, "authority"), "rewrite.authority already sets the host: choose one")
+    texts = (*paths, redirect.authority, redirect.scheme, rewrite)
+    if not any(texts) and redirect.port is None and redirect.derivePort is None:
+        why = "it redirects to the same URL: set uri, authority, scheme, port or prefixRewrite"
+        yield error(path, why, at_value=False)
+    if redirect.scheme not in ("", "http", "https"):
+        yield error((*path, "scheme"), f'"{redirect.scheme}" is not a scheme: http or https')
+    if redirect.port:
+        yield from fields.port(redirect.port, (*path, "port"))
+    for name in ("uri", "prefixRewrite"):
+        yield from _template(compile_path, getattr(redirect, name), (*path, name))
+    yield from _template(compile_host, redirect.authority, (*path, "authority"))
+    if redirect.redirectCode and redirect.redirectCode not in REDIRECTS:
+        known = ", ".join(map(str, REDIRECTS))
+        yield error((*path, "redirectCode"), f"{redirect.redirectCode} is not a redirect status: {known}")
+
+
+# Compilation.
+
+
+def _compile(policies: Sequence[NamedResource[HeaderPolicy]], compiler: Compiler) -> CompiledFilters:
+    rules = tuple(
+        _compile_rule(policy, index, rule, compiler)
+        for policy in policies
+        for index, rule in enumerate(policy.resource.rules)
+    )
+    if not rules:
+        return CompiledFilters()
+    return CompiledFilters(http=(filters.HeaderPolicies(rules, compiler.path_normalization, compiler.at_edge),))
+
+
+def _compile_rule(
+    policy: NamedResource[HeaderPolicy], index: int, rule: HeaderRule, compiler: Compiler
+) -> filters.HeaderRule:
+    request, response = compiler.headers(rule.headers)
+    page = rule.errorPage
+    compiled = filters.HeaderRule(
+        str(policy),
+        index,
+        tuple(_compile_match(match, compiler) for match in rule.match),
+        request,
+        response,
+        compression=None if rule.compression is None else _compile_compression(rule.compression),
+        error_page=None if page is None else filters.ErrorPage(page.html, page.statuses),
+    )
+    if rule.rewrite is not None:
+        pattern = rule.rewrite.uriRegexRewrite
+        compiled = attrs.evolve(
+            compiled,
+            host=rule.rewrite.authority,
+            prefix=rule.rewrite.uri,
+            regex=None if pattern is None else (pattern.match, pattern.rewrite),
+        )
+    redirect = None if rule.redirect is None else compiler.redirect(rule.redirect)
+    if redirect is None:
+        return compiled
+    # The proxy computes a value with an operator for each request.
+    has_operator = "%" in redirect.host
+    return attrs.evolve(
+        compiled,
+        host=redirect.host if has_operator else compiled.host,
+        prefix=compiled.prefix or redirect.prefix or "",
+        path=redirect.path,
+        redirect=attrs.evolve(redirect, path="", prefix=None, host="" if has_operator else redirect.host),
+    )
+
+
+def _compile_compression(compression: Compression) -> filters.Compression:
+    return filters.Compression(
+        tuple(each.value for each in compression.algorithms),
+        tuple(each.lower() for each in compression.contentTypes),
+        compression.minLength,
+    )
+
+
+def _compile_match(match: RequestMatch, compiler: Compiler) -> RouteMatch:
+    compiled = compiler.match(_as_http_match(match))
+    # Only conditions on token claims never match, and validation rejects them.
+    assert compiled is not None
+    return compiled
+
+
+def _as_http_match(match: RequestMatch) -> HTTPMatchRequest:
+    return HTTPMatchRequest(**attrs.asdict(match, recurse=False))
+
+
+EXTENSION: Final = Extension(HeaderPolicy, _validate, _compile)

@@ -1,0 +1,122 @@
+"""Quota: how many requests each consumer may send in a day or a month. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from enum import StrEnum
+from typing import Final
+
+import attrs
+
+from meshd.config.extensions.abc import CompiledFilters, Compiler, Extension
+from meshd.config.extensions.rate_limit import validate_attributes, validate_dry_run, validate_redis
+from meshd.config.kinds.fields import (
+    PolicyTargetReference,
+    UInt32,
+    WorkloadSelector,
+)
+from meshd.config.kinds.problems import Problem, error
+from meshd.config.model.resource import NamedResource
+from meshd.config.yaml.document import Document, Path
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot import filters
+from meshd.protocol.snapshot.limits import Allowance
+
+
+class Period(StrEnum):
+    """The length of a period."""
+
+    HOUR = "hour"
+    DAY = "day"
+    WEEK = "week"
+    MONTH = "month"
+
+
+@attrs.frozen
+class Quota:
+    """An amount for each consumer and period. All proxies of the mesh count together.
+
+    ``by`` names attributes of requests, as in a RateLimit: each combination of their values is one consumer. Without
+    ``by``, all requests share the amount.
+
+    A period begins at midnight in ``timeZone`` (by default UTC); a week begins on Monday.
+
+    A request uses ``cost`` of the amount. With ``costHeader``, it uses the number that the application sends in this
+    response header.
+
+    If the control plane does not answer, each proxy accepts requests up to the amount that was left, and reports the
+    used amount later. With ``failureModeDeny``, the proxies answer such requests with 503.
+
+    The control plane counts, unless ``redis`` names a Redis server as ``HOST:PORT``.
+
+    With ``quotaHeaders``, every response contains the remaining amount, not only a rejection.
+    """
+
+    amount: UInt32
+    per: Period
+    selector: WorkloadSelector | None = None
+    targetRefs: tuple[PolicyTargetReference, ...] = ()
+    by: tuple[str, ...] = ()
+    timeZone: str = ""
+    cost: UInt32 = 1
+    costHeader: str = ""
+    failureModeDeny: bool = False
+    quotaHeaders: bool = False
+    redis: str = ""
+
+
+# Validation.
+
+_HEADER = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
+
+
+def _validate(document: Document) -> Iterator[Problem]:
+    from meshd.protocol.messages.quota import zone_of
+
+    policy: Quota = document.resource
+    path: Path = ("spec",)
+    if not policy.amount:
+        why = "the amount must be at least 1; use an AuthorizationPolicy to reject all requests"
+        yield error((*path, "amount"), why)
+    elif policy.cost > policy.amount:
+        yield error(
+            (*path, "cost"),
+            f"the cost of a request is higher than the amount ({policy.amount}), so all requests would be rejected",
+        )
+    if not policy.cost:
+        yield error((*path, "cost"), "the cost must be at least 1; only the application can report 0, with costHeader")
+    yield from validate_attributes(policy.by, (*path, "by"))
+    if policy.costHeader and not _HEADER.fullmatch(policy.costHeader):
+        yield error((*path, "costHeader"), f'"{policy.costHeader}" is not a valid header name; use for example x-cost')
+    yield from validate_redis(policy.redis, (*path, "redis"))
+    try:
+        zone_of(policy.timeZone)
+    except ConfigError as caught:
+        yield error((*path, "timeZone"), caught.message)
+    yield from validate_dry_run(document)
+
+
+# Compilation.
+
+
+def _compile(policies: Sequence[NamedResource[Quota]], _compiler: Compiler) -> CompiledFilters:
+    return CompiledFilters(http=(filters.Quotas(tuple(map(compile_quota, policies))),))
+
+
+def compile_quota(policy: NamedResource[Quota]) -> filters.Quota:
+    """The quota of one resource, for proxies and for the control plane that counts it."""
+    spec = policy.resource
+    return filters.Quota(
+        Allowance(str(policy), spec.amount, period=spec.per.value, time_zone=spec.timeZone),
+        by=spec.by,
+        cost=spec.cost,
+        cost_header=spec.costHeader.lower(),
+        failure_deny=spec.failureModeDeny,
+        told=spec.quotaHeaders,
+        redis=spec.redis,
+        dry_run=policy.dry_run,
+    )
+
+
+EXTENSION: Final = Extension(Quota, _validate, _compile)

@@ -1,0 +1,312 @@
+"""RateLimit: how many requests a workload accepts. Pure.
+
+Istio's users write an ``EnvoyFilter`` for this.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from enum import StrEnum
+from typing import Final
+
+import attrs
+
+from meshd.config.extensions.abc import CompiledFilters, Compiler, Extension
+from meshd.config.kinds.conversion import suggestion
+from meshd.config.kinds.fields import (
+    FALSE,
+    TRUE,
+    Duration,
+    PolicyTargetReference,
+    UInt32,
+    WorkloadSelector,
+)
+from meshd.config.kinds.problems import Problem, error
+from meshd.config.kinds.security import Condition, From, Rule, To
+from meshd.config.model.resource import NamedResource
+from meshd.config.validation import fields
+from meshd.config.validation.security import DRY_RUN, matching
+from meshd.config.yaml.document import Document, Path
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot import filters
+
+
+class Unit(StrEnum):
+    """The unit of time for ``requests``."""
+
+    SECOND = "second"
+    MINUTE = "minute"
+    HOUR = "hour"
+
+
+@attrs.frozen
+class Limit:
+    """``requests`` per unit on average.
+
+    Up to ``burst`` requests may arrive at once; by default ``burst`` equals ``requests``.
+
+    ``by`` are attributes of requests, with the names of an AuthorizationPolicy's conditions: ``source.principal``,
+    ``source.namespace``, ``source.ip``, ``remote.ip``, ``request.host``, ``request.method``, ``request.path``,
+    ``request.headers[name]``, ``request.auth.principal`` and ``request.auth.claims[name]``. Each combination of their
+    values has its own limit. Without ``by``, all requests share one limit.
+
+    ``from``, ``to`` and ``when`` are those of an AuthorizationPolicy's rule: the limit applies only to requests that
+    match them.
+    """
+
+    requests: UInt32
+    per: Unit
+    burst: UInt32 | None = None
+    by: tuple[str, ...] = ()
+    from_: tuple[From, ...] = ()
+    to: tuple[To, ...] = ()
+    when: tuple[Condition, ...] = ()
+
+
+@attrs.frozen
+class Entry:
+    """One key of a descriptor with its value: the fixed ``value``, or the value of the attribute ``by``."""
+
+    key: str
+    value: str = ""
+    by: str = ""
+
+
+@attrs.frozen
+class Descriptor:
+    """The data that a rate limit service gets about a request.
+
+    If a request lacks one of the values, the proxy omits this descriptor.
+
+    ``from``, ``to`` and ``when`` are as in ``Limit``.
+    """
+
+    entries: tuple[Entry, ...]
+    from_: tuple[From, ...] = ()
+    to: tuple[To, ...] = ()
+    when: tuple[Condition, ...] = ()
+
+
+@attrs.frozen
+class RateLimitService:
+    """A rate limit service in the mesh, with Envoy's ``envoy.service.ratelimit.v3`` over gRPC.
+
+    The proxy calls it for each request that has one of the ``descriptors``. If the service does not answer within
+    ``timeout``, the proxy forwards the request, or answers it with 500 if ``failureModeDeny`` is set.
+    """
+
+    host: str
+    port: UInt32
+    domain: str
+    descriptors: tuple[Descriptor, ...] = ()
+    timeout: Duration = Duration(0.02)
+    failureModeDeny: bool = False
+
+
+@attrs.frozen
+class RateLimit:
+    """Rejects requests with 429 if a workload gets too many. A request must be within every limit.
+
+    It applies to the workloads of its namespace that ``selector`` selects. In the root namespace it applies to
+    workloads of all namespaces. Each proxy counts for itself. With ``shared``, all proxies of the mesh count the
+    ``limits`` together, in the control plane or in the ``redis`` at ``HOST:PORT``. A ``service`` always counts for
+    all proxies.
+
+    With ``rateLimitHeaders``, responses contain the remaining amount in ``x-ratelimit-limit``,
+    ``x-ratelimit-remaining`` and ``x-ratelimit-reset``. With the annotation ``istio.io/dry-run: "true"``, proxies
+    count requests but reject none.
+    """
+
+    selector: WorkloadSelector | None = None
+    targetRefs: tuple[PolicyTargetReference, ...] = ()
+    limits: tuple[Limit, ...] = ()
+    service: RateLimitService | None = None
+    rateLimitHeaders: bool = False
+    shared: bool = False
+    redis: str = ""
+
+
+# Validation.
+
+MOST_LIMITS = 64
+"""The maximum number of limits, because the proxy checks every request against all of them."""
+MOST_ATTRIBUTES = 8
+LONGEST_TIMEOUT = 10.0
+"""Seconds."""
+
+
+def _validate(document: Document) -> Iterator[Problem]:
+    policy: RateLimit = document.resource
+    path: Path = ("spec",)
+    if not policy.limits and policy.service is None:
+        yield error(path, "there are no limits: write limits: [{requests: 100, per: minute}]", at_value=False)
+    if len(policy.limits) > MOST_LIMITS:
+        yield error((*path, "limits"), f"more than {MOST_LIMITS} limits", at_value=False)
+    for index, limit in enumerate(policy.limits):
+        here = (*path, "limits", index)
+        yield from _limit(limit, here)
+        yield from matching(document, Rule(limit.from_, limit.to, limit.when), here)
+    yield from validate_redis(policy.redis, (*path, "redis"))
+    if policy.redis and not policy.shared:
+        yield error((*path, "redis"), "Redis is only for shared limits: set shared: true, or remove it")
+    if policy.service is not None:
+        yield from _service(document, policy.service, (*path, "service"))
+    yield from validate_dry_run(document)
+
+
+def validate_dry_run(document: Document) -> Iterator[Problem]:
+    """The annotation for a dry run."""
+    value = document.annotations.get(DRY_RUN, "true")
+    if value not in TRUE | FALSE:
+        yield error(("metadata", "annotations", DRY_RUN), f'"{value}" is neither "true" nor "false"')
+
+
+def _limit(limit: Limit, path: Path) -> Iterator[Problem]:
+    if not limit.requests:
+        why = "a limit must allow at least 1 request; use an AuthorizationPolicy to reject all requests"
+        yield error((*path, "requests"), why)
+    if limit.burst == 0:
+        yield error(
+            (*path, "burst"),
+            "burst must be at least 1, which allows one request at a time; with 0, no request is allowed",
+        )
+    yield from validate_attributes(limit.by, (*path, "by"))
+
+
+def validate_attributes(attributes: tuple[str, ...], path: Path) -> Iterator[Problem]:
+    """The attributes by which requests are counted."""
+    if len(attributes) > MOST_ATTRIBUTES:
+        yield error(path, f"more than {MOST_ATTRIBUTES} attributes", at_value=False)
+    for index, attribute in enumerate(attributes):
+        yield from _attribute(attribute, (*path, index))
+        if attribute in attributes[:index]:
+            yield error((*path, index), f'"{attribute}" is here twice')
+
+
+def _service(document: Document, service: RateLimitService, path: Path) -> Iterator[Problem]:
+    yield from fields.fqdn(service.host, (*path, "host"))
+    yield from fields.port(service.port, (*path, "port"))
+    yield from fields.duration(service.timeout, (*path, "timeout"))
+    if service.timeout > LONGEST_TIMEOUT:
+        yield error(
+            (*path, "timeout"), f"the maximum is {LONGEST_TIMEOUT:g} s, because every request may wait that long"
+        )
+    if not service.domain:
+        yield error(
+            (*path, "domain"), "the domain is empty: write the domain from the configuration of the rate limit service"
+        )
+    if not service.descriptors:
+        example = "descriptors: [{entries: [{key: remote_address, by: remote.ip}]}]"
+        yield error(path, f"without descriptors the proxy does not call the service: write {example}", at_value=False)
+    if len(service.descriptors) > MOST_LIMITS:
+        yield error((*path, "descriptors"), f"more than {MOST_LIMITS} descriptors", at_value=False)
+    for index, each in enumerate(service.descriptors):
+        here = (*path, "descriptors", index)
+        yield from matching(document, Rule(each.from_, each.to, each.when), here)
+        if not 0 < len(each.entries) <= MOST_ATTRIBUTES:
+            yield error((*here, "entries"), f"a descriptor must have 1 to {MOST_ATTRIBUTES} entries", at_value=False)
+        for place, entry in enumerate(each.entries):
+            yield from _entry(entry, (*here, "entries", place))
+
+
+def _entry(entry: Entry, path: Path) -> Iterator[Problem]:
+    if not entry.key:
+        yield error((*path, "key"), "the key is empty")
+    if bool(entry.value) == bool(entry.by):
+        yield error(path, "an entry needs either a value or an attribute (by)", at_value=False)
+    if entry.by:
+        yield from _attribute(entry.by, (*path, "by"))
+
+
+def validate_redis(url: str, path: Path) -> Iterator[Problem]:
+    """The URL of a Redis server, if there is one."""
+    from meshd.policy.checks import check_redis
+
+    try:
+        if url:
+            check_redis(url)
+    except ConfigError as caught:
+        yield error(path, caught.message)
+
+
+def _attribute(attribute: str, path: Path) -> Iterator[Problem]:
+    from meshd.policy.limits.attributes import reader_of
+
+    try:
+        reader_of(attribute)
+    except ConfigError:
+        yield error(path, f'"{attribute}" is not a supported attribute{_attribute_hint(attribute)}')
+
+
+def _attribute_hint(attribute: str) -> str:
+    from meshd.policy.limits.attributes import ATTRIBUTES, BRACKETED, PRINCIPAL
+
+    for word, form in zip(("header", "claim"), BRACKETED, strict=True):
+        if word in attribute:
+            return f"; a {word} is written {form}"
+    hint = suggestion(attribute, ATTRIBUTES)
+    return hint if "did you mean" in hint else f"; known: {', '.join((*ATTRIBUTES, PRINCIPAL, *BRACKETED))}"
+
+
+# Compilation.
+
+SECONDS: Final = {Unit.SECOND: 1.0, Unit.MINUTE: 60.0, Unit.HOUR: 3600.0}
+
+
+def _compile(policies: Sequence[NamedResource[RateLimit]], compiler: Compiler) -> CompiledFilters:
+    """First the limits that the proxy counts itself, then the services."""
+    limits = tuple(
+        _compile_limit(policy, index, limit, compiler)
+        for policy in policies
+        for index, limit in enumerate(policy.resource.limits)
+    )
+    compiled = CompiledFilters(http=(filters.RateLimits(limits),) if limits else ())
+    for policy in policies:
+        if policy.resource.service is not None:
+            compiled += _compile_service(policy, policy.resource.service, compiler)
+    return compiled
+
+
+def _compile_limit(policy: NamedResource[RateLimit], index: int, limit: Limit, compiler: Compiler) -> filters.RateLimit:
+    return filters.RateLimit(
+        resource=str(policy),
+        rule=index,
+        requests=limit.requests,
+        seconds=SECONDS[limit.per],
+        burst=limit.requests if limit.burst is None else limit.burst,
+        by=limit.by,
+        only=compiler.rule(policy, Rule(limit.from_, limit.to, limit.when)),
+        dry_run=policy.dry_run,
+        told=policy.resource.rateLimitHeaders and not policy.dry_run,
+        shared=policy.resource.shared,
+        redis=policy.resource.redis,
+    )
+
+
+def _compile_service(
+    policy: NamedResource[RateLimit], service: RateLimitService, compiler: Compiler
+) -> CompiledFilters:
+    compiled = filters.RateLimitService(
+        resource=str(policy),
+        domain=service.domain,
+        descriptors=tuple(
+            filters.RateLimitDescriptor(
+                tuple(filters.DescriptorEntry(entry.key, entry.value, entry.by) for entry in each.entries),
+                compiler.rule(policy, Rule(each.from_, each.to, each.when)),
+            )
+            for each in service.descriptors
+        ),
+        timeout=service.timeout,
+        failure_deny=service.failureModeDeny,
+        dry_run=policy.dry_run,
+        told=policy.resource.rateLimitHeaders and not policy.dry_run,
+    )
+    try:
+        target = compiler.service(service.host, service.port, policy.namespace)
+    except ConfigError as caught:
+        return CompiledFilters(http=(attrs.evolve(compiled, trouble=caught.message),))
+    compiled = attrs.evolve(compiled, host=target.host, cluster=target.cluster, own_ports=target.own_ports)
+    return CompiledFilters(http=(compiled,), clusters=target.clusters, endpoints=target.endpoints)
+
+
+EXTENSION: Final = Extension(RateLimit, _validate, _compile)

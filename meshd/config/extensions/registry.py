@@ -1,0 +1,32 @@
+"""The list of the kinds of ``meshd.dev``, and the lists of all kinds that follow from it. Pure.
+
+A new kind needs a module in this package and a line in ``MESHD_KINDS``.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from meshd.config.extensions import access_list, adapter, header_policy, quota, rate_limit, workload_identity
+from meshd.config.kinds.registry import ISTIO_KINDS, KUBERNETES_KINDS, MESHD, Kind
+
+MESHD_KINDS: Final = (
+    rate_limit.EXTENSION,
+    adapter.EXTENSION,
+    access_list.EXTENSION,
+    header_policy.EXTENSION,
+    quota.EXTENSION,
+    workload_identity.EXTENSION,
+)
+
+POLICY_KINDS: Final = tuple(each for each in MESHD_KINDS if each.compile is not None)
+"""The kinds that select workloads and become filters."""
+ACCESS_KINDS: Final = tuple((MESHD, each.name) for each in MESHD_KINDS if each.protects)
+"""The kinds that decide about access, by group and name."""
+
+KINDS: Final = (
+    *ISTIO_KINDS,
+    *(Kind(MESHD, ("v1",), each.name, each.resource) for each in MESHD_KINDS),
+    *KUBERNETES_KINDS,
+)
+"""All kinds that become typed resources."""

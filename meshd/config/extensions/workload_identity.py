@@ -1,0 +1,157 @@
+"""WorkloadIdentity: which processes on which machines get an identity. Pure.
+
+Istio does not need it, because Kubernetes knows which workload each pod runs. Users of SPIRE write registration
+entries for this.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+import attrs
+
+from meshd.config.extensions.abc import Extension
+from meshd.config.kinds.fields import (
+    UInt32,
+)
+from meshd.config.kinds.problems import Problem, error
+from meshd.config.validation import fields
+from meshd.config.yaml.document import Document, Path
+
+
+@attrs.frozen
+class ProcessSelectors:
+    """Conditions on a process. All given fields must match; a field matches if one of its values does.
+
+    ``users``, ``uids``: the user of the process. ``groups``, ``gids``: its group, or one of its supplementary groups.
+    ``paths``: the program file, after resolving links. ``sha256``: the hash of this file, as ``sha256sum`` prints it.
+    ``systemdUnits``: the systemd unit of the process, such as ``payments.service``.
+    """
+
+    users: tuple[str, ...] = ()
+    uids: tuple[UInt32, ...] = ()
+    groups: tuple[str, ...] = ()
+    gids: tuple[UInt32, ...] = ()
+    paths: tuple[str, ...] = ()
+    sha256: tuple[str, ...] = ()
+    systemdUnits: tuple[str, ...] = ()
+
+
+@attrs.frozen
+class WorkloadIdentity:
+    """Gives processes the identity of a service account of this namespace.
+
+    They get it from the node agent of their machine.
+
+    ``nodes`` are the machines, by the names with which their node agents have joined: ``web-1``, ``web-*``,
+    ``*.example.com``, or ``*`` for all machines. A process that matches several of these resources gets several
+    identities; ``hint`` helps it to distinguish them. The certificate contains the ``dnsNames`` beside the SPIFFE ID,
+    for clients that identify servers by host name.
+    """
+
+    serviceAccount: str = ""
+    nodes: tuple[str, ...] = ()
+    selectors: ProcessSelectors = ProcessSelectors()
+    hint: str = ""
+    dnsNames: tuple[str, ...] = ()
+
+
+# Validation.
+
+MOST_VALUES = 64
+"""The maximum number of values of a field, because the node agent compares every process with all of them."""
+MOST_NAMES = 16
+LONGEST_HINT = 256
+
+_HASH = re.compile(r"[0-9a-f]{64}")
+_UNIT = re.compile(r"[-A-Za-z0-9:_.\\@]{1,200}\.(?:service|scope)")
+_USER = re.compile(r"[^\s:/]{1,256}")
+
+
+def _validate(document: Document) -> Iterator[Problem]:
+    identity: WorkloadIdentity = document.resource
+    path: Path = ("spec",)
+    yield from _account(identity.serviceAccount, document.namespace, path)
+    if not identity.nodes:
+        why = 'no machine gets this identity: list machines under nodes, such as nodes: [web-1], or write ["*"] for all'
+        yield error((*path, "nodes"), why, at_value=False)
+    for index, node in enumerate(identity.nodes):
+        if not _is_pattern(node):
+            why = f'"{node}" is not the name of a machine: write a name, "web-*", "*.example.com" or "*"'
+            yield error((*path, "nodes", index), why)
+    yield from _selectors(identity.selectors, (*path, "selectors"))
+    if len(identity.dnsNames) > MOST_NAMES:
+        yield error((*path, "dnsNames"), f"more than {MOST_NAMES} names", at_value=False)
+    for index, name in enumerate(identity.dnsNames):
+        here = (*path, "dnsNames", index)
+        yield from (
+            [error(here, "the certificate would be valid for every host")]
+            if name == "*"
+            else fields.wildcard_host(name, here)
+        )
+    if len(identity.hint) > LONGEST_HINT or not identity.hint.isprintable():
+        yield error((*path, "hint"), f"a hint must be one line with at most {LONGEST_HINT} characters")
+
+
+def _account(account: str, namespace: str, path: Path) -> Iterator[Problem]:
+    from meshd.protocol.messages.proxy import CONTROL_ACCOUNT, CONTROL_NAMESPACE, is_name
+
+    if not account:
+        yield error(
+            path,
+            "serviceAccount is missing: write the service account whose identity the processes get",
+            at_value=False,
+        )
+    elif not is_name(account):
+        yield error((*path, "serviceAccount"), f'"{account}" is not a valid name of a service account')
+    elif (namespace, account) == (CONTROL_NAMESPACE, CONTROL_ACCOUNT):
+        yield error(
+            (*path, "serviceAccount"), "this is the identity of the control plane, which no other process may have"
+        )
+
+
+def _is_pattern(node: str) -> bool:
+    """Whether it is a name, or the beginning or end of a name with ``*``.
+
+    The ``*`` stands for at least one character; alone it matches all names.
+    """
+    from meshd.protocol.messages.proxy import is_name
+
+    plain = node.removeprefix("*") if node.startswith("*") else node.removesuffix("*")
+    return node == "*" or (is_name(f"a{plain}a") and "*" not in plain and plain.strip(".-_") != "")
+
+
+def _selectors(selectors: ProcessSelectors, path: Path) -> Iterator[Problem]:
+    given = attrs.asdict(selectors, recurse=False)
+    if not any(given.values()):
+        why = "without a selector every process would get this identity: add one, such as users: [payments]"
+        yield error(path, why, at_value=False)
+    for name, values in given.items():
+        if len(values) > MOST_VALUES:
+            yield error((*path, name), f"more than {MOST_VALUES} values", at_value=False)
+        for index, value in enumerate(values):
+            if why := _why_unmatchable(name, value):
+                yield error((*path, name, index), why)
+
+
+def _why_unmatchable(name: str, value: str | int) -> str:
+    """The reason why a value matches no process; "" if it can match."""
+    match name, value:
+        case "users" | "groups", str(user) if not _USER.fullmatch(user):
+            return f'"{user}" is not the name of a user or group; write numbers under uids and gids'
+        case "paths", str(program) if not program.startswith("/") or "\0" in program or _has_dots(program):
+            return f'"{program}" is not an absolute path of a program such as /usr/bin/payments'
+        case "sha256", str(digest) if not _HASH.fullmatch(digest):
+            return f'"{digest}" is not a SHA-256: write 64 hexadecimal digits in lower case, as sha256sum prints them'
+        case "systemdUnits", str(unit) if not _UNIT.fullmatch(unit):
+            return f'"{unit}" is not a systemd unit: write its full name, such as payments.service'
+    return ""
+
+
+def _has_dots(path: str) -> bool:
+    return any(part in {"", ".", ".."} for part in path.split("/")[1:])
+
+
+EXTENSION: Final = Extension(WorkloadIdentity, _validate)
