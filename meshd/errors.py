@@ -184,6 +184,8 @@ class IdentityError(MeshdError):
 
 UNUSABLE: Final = 65
 """The exit code for configuration and other input that cannot be used (``EX_DATAERR`` of sysexits.h)."""
+UNREACHABLE: Final = 69
+"""The exit code for a server that does not respond (``EX_UNAVAILABLE``)."""
 
 
 class StartError(MeshdError):

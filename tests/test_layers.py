@@ -70,13 +70,6 @@ PARTS = {
 }
 # These packages connect the parts, so only ORDER limits them.
 UNLIMITED = frozenset({"app", "testing", "cli"})
-# Imports that break the rules. No others may be added.
-EXCEPTIONS = frozenset(
-    {
-        ("app", "cli"),
-        ("testing", "cli"),
-    }
-)
 
 # A pure module gets the results of these modules as arguments.
 SIDE_EFFECTS = frozenset({"trio", "socket", "ssl", "time", "random", "logging"})
@@ -174,7 +167,7 @@ def test_parts_import_only_what_they_may(trees: dict[Path, ast.Module]) -> None:
 
 
 def may_import(part: str, other: str) -> bool:
-    if part == other or (part, other) in EXCEPTIONS:
+    if part == other:
         return True
     if ORDER.index(other.partition(".")[0]) > ORDER.index(part.partition(".")[0]):
         return False

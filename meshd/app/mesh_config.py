@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 import attrs
 
+from meshd.app.input import read_file
 from meshd.app.settings import MeshFiles
-from meshd.cli.files.input import read_file
 from meshd.config.documents.source import Entry, SourceSet
 from meshd.config.kinds.problems import SYNTAX_ERROR, Level
 from meshd.config.model.findings import CANNOT_BE_READ, Finding, of_loading, of_problem

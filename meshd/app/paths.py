@@ -1,4 +1,4 @@
-"""The directories of machines that run meshd by its systemd units (``examples/systemd``)."""
+"""Paths at which commands find a mesh: that of the systemd units (``examples/systemd``), and that of the demo."""
 
 from __future__ import annotations
 
@@ -10,3 +10,5 @@ BOOTED: Final = Path("/run/systemd/system")
 RUNTIME: Final = Path("/run/meshd")
 """The runtime directory of the units. `sudo meshd` uses it, too: see ``cli/sudo.py``. Containers also have this
 directory, but not ``BOOTED``."""
+DEMO_LINK: Final = "demo"
+"""The name of a link in the runtime directory to the runtime directory of the demo."""

@@ -16,14 +16,13 @@ from meshd.app.control.stores import SCHEME, find_etcd, services_of
 from meshd.app.process.runtime import ProcessDependencies, expected_error, open_dependencies
 from meshd.certs import files
 from meshd.certs.tls.clients import client_context
-from meshd.cli.clients.state import UNREACHABLE
 from meshd.control.ca.authority import AUDIT_LOG, SIGNING_ROOT
 from meshd.control.ca.jwt import JwtAuthority
 from meshd.control.replicas.quotas import QuotaUsageSync
 from meshd.control.replicas.state import MAKE, Encryption, EtcdState, Folder
 from meshd.control.replicas.sync import LOCK, Copy, begin, lock, read_mark
 from meshd.control.replicas.transactions import Replica
-from meshd.errors import ConfigError, StartError
+from meshd.errors import UNREACHABLE, ConfigError, StartError
 from meshd.net.clients.etcd import EtcdClient
 from meshd.net.clients.service import Limits, ServiceError
 from meshd.text import NotText, read_text

@@ -9,7 +9,8 @@ import shutil
 import signal
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from importlib import resources
 from pathlib import Path
 
@@ -31,12 +32,13 @@ from meshd.app.demo.plan import (
 )
 from meshd.app.demo.processes import Children, PortReservations
 from meshd.app.demo.tour import Visitor
+from meshd.app.paths import DEMO_LINK
 from meshd.app.process.runtime import expected_error, open_dependencies
 from meshd.app.process.signals import Effect, effect_of, handle_faults_and_timers, handled_signals, name_of
-from meshd.certs.files import permission_problem
-from meshd.cli.clients.control import advertise_demo
+from meshd.certs.files import ensure_directory, permission_problem
 from meshd.control import discovery
-from meshd.errors import MeshdError, StartError
+from meshd.control.discovery import runtime_directory
+from meshd.errors import ConfigError, MeshdError, StartError
 
 READY_WITHIN = 90.0
 """Seconds. A machine that needs longer has other problems."""
@@ -245,3 +247,20 @@ To undo a change, remove its file from the store. Ctrl-C ends the demo."""
 def _meshd() -> str:
     """The command with which the user started meshd, so that the printed command can be copied."""
     return sys.argv[0] if Path(sys.argv[0]).name == "meshd" else f"{sys.executable} -m meshd"
+
+
+@contextmanager
+def advertise_demo(runtime: Path, environ: Mapping[str, str]) -> Iterator[None]:
+    """Within the block, commands find the demo with this runtime directory. Errors are ignored."""
+    link = runtime_directory(environ) / DEMO_LINK
+    with suppress(OSError, ConfigError):
+        ensure_directory(link.parent)
+        link.unlink(missing_ok=True)
+        link.symlink_to(runtime.absolute())
+    try:
+        yield
+    finally:
+        with suppress(OSError):
+            # Another demo may have started in the meantime.
+            if link.readlink() == runtime.absolute():
+                link.unlink()

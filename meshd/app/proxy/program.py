@@ -482,12 +482,9 @@ class Proxy:
             ("stats", self.settings.stats, metrics_server(engine.world.registry, timers, instead=instead)),
         ]
         if self.istio_agent.address is not None:
-            pages = {
-                "/healthz/ready": Action(lambda _query: ready_page(not_ready())),
-                "/quitquitquit": Action(admin.quitquitquit, changes=True),
-            }
+            pages = {"/quitquitquit": Action(admin.quitquitquit, changes=True)}
             names = names_of(self.istio_agent.address, world.hostname)
-            servers.append(("istio-agent", self.istio_agent, SmallServer(pages, timers, names=names)))
+            servers.append(("istio-agent", self.istio_agent, health_server(not_ready, timers, more=pages, names=names)))
         found: list[tuple[SmallServer, Listener]] = []
         for what, where, server in servers:
             listener = listen(world, where, what)

@@ -17,9 +17,9 @@ from meshd.analysis.analyzers.cert_files import read_certificates_and_keys
 from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext
 from meshd.analysis.analyzers.registry import ANALYZERS, ON_REQUEST, run
 from meshd.analysis.analyzers.suppression import Suppression, is_suppressed_by_annotation, suppressions_from_annotations
+from meshd.app.config_files import Loaded, load
+from meshd.app.input import STDIN, standard_input
 from meshd.cli.clients import control
-from meshd.cli.files.config import Loaded, load
-from meshd.cli.files.input import STDIN, standard_input
 from meshd.cli.files.lists import findings_of_lists
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE

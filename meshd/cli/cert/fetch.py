@@ -22,7 +22,7 @@ from meshd.app.proxy.discovery import find_agent
 from meshd.certs import files as certs_files
 from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.workload_api.messages import WORKLOAD
-from meshd.errors import MeshdError, StartError
+from meshd.errors import UNREACHABLE, MeshdError, StartError
 from meshd.net.grpc.calls import ClientCall, ask
 from meshd.net.http.h2.client import connect_h2
 from meshd.net.network import SocketNetwork
@@ -33,7 +33,6 @@ from meshd.proxy.agent.workload_api import ON_PURPOSE, PATIENT, follow
 
 logger = logging.getLogger(__name__)
 
-UNREACHABLE = 69
 SECONDS = 1.0
 PATIENCE = 30 * SECONDS
 """Seconds to wait for the first response. The agent may be requesting the certificate at this moment."""

@@ -191,7 +191,7 @@ def _expected(asked: CertificateRequirements, belief: Trusted) -> ExpectedCertif
 
 def _certificates(target: str, server_name: str) -> CertificateFileContents:
     if target == STDIN:
-        from meshd.cli.files.input import standard_input
+        from meshd.app.input import standard_input
 
         try:
             return read_certificate_file(standard_input())

@@ -12,8 +12,7 @@ import logging
 import os
 import re
 import socket
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, Protocol, TypeVar
 from urllib.parse import urlsplit
@@ -22,14 +21,14 @@ import attrs
 import trio
 
 from meshd.app.hot_restart.protocol import MEETING, connect_running_processes
-from meshd.app.paths import BOOTED
+from meshd.app.paths import BOOTED, DEMO_LINK
 from meshd.app.paths import RUNTIME as RUNTIME_OF_SERVICES
 from meshd.app.process.runtime import expected_error, open_dependencies
 from meshd.app.state import state_home
 from meshd.certs import files as certs_files
 from meshd.certs.tls.clients import client_context
 from meshd.control import discovery
-from meshd.errors import ConfigError, MeshdError, StartError
+from meshd.errors import UNREACHABLE, ConfigError, MeshdError, StartError
 from meshd.net.address import Address
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError, Trust, response_error_message
@@ -37,8 +36,6 @@ from meshd.protocol.messages.proxy import CONTROL_PATH
 
 # The default mesh of a command: this user's mesh on this machine, or else that of ``meshd demo``.
 
-DEMO = "demo"
-"""The name of a link in the runtime directory to the runtime directory of the demo."""
 
 ENABLED_UNIT = Path("/etc/systemd/system/multi-user.target.wants/meshd-control.service")
 """``systemctl enable meshd-control`` creates this link. Its control plane runs as the user ``meshd``."""
@@ -77,7 +74,7 @@ def runtime_directory(environ: Mapping[str, str], *, tell: bool = False) -> Path
         tell: Print a message when it is the demo's.
     """
     own = discovery.runtime_directory(environ)
-    demo = own / DEMO
+    demo = own / DEMO_LINK
     if not demo.is_symlink() or discovery.find(own) is not None or _has_proxies(own):
         return own
     if discovery.find(demo) is None:
@@ -105,26 +102,8 @@ def _has_proxies(runtime: Path) -> bool:
     return bool(found)
 
 
-@contextmanager
-def advertise_demo(runtime: Path, environ: Mapping[str, str]) -> Iterator[None]:
-    """Within the block, commands find the demo with this runtime directory. Errors are ignored."""
-    link = discovery.runtime_directory(environ) / DEMO
-    with suppress(OSError, ConfigError):
-        certs_files.ensure_directory(link.parent)
-        link.unlink(missing_ok=True)
-        link.symlink_to(runtime.absolute())
-    try:
-        yield
-    finally:
-        with suppress(OSError):
-            # Another demo may have started in the meantime.
-            if link.readlink() == runtime.absolute():
-                link.unlink()
-
-
 # Requests of one-shot commands to a running control plane: how to find it, and which of its two ports to use.
 
-UNREACHABLE = 69
 CONNECT_TIMEOUT = 3.0
 """Seconds to find out whether there is a control plane at an address without a login."""
 LIMITS = Limits(answer=30.0, total=30.0, body=64 * 1024 * 1024)

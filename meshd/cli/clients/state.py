@@ -13,11 +13,10 @@ from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import AUDIT_LOG
 from meshd.control.replicas import receipts
 from meshd.control.replicas.sync import FILE, is_kept
-from meshd.errors import StartError
+from meshd.errors import UNREACHABLE, StartError
 
 PATIENCE = 15.0
 LOOK = 0.02
-UNREACHABLE = 69
 OWNER = "owner"
 """The name of this user in the API, too (``control/api/operator/credentials.py``)."""
 

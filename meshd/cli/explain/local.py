@@ -8,8 +8,8 @@ from pathlib import Path
 from meshd.analysis.analyzers.meshd.policies import selector_of
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.hops import Explanation
-from meshd.cli.files.config import load
-from meshd.cli.files.input import STDIN, standard_input
+from meshd.app.config_files import load
+from meshd.app.input import STDIN, standard_input
 from meshd.cli.files.lists import with_lists
 from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, FIELD_WITHOUT_EFFECT, KIND_NOT_SUPPORTED
 from meshd.config.model.discovery.workloads import selects

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from meshd.cli.files.input import LIMIT, STDIN, STDIN_NAME, read_file, standard_input
+from meshd.app.input import LIMIT, STDIN, STDIN_NAME, read_file, standard_input
 from meshd.config.documents.files import LARGE, SUFFIXES, as_typed, begins_with_an_object, why_unreadable
 from meshd.config.yaml.parser import too_large
 from meshd.errors import ConfigError

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from meshd.cli.files.input import STDIN, read_file, standard_input
+from meshd.app.input import STDIN, read_file, standard_input
 from meshd.config.documents.files import SUFFIXES
 from meshd.config.migration.converter import Conversion, Text, convert
 from meshd.errors import ConfigError

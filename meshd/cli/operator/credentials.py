@@ -18,7 +18,7 @@ from meshd.cli.clients.state import state_directory_change, write_down
 from meshd.cli.join.tokens import control_state, pin_of, url_for_others
 from meshd.control.api.operator.credentials import OPERATORS, OperatorStore, Record
 from meshd.control.api.operator.roles import Role
-from meshd.errors import MeshdError, StartError
+from meshd.errors import UNREACHABLE, MeshdError, StartError
 from meshd.net.address import Address
 from meshd.net.clients.service import ServiceError
 from meshd.protocol.messages.operator import OperatorResponse
@@ -102,11 +102,11 @@ def log_in(url: str, credential: str, *, ca_hash: str = "", roots: str = "") -> 
             raise
         if isinstance(error, Unreachable):
             raise control.unreachable_error(url, error) from None
-        raise StartError(f"{url}: {error}", exit_code=control.UNREACHABLE) from None
+        raise StartError(f"{url}: {error}", exit_code=UNREACHABLE) from None
     except Unreachable as error:
         raise control.unreachable_error(url, error) from error
     except MeshdError as error:
-        raise StartError(f"{url}: {error}", exit_code=control.UNREACHABLE) from error
+        raise StartError(f"{url}: {error}", exit_code=UNREACHABLE) from error
     login = Login(url, answer.trust_domain, answer.pem, credential.strip())
     try:
         (operator,) = control.ask(control.api(login), OperatorResponse, "operator")
@@ -114,8 +114,8 @@ def log_in(url: str, credential: str, *, ca_hash: str = "", roots: str = "") -> 
         refused = error.__cause__ if isinstance(error, StartError) else error
         if isinstance(refused, ServiceError) and refused.status in REFUSED:
             why = "the control plane does not know this credential, or it has expired: create a new one with `meshd operator add` on its machine"
-            raise StartError(f"{url}: {why}", exit_code=control.UNREACHABLE) from error
-        raise StartError(str(error), exit_code=control.UNREACHABLE) from error
+            raise StartError(f"{url}: {why}", exit_code=UNREACHABLE) from error
+        raise StartError(str(error), exit_code=UNREACHABLE) from error
     store_login(login)
     return operator
 

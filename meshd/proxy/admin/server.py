@@ -373,7 +373,9 @@ class Admin:
         return Page(f"level {level}\n".encode())
 
 
-def health_server(ready: Callable[[], str], timers: Timers, *, more: Mapping[str, Action] | None = None) -> SmallServer:
+def health_server(
+    ready: Callable[[], str], timers: Timers, *, more: Mapping[str, Action] | None = None, names: Names | None = None
+) -> SmallServer:
     """The server of the health port (15021): ``/healthz/ready`` and the pages in ``more``.
 
     With ``?wait=true``, a proxy that is not ready delays its answer. The kubelet repeats a probe only after a second.
@@ -386,7 +388,7 @@ def health_server(ready: Callable[[], str], timers: Timers, *, more: Mapping[str
         return ready_page(ready())
 
     action = Action(lambda query: wait_ready() if query.get("wait") == "true" else ready_page(ready()))
-    return SmallServer({**(more or {}), "/healthz/ready": action}, timers)
+    return SmallServer({**(more or {}), "/healthz/ready": action}, timers, names=names)
 
 
 def metrics_server(registry: Registry, timers: Timers, *, instead: Mapping[str, Action] | None = None) -> SmallServer:

@@ -16,7 +16,7 @@ from meshd.analysis.explain.first_hop import DecidingProxy, infer_call_addresses
 from meshd.analysis.explain.hops import Explanation, trace_hops
 from meshd.analysis.explain.request import ExplainRequest, RequestOptions
 from meshd.analysis.explain.text import explanation_text
-from meshd.cli.files import config as files_config
+from meshd.app.config_files import load as load_config
 from meshd.config.kinds.conversion import suggestion
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
@@ -131,7 +131,7 @@ class InvalidTestCase(Exception):
 
 def play(suite: Suite, chosen: Sequence[Case], options: Options) -> SuiteResult:
     """Run some cases of a document in one mesh, in their order."""
-    loaded = files_config.load(options.config or suite.configuration, options.mesh_config, options.mesh_networks)
+    loaded = load_config(options.config or suite.configuration, options.mesh_config, options.mesh_networks)
     if loaded.errors:
         return SuiteResult(suite, findings=loaded.errors)
 

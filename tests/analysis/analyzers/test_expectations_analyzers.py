@@ -12,7 +12,7 @@ import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.registry import ANALYZERS, ON_REQUEST, run
-from meshd.cli.files.config import load
+from meshd.app.config_files import load
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from tests.corpus import ROOT, corpus_path
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.cli.files.config import load
+from meshd.app.config_files import load
 from meshd.config.compiler.snapshot import ResultCache, compile_snapshot
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.merge import EffectiveSourceSet, Merged, apply_source_set, combine

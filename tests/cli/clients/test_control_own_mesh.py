@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from meshd.app.demo.launcher import advertise_demo
 from meshd.app.hot_restart.protocol import create_handover_socket
-from meshd.cli.clients.control import advertise_demo, hot_restart_directory, runtime_directory
+from meshd.cli.clients.control import hot_restart_directory, runtime_directory
 from meshd.control import discovery
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.cli.files.input import LIMIT
+from meshd.app.input import LIMIT
 from meshd.cli.files.upload import texts_of
 from meshd.errors import ConfigError
 

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import attrs
 
+from meshd.app.input import STDIN, STDIN_NAME
 from meshd.app.mesh_config import apply_settings
-from meshd.cli.files.input import STDIN, STDIN_NAME
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.files import SUFFIXES
 from meshd.config.documents.merge import apply_source_set, combine

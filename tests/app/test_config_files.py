@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.cli.files.config import load
+from meshd.app.config_files import load
 from tests.config.validation.cases import text
 
 GATEWAY = text("Gateway", "{servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: [a.example]}]}", name="g")
@@ -130,7 +130,7 @@ def test_a_path_that_is_not_there() -> None:
 
 @pytest.mark.slow
 def test_it_needs_no_event_loop() -> None:
-    program = "import sys, meshd.cli.files.config; sys.exit('trio' in sys.modules or 'cryptography' in sys.modules)"
+    program = "import sys, meshd.app.config_files; sys.exit('trio' in sys.modules or 'cryptography' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0
 
 
