@@ -10,9 +10,6 @@ empty; not a CA; digitalSignature (and keyEncipherment for RSA); client and serv
 authority key IDs; a start time that is earlier by a twentieth of its lifetime, in case clocks differ; an end that is
 not later than the end of the CA certificates.
 
-When a mesh starts, it needs all certificates at the same time. Therefore the parts that are equal in all of them are
-created once, and new certificates are not parsed again.
-
 Peers may reject an authority for many reasons (short keys, old signature algorithms, limits for names or for the
 length of a path, ...), and TLS checks all of them. Therefore one handshake at the start tests the authority. An error
 there is better than an error at every handshake.
@@ -23,13 +20,13 @@ from __future__ import annotations
 import ipaddress
 import ssl
 from collections.abc import Callable
-from functools import lru_cache
 
 import attrs
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.tls.contexts import mesh_context
@@ -39,9 +36,12 @@ from meshd.certs.x509.ca_keys import (
     MAX_CSR,
     ROOT_LIFETIME,
     CaMaterial,
+    at_second,
     backdate,
     check_request,
     cross_sign_root,
+    hash_for,
+    key_id,
     load_certificate,
     load_key,
     make_root,
@@ -49,13 +49,12 @@ from meshd.certs.x509.ca_keys import (
     public_der,
     request_pin,
     to_pem,
+    usage,
 )
 from meshd.certs.x509.crl import Revocations, list_blocks, read_lists
 from meshd.certs.x509.crypto import facts_of, load_certificates
-from meshd.certs.x509.encoder import LeafWriter
 from meshd.certs.x509.parser import CertificateFacts
 from meshd.certs.x509.roots import TrustBundle
-from meshd.certs.x509.roots import to_pem as pem_of
 from meshd.errors import IdentityError
 
 # The certificate authority. It signs the names that the control plane has decided, not the names in a request.
@@ -77,6 +76,8 @@ __all__ = [
 SECONDS = 1.0
 HOURS = 3600 * SECONDS
 DAYS = 24 * HOURS
+
+_PURPOSES = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
 
 
 @attrs.frozen
@@ -144,7 +145,7 @@ class CertificateAuthority:
         self._least_end = self._check_times([self._certificate, *between, *roots[:1]])
         sent = [] if self.facts.self_signed else [self._certificate, *between]
         self._sent = "".join(to_pem(each) for each in sent)
-        self._leaves = LeafWriter(self._certificate, self._key)
+        self._issuer_id = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id(self._certificate))
 
     def _check_times(self, path: list[x509.Certificate]) -> float:
         """Check the validity, and return when the first certificate expires."""
@@ -207,18 +208,26 @@ class CertificateAuthority:
         if end <= now:
             raise IdentityError("the CA's own certificate has expired: give the control plane a new one")
         serial, begins, ends = x509.random_serial_number(), int(now - backdate(end - now)), int(end)
-        leaf = self._leaves.write(
-            asked.spki,
-            _names(subject),
-            asked.key_id,
-            serial,
-            (begins, ends),
-            rsa_key=isinstance(asked.public, rsa.RSAPublicKey),
+        leaf = (
+            x509.CertificateBuilder()
+            .subject_name(x509.Name([]))
+            .issuer_name(self._certificate.subject)
+            .public_key(asked.public)
+            .serial_number(serial)
+            .not_valid_before(at_second(begins))
+            .not_valid_after(at_second(ends))
+            .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+            .add_extension(usage(signs=False, encipher=isinstance(asked.public, rsa.RSAPublicKey)), critical=True)
+            .add_extension(_PURPOSES, critical=False)
+            .add_extension(self._issuer_id, critical=False)
+            .add_extension(_names(subject), critical=True)
+            .add_extension(x509.SubjectKeyIdentifier(asked.key_id), critical=False)
+            .sign(self._key, hash_for(self._key))
         )
         facts = CertificateFacts(
             subject.spiffe_id, float(begins), float(ends), f"{serial:x}", asked.pin, is_ca=False, self_signed=False
         )
-        return Issued(pem_of(leaf) + self._sent, facts)
+        return Issued(to_pem(leaf) + self._sent, facts)
 
 
 def _signed_list(pem: str, signers: list[x509.Certificate]) -> str:
@@ -236,16 +245,14 @@ def _has_signed(signer: x509.Certificate, found: x509.CertificateRevocationList)
     return isinstance(key, ec.EllipticCurvePublicKey | rsa.RSAPublicKey) and found.is_signature_valid(key)
 
 
-@lru_cache(maxsize=1024)
-def _names(subject: Subject) -> bytes:
-    """Return the encoded subject alternative names. Cached, because a service has many workloads with the same name."""
+def _names(subject: Subject) -> x509.SubjectAlternativeName:
     return x509.SubjectAlternativeName(
         [
             x509.UniformResourceIdentifier(subject.spiffe_id),
             *[x509.DNSName(name) for name in subject.dns],
             *[x509.IPAddress(ipaddress.ip_address(ip)) for ip in subject.ips],
         ]
-    ).public_bytes()
+    )
 
 
 # Tests with a handshake whether the peers of a mesh would accept a certificate. Control plane only.

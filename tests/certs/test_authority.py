@@ -24,7 +24,6 @@ from meshd.certs.authority import (
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls.contexts import TlsSettings, mesh_context
 from meshd.certs.x509.crypto import LocalKeyMaker, accept, describe, key_to_pem, load_certificates, make_key_and_request
-from meshd.certs.x509.encoder import template
 from meshd.errors import IdentityError
 from tests.certs.pki import REVIEWS, make_ca, to_pem
 
@@ -325,8 +324,7 @@ def test_accept_refuses_what_is_not_ours() -> None:
 
 @pytest.mark.parametrize("signer", ["P-256", "P-384", "RSA"])
 @pytest.mark.parametrize("now", [NOW, 2_600_000_000.0], ids=["2027", "2052"])
-def test_a_leaf_is_what_the_library_would_write(signer: str, now: float) -> None:
-    """Byte for byte, but for the signature, in which chance has a part."""
+def test_every_type_of_authority_signs_every_type_of_key(signer: str, now: float) -> None:
     keys = {
         "P-256": lambda: ec.generate_private_key(ec.SECP256R1()),
         "P-384": lambda: ec.generate_private_key(ec.SECP384R1()),
@@ -340,18 +338,9 @@ def test_a_leaf_is_what_the_library_would_write(signer: str, now: float) -> None
         own = make()
         leaf = leaf_of(authority.issue(csr(own), subject).chain_pem)
         names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        identifier = leaf.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
-        expected = (
-            template(root.certificate, rsa_key=kind == "RSA")
-            .public_key(own.public_key())
-            .serial_number(leaf.serial_number)
-            .not_valid_before(leaf.not_valid_before_utc)
-            .not_valid_after(leaf.not_valid_after_utc)
-            .add_extension(names, critical=True)
-            .add_extension(identifier, critical=False)
-            .sign(root.key, hashes.SHA384() if signer == "P-384" else hashes.SHA256())
-        )
-        assert leaf.tbs_certificate_bytes == expected.tbs_certificate_bytes
+        assert leaf.public_key() == own.public_key()
+        assert leaf.extensions.get_extension_for_class(x509.KeyUsage).value.key_encipherment == (kind == "RSA")
+        assert leaf.signature_hash_algorithm.name == ("sha384" if signer == "P-384" else "sha256")
         leaf.verify_directly_issued_by(root.certificate)
         assert leaf.not_valid_after_utc.timestamp() == now + DAY
         assert {str(name.value) for name in names} == {REVIEWS, "localhost", "127.0.0.1", "::1"}

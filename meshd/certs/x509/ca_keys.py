@@ -39,8 +39,6 @@ class CheckedRequest:
     """``sha256:…`` of the key."""
     ca: bool
     uris: tuple[str, ...]
-    spki: bytes = attrs.field(repr=False)
-    """The key in the encoding of certificates."""
 
     @property
     def key_id(self) -> bytes:
@@ -111,8 +109,7 @@ def _read(csr_pem: str) -> CheckedRequest:
     key = check_key(public)
     if not sound or weak:
         raise IdentityError("the signature of the certificate request does not match its key")
-    spki = key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
-    return CheckedRequest(key, pin_of(spki), ca, tuple(uris), spki)
+    return CheckedRequest(key, pin_of(spki(request)), ca, tuple(uris))
 
 
 def _wishes(request: x509.CertificateSigningRequest) -> tuple[bool, list[str]]:
