@@ -2,7 +2,7 @@
 
 Theory of operation. A connection is a non-blocking socket that is registered once with a ``Poller``.
 
-- *Sending* is in the other half: ``net/poller.py``.
+- *Sending* is in the other half: ``net/send_buffer.py``.
 - *Receiving* reads only when the socket was reported as readable (``_readable``), and otherwise waits first. A read
   directly after sending a request would find no data yet.
 - The poller sets this flag whether or not a task waits, so an early event is not lost. A read that empties the socket
@@ -39,13 +39,15 @@ from typing import Any, Final, Protocol
 
 import attrs
 import trio
-from trio.lowlevel import Abort, Task, current_task, reschedule
+from trio.lowlevel import Abort, Task, current_task
 
 from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection, TlsInfo
 from meshd.net.address import Address
 from meshd.net.linux import original_destination
-from meshd.net.poller import FAILED, GO_ON, HUNG_UP, PEER_ENDED, READABLE, URGENT, WRITABLE, Parking, Poller, SendBuffer
+from meshd.net.parking import GO_ON, Parking, reschedule
+from meshd.net.poller import FAILED, HUNG_UP, PEER_ENDED, READABLE, URGENT, WRITABLE, Poller
+from meshd.net.send_buffer import SendBuffer
 
 # TCP connections of the kernel with Trio. This code runs for every request and is optimised by measurements.
 

@@ -10,13 +10,13 @@ sets the same ones.
 from __future__ import annotations
 
 import random
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 import attrs
 import trio
-from trio._core import _run as scheduler
 
 from meshd.app.process.runtime import ProcessDependencies, Program, expected_error
 from meshd.certs.x509.crypto import LocalKeyMaker
@@ -216,20 +216,20 @@ class Process(Generic[P]):
 
 @contextmanager
 def seeded_scheduler(seed: object) -> Iterator[None]:
-    """Within the block, trio orders tasks with a seed."""
+    """Within the block, Trio orders tasks with a seed. A Trio without these private variables keeps its own order."""
+    # Any, because Trio declares one of the variables as final.
+    scheduler: Any = sys.modules.get("trio._core._run")
+    if not (hasattr(scheduler, "_ALLOW_DETERMINISTIC_SCHEDULING") and hasattr(scheduler, "_r")):
+        yield
+        return
     ordered, state = scheduler._ALLOW_DETERMINISTIC_SCHEDULING, scheduler._r.getstate()
-    _set_ordered(ordered=True)
+    scheduler._ALLOW_DETERMINISTIC_SCHEDULING = True
     scheduler._r.seed(f"{seed}/scheduler")
     try:
         yield
     finally:
         scheduler._r.setstate(state)
-        _set_ordered(ordered=ordered)
-
-
-def _set_ordered(*, ordered: bool) -> None:
-    # Trio declares the variable as final. Its own Hypothesis plugin sets it in the same way.
-    setattr(scheduler, "_ALLOW_DETERMINISTIC_SCHEDULING", ordered)  # noqa: B010
+        scheduler._ALLOW_DETERMINISTIC_SCHEDULING = ordered
 
 
 def make_seeded_random(seed: object, *names: object) -> random.Random:

@@ -13,7 +13,8 @@ from trio.testing import wait_all_tasks_blocked
 
 from meshd.errors import ConnectionLost
 from meshd.net.network import SocketNetwork
-from meshd.net.poller import HELD, MOST_HELD, DelayedSends, EdgePoller
+from meshd.net.poller import MOST_HELD, DelayedSends, EdgePoller
+from meshd.net.send_buffer import HELD
 from meshd.net.tcp import SocketConnection
 from tests.net.pairs import LOOPBACK, receive_exactly
 

@@ -122,6 +122,13 @@ def test_the_scheduler_is_given_back_as_it_was() -> None:
     assert (scheduler._ALLOW_DETERMINISTIC_SCHEDULING, scheduler._r.getstate()) == before
 
 
+@pytest.mark.parametrize("name", ["_ALLOW_DETERMINISTIC_SCHEDULING", "_r"])
+def test_a_trio_without_the_private_variable_keeps_its_own_order(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(scheduler, name)
+    with seeded_scheduler(1):
+        assert not hasattr(scheduler, name)
+
+
 def test_every_part_has_its_own_luck() -> None:
     assert make_seeded_random(1, "a").random() == make_seeded_random(1, "a").random()
     assert make_seeded_random(1, "a").random() != make_seeded_random(1, "b").random()

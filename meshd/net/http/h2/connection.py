@@ -27,7 +27,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final, Generic, Protocol, TypeVar
 
 import trio
-from trio.lowlevel import Abort, current_task, reschedule
+from trio.lowlevel import Abort, current_task
 
 from meshd.errors import ConnectionLost, DeadlineExceeded, MeshdError
 from meshd.net.abc import Connection
@@ -35,7 +35,7 @@ from meshd.net.http.h2.codec import H2Codec
 from meshd.net.http.h2.frames import NO_ERROR, H2Error
 from meshd.net.http.h2.state import Event
 from meshd.net.http.limits import HttpLimits
-from meshd.net.poller import GO_ON, Parking
+from meshd.net.parking import GO_ON, Parking, reschedule
 from meshd.net.timers import Timer, Timers
 
 # Lets one task wait until another task wakes it. This is the smallest form of an event.

@@ -1,0 +1,238 @@
+"""The sending half of a TCP connection: sends immediately, after a short delay, or when there is room.
+
+A connection tries to send immediately, and waits only when the kernel's buffer is full (``writable`` is then false
+until the poller reports a change). A small message from ``send_nowait`` may be *held* (``_held``) until the current
+round of tasks is over, so that several messages become one write. Any other operation that sends, ends or closes the
+stream first sends the held data. If the kernel does not accept all of it, the rest (``_rest``) is sent when the socket
+is writable; until then, ``send_nowait`` accepts nothing, and ``send`` waits.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+from typing import Final, Protocol
+
+import trio
+from trio.lowlevel import Abort, Task, current_task, wait_task_rescheduled
+
+from meshd.net.parking import GO_ON, reschedule
+from meshd.net.poller import WRITABLE, Poller
+
+KIB: Final = 1024
+
+HELD: Final = 16 * KIB
+"""Maximum bytes that are held for one connection. A larger message is sent immediately."""
+
+
+class SendingConnection(Protocol):
+    """The connection to which this half belongs."""
+
+    def explain(self, error: OSError) -> Exception:
+        """The exception for a failed operation."""
+        ...
+
+    def lose(self, error: OSError) -> None:
+        """Sending failed while no task waited for it."""
+        ...
+
+
+class SendBuffer:
+    """The sending half of a connection, which creates and ends it.
+
+    Args:
+        sock: A connected, non-blocking socket.
+        poller: The poller of the connection; it calls ``go_on``.
+        whole: The connection.
+    """
+
+    __slots__ = (
+        "_ended",
+        "_error",
+        "_held",
+        "_outbox",
+        "_poller",
+        "_rest",
+        "_send",
+        "_sock",
+        "_whole",
+        "_writer",
+        "writable",
+    )
+
+    def __init__(self, sock: socket.socket, poller: Poller, whole: SendingConnection) -> None:
+        self._sock = sock
+        self._send = sock.send
+        self._poller = poller
+        self._outbox = poller.outbox
+        self._whole: SendingConnection | None = whole
+        self._held = b""
+        self._rest: memoryview | None = None
+        self._writer: Task | None = None
+        self._ended = False
+        self._error: Exception | None = None
+        self.writable = True
+        """Whether the socket was writable at the last report."""
+
+    @property
+    def busy(self) -> bool:
+        """Whether a task waits here."""
+        return self._writer is not None
+
+    def send_nowait(self, data: bytes) -> int:
+        """See ``Connection.send_nowait``. Accepted data may be held until the current round of tasks is over."""
+        # When it is writable, no other task is sending, and there is no rest of held data.
+        if self.writable:
+            outbox, held = self._outbox, self._held
+            if outbox is not None and outbox.open and len(held) + len(data) <= HELD:
+                if held:
+                    self._held = held + data
+                elif data:
+                    self._held = data
+                    outbox.add(self._release)
+                return len(data)
+        self._refuse_second()
+        return self._send_now(data)
+
+    def holds(self, size: int) -> bool:
+        """See ``Connection.holds``."""
+        outbox = self._outbox
+        return self.writable and outbox is not None and outbox.open and len(self._held) + size <= HELD
+
+    async def send(self, data: bytes) -> None:
+        """See ``Connection.send``."""
+        self._refuse_second()
+        sent = self._send_now(data)
+        if sent < len(data):
+            await self._send_rest(memoryview(data)[sent:])
+
+    async def splice_from(self, pipe: int, most: int) -> int:
+        """Send some data from a pipe. Waits while there is no room. Returns the number of sent bytes. Linux only."""
+        await self._send_held()
+        while True:
+            try:
+                return os.splice(pipe, self._sock.fileno(), most, flags=os.SPLICE_F_NONBLOCK)
+            except BlockingIOError:
+                await self._wait_writable()
+            except OSError as error:
+                raise self._explain(error) from error
+
+    async def send_eof(self) -> None:
+        """See ``Connection.send_eof``."""
+        if self._ended and self._error is None:
+            return
+        await self._send_held()
+        try:
+            self._sock.shutdown(socket.SHUT_WR)
+        except OSError as error:
+            raise self._explain(error) from error
+        self._ended = True
+        self._outbox = None
+
+    def _refuse_second(self) -> None:
+        if self._writer is not None:
+            raise trio.BusyResourceError("another task is sending on this connection")
+
+    def _send_now(self, data: bytes) -> int:
+        if self._held:
+            self._release()
+        if self._rest is not None:
+            return 0
+        try:
+            return self._send(data)
+        except BlockingIOError:
+            return 0
+        except OSError as error:
+            raise self._explain(error) from error
+
+    async def _send_held(self) -> None:
+        self._refuse_second()
+        if self._held:
+            self._release()
+        if self._rest is not None:
+            await self._send_rest(memoryview(b""))
+
+    async def _send_rest(self, rest: memoryview) -> None:
+        if self._rest is not None:
+            # The held data must be sent first, and this task now waits for it.
+            rest = memoryview(bytes(self._rest) + bytes(rest))
+            self._rest = None
+        while rest:
+            await self._wait_writable()
+            try:
+                sent = self._send(rest)
+                rest = rest[sent:]
+            except BlockingIOError:
+                continue
+            except OSError as error:
+                raise self._explain(error) from error
+
+    async def _wait_writable(self) -> None:
+        """Wait for room, after the kernel has reported that there is none."""
+        self.writable = False
+        if not self._poller.edge_triggered:
+            self._poller.rearm(self._sock, WRITABLE)
+        while not self.writable:
+            self._writer = current_task()
+            await wait_task_rescheduled(self._abort_wait)
+
+    def _abort_wait(self, _: object) -> Abort:
+        self._writer = None
+        return Abort.SUCCEEDED
+
+    def _release(self) -> None:
+        """Send held data, or the rest of it, as far as there is room. No task waits for this data."""
+        # There is never both, because nothing is held while there is a rest.
+        data = self._rest or self._held
+        self._rest = None
+        self._held = b""
+        if not data:
+            return
+        try:
+            sent = self._send(data)
+        except BlockingIOError:
+            sent = 0
+        except OSError as error:
+            # The next operation raises this error.
+            if self._whole is not None:
+                self._whole.lose(error)
+            return
+        if sent < len(data):
+            self._rest = memoryview(data)[sent:]
+            self.writable = False
+
+    def go_on(self) -> None:
+        """There is room again, or the connection has ended."""
+        self.writable = True
+        if self._rest is not None:
+            self._release()
+        self.wake()
+
+    def wake(self) -> None:
+        """Wake the waiting task."""
+        writer, self._writer = self._writer, None
+        if writer is not None:
+            reschedule(writer, GO_ON)
+
+    def flush(self) -> bool:
+        """Send the held data. Returns whether the kernel accepted all of it."""
+        if self._held:
+            self._release()
+        return self._rest is None
+
+    def end(self, error: Exception) -> None:
+        """The socket is closed. Later operations fail and raise this error."""
+        self._error = error
+        # No more data may be held. Without these references, the connection needs no garbage collection.
+        self._outbox = self._whole = self._rest = None
+        self._held = b""
+        self.writable = True
+        self.wake()
+
+    def _explain(self, error: OSError) -> Exception:
+        if self._whole is None:
+            return self._error or error
+        if self._ended and error.errno == errno.EPIPE:
+            return trio.ClosedResourceError("the sending direction of this connection has already ended")
+        return self._whole.explain(error)
