@@ -10,9 +10,9 @@ neighbouring head filters share one loop, and only filters that wait add an ``aw
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from ipaddress import IPv6Address, IPv6Network
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeVar
 
 import attrs
 
@@ -24,12 +24,7 @@ from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import Route
 
-if TYPE_CHECKING:
-    from meshd.callout import Answer, Question
-    from meshd.protocol.snapshot.filters import Compression
-
-
-# One request with its response: filters change it, and it becomes the log line and the metrics.
+State = TypeVar("State")
 
 _MOST_TRIES: Final = 16
 """Maximum number of attempts in the record, beginning with the latest. A route may allow any number."""
@@ -110,7 +105,7 @@ class Reply:
 TOO_LARGE: Final = Reply(
     413, b"Payload Too Large", detail="request_payload_too_large", reason="the request body is too large"
 )
-"""The response of filters that need the whole body, see ``ControlPlaneRequest.hold_body``."""
+"""The response of filters that need the whole body, see ``Exchange.hold_body``."""
 
 
 @attrs.define
@@ -123,30 +118,58 @@ class Response:
     """Whether the proxy created the response itself."""
 
 
+@attrs.frozen(eq=False)
+class Question:
+    """A complete request that a filter sends to a service of the mesh."""
+
+    cluster: str
+    """The cluster of the snapshot that receives the request."""
+    head: RequestHead
+    body: bytes = b""
+    timeout: float = 0.0
+    """Seconds until the last byte of the response; 0.0: no limit."""
+    most: int = 1024 * 1024
+    """Maximum bytes of the response body."""
+    grpc: bool = False
+    """Whether it is a gRPC call, whose result is the gRPC status and not the HTTP status."""
+    opaque: bool = False
+    """Whether only the body is sent, over a TCP connection of its own. There is no response; ``failure`` shows whether
+    it was sent."""
+
+
+@attrs.frozen(eq=False)
+class Answer:
+    """The complete response to a ``Question``, or the reason why there is none."""
+
+    head: ResponseHead | None = None
+    """The response head. None without a response; then ``failure`` has the reason."""
+    body: bytes = b""
+    trailers: Headers | None = None
+    failure: str = ""
+
+
 class Exchange:
     """One request and its response, from the head to the last byte. Created by the downstream side of the proxy.
 
     Filters read and change ``request``. The other fields are the record for the access log, the metrics and
-    explanations. Byte counts are those of bodies.
+    explanations. Byte counts are those of bodies. A filter adds no field: it keeps its state with ``set_state``.
 
     This is a plain class with slots and not an attrs class, because one is created for every request, and its fields
     are used a hundred times.
     """
 
     __slots__ = (
+        "_states",
         "allowed_by",
-        "answer_edits",
         "answered_by",
         "attempts",
         "bytes_received",
         "bytes_sent",
         "cluster",
-        "compression",
         "connection",
         "detail",
         "downstream_peer",
         "ended",
-        "error_pages",
         "flags",
         "grpc",
         "grpc_status",
@@ -174,17 +197,11 @@ class Exchange:
         "virtual_host",
     )
 
-    answer_edits: Sequence[Callable[[Exchange, ResponseHead], None]]
-    """Changes to the response by rules of header policies. Set by their filter. Most requests have none."""
-
-    compression: Compression | None
-    """How the response is compressed. Only set if a header policy compresses responses."""
+    _states: dict[type, object]
+    """The state of filters by its class. Most requests have none, so it is not set before ``set_state``."""
 
     ended: float
     """When the record was complete (trio's clock); not set before."""
-
-    error_pages: Mapping[int, bytes]
-    """Pages for browsers by status, for errors of the proxies. Only set if a header policy has such pages."""
 
     metadata: Mapping[str, Mapping[str, Any]]
     """Data of filters for the access log, by their names in Envoy. Most requests have none."""
@@ -192,10 +209,10 @@ class Exchange:
     response_trailers: Headers
     """The trailers of the response, for the access log. Only set when there are some."""
 
-    def __init__(self, connection: ConnectionInfo, request: RequestHead, started: float, **known: object) -> None:
-        """``known``: values for any other fields."""
+    def __init__(self, connection: ConnectionInfo, request: RequestHead, started: float, **fields: object) -> None:
+        """``fields``: values for any other fields."""
         self._begin(connection, request, started)
-        for name, value in known.items():
+        for name, value in fields.items():
             setattr(self, name, value)
 
     def _begin(self, connection: ConnectionInfo, request: RequestHead, started: float) -> None:
@@ -244,15 +261,28 @@ class Exchange:
         self.reroute = False
         """Set by a filter that changed values on which the route depends. The route is then selected again."""
 
-    def note(self, found: Mapping[str, Mapping[str, Any]]) -> None:
+    def get_state(self, kind: type[State]) -> State | None:
+        """The object of this class that a filter has stored with ``set_state``; None if there is none."""
+        states: dict[type, State] | None = getattr(self, "_states", None)
+        return None if states is None else states.get(kind)
+
+    def set_state(self, state: object) -> None:
+        """Store a filter's own state until the request ends. It replaces an earlier object of the same class."""
+        states: dict[type, object] | None = getattr(self, "_states", None)
+        if states is None:
+            self._states = {type(state): state}
+        else:
+            states[type(state)] = state
+
+    def note(self, metadata: Mapping[str, Mapping[str, Any]]) -> None:
         """Add to ``metadata``."""
         known: Mapping[str, Mapping[str, Any]] = getattr(self, "metadata", {})
-        self.metadata = {**known, **{name: {**known.get(name, {}), **more} for name, more in found.items()}}
+        self.metadata = {**known, **{name: {**known.get(name, {}), **more} for name, more in metadata.items()}}
 
     def note_try(self, outcome: ResponseHead | Exception, seconds: float) -> None:
         """Add the current attempt to ``tries``, because it failed and another one begins."""
-        came_to = str(outcome.status) if isinstance(outcome, ResponseHead) else str(outcome)[:_LONGEST_OUTCOME]
-        self.tries = (*self.tries[1 - _MOST_TRIES :], (self.upstream_host, came_to, seconds))
+        result = str(outcome.status) if isinstance(outcome, ResponseHead) else str(outcome)[:_LONGEST_OUTCOME]
+        self.tries = (*self.tries[1 - _MOST_TRIES :], (self.upstream_host, result, seconds))
 
     def hold_body(self, most: int, *, part: bool = False) -> Awaitable[bytes | None]:
         """Wait for the whole request body before the request continues. Only for filters that wait.
@@ -260,13 +290,11 @@ class Exchange:
         Args:
             most: Maximum bytes to hold.
             part: Whether the beginning is enough. Then at least this number of bytes of a longer body is returned,
-                and the
-                rest follows as it arrives.
+                and the rest follows as it arrives.
 
         Returns:
             The body, which every attempt sends unchanged. None when it is longer, or is already being sent. The
-            filter must
-            then respond with ``TOO_LARGE``, or allow the request without a check.
+            filter must then respond with ``TOO_LARGE``, or allow the request without a check.
 
         Raises:
             MeshdError: the client did not send the whole body. The filter should not catch this.
@@ -289,11 +317,8 @@ class Exchange:
         raise NotImplementedError("only an exchange of a proxy has a body")
 
 
-# The interface of a trace for the code that sends a request.
-
-
 class Trace(Protocol):
-    """The type of ``ControlPlaneRequest.trace``."""
+    """The trace of a request, for the code that sends its attempts."""
 
     def again(
         self, headers: Headers, host: str, outcome: ResponseHead | Exception | None, ended: float, now: float
@@ -368,8 +393,8 @@ class ConnectionFilter(Protocol):
     def accept(self, connection: ConnectionInfo) -> Denial | None: ...
 
 
-Ask = Callable[["Question"], Awaitable["Answer"]]
-"""``ControlPlaneRequest.ask``, for a connection."""
+Ask = Callable[[Question], Awaitable[Answer]]
+"""``Exchange.ask``, for a connection."""
 
 
 class WaitingConnectionFilter(Protocol):

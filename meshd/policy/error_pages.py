@@ -1,6 +1,6 @@
 """Replaces the text of the proxies' own errors by a page for browsers, for rules of header policies with ``errorPage``.
 
-The rules set ``Exchange.error_pages``. No filter gets the response if an exception ends a request, if its head is
+The rules store ``SelectedPages``. No filter gets the response if an exception ends a request, if its head is
 invalid, or if the proxy is overloaded. The proxy then uses ``EarlyErrorPages``.
 """
 
@@ -13,6 +13,7 @@ from typing import Final
 from meshd.exchange import REASON_HEADER, Exchange, Next, Response
 from meshd.net.http.body import whole_body
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.policy.headers.edits import ResponseEdits, SelectedPages
 from meshd.policy.matchers import compile_rest
 from meshd.protocol.snapshot.filters import HeaderRule
 from meshd.protocol.snapshot.matching import compile_string
@@ -36,7 +37,8 @@ class ErrorPages:
 def show_error_page(exchange: Exchange, response: Response) -> None:
     """Replace the body of a response if it is an error of a proxy, and the client is a browser."""
     head = response.head
-    page = getattr(exchange, "error_pages", {}).get(head.status)
+    pages = exchange.get_state(SelectedPages)
+    page = None if pages is None else pages.get(head.status)
     if page is None or not (response.local or REASON_HEADER in head.headers):
         return
     kind = head.headers.get(b"content-type")
@@ -78,8 +80,8 @@ class EarlyErrorPages:
 
     def show(self, exchange: Exchange, response: Response) -> None:
         """The same as ``show_error_page``, also if the rules have not run for this request."""
-        if getattr(exchange, "answer_edits", None) is None:
-            exchange.error_pages = self._pages_for(exchange.request)
+        if exchange.get_state(ResponseEdits) is None:
+            exchange.set_state(self._pages_for(exchange.request))
         show_error_page(exchange, response)
 
     def for_invalid_head(self, begun: bytes, server_name: str, head: ResponseHead) -> bytes | None:
@@ -98,8 +100,8 @@ class EarlyErrorPages:
             _describe_page(head, page)
         return page
 
-    def _pages_for(self, request: RequestHead) -> dict[int, bytes]:
-        found: dict[int, bytes] = {}
+    def _pages_for(self, request: RequestHead) -> SelectedPages:
+        found = SelectedPages()
         for path, rest, pages in self._pages:
             if (path is None or path(request.path)) and (rest is None or rest(request)):
                 found |= pages

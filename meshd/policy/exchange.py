@@ -1,8 +1,8 @@
 """The names for writing a filter. Public; ``meshd/exchange`` defines most of them."""
 
-from meshd.callout import Answer, Question
 from meshd.exchange import (
     TOO_LARGE,
+    Answer,
     ConnectionFilter,
     ConnectionInfo,
     Denial,
@@ -10,6 +10,7 @@ from meshd.exchange import (
     Filter,
     HeadFilter,
     Next,
+    Question,
     Reply,
     Response,
 )

@@ -21,6 +21,7 @@ import trio
 
 from meshd.errors import ConfigError
 from meshd.exchange import (
+    Answer,
     ConnectionInfo,
     Exchange,
     Filter,
@@ -28,6 +29,7 @@ from meshd.exchange import (
     HeadFilter,
     Named,
     Next,
+    Question,
     Reply,
     Response,
     waits,
@@ -63,7 +65,6 @@ from meshd.telemetry.observers import Observer, ObserverContext, Observers, comp
 from meshd.telemetry.registry import OBSERVERS
 
 if TYPE_CHECKING:
-    from meshd.callout import Answer, Question
     from meshd.policy.error_pages import EarlyErrorPages
     from meshd.protocol.snapshot.filters import FilterSpec
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import attrs
 import trio
 
-from meshd.exchange import ConnectionInfo, Exchange, ForConnections, Next
+from meshd.exchange import Answer, ConnectionInfo, Exchange, ForConnections, Next, Question
 from meshd.filter_state import FilterStateClaim
 from meshd.net.abc import Resolver
 from meshd.net.address import Address
@@ -35,7 +35,6 @@ from meshd.telemetry.metrics.istio import MessageMetrics, TcpMetrics
 from meshd.telemetry.observers import Observers
 
 if TYPE_CHECKING:
-    from meshd.callout import Answer, Question
     from meshd.policy.error_pages import EarlyErrorPages
     from meshd.proxy.capture.records import NameTable
 

@@ -165,7 +165,6 @@ class Compressor:
         }
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response:
-        exchange.compression = None
         # A rule may remove this header, so that the application does not compress.
         accepted = exchange.request.headers.get(b"accept-encoding") or b""
         unchanged = forbids_changes(exchange.request.headers)
@@ -175,7 +174,8 @@ class Compressor:
         head = response.head
         if stored and head.status == 304:
             mark_not_modified(head, stored, accepted)
-        settings: Compression | None = exchange.compression
+        # The rules of the header policies have stored the settings.
+        settings = exchange.get_state(Compression)
         if settings is None:
             return response
         if not depends_on_client(settings, self._matches[settings], head):

@@ -14,9 +14,8 @@ from typing import Final, Protocol
 
 import attrs
 
-from meshd.callout import Answer, Question
 from meshd.errors import ResponseFlag
-from meshd.exchange import TOO_LARGE, Ask, ConnectionInfo, Denial, Exchange, Next, Reply, Response
+from meshd.exchange import TOO_LARGE, Answer, Ask, ConnectionInfo, Denial, Exchange, Next, Question, Reply, Response
 from meshd.policy.authz.attributes import Subject
 from meshd.policy.authz.filter import DENIED_BODY, ConnectionSubject
 from meshd.policy.authz.index import find_first

@@ -15,8 +15,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.callout import Answer, Question
-from meshd.exchange import ConnectionInfo, Exchange, Reply
+from meshd.exchange import Answer, ConnectionInfo, Exchange, Question, Reply
 from meshd.net.address import Address
 from meshd.net.grpc.messages import declare, decode, plain
 from meshd.net.grpc.wire import CallFailed, Code, frame, only_message, raise_for_grpc_status

@@ -11,8 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from meshd.callout import Answer, Question
-from meshd.exchange import REASON_HEADER, Exchange, Reply
+from meshd.exchange import REASON_HEADER, Answer, Exchange, Question, Reply
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.ext_authz.result import AuthorizerHeaderEdit, HeaderAppendMode, Verdict
 from meshd.policy.headers.edits import compile_request

@@ -49,6 +49,18 @@ _FEW = 2
 _TOKEN = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
 
 
+class ResponseEdits(list[ResponseEdit]):
+    """The state of a request (``Exchange.set_state``): the changes of its response by header policies."""
+
+    __slots__ = ()
+
+
+class SelectedPages(dict[int, bytes]):
+    """The state of a request: the error pages of the header policies that match it, by status."""
+
+    __slots__ = ()
+
+
 def check_host(host: str) -> None:
     """Check a host for a rewrite or a redirect.
 

@@ -27,7 +27,16 @@ from meshd.exchange import Exchange, Reply
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.validation import normalizer
 from meshd.policy.context import FilterContext
-from meshd.policy.headers.edits import FRAMING, RequestEdit, ResponseEdit, check_host, compile_request, compile_response
+from meshd.policy.headers.edits import (
+    FRAMING,
+    RequestEdit,
+    ResponseEdit,
+    ResponseEdits,
+    SelectedPages,
+    check_host,
+    compile_request,
+    compile_response,
+)
 from meshd.policy.matchers import RequestPredicate, compile_rest
 from meshd.policy.rewrites import check_path, compile_prefix, redirector
 from meshd.protocol.snapshot.filters import HeaderPolicies, HeaderRule
@@ -441,9 +450,9 @@ class _Rule:
                 return False
             host = made
         if self.said.compression is not None:
-            exchange.compression = self.said.compression
+            exchange.set_state(self.said.compression)
         if self._pages:
-            exchange.error_pages = {**getattr(exchange, "error_pages", {}), **self._pages}
+            exchange.set_state(SelectedPages((exchange.get_state(SelectedPages) or {}) | self._pages))
         if self._edit is not None:
             self._edit(exchange, head)
         if host != head.authority:
@@ -475,8 +484,8 @@ class HeaderRules:
         """``response`` does nothing, so the filter chain does not need to call it (``proxy/compiler.py``)."""
 
     def request(self, exchange: Exchange) -> Reply | None:
-        edits: list[ResponseEdit] = []
-        exchange.answer_edits = edits
+        edits = ResponseEdits()
+        exchange.set_state(edits)
         changed = False
         for step in self._steps:
             if isinstance(step, Batch):
@@ -501,7 +510,7 @@ class HeaderRules:
         return None
 
     def response(self, exchange: Exchange, response: ResponseHead) -> None:
-        for edit in exchange.answer_edits:
+        for edit in exchange.get_state(ResponseEdits) or ():
             edit(exchange, response)
 
     def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:

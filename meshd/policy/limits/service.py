@@ -14,9 +14,8 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.callout import Answer, Question
 from meshd.errors import ResponseFlag
-from meshd.exchange import Exchange, Next, Reply, Response
+from meshd.exchange import Answer, Exchange, Next, Question, Reply, Response
 from meshd.net.grpc.messages import declare, decode, plain
 from meshd.net.grpc.wire import CallFailed, frame, only_message, raise_for_grpc_status
 from meshd.net.http.headers import Headers, RequestHead

@@ -18,8 +18,7 @@ from typing import Any, Final
 import attrs
 import trio
 
-from meshd.callout import Answer, Question
-from meshd.exchange import Exchange, Reply
+from meshd.exchange import Answer, Exchange, Question, Reply
 from meshd.net.grpc.wire import CallFailed, Code, Unframer, frame, raise_for_grpc_status
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.log_limit import LogLimit

@@ -17,8 +17,7 @@ from typing import Any, Final
 import attrs
 import trio
 
-from meshd.callout import Question
-from meshd.exchange import Exchange
+from meshd.exchange import Exchange, Question
 from meshd.net.grpc.wire import CallFailed
 from meshd.net.http.headers import RequestHead
 from meshd.net.protobuf import field

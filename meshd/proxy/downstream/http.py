@@ -41,6 +41,7 @@ from meshd.net.http.abc import Body, ServerStream
 from meshd.net.http.body import NO_BODY_HERE
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.relay import LONG, relay, splice_body
+from meshd.policy.headers.edits import ResponseEdits
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import without_root
@@ -267,7 +268,7 @@ class HttpConnection:
 
 def _apply_header_policies(exchange: ProxyExchange, response: Response) -> None:
     """Change the response to an error. The filters did not get it, because the error ended the filter chain."""
-    for edit in getattr(exchange, "answer_edits", ()):
+    for edit in exchange.get_state(ResponseEdits) or ():
         edit(exchange, response.head)
     pages = exchange.manager.error_pages
     if pages is not None:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
 from meshd.errors import ConnectionLost, DeadlineExceeded, MeshdError, ResponseFlag, UpstreamError
-from meshd.exchange import ConnectionInfo, Exchange
+from meshd.exchange import Answer, ConnectionInfo, Exchange, Question
 from meshd.net.abc import Connection
 from meshd.net.http.headers import RequestHead
 from meshd.net.tcp import relay_until_end
@@ -21,9 +21,6 @@ from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream, view
 from meshd.proxy.upstream.endpoint import Host
 from meshd.telemetry.metrics.istio import TcpSeries
-
-if TYPE_CHECKING:
-    from meshd.callout import Answer, Question
 
 SELECTIONS: Final = 5
 """Number of picks to find a host that has not failed yet for this connection (Istio's value for HTTP)."""

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 import trio
 
 from meshd.errors import MeshdError
-from meshd.exchange import ConnectionInfo, Exchange, Reply
+from meshd.exchange import Answer, ConnectionInfo, Exchange, Question, Reply
 from meshd.net.abc import Connection
 from meshd.net.address import Address
 from meshd.net.http.abc import Body, ServerStream
@@ -25,9 +25,6 @@ from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
 from meshd.proxy.http.replies import ClientGone
 from meshd.proxy.http.router import RouteEntry
 from meshd.proxy.upstream.endpoint import StreamHandle
-
-if TYPE_CHECKING:
-    from meshd.callout import Answer, Question
 
 
 class Abortable(Protocol):

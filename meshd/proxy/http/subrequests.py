@@ -28,9 +28,8 @@ from typing import TYPE_CHECKING, Final, cast
 import attrs
 import trio
 
-from meshd.callout import Answer, Question
 from meshd.errors import DeadlineExceeded, MeshdError, ResponseFlag, strip_traceback
-from meshd.exchange import ConnectionInfo, Exchange, Next, Response
+from meshd.exchange import Answer, ConnectionInfo, Exchange, Next, Question, Response
 from meshd.net.http.abc import Body, ServerStream
 from meshd.net.http.body import NO_BODY_HERE
 from meshd.net.http.headers import RequestHead, ResponseHead

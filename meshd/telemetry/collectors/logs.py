@@ -16,8 +16,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
 from typing import Final
 
-from meshd.callout import Answer, Question
-from meshd.exchange import ConnectionInfo, Exchange
+from meshd.exchange import Answer, ConnectionInfo, Exchange, Question
 from meshd.net.address import Address
 from meshd.net.grpc.wire import CallFailed
 from meshd.net.http.headers import Headers

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Final
 
-from meshd.callout import Answer, Question
+from meshd.exchange import Answer, Question
 from meshd.net.grpc.wire import CallFailed, Code, Unframer, frame, raise_for_grpc_status
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.http.retry_after import retry_after

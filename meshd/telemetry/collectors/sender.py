@@ -14,8 +14,7 @@ from typing import Final, Protocol
 import attrs
 import trio
 
-from meshd.callout import Answer, Question
-from meshd.exchange import Exchange
+from meshd.exchange import Answer, Exchange, Question
 from meshd.net.backoff import Backoff
 from meshd.telemetry.collectors.otlp import pause_before_retry
 from meshd.telemetry.metrics.prometheus import Registry

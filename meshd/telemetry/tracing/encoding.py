@@ -14,7 +14,7 @@ from typing import Final
 
 import attrs
 
-from meshd.callout import Answer, Question
+from meshd.exchange import Answer, Question
 from meshd.net.grpc.wire import CallFailed
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.protobuf import BYTES, FIXED64, field, integer_field, tag, varint

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from meshd.errors import ConfigError
 from meshd.exchange import Exchange
 from meshd.net.http.headers import ResponseHead
-from meshd.policy.headers.edits import ResponseEdit
+from meshd.policy.headers.edits import ResponseEdit, ResponseEdits
 from meshd.policy.headers.filter import HeaderRules, compile_host, compile_path
 from meshd.protocol.snapshot.filters import HeaderPolicies, HeaderRule
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, MatchKind, StringMatch
@@ -61,7 +61,7 @@ def seen(found: Exchange) -> tuple[bytes, dict[bytes, list[bytes]], dict[bytes, 
     for name, value in found.request.headers.items():
         fields[name].append(value)
     response = ResponseHead(200)
-    for edit in found.answer_edits:
+    for edit in found.get_state(ResponseEdits) or ():
         edit(found, response)
     for name, value in response.headers.items():
         answer[name].append(value)
@@ -83,8 +83,8 @@ def test_rules_judged_together_do_what_each_does(
     edits: list[ResponseEdit] = []
     for rule in rules:
         HeaderRules(HeaderPolicies((rule,))).request(one_by_one)
-        edits += one_by_one.answer_edits
-    one_by_one.answer_edits = edits
+        edits += one_by_one.get_state(ResponseEdits) or ()
+    one_by_one.set_state(ResponseEdits(edits))
     assert seen(together) == seen(one_by_one)
 
 

@@ -11,7 +11,7 @@ import attrs
 import pytest
 import trio
 
-from meshd.callout import Answer, Question
+from meshd.exchange import Answer, Question
 from meshd.net.grpc.wire import frame
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.protobuf import field, integer_field
