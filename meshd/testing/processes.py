@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import attrs
@@ -29,7 +30,7 @@ from meshd.certs.spiffe.svid import Identity
 from meshd.config.model.findings import Finding
 from meshd.control.ca.tokens import TokenStore
 from meshd.net.address import Address
-from meshd.net.http.client import HttpClient
+from meshd.net.http.client import HttpClient, connect_plain
 from meshd.net.timers import Timers
 from meshd.protocol.messages.proxy import NodeStatus
 from meshd.proxy.agent.settings import AgentStatus
@@ -131,7 +132,7 @@ class ProxyProcess(Process[Proxy]):
 
     async def admin(self, path: str, method: str = "GET") -> tuple[int, bytes]:
         """Send a request to its admin interface. Returns status and body."""
-        client = HttpClient(self._ground.machine, self._ground.resolver, Timers())
+        client = HttpClient(partial(connect_plain, self._ground.machine), Timers())
         try:
             answer = await client.request(method, f"http://{ADMIN}{path}", timeout=30.0)
         finally:

@@ -11,19 +11,20 @@ from __future__ import annotations
 import argparse
 import logging
 import secrets
+from functools import partial
 
 import attrs
 import trio
 
 from meshd.app.demo import bookinfo
 from meshd.app.demo.bookinfo import Answer, Call, Headers
-from meshd.app.demo.client import Client
 from meshd.app.process.runtime import ProcessDependencies, listen, run
 from meshd.app.settings import Listening, Logging
 from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection, Listener
 from meshd.net.address import Address
 from meshd.net.http.abc import ServerStream
+from meshd.net.http.client import HttpClient, connect_plain
 from meshd.net.http.headers import Headers as HttpHeaders
 from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.net.http.server import Drain, Handler, serve_connection
@@ -36,6 +37,13 @@ MOST_CONNECTIONS = 1024
 """Maximum number of connections at the same time. More of them wait in the kernel's backlog."""
 PAST_WAITING = 30.0
 """Seconds after which a call is cancelled, even if the application would wait longer."""
+MOST_IDLE = 16
+"""Idle connections that are kept for an address."""
+
+
+def demo_client(deps: ProcessDependencies) -> HttpClient:
+    """The HTTP client of the demo's services and checks."""
+    return HttpClient(partial(connect_plain, deps.network), deps.timers, max_idle=MOST_IDLE)
 
 
 @attrs.define(eq=False)
@@ -50,13 +58,13 @@ class Service:
 
     async def run(self, world: ProcessDependencies) -> None:
         """Serve until cancelled."""
-        client = Client(world.network)
+        client = demo_client(world)
 
         async def ask(authority: str, path: str, headers: Headers) -> Answer:
             head = RequestHead(b"GET", path.encode(), authority.encode(), HttpHeaders.of(headers))
             with trio.move_on_after(PAST_WAITING):
-                answer, body = await client.request(self.mesh, head, most=MOST_BODY)
-                return Answer(answer.status, body)
+                response = await client.send(self.mesh, head, max_body=MOST_BODY)
+                return Answer(response.status, response.body)
             raise ConnectionLost(f"no response within {PAST_WAITING:.0f} seconds")
 
         app = self._app(ask)

@@ -18,14 +18,15 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 import attrs
 import trio
 
-from meshd.app.demo.client import Client
 from meshd.app.demo.page import Hop
 from meshd.app.demo.plan import HOST, Plan, Workload
 from meshd.app.demo.processes import Children, Say
+from meshd.app.demo.service import demo_client
 from meshd.app.process.runtime import ProcessDependencies, expected_error
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.abc import Network
 from meshd.net.address import Address
+from meshd.net.http.client import HttpClient
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.tls.connection import wrap_client
 
@@ -83,12 +84,12 @@ class Visitor:
 
     plan: Plan
     network: Network
-    client: Client
+    client: HttpClient
 
     @classmethod
     def make(cls, plan: Plan, world: ProcessDependencies) -> Visitor:
         """A visitor that uses this network."""
-        return cls(plan, world.network, Client(world.network))
+        return cls(plan, world.network, demo_client(world))
 
     async def get(
         self, address: Address, path: str, *, authority: str = "", headers: tuple[tuple[bytes, bytes], ...] = ()
@@ -100,8 +101,8 @@ class Visitor:
         """
         head = RequestHead(b"GET", path.encode(), (authority or str(address)).encode(), Headers.of(headers))
         with trio.move_on_after(PATIENCE):
-            answer, body = await self.client.request(address, head, most=MOST_BODY)
-            return answer.status, body.decode("utf-8", "replace")
+            response = await self.client.send(address, head, max_body=MOST_BODY)
+            return response.status, response.body.decode("utf-8", "replace")
         raise ConnectionLost(f"no response from {address} within {PATIENCE:.0f} seconds")
 
     async def page(self) -> Page:

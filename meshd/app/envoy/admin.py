@@ -38,7 +38,7 @@ class EnvoyAdmin:
     def __init__(self, path: str, world: ProcessDependencies) -> None:
         assert isinstance(world.network, SocketNetwork)
         connect = partial(_connect, world.network, path)
-        self._client = HttpClient(world.network, world.resolver, world.timers, connect=connect)
+        self._client = HttpClient(connect, world.timers)
 
     def close(self) -> None:
         """Close idle connections."""

@@ -79,7 +79,7 @@ class ServiceClient:
         self._dialler = Dialer(world.network, world.resolver, limits.connect)
         self._tls = world.tls(service.trust, ALPN, world.wall_clock)
         # The whole mutable state: the kept connections, and the limit for connections in use.
-        self._http = HttpClient(world.network, world.resolver, world.timers, connect=self._connect)
+        self._http = HttpClient(self._connect, world.timers)
         self._places = trio.CapacityLimiter(limits.connections)
 
     @property

@@ -1,7 +1,5 @@
 """An HTTP/1.1 client that keeps its connections open.
 
-The control plane, the agent and the clients of external services use it.
-
 All resources are limited: the caller sets the total time of a request and the maximum size of the response. The
 client follows no redirects and stores no cookies. The upstream side of the proxy does not use this module; it has its
 own connection pools.
@@ -17,21 +15,20 @@ from urllib.parse import urlsplit
 import attrs
 import trio
 
-from meshd.errors import ConfigError, ConnectionLost, DeadlineExceeded, MeshdError, ProtocolError, UpstreamError
-from meshd.net.abc import Connection, Network, Resolver, TlsInfo
+from meshd.errors import ConfigError, DeadlineExceeded, ProtocolError, UpstreamError
+from meshd.net.abc import Connection, Network, TlsInfo
 from meshd.net.address import Address
 from meshd.net.http.h1.client import H1ClientConnection, H1ClientStream
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
-from meshd.net.http.limits import MIB, SECONDS, HttpLimits
+from meshd.net.http.limits import MIB, SECONDS
 from meshd.net.timers import Timers
-from meshd.net.tls.connection import Verify, wrap_client
+from meshd.net.tls.connection import Verify
 
 MAX_BODY = 16 * MIB
 """The maximum size of a response, unless the caller sets another one."""
 ROUNDING = 0.001
 """Seconds. The minimum delay of a timer. With the frozen clock of tests, a timer with a shorter delay would never end."""
 MAX_IDLE = 4
-"""Maximum number of idle connections for each origin."""
 KEEP = 30 * SECONDS
 """Seconds until an idle connection is closed. This is less than the idle timeout of most servers (except Node, with 5
 s)."""
@@ -102,37 +99,31 @@ class StreamingResponse:
         return b"".join(pieces)
 
 
+async def connect_plain(network: Network, origin: Origin) -> Connection:
+    """Connect to an origin with an IP address and without TLS. ``net/clients/dialer.py`` connects to others."""
+    scheme, host, port = origin
+    if scheme == "https":
+        raise ConfigError(f"https://{host}:{port}: this client has no TLS settings")
+    return await network.connect(Address(host, port))
+
+
 class HttpClient:
     """Sends requests and keeps connections open. Its creator must close it.
 
     Args:
-        network: Opens connections.
-        resolver: Resolves names.
+        connect: Opens a connection, including TLS.
         timers: Closes idle connections; its ``run`` must be running.
-        tls: Returns the TLS settings for a host. It is called for each new ``https`` connection, so that the current
-            certificate is used. Without it, ``https`` is not possible.
-        limits: The limits of response heads.
-        connect: Opens all connections, including TLS, instead of the arguments above.
+        max_idle: The maximum number of idle connections for each origin.
     """
 
     def __init__(
-        self,
-        network: Network,
-        resolver: Resolver,
-        timers: Timers,
-        *,
-        tls: Callable[[str], ClientTls] | None = None,
-        limits: HttpLimits | None = None,
-        connect: Callable[[Origin], Awaitable[Connection]] | None = None,
+        self, connect: Callable[[Origin], Awaitable[Connection]], timers: Timers, *, max_idle: int = MAX_IDLE
     ) -> None:
+        self._connect = connect
+        self._timers = timers
+        self._max_idle = max_idle
         # The whole mutable state: idle connections by origin.
         self._idle: dict[Origin, list[H1ClientConnection]] = {}
-        self._network = network
-        self._resolver = resolver
-        self._timers = timers
-        self._tls = tls
-        self._limits = limits or HttpLimits()
-        self._connect = connect or self._dial
 
     async def request(
         self,
@@ -176,14 +167,28 @@ class HttpClient:
         """The same as ``request``, but the block can read the body in pieces; ``timeout`` includes the block."""
         origin, head = _request_head(method, url, headers, len(body))
         with trio.move_on_after(timeout):
-            client, stream, answer = await self._exchange(origin, head, body)
-            try:
-                yield StreamingResponse(answer, stream)
-            finally:
-                stream.finish()
-                self._keep(origin, client)
+            async with self._response(origin, head, body) as response:
+                yield response
             return
         raise DeadlineExceeded(f"{method} {url}: {timeout:g} seconds")
+
+    async def send(self, address: Address, head: RequestHead, *, max_body: int) -> ClientResponse:
+        """Send a request without a body to an address, which may differ from its authority.
+
+        The caller sets the deadline. Raises as ``request``.
+        """
+        async with self._response((head.scheme.decode(), address.host, address.port), head, b"") as response:
+            content = await response.read(max_body)
+        return ClientResponse(response.status, response.headers, content, response.tls)
+
+    @asynccontextmanager
+    async def _response(self, origin: Origin, head: RequestHead, body: bytes) -> AsyncIterator[StreamingResponse]:
+        client, stream, response_head = await self._exchange(origin, head, body)
+        try:
+            yield StreamingResponse(response_head, stream)
+        finally:
+            stream.finish()
+            self._keep(origin, client)
 
     def close(self) -> None:
         """Close idle connections, for example after a change of certificates. Running requests continue."""
@@ -200,7 +205,7 @@ class HttpClient:
             client = self._take(origin)
             kept = client is not None
             if client is None:
-                client = H1ClientConnection(await self._connect(origin), limits=self._limits)
+                client = H1ClientConnection(await self._connect(origin))
                 self._expire_later(origin, client, KEEP)
             stream = client.open()
             try:
@@ -214,25 +219,6 @@ class HttpClient:
             except BaseException:
                 stream.finish()
                 raise
-
-    async def _dial(self, origin: Origin) -> Connection:
-        scheme, host, port = origin
-        if scheme == "https" and self._tls is None:
-            raise ConfigError(f"https://{host}:{port}: this client has no TLS settings")
-        failure: MeshdError = ConnectionLost(f"{host}: no address")
-        for literal in await self._resolver.resolve(host):
-            try:
-                connection = await self._network.connect(Address(literal, port))
-            except ConnectionLost as error:
-                failure = error
-                continue
-            if self._tls is None or scheme == "http":
-                return connection
-            tls = self._tls(host)
-            return await wrap_client(
-                connection, tls.context, server_hostname=tls.server_name or host, verify=tls.verify
-            )
-        raise failure
 
     def _take(self, origin: Origin) -> H1ClientConnection | None:
         idle = self._idle.get(origin, [])
@@ -249,7 +235,7 @@ class HttpClient:
         idle = self._idle.setdefault(origin, [])
         idle.append(client)
         client.connection.on_hangup = lambda: self._drop(origin, client)
-        if len(idle) > MAX_IDLE:
+        if len(idle) > self._max_idle:
             self._drop(origin, idle[0])
 
     def _expire_later(self, origin: Origin, client: H1ClientConnection, seconds: float) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -23,7 +24,7 @@ from meshd.control.ca.attestation import AttestationMethods, KubernetesNode
 from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.net.grpc.calls import ClientCall
-from meshd.net.http.client import HttpClient
+from meshd.net.http.client import HttpClient, connect_plain
 from meshd.net.http.h2.client import connect_h2
 from meshd.net.network import SocketNetwork, open_socket_network
 from meshd.net.timers import Timers
@@ -119,7 +120,7 @@ async def test_a_program_gets_its_identity(
                 await ready.wait()
                 path = tmp_path / "run" / "agent.sock"
                 assert await fetch(network, path, nursery, timers) == "spiffe://cluster.local/ns/default/sa/payments"
-                client = HttpClient(network, world.resolver, timers)
+                client = HttpClient(partial(connect_plain, network), timers)
                 await look(client, world.estate.named["admin"])
                 client.close()
             life.cancel_scope.cancel()

@@ -7,12 +7,11 @@ import json
 import pytest
 import trio
 
-from meshd.app.demo.client import Client
 from meshd.app.demo.processes import PortReservations
-from meshd.app.demo.service import Service
+from meshd.app.demo.service import Service, demo_client
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
 from meshd.app.settings import Listening
-from meshd.errors import ConnectionLost, MeshdError
+from meshd.errors import ConnectionLost, MeshdError, ProtocolError
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead
 
@@ -40,13 +39,13 @@ async def started(nursery: trio.Nursery, world: ProcessDependencies, service: st
 async def test_an_application_answers() -> None:
     async with open_dependencies() as world, trio.open_nursery() as nursery:
         address = await started(nursery, world, "details")
-        client = Client(world.network)
+        client = demo_client(world)
         for _ in range(2):
-            answer, body = await client.request(address, head("/details/0"), most=10_000)
-            assert answer.status == 200
-            assert json.loads(body)["hops"][0]["version"] == "v2"
-        answer, _ = await client.request(address, head("/none"), most=10_000)
-        assert answer.status == 404
+            response = await client.send(address, head("/details/0"), max_body=10_000)
+            assert response.status == 200
+            assert json.loads(response.body)["hops"][0]["version"] == "v2"
+        response = await client.send(address, head("/none"), max_body=10_000)
+        assert response.status == 404
         client.close()
         nursery.cancel_scope.cancel()
 
@@ -55,25 +54,25 @@ async def test_one_application_asks_another() -> None:
     async with open_dependencies() as world, trio.open_nursery() as nursery:
         ratings = await started(nursery, world, "ratings")
         reviews = await started(nursery, world, "reviews", mesh=ratings)
-        client = Client(world.network)
-        _, body = await client.request(reviews, head("/reviews/0", traceparent=b"x"), most=10_000)
+        client = demo_client(world)
+        response = await client.send(reviews, head("/reviews/0", traceparent=b"x"), max_body=10_000)
         client.close()
-        assert json.loads(body)["reviews"][0]["rating"] == {"stars": 5, "color": "black"}
+        assert json.loads(response.body)["reviews"][0]["rating"] == {"stars": 5, "color": "black"}
         nursery.cancel_scope.cancel()
 
 
 async def test_an_answer_that_is_too_long() -> None:
     async with open_dependencies() as world, trio.open_nursery() as nursery:
         address = await started(nursery, world, "details")
-        with pytest.raises(ConnectionLost, match="more than 10 bytes"):
-            await Client(world.network).request(address, head("/details/0"), most=10)
+        with pytest.raises(ProtocolError, match="more than 10 bytes"):
+            await demo_client(world).send(address, head("/details/0"), max_body=10)
         nursery.cancel_scope.cancel()
 
 
 async def test_nobody_there() -> None:
     async with open_dependencies() as world:
         with pytest.raises(MeshdError):
-            await Client(world.network).request(NOBODY, head("/"), most=10)
+            await demo_client(world).send(NOBODY, head("/"), max_body=10)
 
 
 async def test_two_demos_choose_different_ports() -> None:

@@ -13,9 +13,9 @@ from trio.testing import MockClock
 
 from meshd.app.envoy.xds import HOLD, XdsServer
 from meshd.net.address import Address
-from meshd.net.http.client import HttpClient
+from meshd.net.http.client import HttpClient, connect_plain
 from meshd.net.http.server import serve_connection
-from meshd.net.memory import MemoryNetwork, StaticResolver
+from meshd.net.memory import MemoryNetwork
 from meshd.net.timers import Timers
 from meshd.proxy.envoy.resources import CLUSTERS, Resource, answer
 
@@ -33,7 +33,9 @@ class Asker:
         """Status and version."""
         question = {"version_info": version, "node": {"id": "x"}, "resource_names": [name] if name else []}
         body = json.dumps(question).encode()
-        found = await self._client.request("POST", f"http://desk/v3/discovery:{kind}", timeout=2 * HOLD, body=body)
+        found = await self._client.request(
+            "POST", f"http://{HERE.host}/v3/discovery:{kind}", timeout=2 * HOLD, body=body
+        )
         return found.status, json.loads(found.body)["version_info"] if found.body else ""
 
 
@@ -45,7 +47,7 @@ def saying(text: str) -> Resource:
 async def asker() -> AsyncIterator[Asker]:
     timers, network, desk = Timers(), MemoryNetwork(), XdsServer()
     listener = network.listen(HERE)
-    client = HttpClient(network, StaticResolver({"desk": (HERE.host,)}), timers)
+    client = HttpClient(partial(connect_plain, network), timers)
 
     async def accept(nursery: trio.Nursery) -> None:
         while True:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ssl
 import tempfile
+from functools import partial
 
 import pytest
 import trio
@@ -12,8 +13,9 @@ from trio.testing import MockClock
 from meshd.errors import ConfigError, ConnectionLost, DeadlineExceeded, ProtocolError, UpstreamError
 from meshd.net.abc import Connection
 from meshd.net.address import Address
+from meshd.net.clients.dialer import Dialer
 from meshd.net.http.abc import ServerStream
-from meshd.net.http.client import KEEP, ClientTls, HttpClient
+from meshd.net.http.client import KEEP, ClientTls, HttpClient, connect_plain
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.http.limits import HttpLimits
 from meshd.net.http.server import serve_connection
@@ -37,17 +39,15 @@ class Origin:
         self.timers = timers
         self.nursery = nursery
         self.context: ssl.SSLContext | None = None
-        self.client = HttpClient(
-            self.network, StaticResolver({"origin": ("10.0.0.9", "10.0.0.1")}), timers, tls=self.tls
-        )
+        self.dialer = Dialer(self.network, StaticResolver({"origin": ("10.0.0.9", "10.0.0.1")}))
+        self.client = HttpClient(self.connect, timers)
         self.trust: ssl.SSLContext | None = None
         nursery.start_soon(self.serve, self.listener)
         nursery.start_soon(self.serve, self.secure)
 
-    def tls(self, host: str) -> ClientTls:
-        assert host == "origin"
-        assert self.trust is not None
-        return ClientTls(self.trust)
+    async def connect(self, origin: tuple[str, str, int]) -> Connection:
+        scheme, host, port = origin
+        return await self.dialer.connect(host, port, ClientTls(self.trust) if scheme == "https" else None)
 
     async def serve(self, listener: object) -> None:
         while True:
@@ -214,6 +214,6 @@ def server_context(certificate: str, key: str) -> ssl.SSLContext:
 
 
 async def test_https_without_a_way_to_speak_it(origin: Origin, timers: Timers) -> None:
-    client = HttpClient(origin.network, StaticResolver({"origin": ("10.0.0.1",)}), timers)
+    client = HttpClient(partial(connect_plain, origin.network), timers)
     with pytest.raises(ConfigError, match="TLS"):
         await client.request("GET", "https://origin/", timeout=5)
