@@ -6,7 +6,8 @@ import re
 import tomllib
 from pathlib import Path
 
-from meshd.protocol.snapshot.formats import FEATURES, FORMAT
+from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES
+from meshd.protocol.snapshot.formats import FORMAT
 from tools.dependency_costs import MODULES
 
 ROOT = Path(__file__).parents[1]
@@ -28,8 +29,8 @@ def test_the_page_lists_exactly_the_dependencies() -> None:
 
 def test_the_page_lists_exactly_the_settings_of_the_newest_format() -> None:
     text = section("compatibility.md", "Versions of meshd")
-    newest = max(each.since for each in FEATURES if each.name)
+    newest = max(each.since for each in SNAPSHOT_FEATURES if each.name)
     assert f"with the format {FORMAT}, works" in text
     assert f"These settings need proxies with the format {newest}:" in text
     listed = re.findall(r"^- (.+)$", text.split("These settings need")[1], re.MULTILINE)
-    assert listed == [each.name for each in FEATURES if each.since == newest and each.name]
+    assert listed == [each.name for each in SNAPSHOT_FEATURES if each.since == newest and each.name]

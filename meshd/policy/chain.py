@@ -1,7 +1,9 @@
 """Creates the filters of a filter chain from their configuration, in the order in which they process a request.
 
-A new filter needs a module with its class, a value in ``protocol/snapshot/filters.py`` and a line in ``FILTERS``. The
-order is Istio's: authorization first, then limits, then the changes that a route makes. This order applies within a
+A new filter needs a module with its class, a value in ``protocol/snapshot/filters.py`` and a line in ``FILTERS``. If it
+has a kind of its own, it also needs a module and a line in ``config/extensions``.
+
+The order is Istio's: authorization first, then limits, then the changes that a route makes. This order applies within a
 filter chain and within a route, for any order of their specifications. The filters of a filter chain come before
 those of its routes. ``meshd explain`` and the access log show the names in this list.
 """

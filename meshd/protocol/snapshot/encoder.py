@@ -22,8 +22,8 @@ from meshd.errors import ConfigError
 from meshd.protocol.snapshot.codec import Codecs, DoWithout
 from meshd.protocol.snapshot.decoder import BRANCHES, MANIFEST, Encoded
 from meshd.protocol.snapshot.diff import replaced
-from meshd.protocol.snapshot.filters import Quotas, RateLimits
-from meshd.protocol.snapshot.formats import FEATURES, FORMAT, Feature
+from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES, Quotas, RateLimits
+from meshd.protocol.snapshot.formats import FORMAT, Feature
 from meshd.protocol.snapshot.limits import Allowance
 from meshd.protocol.snapshot.merkle import Names, Node, canonical, digest, write_digests, write_node
 from meshd.protocol.snapshot.root import Snapshot
@@ -54,7 +54,7 @@ class Written:
     leaves: dict[str, Leaf] = attrs.field(factory=dict, repr=False)
 
 
-_CURRENT_CODECS: Final = Codecs(FORMAT)
+_CURRENT_CODECS: Final = Codecs(FORMAT, features=SNAPSHOT_FEATURES)
 """All caches share them, because to create codecs takes longer than to write a small snapshot.
 
 They leave nothing out, so they have no state that belongs to one snapshot.
@@ -71,9 +71,9 @@ class EncodeMemo:
     # The whole mutable state: the codecs by the format of the reader; the written leaves by format, branch, name and id
     # of the object (the entry keeps the object, so the id stays unique), in one mapping for those used since the last
     # turn and one for those before it; and in the same way the last written halves of shared configuration.
-    def __init__(self, features: tuple[Feature, ...] = FEATURES) -> None:
+    def __init__(self, features: tuple[Feature, ...] = SNAPSHOT_FEATURES) -> None:
         self._features = features
-        self._codecs: dict[int, Codecs] = {FORMAT: _CURRENT_CODECS} if features is FEATURES else {}
+        self._codecs: dict[int, Codecs] = {FORMAT: _CURRENT_CODECS} if features is SNAPSHOT_FEATURES else {}
         self._now: dict[tuple[int, str, str, int], Leaf] = {}
         self._before: dict[tuple[int, str, str, int], Leaf] = {}
         self._last_now: dict[Hashable, Any] = {}

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import attrs
 
+from meshd.protocol.snapshot.formats import FEATURES, Feature
 from meshd.protocol.snapshot.limits import Allowance
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, Percent, Redirect, RouteMatch, StringMatch
 from meshd.protocol.snapshot.mixer_rules import MixerRules
@@ -515,3 +516,19 @@ FilterSpec = (
     | Quotas
     | Tracing
 )
+
+SNAPSHOT_FEATURES = (
+    Feature("adapters", 2, "Adapter", protects=True),
+    Feature("access lists", 2, "AccessLists", protects=True),
+    Feature("header policies", 2, "HeaderPolicies", protects=True),
+    Feature("quotas", 2, "Quotas", protects=True),
+    Feature("rules of Istio 1.4 (Mixer)", 2, "MixerRules", protects=True),
+    Feature("rate limits", 2, "RateLimits", protects=True),
+    Feature("rate limit services", 2, "RateLimitService", protects=True),
+    Feature("gRPC-Web", 2, "GrpcWeb", protects=False),
+    Feature("automatic certificates (ACME)", 3, "ChallengeResponses", protects=False),
+    Feature("traces", 2, "Tracing", protects=False),
+    Feature("external authorization (CUSTOM)", 2, "ExternalAuthorization", protects=True),
+    *FEATURES,
+)
+"""The format that added each filter, and all other additions (see ``formats.py``). The encoder uses this list."""

@@ -15,6 +15,8 @@ what this format has. Each addition to the snapshot needs one line in ``FEATURES
   than configured: authorization, mutual TLS, limits, and every condition of a match. A proxy that does not know such
   a feature keeps its old configuration, and the reason is shown. All other features are left out for such a proxy.
 
+The line of a new filter is in ``SNAPSHOT_FEATURES`` of ``filters.py``, beside its class.
+
 A new field needs a default value, and no field of an older format may change its type or default.
 ``tests/protocol/snapshot/test_formats.py`` compares the snapshot with the format of each release and reports missing
 lines. It cannot find a new value in a text field such as ``Condition.key``, so new values need their own field or
@@ -49,19 +51,9 @@ class Feature:
 
 FEATURES: Final[tuple[Feature, ...]] = (
     Feature("consistent hashing", 2, "Cluster.hashing", protects=False),
-    Feature("adapters", 2, "Adapter", protects=True),
-    Feature("access lists", 2, "AccessLists", protects=True),
-    Feature("header policies", 2, "HeaderPolicies", protects=True),
-    Feature("quotas", 2, "Quotas", protects=True),
-    Feature("rules of Istio 1.4 (Mixer)", 2, "MixerRules", protects=True),
     Feature("reports of Mixer rules (metrics, log lines, external adapters)", 2, "Telemetry.mixer", protects=False),
     Feature("labels of callers for Mixer rules", 2, "Peer.labels", protects=False),
-    Feature("rate limits", 2, "RateLimits", protects=True),
-    Feature("rate limit services", 2, "RateLimitService", protects=True),
     Feature("proxies that listen on all addresses of their machine", 2, "Registration.anywhere", protects=False),
-    Feature("gRPC-Web", 2, "GrpcWeb", protects=False),
-    Feature("automatic certificates (ACME)", 3, "ChallengeResponses", protects=False),
-    Feature("traces", 2, "Tracing", protects=False),
     Feature("outlier detection", 2, "Cluster.outlier_detection", protects=False),
     Feature("keep-alive of connections", 2, "Cluster.keepalive", "Cluster.pings", protects=False),
     Feature("maxConcurrentStreams", 2, "ConnectionLimits.max_concurrent_streams", protects=True),
@@ -116,7 +108,6 @@ FEATURES: Final[tuple[Feature, ...]] = (
     ),
     Feature("custom formats of access logs (accessLogFormat)", 2, "AccessLog.layout", protects=False),
     Feature("reasons that name invalid policies", 2, "AuthorizationPolicy.stands_in", protects=False),
-    Feature("external authorization (CUSTOM)", 2, "ExternalAuthorization", protects=True),
     Feature("custom metrics (Telemetry)", 2, "Telemetry.measures", protects=False),
     Feature("custom access logs (Telemetry)", 2, "Telemetry.access_logs", protects=False),
     Feature("", 2, "Telemetry.served", protects=False),
@@ -132,6 +123,6 @@ FEATURES: Final[tuple[Feature, ...]] = (
 )
 
 
-def by_part(features: Iterable[Feature] = FEATURES) -> Mapping[str, Feature]:
+def by_part(features: Iterable[Feature]) -> Mapping[str, Feature]:
     """The feature of each new part."""
     return {part: feature for feature in features for part in feature.covers}

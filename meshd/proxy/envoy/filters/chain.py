@@ -256,7 +256,7 @@ REQUESTS: Final[Mapping[type, Writer]] = {
     Cors: _AT_ROUTES_ONLY,
     HeaderEdit: _AT_ROUTES_ONLY,
 }
-"""The order of ``policy/chain.py``."""
+"""The order of ``policy/chain.py``. A configuration with any other filter is refused."""
 
 CONNECTIONS: Final[Mapping[type, Writer]] = {
     ExternalAuthorization: ext_authz.ext_authz_network_filters,
@@ -370,6 +370,12 @@ def _refuses(specification: FilterSpec) -> bool:
 def _written(writers: Mapping[type, Writer], filters: Sequence[FilterSpec], arrival: ConnectionOrigin) -> list[Json]:
     places = {kind: place for place, kind in enumerate(writers)}
     for each in filters:
+        if type(each) not in REQUESTS:
+            raise ConfigError(
+                f"Envoy does not support the filter {type(each).__name__}: start this proxy without --envoy, or remove "
+                "its resource",
+                origin=getattr(each, "resource", ""),
+            )
         if type(each) not in places:
             raise ConfigError(f"{type(each).__name__} is not a filter for connections")
     ordered = sorted(filters, key=lambda each: places[type(each)])

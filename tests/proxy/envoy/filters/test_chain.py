@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import attrs
 import pytest
 
@@ -69,8 +71,20 @@ def table(*filters: FilterSpec) -> RouteTable:
 
 
 def test_the_order_is_that_of_our_own_proxy() -> None:
-    assert [line.specification for line in FILTERS] == list(REQUESTS)
-    assert [line.specification for line in FILTERS if line.connections is not None] == list(CONNECTIONS)
+    known = [line for line in FILTERS if line.specification in REQUESTS]
+    assert [line.specification for line in known] == list(REQUESTS)
+    assert [line.specification for line in known if line.connections is not None] == list(CONNECTIONS)
+
+
+def test_a_filter_without_a_translation_is_refused() -> None:
+    @attrs.frozen
+    class Teapot:
+        resource: str
+
+    for translate in (partial(http_filters, tables=()), network_filters):
+        with pytest.raises(ConfigError, match="Envoy does not support the filter Teapot") as caught:
+            translate([Teapot("Teapot default/a")], leave=print)
+        assert caught.value.origin == "Teapot default/a"
 
 
 def test_what_routes_have_settings_for_comes_last() -> None:
