@@ -98,21 +98,21 @@ class Office:
         return at
 
 
-def measure(office: Office, pki: Pki, services: int, sidecars: int, changes: int) -> Iterator[str]:
+def measure(components: Office, pki: Pki, services: int, sidecars: int, changes: int) -> Iterator[str]:
     """Everything, line by line."""
     accounts = [f"svc{number % services}" for number in range(sidecars)]
     for account in dict.fromkeys(accounts):
         pki.issue(account)
-    office.start()
-    fleet = Fleet(office.port, office.home / "pki", clock=office.worked)
+    components.start()
+    fleet = Fleet(components.port, components.home / "pki", clock=components.worked)
     fleet.add(accounts[0], "node-0")
     fleet.run(lambda: bool(fleet.had), 120)
-    began, spent = time.perf_counter(), office.spent()
+    began, spent = time.perf_counter(), components.spent()
     for number, account in enumerate(accounts[1:], 1):
         fleet.add(account, f"node-{number}")
         fleet.run(lambda: fleet.coming < AT_ONCE, 60)
     fleet.run(lambda: not fleet.coming, 60)
-    yield f"{sidecars} sidecars joined in {time.perf_counter() - began:.1f} s, {office.spent()[0] - spent[0]:.1f} s of it processor time"
+    yield f"{sidecars} sidecars joined in {time.perf_counter() - began:.1f} s, {components.spent()[0] - spent[0]:.1f} s of it processor time"
     _settle(fleet)
     fleet.apart = True
 
@@ -124,14 +124,14 @@ def measure(office: Office, pki: Pki, services: int, sidecars: int, changes: int
         for number in range(changes):
             fleet.had.clear()
             fleet.worked.clear()
-            before = office.spent()
-            at = office.write(change(number))
+            before = components.spent()
+            at = components.write(change(number))
             fleet.run(lambda: len(fleet.had) >= sidecars, 120)
             # Until everybody waits again.
             _settle(fleet, 0.3)
-            loop += office.spent()[0] - before[0]
+            loop += components.spent()[0] - before[0]
             _settle(fleet)
-            beside += office.spent()[1] - before[1]
+            beside += components.spent()[1] - before[1]
             times += [each - at for each in fleet.had]
             works += [each - before[0] for each in fleet.worked]
         return (
@@ -143,17 +143,17 @@ def measure(office: Office, pki: Pki, services: int, sidecars: int, changes: int
 
     yield f"a route changes: {told(lambda number: documents(1, 60 + number))}"
     yield f"an endpoint moves: {told(lambda number: documents(1, 60, 10 + number))}"
-    yield f"control plane: {resident_kib(office.process.pid) / 1024:.0f} MiB"
-    office.process.kill()
-    office.process.wait()
+    yield f"control plane: {resident_kib(components.process.pid) / 1024:.0f} MiB"
+    components.process.kill()
+    components.process.wait()
     fleet.had.clear()
     fleet.apart = False
-    at = office.write(documents(1, 90))
-    office.start()
+    at = components.write(documents(1, 90))
+    components.start()
     fleet.run(lambda: len(fleet.had) >= sidecars, 300)
     yield (
         f"killed and started again: all had a change after {time.perf_counter() - at:.1f} s, "
-        f"{office.spent()[0]:.1f} s of it processor time"
+        f"{components.spent()[0]:.1f} s of it processor time"
     )
 
 
@@ -184,17 +184,19 @@ def main() -> None:
     asked = parser.parse_args()
     os.sched_setaffinity(0, {int(LOAD_CPU)})
     with tempfile.TemporaryDirectory() as folder:
-        office = Office(Path(folder))
+        components = Office(Path(folder))
         for each in ("store", "pki"):
-            (office.home / each).mkdir()
+            (components.home / each).mkdir()
         for number in range(asked.services):
-            (office.home / "store" / f"svc{number}.yaml").write_text(documents(number), encoding="utf-8")
+            (components.home / "store" / f"svc{number}.yaml").write_text(documents(number), encoding="utf-8")
         try:
-            for line in measure(office, Pki(office.home / "pki"), asked.services, asked.sidecars, asked.changes):
+            for line in measure(
+                components, Pki(components.home / "pki"), asked.services, asked.sidecars, asked.changes
+            ):
                 print(line, flush=True)
         finally:
-            office.process.kill()
-            office.process.wait()
+            components.process.kill()
+            components.process.wait()
 
 
 if __name__ == "__main__":

@@ -85,18 +85,18 @@ def load(
     for name, file in (("mesh", mesh_config), ("meshNetworks", mesh_networks)):
         if file is not None:
             apply_settings(loader, entries, findings, name, str(file))
-    return _settled(entries, findings)
+    return _merge(entries, findings)
 
 
 def _nothing_in(
     paths: Sequence[Path | str], entries: Iterable[Entry], findings: Iterable[Finding]
 ) -> Iterator[Finding]:
     """The paths without any content. A check of nothing would find no errors and look successful."""
-    told = {entry.file for entry in entries} | {finding.origin.file for finding in findings}
-    told |= {str(parent) for file in told for parent in Path(file).parents}
+    covered = {entry.file for entry in entries} | {finding.origin.file for finding in findings}
+    covered |= {str(parent) for file in covered for parent in Path(file).parents}
     for path in dict.fromkeys(map(str, map(Path, paths))):
         name = STDIN_NAME if path == STDIN else path
-        if name not in told:
+        if name not in covered:
             yield Finding(NOTHING_FOUND, Level.WARNING, "there is no configuration of a mesh here", origin=Origin(name))
 
 
@@ -109,7 +109,7 @@ def _without_directories(path: Path) -> list[Path]:
     return [each for each in inner if each == path or (each.suffix in SUFFIXES and each.is_file())]
 
 
-def _settled(entries: Sequence[Entry], findings: Iterable[Finding]) -> Loaded:
+def _merge(entries: Sequence[Entry], findings: Iterable[Finding]) -> Loaded:
     """Each resource once, in its newest API version. An invalid version counts only if there is no valid one."""
     merged = combine([apply_source_set({}, SourceSet("offline", tuple(entries), tuple(findings)))])
     good = {document.key for document in merged.documents if not document.stands_in}

@@ -55,12 +55,12 @@ class KubeAccess:
     """The name of the cluster in the kubeconfig."""
 
 
-def read_kubeconfig(text: str, beside: Path | None) -> KubeAccess:
+def read_kubeconfig(text: str, directory: Path | None) -> KubeAccess:
     """The access that the current context defines.
 
     Args:
         text: The content of the file.
-        beside: The directory for relative paths. None for a text from another machine, which must not name files.
+        directory: The directory for relative paths. None for a text from another machine, which must not name files.
 
     Raises:
         ConfigError: it is not valid.
@@ -75,19 +75,19 @@ def read_kubeconfig(text: str, beside: Path | None) -> KubeAccess:
     for field, why in REFUSED.items():
         if cluster.get(field) or user.get(field):
             raise ConfigError(why, path=field)
-    for field in FILES if beside is None else ():
+    for field in FILES if directory is None else ():
         if user.get(field):
             raise ConfigError("a kubeconfig of another cluster cannot name files: include their content", path=field)
-    beside = beside or Path("/")
+    directory = directory or Path("/")
     server = cluster.get("server")
     if not isinstance(server, str) or not server.startswith("https://"):
         raise ConfigError("expected https://HOST:PORT", path="server")
     return KubeAccess(
         server.rstrip("/"),
-        _either(cluster, "certificate-authority", beside) or None,
-        _text(user, "token") or _path(user, "tokenFile", beside),
-        _either(user, "client-certificate", beside),
-        _either(user, "client-key", beside),
+        _data_or_path(cluster, "certificate-authority", directory) or None,
+        _text(user, "token") or _path(user, "tokenFile", directory),
+        _data_or_path(user, "client-certificate", directory),
+        _data_or_path(user, "client-key", directory),
         str(context.get("cluster") or ""),
     )
 
@@ -101,20 +101,20 @@ def _named(config: Mapping[str, Any], listed: str, name: object, within: str) ->
     raise ConfigError(f"there is no {within} {name!r:.80}", path=listed)
 
 
-def _either(fields: Mapping[str, Any], name: str, beside: Path) -> str | Path:
+def _data_or_path(fields: Mapping[str, Any], name: str, directory: Path) -> str | Path:
     """Text in base64 (``NAME-data``), or a file."""
     data = _text(fields, f"{name}-data")
     if not data:
-        return _path(fields, name, beside)
+        return _path(fields, name, directory)
     try:
         return base64.b64decode(data, validate=True).decode("ascii", "replace")
     except binascii.Error as error:
         raise ConfigError("is not base64", path=f"{name}-data") from error
 
 
-def _path(fields: Mapping[str, Any], name: str, beside: Path) -> str | Path:
+def _path(fields: Mapping[str, Any], name: str, directory: Path) -> str | Path:
     found = _text(fields, name)
-    return beside / found if found else ""
+    return directory / found if found else ""
 
 
 def _text(fields: Mapping[str, Any], name: str) -> str:

@@ -32,7 +32,7 @@ class MeshConfigOverrideStore:
     files: MeshFiles
     loader: Loader = attrs.field(factory=Loader)
     # The whole mutable state: the last valid settings.
-    _good: Entry | None = attrs.field(default=None, init=False)
+    _last_valid: Entry | None = attrs.field(default=None, init=False)
 
     @property
     def name(self) -> str:
@@ -46,11 +46,11 @@ class MeshConfigOverrideStore:
         findings: list[Finding] = []
         for name, file in self.files.named:
             apply_settings(self.loader, entries, findings, name, str(file))
-        if self._good is not None and any(finding.level is Level.ERROR for finding in findings):
-            entries = [entry for entry in found.entries if entry.key != self._good.key] + [self._good]
+        if self._last_valid is not None and any(finding.level is Level.ERROR for finding in findings):
+            entries = [entry for entry in found.entries if entry.key != self._last_valid.key] + [self._last_valid]
         elif entries and entries[-1].file in {str(file) for _, file in self.files.named}:
             # The same object as long as its content does not change: see ``FileSource``.
-            self._good = entries[-1] = self._good if self._good == entries[-1] else entries[-1]
+            self._last_valid = entries[-1] = self._last_valid if self._last_valid == entries[-1] else entries[-1]
         return attrs.evolve(found, entries=tuple(entries), findings=(*found.findings, *findings))
 
 
@@ -65,9 +65,9 @@ def with_settings_of(store: Store, files: MeshFiles) -> Store:
     findings: list[Finding] = []
     for name, file in files.named:
         apply_settings(Loader(), [], findings, name, str(file))
-    wrong = next((finding for finding in findings if finding.level is Level.ERROR), None)
-    if wrong is not None:
-        raise StartError(str(wrong), exit_code=UNUSABLE)
+    invalid = next((finding for finding in findings if finding.level is Level.ERROR), None)
+    if invalid is not None:
+        raise StartError(str(invalid), exit_code=UNUSABLE)
     return MeshConfigOverrideStore(store, files)
 
 

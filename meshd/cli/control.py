@@ -11,7 +11,7 @@ import attrs
 import typer
 
 from meshd.app.control import registries
-from meshd.app.control.settings import CaFiles, ControlSettings, RegistryAt
+from meshd.app.control.settings import CaFiles, ControlSettings, RegistryUrl
 from meshd.app.settings import Listening, MeshFiles
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.cli.options import parsers, shared
@@ -196,7 +196,7 @@ def reached(text: str | ServiceAddress) -> ServiceAddress:
     return ServiceAddress(namespace, name)
 
 
-def registry_at(text: str) -> RegistryAt:
+def registry_at(text: str) -> RegistryUrl:
     """Parse ``SCHEME://PLACE``."""
     try:
         return registries.parse(text)
@@ -217,7 +217,7 @@ class Documents(NamedTuple):
         ),
     ]
     registry: Annotated[
-        list[RegistryAt] | None,
+        list[RegistryUrl] | None,
         typer.Option(
             "--registry",
             parser=registry_at,

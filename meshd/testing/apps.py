@@ -312,15 +312,15 @@ def authorizer(decide: Callable[[Received], bool | int]) -> Action:
 
     async def act(stream: ServerStream, received: Received) -> None:
         asked_by_grpc = (received.headers.get("content-type") or "").startswith("application/grpc")
-        said = decide(_described(received) if asked_by_grpc else received)
-        status = (200 if said else DENIED) if isinstance(said, bool) else said
+        decision = decide(_checked_request(received) if asked_by_grpc else received)
+        status = (200 if decision else DENIED) if isinstance(decision, bool) else decision
         answer = _grpc_answer(status) if asked_by_grpc else respond(status, b"")
         await answer.act(stream, received)
 
     return Action(act)
 
 
-def _described(received: Received) -> Received:
+def _checked_request(received: Received) -> Received:
     """The request in a gRPC check."""
     from meshd.net.grpc.wire import Unframer
     from meshd.policy.ext_authz.grpc import MESSAGES
@@ -343,13 +343,13 @@ def _grpc_answer(status: int) -> Action:
     from meshd.net.grpc.wire import Code, frame
     from meshd.policy.ext_authz.grpc import MESSAGES
 
-    said = MESSAGES.CheckResponse()
+    response = MESSAGES.CheckResponse()
     if status != 200:
-        said.status.code = Code.PERMISSION_DENIED
-        said.denied_response.status.code = status
+        response.status.code = Code.PERMISSION_DENIED
+        response.denied_response.status.code = status
     return respond(
         200,
-        frame(said.SerializeToString()),
+        frame(response.SerializeToString()),
         {"content-type": "application/grpc"},
         trailers={"grpc-status": "0"},
     )

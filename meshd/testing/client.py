@@ -104,7 +104,7 @@ class Call:
 
 
 @attrs.frozen(eq=False)
-class Neighbours:
+class MeshView:
     """A client's view of the mesh: the workload of each endpoint, and the requests of each workload."""
 
     nursery: trio.Nursery
@@ -120,9 +120,9 @@ class Neighbours:
 class Client:
     """Sends requests from one machine over reused connections, like real applications."""
 
-    def __init__(self, network: Network, neighbours: Neighbours) -> None:
+    def __init__(self, network: Network, view: MeshView) -> None:
         self._network = network
-        self._neighbours = neighbours
+        self._view = view
         # The whole mutable state: the idle connections.
         self._free: dict[tuple[Address, str], list[H1ClientConnection]] = {}
 
@@ -140,7 +140,7 @@ class Client:
         """
         with trio.move_on_after(call.timeout):
             return await self._send(call, to, records)
-        busy = self._neighbours.busy()
+        busy = self._view.busy()
         raise DeadlineExceeded(f"{f'{busy}; ' if busy else ''}{call.line}: {call.timeout:g} simulated seconds")
 
     async def _send(self, call: Call, to: Address, records: Records | None) -> Answer:
@@ -154,7 +154,7 @@ class Client:
             if expected is not None:
                 # A proxy that was killed in the meantime has no record.
                 with trio.move_on_after(1):
-                    await expected.there.wait()
+                    await expected.recorded.wait()
         finally:
             self._put_back(client, call, to)
             if records is not None:
@@ -162,8 +162,8 @@ class Client:
         await trio.testing.wait_all_tasks_blocked()
         record = expected.record if expected is not None else None
         answered = record is not None and record.detail == "via_upstream"
-        served_by, service = self._neighbours.name_of(record.endpoint) if record is not None and answered else ("", "")
-        hosts = self._neighbours.journal.hosts(record.request_id) if record is not None else ()
+        served_by, service = self._view.name_of(record.endpoint) if record is not None and answered else ("", "")
+        hosts = self._view.journal.hosts(record.request_id) if record is not None else ()
         return Answer(
             head.status, FieldView(head.headers), body, took, served_by, record, hosts, trailers, call.line, "", service
         )
@@ -186,7 +186,7 @@ class Client:
     async def _connection(self, call: Call, to: Address) -> ClientConnection:
         if call.protocol == "http":
             return self._take(call, to) or H1ClientConnection(await self._connect(call, to))
-        around = self._neighbours
+        around = self._view
         return await connect_h2(await self._connect(call, to), around.nursery, timers=around.timers)
 
     def _put_back(self, client: ClientConnection, call: Call, to: Address) -> None:

@@ -127,7 +127,7 @@ class MemoryStore:
         self._newest = max(self._wall_clock(), math.nextafter(self._newest, math.inf))
         written = _Text(read_entries(self._loader, text, name, self._newest))
         self._texts[name] = written
-        self._stir()
+        self._notify()
         return written.findings
 
     def put_documents(self, name: str, documents: Iterable[Document]) -> None:
@@ -136,7 +136,7 @@ class MemoryStore:
         self._texts[name] = _Text(
             tuple(Entry(each.key, each, rank=self._newest, file=each.origin.file) for each in documents)
         )
-        self._stir()
+        self._notify()
 
     def remove(self, name: str) -> None:
         """Delete a file.
@@ -145,7 +145,7 @@ class MemoryStore:
             KeyError: there is no file with this name.
         """
         del self._texts[name]
-        self._stir()
+        self._notify()
 
     @property
     def files(self) -> tuple[str, ...]:
@@ -169,7 +169,7 @@ class MemoryStore:
         entries = tuple(entry for _, text in sorted(self._texts.items()) for entry in text.entries)
         return SourceSet(self.name, entries, unsure=uncertain_files(entries))
 
-    def _stir(self) -> None:
+    def _notify(self) -> None:
         self._changes += 1
         self._changed.set()
         self._changed = trio.Event()

@@ -106,7 +106,7 @@ class Records:
         expected = self._waiting.pop(exchange.connection.peer, None)
         if expected is not None:
             expected.record = record
-            expected.there.set()
+            expected.recorded.set()
 
     @property
     def observer(self) -> Observer:
@@ -132,7 +132,7 @@ class Records:
 class Expected:
     """The future record of a request. Created by ``Records.expect``."""
 
-    there: trio.Event = attrs.field(factory=trio.Event)
+    recorded: trio.Event = attrs.field(factory=trio.Event)
     record: AccessRecord | None = None
 
 

@@ -99,7 +99,7 @@ class SimulatedMachine:
     resolver: Resolver
     hostname: str
     wall_clock: Callable[[], float]
-    chance: Callable[[str], random.Random]
+    make_rng: Callable[[str], random.Random]
     """Returns a new random number generator for a name."""
     nursery: trio.Nursery
     listens: Callable[[Address], bool] = lambda _address: False
@@ -107,7 +107,7 @@ class SimulatedMachine:
 
 
 @attrs.frozen(eq=False)
-class _Life(Generic[P]):
+class _Run(Generic[P]):
     program: P
     network: ProcessNetwork
     scope: trio.CancelScope
@@ -122,19 +122,19 @@ class Process(Generic[P]):
         failure: The error that ended it, None without an error.
     """
 
-    def __init__(self, name: str, make: Callable[[], P], ground: SimulatedMachine) -> None:
+    def __init__(self, name: str, make: Callable[[], P], host: SimulatedMachine) -> None:
         self.name = name
         self.failure: MeshdError | None = None
         self._make = make
-        self._ground = ground
+        self._host = host
         # The rest of the mutable state: the current run, and the number of starts.
-        self._life: _Life[P] | None = None
+        self._current: _Run[P] | None = None
         self._starts = 0
 
     @property
     def running(self) -> bool:
         """Whether it is running."""
-        return self._life is not None
+        return self._current is not None
 
     @property
     def program(self) -> P:
@@ -143,10 +143,10 @@ class Process(Generic[P]):
         Raises:
             RuntimeError: it is not running.
         """
-        if self._life is None:
+        if self._current is None:
             why = f": {self.failure}" if self.failure is not None else ""
             raise RuntimeError(f"{self.name} is not running{why}")
-        return self._life.program
+        return self._current.program
 
     def start(self) -> None:
         """Start it, without waiting until it is ready.
@@ -154,61 +154,61 @@ class Process(Generic[P]):
         Raises:
             RuntimeError: it is already running.
         """
-        if self._life is not None:
+        if self._current is not None:
             raise RuntimeError(f"{self.name} is already running")
         self._starts += 1
         self.failure = None
-        life = _Life(self._make(), ProcessNetwork(self._ground.machine), trio.CancelScope(), trio.Event())
-        self._life = life
-        self._ground.nursery.start_soon(self._run, life)
+        run = _Run(self._make(), ProcessNetwork(self._host.machine), trio.CancelScope(), trio.Event())
+        self._current = run
+        self._host.nursery.start_soon(self._run, run)
 
     async def kill(self) -> None:
         """End it immediately, as ``kill -9`` does: its connections are reset, and it sends no more data."""
-        life = self._life
-        if life is not None:
+        run = self._current
+        if run is not None:
             # The tasks are cancelled first, so that none of them reacts to the closed sockets.
-            life.scope.cancel()
-            life.network.die()
-            await life.ended.wait()
+            run.scope.cancel()
+            run.network.die()
+            await run.ended.wait()
 
     async def stop(self) -> None:
         """End it as SIGTERM does: it drains first."""
-        life = self._life
-        if life is not None:
-            await life.program.drain()
-            life.scope.cancel()
-            await life.ended.wait()
+        run = self._current
+        if run is not None:
+            await run.program.drain()
+            run.scope.cancel()
+            await run.ended.wait()
 
-    async def _run(self, life: _Life[P]) -> None:
-        ground = self._ground
+    async def _run(self, run: _Run[P]) -> None:
+        host = self._host
         timers = Timers()
-        world = ProcessDependencies(
-            network=life.network,
+        deps = ProcessDependencies(
+            network=run.network,
             timers=timers,
-            rng=ground.chance(f"{self.name}/{self._starts}"),
-            wall_clock=ground.wall_clock,
-            resolver=ground.resolver,
-            listens=ground.listens,
+            rng=host.make_rng(f"{self.name}/{self._starts}"),
+            wall_clock=host.wall_clock,
+            resolver=host.resolver,
+            listens=host.listens,
             key_maker=LocalKeyMaker(),
-            hostname=ground.hostname,
+            hostname=host.hostname,
             work=inline,
         )
         try:
             # As in a real process, an error in any task ends all tasks, including the timers. An expected error is
             # stored in `failure`. Any other error is a bug, and fails the test.
-            with life.scope:
+            with run.scope:
                 async with trio.open_nursery() as process_nursery:
                     process_nursery.start_soon(timers.run)
-                    await life.program.run(world)
+                    await run.program.run(deps)
                     process_nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:
             self.failure = expected_error(group)
             if self.failure is None:
                 raise
         finally:
-            life.network.die()
-            self._life = None
-            life.ended.set()
+            run.network.die()
+            self._current = None
+            run.ended.set()
 
 
 # One seed for all random decisions, including the order of tasks.
@@ -253,16 +253,16 @@ class Clocks:
 
     off: dict[str, float] = attrs.field(factory=dict)
     # The rest of the mutable state: the total of all jumps.
-    _leapt: float = 0.0
+    _jumps: float = 0.0
     _opened: float = attrs.field(factory=trio.current_time, init=False)
 
     def __call__(self) -> float:
         """Seconds since 1970 on the control plane's machine."""
-        return START + trio.current_time() - self._opened + self._leapt
+        return START + trio.current_time() - self._opened + self._jumps
 
     def leap(self, seconds: float) -> None:
         """Advance all clocks without running any task, as after a suspend of all machines."""
-        self._leapt += seconds
+        self._jumps += seconds
 
     def of(self, ip: str) -> Callable[[], float]:
         """The clock of a machine."""

@@ -37,12 +37,12 @@ from meshd.testing.machines import Clocks, unplugged, wires_of
 from meshd.testing.processes import HOST as CONTROL_HOST
 from meshd.testing.processes import ControlProcess, ProxyProcess
 from meshd.testing.responses import Answer, Fields
-from meshd.testing.workloads import Gateway, Machines, Outsider, Part, Service, Workload
+from meshd.testing.workloads import Gateway, Machines, Outsider, Service, Workload, WorkloadSpec
 
 # Finds calls without ``await`` in a test. Such calls are never sent.
 
 
-class Calls:
+class PendingCalls:
     """The calls of one mesh."""
 
     def __init__(self) -> None:
@@ -68,7 +68,7 @@ class Calls:
 
 SETTLE = 0.03
 """Seconds until a registration is part of the configuration (``control/registry/proxies.py`` waits 0.02)."""
-LOOK = 0.01
+POLL_INTERVAL = 0.01
 """Seconds between two checks."""
 
 
@@ -113,12 +113,12 @@ class Mesh:
         self._joining: list[ProxyProcess] = []
         self._unsettled = False
         self._files = 0
-        self._calls = Calls()
+        self._calls = PendingCalls()
         self.store = MemoryStore(self.wall_clock)
         self.control = ControlProcess(
             self.store,
             directory / "control",
-            self._machines.ground(CONTROL_HOST, "control"),
+            self._machines.host(CONTROL_HOST, "control"),
             trust_domain=settings.trust_domain,
             certificate_ttl=settings.certificate_ttl,
         )
@@ -207,7 +207,7 @@ class Mesh:
         with trio.move_on_after(timeout):
             await trio.sleep(SETTLE)
             while self.control.unsettled(self.proxies):  # noqa: ASYNC110 - looking costs nothing on virtual time
-                await trio.sleep(LOOK)
+                await trio.sleep(POLL_INTERVAL)
             self._unsettled = False
             return
         raise RuntimeError(f"not settled within {timeout:g} seconds: {self.control.unsettled(self.proxies)}")
@@ -275,7 +275,7 @@ class Mesh:
         """
         scripts = topology.scripts(name, behaviour, versions, by_version, self.service)
         declared = topology.declared(name, namespace, self.store.documents)
-        part = Part(
+        spec = WorkloadSpec(
             name,
             namespace,
             account or declared.account or name,
@@ -286,14 +286,14 @@ class Mesh:
             sidecar,
             group,
         )
-        topology.check(part, scripts, protocol, self.services)
+        topology.check(spec, scripts, protocol, self.services)
         if protocol != "http" and not declared.known:
-            self.store.put(f"service/{namespace}/{name}", topology.service_document(part, protocol))
+            self.store.put(f"service/{namespace}/{name}", topology.service_document(spec, protocol))
         added = tuple(
             self._machines.workload(
                 topology.workload_name(name, version),
                 script,
-                topology.as_version(part, version),
+                topology.as_version(spec, version),
                 self.control,
             )
             for version, script in scripts.items()
@@ -336,8 +336,8 @@ class Mesh:
         """
         shown = tuple(sorted((labels or {"istio": "ingressgateway"}).items()))
         node = f"{name}-{len(self.gateways) + 1}"
-        whose = Account(namespace, account or name, name, shown)
-        gateway = self._machines.gateway(whose, node, ports or {}, self.control)
+        workload = Account(namespace, account or name, name, shown)
+        gateway = self._machines.gateway(workload, node, ports or {}, self.control)
         self.gateways.append(gateway)
         self._joining.append(gateway.proxy)
         self._unsettled = True

@@ -46,7 +46,7 @@ LOOPBACK = "127.0.0.1"
 OUTBOUND = Address(LOOPBACK, 15001)
 INBOUND_PORT = 15006
 ADMIN = Address(LOOPBACK, 15000)
-READY_LOOKS = 0.01
+POLL_INTERVAL = 0.01
 """Seconds between two checks."""
 
 Access = Callable[[], ControlAccess]
@@ -60,11 +60,11 @@ class ProxyProcess(Process[Proxy]):
         self,
         name: str,
         make: Callable[[Observer], Proxy],
-        ground: SimulatedMachine,
+        host: SimulatedMachine,
         note: Callable[[AccessRecord], None] | None = None,
     ) -> None:
         self.records = Records(note)
-        super().__init__(name, lambda: make(self.records.observer), ground)
+        super().__init__(name, lambda: make(self.records.observer), host)
 
     @property
     def log(self) -> tuple[AccessRecord, ...]:
@@ -120,7 +120,7 @@ class ProxyProcess(Process[Proxy]):
             while self.unready():
                 if self.failure is not None:
                     raise self.failure
-                await trio.sleep(READY_LOOKS)
+                await trio.sleep(POLL_INTERVAL)
             return
         raise RuntimeError(f"{self.name} was not ready within {timeout:g} seconds: {self.unready()}")
 
@@ -132,7 +132,7 @@ class ProxyProcess(Process[Proxy]):
 
     async def admin(self, path: str, method: str = "GET") -> tuple[int, bytes]:
         """Send a request to its admin interface. Returns status and body."""
-        client = HttpClient(partial(connect_plain, self._ground.machine), Timers())
+        client = HttpClient(partial(connect_plain, self._host.machine), Timers())
         try:
             answer = await client.request(method, f"http://{ADMIN}{path}", timeout=30.0)
         finally:
@@ -157,18 +157,18 @@ class SidecarWorkload:
 
 
 def sidecar_program(
-    stand: SidecarWorkload, access: Access, state: Path, adapters: Path | None
+    sidecar: SidecarWorkload, access: Access, state: Path, adapters: Path | None
 ) -> Callable[[Observer], Proxy]:
     """Returns a function that creates a sidecar, as ``meshd sidecar --upstream :PORT --service NAME`` does."""
 
     def make(observer: Observer) -> Proxy:
         settings = SidecarSettings(
-            upstream=stand.app,
+            upstream=sidecar.app,
             inbound=Listening(Address("", INBOUND_PORT), asked=True),
             outbound=Listening(OUTBOUND, asked=True),
-            advertise=Address(stand.advertised, 0),
-            binds=stand.binds,
-            workload=Workload(stand.namespace, stand.account, stand.service, stand.labels, stand.group),
+            advertise=Address(sidecar.advertised, 0),
+            binds=sidecar.binds,
+            workload=Workload(sidecar.namespace, sidecar.account, sidecar.service, sidecar.labels, sidecar.group),
             control=access(),
             state=state,
             adapters=adapters,
@@ -212,7 +212,7 @@ class ControlProcess(Process[ControlPlane]):
     """The control plane. Created by the mesh. Its state directory and its store remain when it stops."""
 
     def __init__(
-        self, store: MemoryStore, state: Path, ground: SimulatedMachine, *, trust_domain: str, certificate_ttl: float
+        self, store: MemoryStore, state: Path, host: SimulatedMachine, *, trust_domain: str, certificate_ttl: float
     ) -> None:
         self.state = state
         """Its state directory: the CA, tokens, audit log, registrations."""
@@ -227,25 +227,25 @@ class ControlProcess(Process[ControlPlane]):
             advertise_locally=False,
             logging=Logging(access_log="off"),
         )
-        super().__init__("control", lambda: ControlPlane(settings, store), ground)
+        super().__init__("control", lambda: ControlPlane(settings, store), host)
 
     @property
-    def office(self) -> Components:
+    def components(self) -> Components:
         """Its parts: authority, tokens, nodes, publisher.
 
         Raises:
             RuntimeError: it does not run.
         """
-        office = self.program.office
-        if office is None:
+        components = self.program.components
+        if components is None:
             raise RuntimeError("the control plane is still starting")
-        return office
+        return components
 
     @property
     def nodes(self) -> tuple[NodeStatus, ...]:
         """The output of ``meshd proxy-status``."""
-        office = self.office
-        return office.nodes.rows(office.api.polling.version_of)
+        components = self.components
+        return components.nodes.rows(components.api.polling.version_of)
 
     @property
     def findings(self) -> tuple[Finding, ...]:
@@ -254,7 +254,7 @@ class ControlProcess(Process[ControlPlane]):
 
     def token(self, service_account: str, *, namespace: str = "default", ttl: float = 600.0, node: str = "") -> str:
         """A join token, as from ``meshd token create``."""
-        tokens = TokenStore(self.state / "tokens", self._ground.wall_clock)
+        tokens = TokenStore(self.state / "tokens", self._host.wall_clock)
         return tokens.create(namespace, service_account, ttl=ttl, node=node)[1]
 
     def access(self, service_account: str, namespace: str) -> ControlAccess:
@@ -279,8 +279,8 @@ class ControlProcess(Process[ControlPlane]):
         """Why some of these proxies do not run the current configuration, "" when all do."""
         if not self._store.clean or not self._published() or not self.program.settled:
             return "the control plane has not published the store yet"
-        office = self.office
-        nodes = {node.key.name: node for node in office.nodes}
+        components = self.components
+        nodes = {node.key.name: node for node in components.nodes}
         for proxy in proxies:
             if not proxy.running:
                 continue
@@ -290,7 +290,7 @@ class ControlProcess(Process[ControlPlane]):
             node = nodes.get(status.node)
             if node is None:
                 return f"{proxy.name} is not registered ({status.problem or 'no problem is known'})"
-            wanted = office.api.polling.version_of(node)
+            wanted = components.api.polling.version_of(node)
             if wanted not in (status.version, status.refused):
                 return f"{proxy.name} does not run {wanted[:12]} yet ({status.problem or 'no problem is known'})"
             if node.status is None or wanted not in (node.status.applied, node.status.refused):
@@ -298,4 +298,6 @@ class ControlProcess(Process[ControlPlane]):
         return ""
 
     def _published(self) -> bool:
-        return self.running and self.program.office is not None and self.program.office.publisher.mesh is not None
+        return (
+            self.running and self.program.components is not None and self.program.components.publisher.mesh is not None
+        )

@@ -88,9 +88,9 @@ class Text:
         if self.absent or self.present is False:
             return "none"
         words = {"prefix": "beginning with", "suffix": "ending in", "contains": "containing", "regex": "matching"}
-        said = [repr(self.exact)] if self.exact is not None else []
-        said += [f"{word} {getattr(self, name)!r}" for name, word in words.items() if getattr(self, name) is not None]
-        return " and ".join(said) or "any"
+        parts = [repr(self.exact)] if self.exact is not None else []
+        parts += [f"{word} {getattr(self, name)!r}" for name, word in words.items() if getattr(self, name) is not None]
+        return " and ".join(parts) or "any"
 
 
 @attrs.frozen(kw_only=True)
@@ -292,8 +292,8 @@ class Answer:
     @property
     def grpc_status(self) -> int | None:
         """The gRPC status, None when there is none."""
-        said = self.trailers.get("grpc-status") or self.headers.get("grpc-status") or ""
-        return int(said) if said.isdecimal() else None
+        value = self.trailers.get("grpc-status") or self.headers.get("grpc-status") or ""
+        return int(value) if value.isdecimal() else None
 
     def expect(
         self,
@@ -367,8 +367,8 @@ class Answer:
         if self.attempts > 1 or len(self.hosts) > 1:
             tried = f" ({', '.join(self.hosts)})" if self.hosts else ""
             parts.append(f"in {self.attempts} attempt{'' if self.attempts == 1 else 's'}{tried}")
-        told = "; ".join(part for part in (self.reason, self.hint) if part)
-        return " ".join(parts) + (f": {told}" if told else "")
+        reasons = "; ".join(part for part in (self.reason, self.hint) if part)
+        return " ".join(parts) + (f": {reasons}" if reasons else "")
 
     def __repr__(self) -> str:
         body = self.body if len(self.body) <= LONGEST_BODY else self.body[:LONGEST_BODY] + b"..."

@@ -54,12 +54,12 @@ async def open_mesh(
     with seeded_scheduler(seed), _directory(directory) as place:
         # An exception of the test is raised without an exception group, so that failed assertions are easy to read.
         failure: BaseException | None = None
-        waiting = _Patience(patience, trio.lowlevel.current_task())
+        watchdog = _Watchdog(patience, trio.lowlevel.current_task())
         # All processes of the mesh run in this nursery. A bug in one of them fails the test.
         async with trio.open_nursery() as mesh_nursery:
             settings = Settings(seed, trust_domain, certificate_ttl, beside)
             mesh = Mesh(mesh_nursery, place, settings)
-            mesh_nursery.start_soon(waiting.watch, mesh_nursery.cancel_scope)
+            mesh_nursery.start_soon(watchdog.watch, mesh_nursery.cancel_scope)
             mesh.control.start()
             await mesh.control.ready()
             try:
@@ -73,8 +73,8 @@ async def open_mesh(
         lost = mesh.forgotten()
         if failure is not None:
             raise failure
-        if waiting.ended:
-            raise RuntimeError(waiting.ended)
+        if watchdog.ended:
+            raise RuntimeError(watchdog.ended)
         if lost:
             raise RuntimeError(f"a call has no await, so it was not sent: write await; {', '.join(lost)}")
 
@@ -108,7 +108,7 @@ def run_mesh(test: Callable[[Mesh], Awaitable[T]], seed: int = 1, **options: Any
     return trio.run(main, clock=MockClock(autojump_threshold=0))
 
 
-class _Patience:
+class _Watchdog:
     """Ends a test that waits for something impossible. Such a test only uses processor time."""
 
     def __init__(self, seconds: float, task: trio.lowlevel.Task) -> None:

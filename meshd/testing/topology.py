@@ -23,7 +23,7 @@ from meshd.text import similar_names
 if TYPE_CHECKING:
     from meshd.testing.apps import Script
     from meshd.testing.responses import Answer
-    from meshd.testing.workloads import Gateway, Part, Service, Workload
+    from meshd.testing.workloads import Gateway, Service, Workload, WorkloadSpec
 
 PORT = 9080
 """The default port of applications, the same as in Bookinfo."""
@@ -79,20 +79,20 @@ def scripts(
     return found or {"": behaviour}
 
 
-def check(part: Part, versions: Iterable[str], protocol: str, services: Mapping[str, Service]) -> None:
+def check(spec: WorkloadSpec, versions: Iterable[str], protocol: str, services: Mapping[str, Service]) -> None:
     """Check whether a service can be added.
 
     Raises:
         ValueError: it cannot; the message has the reason.
     """
-    name, namespace = part.service, part.namespace
-    wrong = misnamed(name, namespace, part.account, versions)
+    name, namespace = spec.service, spec.namespace
+    wrong = misnamed(name, namespace, spec.account, versions)
     if wrong:
         raise ValueError(wrong)
     if protocol not in PROTOCOLS:
         raise ValueError(f"{protocol!r} is not a protocol of a service: it must be one of {', '.join(PROTOCOLS)}")
-    if not 0 < part.port < 65536:
-        raise ValueError(f"{part.port} is not a port: expected 1 to 65535")
+    if not 0 < spec.port < 65536:
+        raise ValueError(f"{spec.port} is not a port: expected 1 to 65535")
     if any((each.name, each.namespace) == (name, namespace) for each in services.values()):
         raise ValueError(
             f"there is already a service {name!r} in namespace {namespace!r};"
@@ -124,22 +124,22 @@ def workload_name(service: str, version: str) -> str:
     return f"{service}-{version}" if version else service
 
 
-def as_version(part: Part, version: str) -> Part:
+def as_version(spec: WorkloadSpec, version: str) -> WorkloadSpec:
     """A part with the label ``version``."""
     if not version:
-        return part
-    return attrs.evolve(part, labels=tuple(sorted({**dict(part.labels), "version": version}.items())))
+        return spec
+    return attrs.evolve(spec, labels=tuple(sorted({**dict(spec.labels), "version": version}.items())))
 
 
-def service_document(part: Part, protocol: str) -> str:
+def service_document(spec: WorkloadSpec, protocol: str) -> str:
     """A Service whose port has another protocol than HTTP/1.1.
 
     A sidecar's registration does not support this yet.
     """
-    ports = [(protocol, part.port), *([(f"{protocol}-80", 80)] if protocol != "tcp" else [])]
-    lines = [f"  - {{name: {name}, port: {port}, targetPort: {part.port}}}" for name, port in ports]
-    head = f"apiVersion: v1\nkind: Service\nmetadata: {{name: {part.service}, namespace: {part.namespace}}}\nspec:\n"
-    return f"{head}  selector: {{meshd.dev/service: {part.service}}}\n  ports:\n" + "\n".join(lines)
+    ports = [(protocol, spec.port), *([(f"{protocol}-80", 80)] if protocol != "tcp" else [])]
+    lines = [f"  - {{name: {name}, port: {port}, targetPort: {spec.port}}}" for name, port in ports]
+    head = f"apiVersion: v1\nkind: Service\nmetadata: {{name: {spec.service}, namespace: {spec.namespace}}}\nspec:\n"
+    return f"{head}  selector: {{meshd.dev/service: {spec.service}}}\n  ports:\n" + "\n".join(lines)
 
 
 def declared(name: str, namespace: str, documents: Iterable[Document]) -> Role:

@@ -22,7 +22,7 @@ from meshd.net.address import Address
 from meshd.net.memory import MemoryMachine, MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from meshd.testing.apps import FakeApp, Received, Script, Site
-from meshd.testing.client import TIMEOUT, Call, Client, Neighbours, UnknownWorkload
+from meshd.testing.client import TIMEOUT, Call, Client, MeshView, UnknownWorkload
 from meshd.testing.logs import OF_A_COPY, AccessRecord, Journal
 from meshd.testing.machines import Clocks, SimulatedMachine, make_seeded_random
 from meshd.testing.processes import (
@@ -306,7 +306,7 @@ def _bytes(body: bytes | str) -> bytes:
 
 
 @attrs.frozen
-class Part:
+class WorkloadSpec:
     """The settings of a workload.
 
     ``account`` is its service account. ``labels`` are all its labels except ``app``. ``port`` is the port of its
@@ -365,48 +365,48 @@ class Machines:
         self._ready = ready
         self._timers = Timers()
         nursery.start_soon(self._timers.run)
-        self._neighbours = Neighbours(nursery, self._timers, self._name_of, self.journal, self._busy)
+        self._view = MeshView(nursery, self._timers, self._name_of, self.journal, self._busy)
         # The whole mutable state: the machines by address, and their number.
         self._by_ip: dict[str, tuple[Workload, str]] = {}
         self._machines = 0
-        self._strangers = 0
+        self._outsiders = 0
 
-    def ground(self, ip: str, hostname: str) -> SimulatedMachine:
+    def host(self, ip: str, hostname: str) -> SimulatedMachine:
         """The environment of a process on a machine."""
-        chance = partial(make_seeded_random, self._seed)
+        make_rng = partial(make_seeded_random, self._seed)
         machine = self.network.machine(ip)
         return SimulatedMachine(
-            machine, self.resolver, hostname, self._clocks.of(ip), chance, self._nursery, machine.listens
+            machine, self.resolver, hostname, self._clocks.of(ip), make_rng, self._nursery, machine.listens
         )
 
-    def workload(self, name: str, script: Script, part: Part, control: ControlProcess) -> Workload:
+    def workload(self, name: str, script: Script, spec: WorkloadSpec, control: ControlProcess) -> Workload:
         """Add a machine with an application and its sidecar, and start both."""
         ip, machine = self._machine()
-        workload = Workload(name, Address(ip, part.port), Client(machine, self._neighbours), self._ready)
-        here = Address(LOOPBACK if part.sidecar else "", part.port)
-        site = Site(self._nursery, machine, here, self._timers, part.http)
+        workload = Workload(name, Address(ip, spec.port), Client(machine, self._view), self._ready)
+        here = Address(LOOPBACK if spec.sidecar else "", spec.port)
+        site = Site(self._nursery, machine, here, self._timers, spec.http)
         workload.app = FakeApp(name, script, site, workload.call)
-        self._by_ip[ip] = workload, part.service
+        self._by_ip[ip] = workload, spec.service
         workload.app.start()
-        if part.sidecar:
-            workload.sidecar = self._sidecar(workload, part, control)
+        if spec.sidecar:
+            workload.sidecar = self._sidecar(workload, spec, control)
             workload.sidecar.start()
         else:
             workload.app.on_request = partial(self._note_request, name)
         return workload
 
-    def _sidecar(self, workload: Workload, part: Part, control: ControlProcess) -> ProxyProcess:
-        app = Address(LOOPBACK, part.port)
-        workload.binds = {bind: bind_of(bind, FIRST_BIND + n) for n, bind in enumerate(part.binds)}
+    def _sidecar(self, workload: Workload, spec: WorkloadSpec, control: ControlProcess) -> ProxyProcess:
+        app = Address(LOOPBACK, spec.port)
+        workload.binds = {bind: bind_of(bind, FIRST_BIND + n) for n, bind in enumerate(spec.binds)}
         binds = tuple(workload.binds.values())
-        stand = SidecarWorkload(
-            part.service, part.namespace, part.account, part.labels, app, workload.ip, binds, part.group
+        sidecar = SidecarWorkload(
+            spec.service, spec.namespace, spec.account, spec.labels, app, workload.ip, binds, spec.group
         )
-        name = f"{workload.name}.{part.namespace}"
-        access: Access = partial(control.access, part.account, part.namespace)
-        program = sidecar_program(stand, access, self._directory / name, self.adapters)
+        name = f"{workload.name}.{spec.namespace}"
+        access: Access = partial(control.access, spec.account, spec.namespace)
+        program = sidecar_program(sidecar, access, self._directory / name, self.adapters)
         note = partial(self._note_record, workload.name)
-        return ProxyProcess(name, program, self.ground(workload.ip, workload.name), note)
+        return ProxyProcess(name, program, self.host(workload.ip, workload.name), note)
 
     def gateway(self, account: Account, node: str, ports: Mapping[int, int], control: ControlProcess) -> Gateway:
         """Add a machine with a gateway, and start it."""
@@ -414,21 +414,21 @@ class Machines:
         access: Access = partial(control.access, account.service_account, account.namespace)
         program = gateway_program(account, dict(ports), access, self._directory / node, self.adapters)
         gateway = Gateway(
-            account.service, ip, ProxyProcess(node, program, self.ground(ip, node)), dict(ports), self.outsider()
+            account.service, ip, ProxyProcess(node, program, self.host(ip, node)), dict(ports), self.outsider()
         )
         gateway.proxy.start()
         return gateway
 
     def outsider(self) -> Outsider:
         """Add a machine outside of the mesh, with its own address."""
-        self._strangers += 1
-        ip = f"203.0.113.{self._strangers}"
+        self._outsiders += 1
+        ip = f"203.0.113.{self._outsiders}"
         contexts = TlsContexts(NoIdentity(), wall_clock=self._clocks)
 
         def trusting(roots: str) -> ssl.SSLContext:
             return contexts.web_client(alpn=("http/1.1",), roots_pem=roots)
 
-        return Outsider(ip, Client(self.network.machine(ip), self._neighbours), trusting, self._ready)
+        return Outsider(ip, Client(self.network.machine(ip), self._view), trusting, self._ready)
 
     def _machine(self) -> tuple[str, MemoryMachine]:
         self._machines += 1

@@ -26,30 +26,30 @@ def test_each_once_for_as_long_as_it_holds(found, caplog):
     caplog.set_level(logging.INFO, "meshd.app.findings")
     log = FindingLog()
     one = found(BROKEN % 1)
-    log.tell(one)
+    log.update(one)
     said = len(caplog.records)
     assert said == len(one) > 0
     assert "a.yaml:4:8" in caplog.text
-    log.tell(one)
+    log.update(one)
     assert len(caplog.records) == said
 
 
 def test_all_mended_is_said_once(found, caplog):
     caplog.set_level(logging.INFO, "meshd.app.findings")
     log = FindingLog()
-    log.tell(())
+    log.update(())
     assert not caplog.records
-    log.tell(found(BROKEN % 1))
+    log.update(found(BROKEN % 1))
     caplog.clear()
-    log.tell(())
-    log.tell(())
+    log.update(())
+    log.update(())
     assert [record.getMessage() for record in caplog.records] == ["the configuration has no errors any more"]
 
 
 def test_a_directory_of_nonsense_does_not_fill_the_log(found, caplog):
     caplog.set_level(logging.INFO, "meshd.app.findings")
     many = found("".join(BROKEN % number for number in range(2 * MOST_AT_ONCE)))
-    FindingLog().tell(many)
+    FindingLog().update(many)
     assert len(caplog.records) == MOST_AT_ONCE + 1
     assert caplog.records[-1].getMessage() == f"and {len(set(map(str, many))) - MOST_AT_ONCE} more findings"
 
@@ -58,8 +58,8 @@ def test_what_configures_no_proxy_has_one_line(found, caplog):
     caplog.set_level(logging.INFO, "meshd.app.findings")
     log = FindingLog()
     jobs = "".join(f"apiVersion: batch/v1\nkind: Job\nmetadata: {{name: a{number}}}\n---\n" for number in range(9))
-    log.tell(found(jobs + "replicas: 3\n"))
+    log.update(found(jobs + "replicas: 3\n"))
     [line] = [record.getMessage() for record in caplog.records]
     assert line.startswith("10 documents configure no proxy, in ")
-    log.tell(found(jobs + "replicas: 3\n"))
+    log.update(found(jobs + "replicas: 3\n"))
     assert len(caplog.records) == 1

@@ -41,7 +41,7 @@ async def test_step_by_step(autojump_clock: trio.testing.MockClock) -> None:
     async with open_mesh(certificate_ttl=TEN_MINUTES) as mesh:
         await shop(mesh)
         await call(mesh)
-        before = mesh.control.office.authority.pin
+        before = mesh.control.components.authority.pin
         steps(mesh).prepare()
         with pytest.raises(Refused, match=r"proxies that have not received it yet\. Wait"):
             steps(mesh).activate()
@@ -49,7 +49,7 @@ async def test_step_by_step(autojump_clock: trio.testing.MockClock) -> None:
         assert trusted(mesh) == {2}
         steps(mesh).activate()
         await go_on(mesh, 20)
-        assert mesh.control.office.authority.pin != before
+        assert mesh.control.components.authority.pin != before
         with pytest.raises(Refused, match="may be in use until 2026-01-01T00:10:"):
             steps(mesh).forget()
         # Signed by different roots, old and new believe each other.
@@ -66,7 +66,7 @@ async def test_who_has_slept_through_it_is_believed_and_believes(autojump_clock:
     """The old root vouches for the new one: for proxies that only know the old one, and for old pins."""
     async with open_mesh(certificate_ttl=TEN_MINUTES) as mesh:
         page = await shop(mesh)
-        pin = mesh.control.office.authority.pin
+        pin = mesh.control.components.authority.pin
         await page.proxy.kill()
         steps(mesh).prepare()
         await mesh.sleep(6)
@@ -74,7 +74,7 @@ async def test_who_has_slept_through_it_is_believed_and_believes(autojump_clock:
             steps(mesh).activate()
         steps(mesh).activate(force=True)
         await mesh.sleep(6)
-        assert mesh.control.office.authority.pin != pin
+        assert mesh.control.components.authority.pin != pin
         await page.proxy.restart()
         await mesh.settled()
         await call(mesh)
@@ -83,7 +83,7 @@ async def test_who_has_slept_through_it_is_believed_and_believes(autojump_clock:
 
 async def remove_by_force(mesh: Mesh) -> str:
     """Replace the root before any proxy has renewed its certificate. Returns the old root."""
-    old = mesh.control.office.authority.bundle.roots[0]
+    old = mesh.control.components.authority.bundle.roots[0]
     steps(mesh).prepare()
     await mesh.sleep(10)
     steps(mesh).activate()
@@ -114,7 +114,7 @@ async def test_a_proxy_drops_a_removed_root_without_a_new_certificate(
 
     async with open_mesh() as mesh:
         await shop(mesh)
-        monkeypatch.setattr(mesh.control.office.audit, "append", full)
+        monkeypatch.setattr(mesh.control.components.audit, "append", full)
         await remove_by_force(mesh)
         await mesh.sleep(30)
         assert trusted(mesh) == {1}
@@ -128,10 +128,10 @@ async def test_by_itself(autojump_clock: trio.testing.MockClock) -> None:
         page = (await mesh.service("productpage")).workload
         del mesh.control.access
         await mesh.service("reviews")
-        before = mesh.control.office.authority.pin
+        before = mesh.control.components.authority.pin
         steps(mesh).prepare(by_itself=True)
         await go_on(mesh, 90, every=10)
-        assert mesh.control.office.authority.pin != before
+        assert mesh.control.components.authority.pin != before
         await go_on(mesh, 1.2 * TEN_MINUTES, every=60)
         assert trusted(mesh) == {1}
         assert len(list((mesh.control.state / "roots").glob("*.pem"))) == 1
@@ -154,7 +154,7 @@ async def test_one_that_was_made_by_the_first_release(tmp_path: Path, autojump_c
         with pytest.raises(Refused, match=r"yet: productpage.*, reviews-v1"):
             steps(mesh).activate()
         await mesh.control.restart()
-        old = id_of(mesh.control.office.authority.bundle.roots[0])
+        old = id_of(mesh.control.components.authority.bundle.roots[0])
         assert (steps(mesh).roots.until(old) or 0) > mesh.wall_clock() + TEN_MINUTES - 10
         await mesh.sleep(40)
         steps(mesh).activate()

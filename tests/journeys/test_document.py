@@ -70,7 +70,7 @@ async def test_a_change_is_live_within_a_second(mesh: Mesh) -> None:
 @pytest.mark.slow
 async def test_changes_that_come_together_are_one(mesh: Mesh) -> None:
     await shop(mesh)
-    publisher = mesh.control.office.publisher
+    publisher = mesh.control.components.publisher
     before = publisher.generation
     for _ in range(5):
         mesh.put(virtual_service(TO("v2")), "reviews.yaml")

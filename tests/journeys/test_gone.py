@@ -74,8 +74,8 @@ async def test_a_service_that_has_gone_is_not_called_in_plain_text(
             assert answer.reason.startswith("UH; reviews")
     assert [each.code for each in mesh.control.findings if "reviews" in each.resource] == ["MD0092"]
     # Its operator gives it up: its name is like any other.
-    assert mesh.control.office.services.forget("reviews", "default") == "reviews.default.svc.cluster.local"
-    assert bool(mesh.control.office.nodes.silent.forget("reviews", "default")) is silent
+    assert mesh.control.components.services.forget("reviews", "default") == "reviews.default.svc.cluster.local"
+    assert bool(mesh.control.components.nodes.silent.forget("reviews", "default")) is silent
     await mesh.sleep(1)
     await mesh.settled()
     answer = await mesh.call("productpage", "GET", "http://reviews:9080/")
@@ -108,7 +108,7 @@ async def test_a_service_that_comes_back_is_called_again(mesh: Mesh) -> None:
     await mesh.workload("reviews").proxy.ready()
     await mesh.settled()
     assert (await mesh.call("productpage", "GET", "http://reviews:9080/")).served_by == "reviews"
-    assert mesh.control.office.services.gone == ()
+    assert mesh.control.components.services.gone == ()
 
 
 async def test_a_port_that_a_service_does_not_have_is_named(mesh: Mesh) -> None:

@@ -29,7 +29,7 @@ WAY = ("unknown", "istio-ingressgateway", "productpage-v1", "reviews-v2", "ratin
 
 
 async def graph(mesh: Mesh, query: str = "seconds=60") -> GraphResponse:
-    return read(GraphResponse, (await mesh.control.office.api.graph.show(query)).body)
+    return read(GraphResponse, (await mesh.control.components.api.graph.show(query)).body)
 
 
 def between(found: GraphResponse, source: str, target: str) -> GraphEdge | None:
@@ -125,5 +125,5 @@ async def test_who_leaves_does_not_come_back_and_its_last_requests_count(mesh: M
     edge = between(await graph(mesh, "history=1"), "productpage", "reviews")
     assert edge is not None
     assert sum(minute.requests for minute in edge.minutes) == 1
-    ways = [account.about.way for account in mesh.control.office.api.graph._memory.accounts]
+    ways = [account.about.way for account in mesh.control.components.api.graph._memory.accounts]
     assert sorted(ways) == [CLIENT, SERVER], "each end has told of it"

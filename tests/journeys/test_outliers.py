@@ -54,16 +54,16 @@ async def test_the_control_plane_knows_who_is_left_alone_by_whom(mesh: Mesh) -> 
     mesh.service("productpage")
     mesh.service("curious")
     mesh.apply(RULES)
-    office = mesh.control.office
+    components = mesh.control.components
 
     async def explained(sender: str) -> tuple[list[dict[str, Any]], str]:
         call = {"url": "http://reviews/", "from": f"default/{sender}"}
-        assert office.parts.explain is not None
-        (answer,) = json.loads(await office.parts.explain(json.dumps({"calls": [call], "text": {}}).encode()))
+        assert components.api_context.explain is not None
+        (answer,) = json.loads(await components.api_context.explain(json.dumps({"calls": [call], "text": {}}).encode()))
         return answer["explanation"]["ejected"], answer["text"]
 
     def told() -> dict[str, int]:
-        return {each.name: each.hosts for each in office.api.questions.nodes_response().ejecting}
+        return {each.name: each.hosts for each in components.api.questions.nodes_response().ejecting}
 
     # Every poll waits by now.
     await mesh.sleep(5)

@@ -50,7 +50,7 @@ async def silence_v1(mesh: Mesh) -> None:
         stall(wire)
     mesh.network.on_wire = on_wire
     await mesh.sleep(70)
-    assert [each.node.service for each in mesh.control.office.nodes.silent.rows] == ["reviews"]
+    assert [each.node.service for each in mesh.control.components.nodes.silent.rows] == ["reviews"]
 
 
 async def served(mesh: Mesh, path: str = "/") -> set[str]:
@@ -83,7 +83,7 @@ async def test_it_is_used_beside_a_sidecar_without_an_application(mesh: Mesh) ->
 @pytest.mark.parametrize("end", ["forgotten", "expired"])
 async def test_it_is_removed(mesh: Mesh, end: str) -> None:
     await silence_v1(mesh)
-    silent = mesh.control.office.nodes.silent
+    silent = mesh.control.components.nodes.silent
     if end == "forgotten":
         assert silent.forget("reviews-v1", "default")
     else:
@@ -95,10 +95,10 @@ async def test_it_is_removed(mesh: Mesh, end: str) -> None:
 
 async def test_a_ban_removes_it(mesh: Mesh) -> None:
     await silence_v1(mesh)
-    office = mesh.control.office
-    (key,) = office.nodes.silent.endpoints
-    office.authority.bans.add(Ban(NODE, key.name, mesh.wall_clock()))
-    assert office.authority.bans.all
-    office.let_banned_go()
+    components = mesh.control.components
+    (key,) = components.nodes.silent.endpoints
+    components.authority.bans.add(Ban(NODE, key.name, mesh.wall_clock()))
+    assert components.authority.bans.all
+    components.disconnect_banned()
     await mesh.sleep(5)
     assert await served(mesh, "/v1") == {"UH"}

@@ -31,15 +31,15 @@ async def test_ten_years(autojump_clock: trio.testing.MockClock) -> None:
     async with open_mesh(certificate_ttl=90 * DAY, patience=230) as mesh:
         await shop(mesh)
         end = mesh.wall_clock() + 10.5 * YEAR
-        pins, serials = [mesh.control.office.authority.pin], set()
+        pins, serials = [mesh.control.components.authority.pin], set()
         while mesh.wall_clock() < end:
             await pass_by(mesh, 80 * DAY)
             await call(mesh)
             identity = mesh.workload("reviews").proxy.identity
             assert identity is not None
             serials.add(identity.serial)
-            if mesh.control.office.authority.pin != pins[-1]:
-                pins.append(mesh.control.office.authority.pin)
+            if mesh.control.components.authority.pin != pins[-1]:
+                pins.append(mesh.control.components.authority.pin)
         assert len(pins) == 2
         assert len(serials) > 45
         assert identity.bundle_pem.count("BEGIN") == 1
@@ -70,11 +70,11 @@ async def test_another_root_while_a_machine_was_off(mesh: Mesh) -> None:
     steps(mesh).prepare(by_itself=True)
     await pass_by(mesh, 0.4 * DAY)
     await pass_by(mesh, 0.4 * DAY)
-    assert len(mesh.control.office.authority.bundle.roots) == 2
+    assert len(mesh.control.components.authority.bundle.roots) == 2
     await page.proxy.restart()
     await mesh.settled()
     await call(mesh)
     for _ in range(3):
         await pass_by(mesh, 0.5 * DAY)
         await call(mesh)
-    assert len(mesh.control.office.authority.bundle.roots) == 1
+    assert len(mesh.control.components.authority.bundle.roots) == 1

@@ -75,7 +75,7 @@ def test_a_control_plane_that_is_killed_leaves_all_or_nothing(tmp_path: Path) ->
     chance = random.Random(7)
     for life in range(4):
         (state / "control.sock").unlink(missing_ok=True)
-        with running(tmp_path, *control) as office:
+        with running(tmp_path, *control) as components:
             wait_ready(state / "control.sock")
             if life:
                 (said,) = texts(store)
@@ -86,7 +86,7 @@ def test_a_control_plane_that_is_killed_leaves_all_or_nothing(tmp_path: Path) ->
             asking.start()
             # From before the first file is written until after the last was moved.
             time.sleep(chance.uniform(0.05, 1.2))
-            office.process.kill()
+            components.process.kill()
             asking.join()
     (state / "control.sock").unlink()
     with running(tmp_path, *control):
@@ -106,7 +106,7 @@ def test_a_full_disk_refuses_a_change_and_keeps_what_is_there(tmp_path: Path, di
     store, state = disk / "store", tmp_path / "state"
     store.mkdir()
     control = ("control", "--store", str(store), "--state", str(state), "--listen", "127.0.0.1:0", "--console", "off")
-    with running(tmp_path, *control) as office:
+    with running(tmp_path, *control) as components:
         wait_ready(state / "control.sock")
         owner = state / "control.sock"
         assert ask(owner, "apply", routes("before"))["version"]
@@ -117,4 +117,4 @@ def test_a_full_disk_refuses_a_change_and_keeps_what_is_there(tmp_path: Path, di
         (disk / "filler").unlink()
         assert ask(owner, "apply", routes("after"))["version"]
         assert texts(store) == {"after"}
-        assert office.stop() == 0
+        assert components.stop() == 0

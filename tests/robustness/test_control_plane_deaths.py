@@ -38,7 +38,9 @@ def being_written(state: Path) -> bool:
     return any(re.fullmatch(r"\..+\.\d+\.[0-9a-f]{8}", path.name) for path in state.rglob(".*"))
 
 
-def die_writing(office: Program, store: Path, state: Path, numbers: Iterator[int], say: Callable[[str], None]) -> None:
+def die_writing(
+    components: Program, store: Path, state: Path, numbers: Iterator[int], say: Callable[[str], None]
+) -> None:
     """Change things until something is caught half-way; after a few changes any moment is good."""
     for number in islice(numbers, 3):
         change(store, state, number)
@@ -46,9 +48,9 @@ def die_writing(office: Program, store: Path, state: Path, numbers: Iterator[int
         until = time.monotonic() + 0.5
         while time.monotonic() < until:
             if being_written(state):
-                office.process.kill()
+                components.process.kill()
                 return
-    office.process.kill()
+    components.process.kill()
 
 
 def registrar(api: str, identity: Path) -> Callable[[str], None]:
@@ -88,22 +90,22 @@ def test_deaths_in_the_middle_of_writing(tmp_path: Path) -> None:
         while not state.exists():
             assert time.monotonic() < deadline
     with ExitStack() as stack:
-        with control() as office:
-            pin = office.wait_for(r"ca_hash=(\S+)")[1]
-            api = office.wait_for(r"api=https://(127\.0\.0\.1:\d+)")[1]
+        with control() as components:
+            pin = components.wait_for(r"ca_hash=(\S+)")[1]
+            api = components.wait_for(r"api=https://(127\.0\.0\.1:\d+)")[1]
             gateway = stack.enter_context(running_forked(tmp_path, *door))
             port = int(gateway.wait_for(r"ready .*0\.0\.0\.0_8080=127\.0\.0\.1:(\d+)")[1])
         register = registrar(api, tmp_path / "gateway" / "identity.json")
         tally = stack.enter_context(under_load(port, keeping=2, fresh=1, http2=1))
         for _ in range(DEATHS):
-            with control(api) as office:
-                assert office.wait_for(r"ca_hash=(\S+)")[1] == pin
-                die_writing(office, store, state, numbers, register)
-            assert TROUBLE.search(office.text) is None, office.text
+            with control(api) as components:
+                assert components.wait_for(r"ca_hash=(\S+)")[1] == pin
+                die_writing(components, store, state, numbers, register)
+            assert TROUBLE.search(components.text) is None, components.text
             for path in state.rglob("*.json"):
                 json.loads(path.read_bytes())
-        with control(api) as office:
-            office.wait_for(r"ca_hash=(\S+)")
+        with control(api) as components:
+            components.wait_for(r"ca_hash=(\S+)")
             last = next(numbers)
             change(store, state, last)
             gateway.wait_for(r"(?s)failed.*(?:control plane responds|poll works again)")
@@ -113,8 +115,8 @@ def test_deaths_in_the_middle_of_writing(tmp_path: Path) -> None:
                 time.sleep(0.05)
             tokens = TokenStore(state / "tokens", time.time).list()
             assert [each.service_account for each in tokens] == [f"account-{each}" for each in range(last + 1)]
-            assert office.stop() == 0
-            assert TROUBLE.search(office.text) is None, office.text
+            assert components.stop() == 0
+            assert TROUBLE.search(components.text) is None, components.text
         assert tally.failures == []
         assert tally.statuses == {200}
         assert "Traceback" not in gateway.text

@@ -57,8 +57,8 @@ def test_full_and_free_again(tmp_path: Path, disk: Path) -> None:
     door = ("gateway", "--port", "8080=127.0.0.1:0", "--state", str(disk / "gateway"), "--access-log", str(log), *QUIET)
     kept = disk / "control" / "last-good" / "index.json"
     with ExitStack() as programs:
-        office = programs.enter_context(running(tmp_path, *control, "--console", "off"))
-        office.wait_for("INFO serving")
+        components = programs.enter_context(running(tmp_path, *control, "--console", "off"))
+        components.wait_for("INFO serving")
         gateway = programs.enter_context(running(tmp_path, *door))
         port = int(gateway.wait_for(r"ready .*0\.0\.0\.0_8080=127\.0\.0\.1:(\d+)")[1])
         with under_load(port) as tally:
@@ -69,7 +69,7 @@ def test_full_and_free_again(tmp_path: Path, disk: Path) -> None:
             gateway.wait_for("(?s)configuration applied.*configuration applied")
             gateway.wait_for("the state directory cannot be written")
             gateway.wait_for("the access log cannot be written")
-            office.wait_for("the present configuration cannot be stored for a restart")
+            components.wait_for("the present configuration cannot be stored for a restart")
             assert (manifest.read_bytes(), kept.read_bytes()) == (old, index)
             (disk / "filler").unlink()
             size = log.stat().st_size
@@ -77,7 +77,7 @@ def test_full_and_free_again(tmp_path: Path, disk: Path) -> None:
             until(lambda: manifest.read_bytes() != old and kept.read_bytes() != index)
         assert tally.failures == []
         assert tally.statuses == {200}
-        for each in office, gateway:
+        for each in components, gateway:
             assert "Traceback" not in each.text
             each.process.kill()
             each.process.wait()

@@ -81,8 +81,8 @@ def test_renewed_under_requests_and_an_outage_longer_than_a_life(tmp_path: Path,
 
     sidecar = ("sidecar", "--outbound", "127.0.0.1:0", *QUIET)
     hello = (*sidecar, "--upstream", f":{app}", "--service", "hello", "--inbound", "127.0.0.1:0", "--state", "hello")
-    with running(tmp_path, *control("127.0.0.1:0")) as office:
-        api = office.wait_for(r"api=https://(127\.0\.0\.1:\d+)")[1]
+    with running(tmp_path, *control("127.0.0.1:0")) as components:
+        api = components.wait_for(r"api=https://(127\.0\.0\.1:\d+)")[1]
         server = running(tmp_path, *hello)
         client = running(tmp_path, *sidecar, "--service", "client", "--state", "client")
         with server as there, client as here:
@@ -93,7 +93,7 @@ def test_renewed_under_requests_and_an_outage_longer_than_a_life(tmp_path: Path,
                 there.wait_for("(?s)" + ".*".join(["certificate obtained"] * RENEWALS))
             assert tally.failures == []
             assert tally.statuses == {200}
-            office.process.kill()
+            components.process.kill()
             # While only the server's certificate has expired, the client sees a reset and cannot know the reason.
             for each in there, here:
                 each.wait_for("ERROR the certificate has expired and cannot be renewed")

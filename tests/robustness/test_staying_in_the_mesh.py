@@ -66,13 +66,13 @@ def test_a_restart_without_its_control_plane(tmp_path: Path) -> None:
     (tmp_path / "store").mkdir()
     control = ("control", "--store", "store", "--state", "control", "--listen", "127.0.0.1:0", "--console", "off")
     sidecar = (*SIDECAR, *QUIET, "--service", "s", "--state", "sidecar")
-    with running(tmp_path, *control) as office:
-        office.wait_for("INFO serving")
+    with running(tmp_path, *control) as components:
+        components.wait_for("INFO serving")
         with running(tmp_path, *sidecar) as program:
             program.wait_for("found a control plane on this machine")
             program.wait_for("INFO ready")
             assert program.stop() == 0
-        assert office.stop() == 0
+        assert components.stop() == 0
     with running(tmp_path, *sidecar) as program:
         program.wait_for("this proxy belongs to one and waits for it")
         program.wait_for("started with the stored configuration")

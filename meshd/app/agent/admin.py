@@ -15,9 +15,9 @@ from meshd.proxy.agent.node import NodeAgent
 from meshd.telemetry.metrics.prometheus import Registry
 
 
-def admin_server(agent: NodeAgent, door: WorkloadApiServer, timers: Timers) -> SmallServer:
+def admin_server(agent: NodeAgent, server: WorkloadApiServer, timers: Timers) -> SmallServer:
     """The server. It also responds at the machine's own addresses, because probes of a container use them."""
-    registry = _measured(agent, door)
+    registry = _registry(agent, server)
     return SmallServer(
         {
             "/ready": Action(lambda _query: ready_page(agent.waiting_for())),
@@ -48,7 +48,7 @@ def _entries(agent: NodeAgent) -> Page:
     return Page(text.encode() + b"\n", content_type="application/json")
 
 
-def _measured(agent: NodeAgent, door: WorkloadApiServer) -> Registry:
+def _registry(agent: NodeAgent, server: WorkloadApiServer) -> Registry:
     registry = Registry()
     for name, text, source in (
         ("ready", "1 when programs can get their identities, else 0.", lambda: not agent.waiting_for()),
@@ -59,7 +59,7 @@ def _measured(agent: NodeAgent, door: WorkloadApiServer) -> Registry:
             "Time when the first of these certificates expires, in seconds since 1970; 0 without certificates.",
             agent.first_expiry,
         ),
-        ("connections", "Number of connected programs.", lambda: door.connections),
+        ("connections", "Number of connected programs.", lambda: server.connections),
     ):
         registry.gauge(f"meshd_agent_{name}", text).labels().follow(source)
     return registry

@@ -15,7 +15,7 @@ from meshd.app.process import runtime as process_runtime
 from meshd.app.process.runtime import ProcessDependencies, listen
 from meshd.app.process.systemd import Service
 from meshd.app.proxy import discovery
-from meshd.app.proxy.sources.late import LOOK, NOBODY_YET
+from meshd.app.proxy.sources.late import NO_CONTROL_PLANE, SEARCH_INTERVAL
 from meshd.app.settings import AgentSettings, ControlAccess, MachineCertificate
 from meshd.app.state import agent_socket, remember_control, state_home
 from meshd.certs import files as certs_files
@@ -53,27 +53,27 @@ class AgentProgram:
         """The agent, once it runs."""
         return self._agent
 
-    async def run(self, world: ProcessDependencies) -> None:
+    async def run(self, deps: ProcessDependencies) -> None:
         """See ``Program``."""
         settings = self.settings
         state = settings.state or state_home(os.environ) / "agent"
-        access = await self._find_control(world)
-        agent = self._agent = self._make(access, state, world)
+        access = await self._find_control(deps)
+        agent = self._agent = self._create_agent(access, state, deps)
         # `meshd check` reads the address.
         remember_control(state, access)
         agent.load()
-        path, listener = self._open_door(world)
+        path, listener = self._open_socket(deps)
         try:
             # An error of the agent is fatal. Errors of single clients do not end the socket's server.
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(agent.run)
-                door = WorkloadApiServer(agent, world.timers, world.wall_clock)
-                nursery.start_soon(door.serve, listener)
-                if (admin := listen(world, settings.admin, "admin")) is not None:
+                server = WorkloadApiServer(agent, deps.timers, deps.wall_clock)
+                nursery.start_soon(server.serve, listener)
+                if (admin := listen(deps, settings.admin, "admin")) is not None:
                     from meshd.app.agent.admin import admin_server
 
-                    nursery.start_soon(admin_server(agent, door, world.timers).serve, admin)
-                nursery.start_soon(_tell_ready, agent, path, world)
+                    nursery.start_soon(admin_server(agent, server, deps.timers).serve, admin)
+                nursery.start_soon(_report_ready, agent, path, deps)
         finally:
             path.unlink(missing_ok=True)
             agent.close()
@@ -84,20 +84,20 @@ class AgentProgram:
     def reload(self) -> None:
         """See ``Program``. There is nothing to reload, because the agent receives all changes itself."""
 
-    async def _find_control(self, world: ProcessDependencies) -> ControlAccess:
+    async def _find_control(self, deps: ProcessDependencies) -> ControlAccess:
         """The control plane of the flags, or this user's own on this machine as soon as it runs."""
-        told = False
-        while (access := discovery.find_control(self.settings.control, os.environ, world.wall_clock)) is None:
-            if not told:
-                logger.warning("waiting: %s", NOBODY_YET)
-            told = True
-            await trio.sleep(LOOK)
+        logged = False
+        while (access := discovery.find_control(self.settings.control, os.environ, deps.wall_clock)) is None:
+            if not logged:
+                logger.warning("waiting: %s", NO_CONTROL_PLANE)
+            logged = True
+            await trio.sleep(SEARCH_INTERVAL)
         return access
 
-    def _open_door(self, world: ProcessDependencies) -> tuple[Path, SocketListener[Arrival]]:
+    def _open_socket(self, deps: ProcessDependencies) -> tuple[Path, SocketListener[Arrival]]:
         runtime = runtime_directory(os.environ)
         path = self.settings.socket or agent_socket(runtime, os.environ, os.geteuid())
-        assert isinstance(world.network, SocketNetwork), "the kernel identifies the programs that connect"
+        assert isinstance(deps.network, SocketNetwork), "the kernel identifies the programs that connect"
         try:
             if path.parent == runtime:
                 # A control plane of this user stores its credential here.
@@ -105,13 +105,13 @@ class AgentProgram:
             elif not path.parent.exists():
                 path.parent.mkdir(parents=True)
                 path.parent.chmod(0o755)
-            return path.absolute(), open_socket(world.network, path)
+            return path.absolute(), open_socket(deps.network, path)
         except OSError as error:
             raise StartError(f"--socket {path}: {(error.strerror or str(error)).lower()}") from error
         except ConfigError as error:
             raise StartError(f"--socket {error}") from error
 
-    def _make(self, access: ControlAccess, state: Path, world: ProcessDependencies) -> NodeAgent:
+    def _create_agent(self, access: ControlAccess, state: Path, deps: ProcessDependencies) -> NodeAgent:
         settings = self.settings
         control, *others = access.addresses
         config = AgentConfig(
@@ -126,19 +126,19 @@ class AgentProgram:
         )
         # A machine has only one agent, and it creates many keys. It therefore does not start a child process for each
         # key.
-        keys = world.key_maker or LocalKeyMaker()
-        outside = AgentWorld(world.network, world.resolver, world.rng, keys, world.wall_clock, world.estate)
+        keys = deps.key_maker or LocalKeyMaker()
+        agent_deps = AgentWorld(deps.network, deps.resolver, deps.rng, keys, deps.wall_clock, deps.resources)
         file = NodeFile(state / KEYS)
-        proof = self._proof(access, config.limits, world)
+        proof = self._proof(access, config.limits, deps)
         try:
             if not settings.keep_keys:
                 # An earlier run may have stored the keys.
                 file.remove()
-            return NodeAgent(config, outside, proof, file=file if settings.keep_keys else None)
+            return NodeAgent(config, agent_deps, proof, file=file if settings.keep_keys else None)
         except (ConfigError, OSError) as error:
             raise StartError(f"--state {error}") from error
 
-    def _proof(self, access: ControlAccess, limits: AgentLimits, world: ProcessDependencies) -> Prove | None:
+    def _proof(self, access: ControlAccess, limits: AgentLimits, deps: ProcessDependencies) -> Prove | None:
         """The proof of this machine's identity. None: use the join token, if there is one."""
         settings = self.settings
         if settings.certificate is not None:
@@ -148,17 +148,17 @@ class AgentProgram:
         if settings.kubernetes_token is not None:
             return attestation_token_getter(partial(_kubernetes, settings.node, settings.kubernetes_token), limits)
         if access.token.startswith(LOCAL):
-            node = settings.node or world.hostname
+            node = settings.node or deps.hostname
             return attestation_token_getter(lambda _: JoinRequest(node), limits, bearer=access.token)
         return None
 
 
-async def _tell_ready(agent: NodeAgent, path: Path, world: ProcessDependencies) -> None:
+async def _report_ready(agent: NodeAgent, path: Path, deps: ProcessDependencies) -> None:
     held = agent.held
     while agent.waiting_for():
         held = await agent.wait_change(held)
     logger.info("programs get their identities at SPIFFE_ENDPOINT_SOCKET=unix://%s", path)
-    world.on_ready()
+    deps.on_ready()
 
 
 def _certificate(node: str, files: MachineCertificate, challenge: str) -> JoinRequest:

@@ -35,9 +35,9 @@ from meshd.protocol.snapshot.encoder import Half
 logger = logging.getLogger(__name__)
 
 SECONDS: Final = 1.0
-LOOK: Final = 1 * SECONDS
+POLL_INTERVAL: Final = 1 * SECONDS
 """The pause between two checks for hosts of gateways that have connected."""
-PATIENCE: Final = 10 * SECONDS
+DELIVERY_TIMEOUT: Final = 10 * SECONDS
 """The longest wait until the gateways run a configuration with a challenge. A gateway may have lost its connection."""
 LEASE: Final = 300 * SECONDS
 """The time for which a control plane has the right to order. After its end, another one continues."""
@@ -104,22 +104,22 @@ class SharedHosts:
         if own != hosts or (own and now >= again):
             try:
                 text = json.dumps({"hosts": own, "until": now + LEASE}).encode()
-                files.write(files.ensure_directory(directory) / f"{HOSTS}{self._mark}.json", text)
+                files.write(files.ensure_directory(directory) / f"{HOSTS}{self._digest}.json", text)
                 self._written = own, now + LEASE / 3
             except (OSError, ConfigError) as error:
                 logger.debug("the hosts of the gateways cannot be stored: %s", error)
         for path in directory.glob(f"{HOSTS}*.json"):
             try:
-                there = json.loads(files.read(path) or b"{}")
-                if path.stem != f"{HOSTS}{self._mark}" and now < float(there["until"]):
-                    found.update(str(host) for host in there["hosts"])
+                stored = json.loads(files.read(path) or b"{}")
+                if path.stem != f"{HOSTS}{self._digest}" and now < float(stored["until"]):
+                    found.update(str(host) for host in stored["hosts"])
             except (OSError, ValueError, TypeError, KeyError):
                 # Another control plane may be writing it.
                 continue
         return tuple(sorted(found))
 
     @property
-    def _mark(self) -> str:
+    def _digest(self) -> str:
         return sha256(self.name.encode()).hexdigest()[:12]
 
 
@@ -128,7 +128,7 @@ class GatewayCertificates:
     """The certificates of the gateways that are connected to this control plane."""
 
     certificates: AutomaticCertificates
-    office: Components
+    components: Components
     shared: SharedHosts
     _hosts: dict[ProxyAttributes, tuple[str, ...]] = attrs.field(factory=dict, init=False)
     """The hosts without a certificate, for each kind of gateway."""
@@ -155,29 +155,29 @@ class GatewayCertificates:
         async with trio.open_nursery() as certificate_nursery:
             certificate_nursery.start_soon(self.certificates.run)
             while True:
-                serving = {node.scope for node in self.office.nodes if node.scope.kind == GATEWAY}
+                serving = {node.scope for node in self.components.nodes if node.scope.kind == GATEWAY}
                 self._hosts = {scope: hosts for scope, hosts in self._hosts.items() if scope in serving}
                 own = tuple(sorted({host for hosts in self._hosts.values() for host in hosts}))
                 self.certificates.want(self.shared.exchange(own))
-                await trio.sleep(LOOK)
+                await trio.sleep(POLL_INTERVAL)
 
     async def publish(self) -> None:
         """Put the changed certificates and challenges into force, and wait until the gateways have them."""
-        publisher = self.office.publisher
+        publisher = self.components.publisher
         if publisher.mesh is None:
             return
         publisher.publish(publisher.mesh)
-        with trio.move_on_after(PATIENCE):
-            while any(self._waits(node) for node in self._serving()):  # noqa: ASYNC110 - polls of proxies set no event
+        with trio.move_on_after(DELIVERY_TIMEOUT):
+            while any(self._is_outdated(node) for node in self._serving()):  # noqa: ASYNC110 - polls of proxies set no event
                 await trio.sleep(0.1)
 
     def _serving(self) -> Iterator[Node]:
-        return (node for node in self.office.nodes if self._hosts.get(node.scope))
+        return (node for node in self.components.nodes if self._hosts.get(node.scope))
 
-    def _waits(self, node: Node) -> bool:
+    def _is_outdated(self, node: Node) -> bool:
         """Whether a gateway does not run its newest configuration yet."""
         try:
-            published = self.office.publisher.current(node.scope)
+            published = self.components.publisher.current(node.scope)
         except ConfigError:
             return False
         applied = node.status.applied if node.status is not None else ""
@@ -185,22 +185,22 @@ class GatewayCertificates:
 
 
 def open_gateway_certificates(
-    settings: ControlSettings, office: Components, world: ProcessDependencies
+    settings: ControlSettings, components: Components, deps: ProcessDependencies
 ) -> GatewayCertificates:
     """Create the certificates of a control plane, and connect them with its other parts."""
     assert settings.acme is not None
-    certificates = create_certificates(settings.acme, office.state, world, lambda: office.registry)
+    certificates = create_certificates(settings.acme, components.state, deps, lambda: components.registry)
     address = settings.listen.address
-    name = f"{world.hostname}:{address.port if address is not None else 0}"
-    found = GatewayCertificates(certificates, office, SharedHosts(office.state, name, world.wall_clock))
-    certificates.publish = found.publish
+    name = f"{deps.hostname}:{address.port if address is not None else 0}"
+    gateways = GatewayCertificates(certificates, components, SharedHosts(components.state, name, deps.wall_clock))
+    certificates.publish = gateways.publish
     certificates.turn = StoredTurn(
-        office.state,
+        components.state,
         name,
-        office.authority.agreement,
-        world.wall_clock,
+        components.authority.agreement,
+        deps.wall_clock,
         spreading=4 * SECONDS if settings.state_key is not None else 0.0,
     )
-    ordered = office.parts.ordered
-    ordered.add, ordered.secret, ordered.rows = found.add, found.secret, certificates.rows
-    return found
+    ordered = components.api_context.ordered
+    ordered.add, ordered.secret, ordered.rows = gateways.add, gateways.secret, certificates.rows
+    return gateways

@@ -53,19 +53,19 @@ class FileSource:
         for path in (self.files.certificate, self.files.key, self.files.chain, self.files.roots):
             with contextlib.suppress(OSError):
                 # This follows links, because Kubernetes updates a mounted Secret by changing a link.
-                about = path.stat() if path is not None else None
-                found += [about.st_mtime_ns, about.st_size, about.st_ino] if about else []
+                status = path.stat() if path is not None else None
+                found += [status.st_mtime_ns, status.st_size, status.st_ino] if status else []
             found.append(0)
         return tuple(found)
 
     def read(self) -> CaMaterial:
         """See ``Source``."""
         files = self.files
-        above = ((files.chain, "--ca-chain"), (files.roots, "--ca-dir"))
+        issuers = ((files.chain, "--ca-chain"), (files.roots, "--ca-dir"))
         return CaMaterial(
             read_given(files.certificate, "--ca-cert"),
             read_given(files.key, "--ca-key"),
-            "\n".join(read_given(path, flag) for path, flag in above if path is not None),
+            "\n".join(read_given(path, flag) for path, flag in issuers if path is not None),
         )
 
 
@@ -112,20 +112,20 @@ def open_signing(settings: ControlSettings, state: Path, wall_clock: Callable[[]
 class Upstream:
     """Vault as the CA above the mesh's, while a control plane runs."""
 
-    def __init__(self, at: VaultAt, settings: ControlSettings, state: Path, world: ProcessDependencies) -> None:
+    def __init__(self, vault: VaultAt, settings: ControlSettings, state: Path, deps: ProcessDependencies) -> None:
         certs_files.ensure_directory(state)
-        outside = client_context(world)
-        self._vault = Vault(at, outside)
+        context = client_context(deps)
+        self._vault = Vault(vault, context)
         # Certificates expire with the CA that signs them. The CA must be valid long enough.
-        ttl = max(at.ttl, 4 * min(settings.certificate_ttl, Lifetimes().most))
-        if ttl > at.ttl:
+        ttl = max(vault.ttl, 4 * min(settings.certificate_ttl, Lifetimes().most))
+        if ttl > vault.ttl:
             logger.warning(
                 "--vault-ttl is raised from %.0fs to %.0fs, because the CA needs four times --certificate-ttl: for a shorter"
                 " lifetime, lower that flag",
-                at.ttl,
+                vault.ttl,
                 ttl,
             )
-        self.renewal = Renewal(self._vault, state, settings.trust_domain, world.wall_clock, rng=world.rng, ttl=ttl)
+        self.renewal = Renewal(self._vault, state, settings.trust_domain, deps.wall_clock, rng=deps.rng, ttl=ttl)
 
     def problem(self) -> str:
         """Why Vault does not sign a new intermediate certificate, "" when it does."""
@@ -164,12 +164,12 @@ def open_root_rotation(
         on_trust: Called in this order when the signing root or the trusted roots change.
     """
 
-    def tell() -> None:
+    def notify() -> None:
         for each in on_trust:
             each()
 
     steps = steps_of(authority.state, authority.trust_domain, authority.wall_clock, name)
-    return RootRotation(authority, steps, nodes, leaf_life=settings.certificate_ttl, on_change=tell)
+    return RootRotation(authority, steps, nodes, leaf_life=settings.certificate_ttl, on_change=notify)
 
 
 def register_ca_metrics(registry: Registry, authority: Authority, issuer: Issuer) -> None:

@@ -32,14 +32,14 @@ from meshd.control.store.plan import Held, WritableStore
 
 logger = logging.getLogger(__name__)
 
-CERTIFICATES_AGAIN = 3600.0
+REPEAT_INTERVAL = 3600.0
 """Seconds between two analyses of an unchanged configuration, because certificates expire."""
 MOST_NAMED = 5
 """Maximum number of resources in a log line."""
-NOT_WRITTEN = "the store of this control plane is read-only for operators"
+READ_ONLY = "the store of this control plane is read-only for operators"
 
 
-class Plane(Protocol):
+class ControlPlaneView(Protocol):
     """The functions of the control plane that it uses."""
 
     @property
@@ -65,7 +65,7 @@ class Plane(Protocol):
 class Changes:
     """Created by the control plane before it reads its store."""
 
-    chronicle: VersionHistory
+    history: VersionHistory
     shelf: WritableStore | None = None
     """The part of the store that can be changed."""
     held: Callable[[], Held] = Held
@@ -75,38 +75,41 @@ class Changes:
     """Writes to the store where this is a program with its own validation, in place of files."""
 
     def __attrs_post_init__(self) -> None:
-        self.chronicle.on_version = _tell
+        self.history.on_version = _log_version
 
     def hear(self, documents: tuple[Document, ...]) -> None:
         """Set the current resources."""
-        self.chronicle.hear(documents, self.held().digests)
+        self.history.hear(documents, self.held().digests)
 
     def changing(
-        self, plane: Plane, world: ProcessDependencies, without_certificate: Level | None = Level.ERROR
+        self,
+        control_plane: ControlPlaneView,
+        deps: ProcessDependencies,
+        without_certificate: Level | None = Level.ERROR,
     ) -> ConfigurationChanger:
         """The functions for operators to change the configuration. ``without_certificate``: see ``Loader``."""
         ground = ChangeDependencies(
             shelf=self.shelf,
-            elsewhere=NOT_WRITTEN,
+            elsewhere=READ_ONLY,
             held=self.held,
             name_of=self.name_of,
-            documents=lambda: plane.documents,
-            judge=lambda before, after: findings_of_change(before, after, plane.found_in(before)),
-            look=plane.look,
-            settled=lambda: plane.settled,
-            record=plane.record,
-            work=world.work,
+            documents=lambda: control_plane.documents,
+            judge=lambda before, after: findings_of_change(before, after, control_plane.found_in(before)),
+            look=control_plane.look,
+            settled=lambda: control_plane.settled,
+            record=control_plane.record,
+            work=deps.work,
             keeper=self.keeper,
-            registered=lambda: plane.registered,
-            unread=lambda: plane.unread,
+            registered=lambda: control_plane.registered,
+            unread=lambda: control_plane.unread,
             without_certificate=without_certificate,
         )
-        return ConfigurationChanger(ground, self.chronicle)
+        return ConfigurationChanger(ground, self.history)
 
 
-def _tell(version: str, change: Change | None) -> None:
+def _log_version(version: str, change: Change | None) -> None:
     """Log every change. Every log line has the version of the configuration."""
-    logs.tell_configuration(version)
+    logs.set_config_version(version)
     if change is None or not change.objects:
         return
     named = ", ".join(f"{name} {action}" for action, name in change.objects[:MOST_NAMED])
@@ -132,8 +135,14 @@ def findings_of_change(
     """
     known = set(map(id, before))
     changed = {str(document.key) for document in after if id(document) not in known}
-    said = {_shape(finding) for finding in (actionable_findings(before) if found is None else found)}
-    return tuple(each for each in actionable_findings(after) if each.resource in changed or _shape(each) not in said)
+    known_findings = {
+        _without_position(finding) for finding in (actionable_findings(before) if found is None else found)
+    }
+    return tuple(
+        each
+        for each in actionable_findings(after)
+        if each.resource in changed or _without_position(each) not in known_findings
+    )
 
 
 def actionable_findings(documents: tuple[Document, ...], now: float | None = None) -> tuple[Finding, ...]:
@@ -143,7 +152,7 @@ def actionable_findings(documents: tuple[Document, ...], now: float | None = Non
     """
     moment = None if now is None else datetime.fromtimestamp(now, UTC)
     found = analyze(documents, now=moment, read_file=read_certificates_and_keys)
-    return without_suppressed_findings(filter(_can_be_heeded, found), documents)
+    return without_suppressed_findings(filter(_is_actionable, found), documents)
 
 
 def without_suppressed_findings(findings: Iterable[Finding], documents: Iterable[Document]) -> tuple[Finding, ...]:
@@ -152,12 +161,12 @@ def without_suppressed_findings(findings: Iterable[Finding], documents: Iterable
     return tuple(each for each in findings if not is_suppressed_by_annotation(each, by_annotation))
 
 
-def _can_be_heeded(finding: Finding) -> bool:
+def _is_actionable(finding: Finding) -> bool:
     """Whether a user can fix the finding."""
     return workloads.is_user_actionable(finding) and finding.origin != tombstones.ORIGIN
 
 
-def _shape(finding: Finding) -> tuple[str, str, str, str]:
+def _without_position(finding: Finding) -> tuple[str, str, str, str]:
     """A finding without its position, because lines move."""
     return finding.code, finding.resource, finding.path, finding.message
 
@@ -166,10 +175,10 @@ def _shape(finding: Finding) -> tuple[str, str, str, str]:
 
 
 @attrs.define(eq=False)
-class Analysis:
+class BackgroundAnalysis:
     """Created by the control plane, which runs it."""
 
-    patience: Callable[[], float]
+    delay: Callable[[], float]
     """Seconds to wait after a change, so that the proxies get it first."""
     on_first: Callable[[], None]
     """Called after the first analysis."""
@@ -178,38 +187,38 @@ class Analysis:
     merged: Merged = attrs.field(factory=Merged, init=False)
     across: tuple[Finding, ...] | None = attrs.field(default=None, init=False)
     _documents: tuple[Document, ...] | None = attrs.field(default=None, init=False)
-    _fresh: trio.Event = attrs.field(factory=trio.Event, init=False)
+    _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     @property
     def findings(self) -> tuple[Finding, ...]:
         """All current findings."""
         return (*self.merged.findings, *(self.across or ()))
 
-    def look_at(self, merged: Merged) -> None:
+    def update(self, merged: Merged) -> None:
         """Set the current resources."""
         self.merged = merged
-        self._fresh.set()
+        self._changed.set()
 
     def of(self, documents: tuple[Document, ...]) -> tuple[Finding, ...] | None:
         """The findings across these resources; None if they have not been analyzed yet."""
         return self.across if documents is self._documents else None
 
-    async def run(self, work: Work, concerns: Callable[[Finding], bool], wall_clock: Callable[[], float]) -> None:
+    async def run(self, work: Work, is_relevant: Callable[[Finding], bool], wall_clock: Callable[[], float]) -> None:
         """Analyze after each change, until cancelled. Findings that do not concern this mesh are removed."""
         log = FindingLog()
         while True:
-            with trio.move_on_after(CERTIFICATES_AGAIN):
-                await self._fresh.wait()
-            changed = self._fresh.is_set()
-            self._fresh = trio.Event()
+            with trio.move_on_after(REPEAT_INTERVAL):
+                await self._changed.wait()
+            changed = self._changed.is_set()
+            self._changed = trio.Event()
             if not changed or self.merged.documents is not self._documents:
                 if changed and self._documents is not None:
                     # A thread that computes delays every response by its turn.
-                    await trio.sleep(self.patience())
+                    await trio.sleep(self.delay())
                 documents = self.merged.documents
                 found = await work(partial(actionable_findings, documents, wall_clock()))
-                self.across = tuple(filter(concerns, found))
+                self.across = tuple(filter(is_relevant, found))
                 first, self._documents = self._documents is None, documents
                 if first:
                     self.on_first()
-            log.tell(self.findings)
+            log.update(self.findings)

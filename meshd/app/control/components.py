@@ -67,7 +67,7 @@ from meshd.telemetry.metrics.prometheus import Registry
 def watch_domains(
     state: Path,
     endpoint_ids: Mapping[str, str],
-    world: ProcessDependencies,
+    deps: ProcessDependencies,
     authority: Authority,
     on_trust: Iterable[Callable[[], None]],
 ) -> Domains:
@@ -76,7 +76,7 @@ def watch_domains(
     Args:
         state: The control plane's state directory.
         endpoint_ids: As in ``Domains``.
-        world: Network, clock and files.
+        deps: Network, clock and files.
         authority: Gets the roots of each trust domain.
         on_trust: Called in this order when the trusted roots change.
     """
@@ -86,20 +86,20 @@ def watch_domains(
             for each in on_trust:
                 each()
 
-    return Domains(state / "domains", authority.trust_domain, endpoint_ids, _fetching(world), take)
+    return Domains(state / "domains", authority.trust_domain, endpoint_ids, _bundle_fetcher(deps), take)
 
 
-def _fetching(world: ProcessDependencies) -> Fetch:
+def _bundle_fetcher(deps: ProcessDependencies) -> Fetch:
     async def fetch(endpoint: Endpoint) -> bytes:
         # Few meshes use other trust domains.
         from meshd.certs.tls.clients import client_context
         from meshd.net.clients.http import ServiceClient
         from meshd.net.clients.service import Limits, Service, Trust
 
-        outside = client_context(world)
+        context = client_context(deps)
         trust = Trust(endpoint.roots or None, spiffe_id=endpoint.spiffe_id)
         name = f"the bundle endpoint {endpoint.url}"
-        client = ServiceClient(Service(name, endpoint.url, trust=trust, limits=Limits(body=MOST)), outside)
+        client = ServiceClient(Service(name, endpoint.url, trust=trust, limits=Limits(body=MOST)), context)
         try:
             return (await client.request("GET")).body
         finally:
@@ -129,7 +129,7 @@ class NodeAgentService:
 def open_node_agent_service(
     settings: ControlSettings,
     state: Path,
-    world: ProcessDependencies,
+    deps: ProcessDependencies,
     *,
     authority: Authority,
     issuer: Issuer,
@@ -142,30 +142,30 @@ def open_node_agent_service(
     Raises:
         ConfigError: the directory or a setting is not valid.
     """
-    signer = JwtAuthority(state / "jwt", settings.trust_domain, world.wall_clock)
+    signer = JwtAuthority(state / "jwt", settings.trust_domain, deps.wall_clock)
     workloads = Workloads(
         authority,
         signer,
         audit,
         identities=lambda: None if publisher.mesh is None else publisher.mesh.workload_identities,
         changed=lambda: publisher.changed,
-        wall_clock=world.wall_clock,
+        wall_clock=deps.wall_clock,
     )
     joining = NodeAttestation(
-        issuer, tokens, audit, world.wall_clock, _ways(settings, world), agreement=authority.agreement
+        issuer, tokens, audit, deps.wall_clock, _attestation_methods(settings, deps), agreement=authority.agreement
     )
-    published = Published(state / "published-bundle.json", authority, signer, world.wall_clock)
+    published = Published(state / "published-bundle.json", authority, signer, deps.wall_clock)
     return NodeAgentService(signer, workloads, joining, published)
 
 
-def _ways(settings: ControlSettings, world: ProcessDependencies) -> AttestationMethods:
+def _attestation_methods(settings: ControlSettings, deps: ProcessDependencies) -> AttestationMethods:
     """The accepted proofs of a machine's identity."""
-    roots = _roots(settings.node_ca) if settings.node_ca is not None else ""
+    roots = _read_node_ca(settings.node_ca) if settings.node_ca is not None else ""
     path = settings.node_kubernetes
-    return AttestationMethods(roots, _reviewer(path, settings.node_accounts, world) if path is not None else None)
+    return AttestationMethods(roots, _node_reviewer(path, settings.node_accounts, deps) if path is not None else None)
 
 
-def _reviewer(path: Path, accounts: Iterable[str], world: ProcessDependencies) -> Review:
+def _node_reviewer(path: Path, accounts: Iterable[str], deps: ProcessDependencies) -> Review:
     # Few control planes have a cluster for this.
     from meshd.app.control.kubernetes.tokens import TokenReviewer
     from meshd.app.kubeconfig import read_kubeconfig
@@ -177,11 +177,11 @@ def _reviewer(path: Path, accounts: Iterable[str], world: ProcessDependencies) -
         raise ConfigError(f"--node-kubernetes {path} cannot be read: {error.strerror}") from error
     except ConfigError as error:
         raise ConfigError(f"--node-kubernetes {path}: {error}") from error
-    outside = client_context(world)
-    return TokenReviewer(access, frozenset(accounts), outside)
+    context = client_context(deps)
+    return TokenReviewer(access, frozenset(accounts), context)
 
 
-def _roots(path: Path) -> str:
+def _read_node_ca(path: Path) -> str:
     try:
         roots = read_pem(path)
         split_pem(roots)
@@ -211,12 +211,12 @@ class Components:
     services: ServiceMemory
     publisher: Publisher[Any, ProxyAttributes]
     api: ControlApi
-    parts: ApiContext
+    api_context: ApiContext
     secret: str = attrs.field(repr=False)
     """The join secret of this user's own proxies on this machine."""
     registry: Registry
-    machines: NodeAgentService
-    keeper: RootRotation
+    node_agents: NodeAgentService
+    rotation: RootRotation
     """Maintains the certificate authority."""
     domains: Domains
     on_trust: list[Callable[[], None]]
@@ -225,8 +225,8 @@ class Components:
     @property
     def calls(self) -> RecordedCallsApi:
         """The record of the kinds of calls."""
-        assert self.parts.calls is not None
-        return self.parts.calls
+        assert self.api_context.calls is not None
+        return self.api_context.calls
 
     @property
     def loops(self) -> tuple[Callable[[], Awaitable[None]], ...]:
@@ -237,13 +237,13 @@ class Components:
             self.nodes.silent.run,
             self.node_file.run,
             self.services.run,
-            self.parts.bank.run,
+            self.api_context.bank.run,
             self.calls.run,
-            self.keeper.run,
+            self.rotation.run,
             self.domains.run,
         )
 
-    def let_banned_go(self) -> None:
+    def disconnect_banned(self) -> None:
         """Remove banned nodes from the registered ones, so that callers do not get their endpoints."""
         for key in (*(node.key for node in self.nodes), *self.nodes.silent.endpoints):
             try:
@@ -256,13 +256,13 @@ class Components:
 def open_components(
     settings: ControlSettings,
     state: Path,
-    world: ProcessDependencies,
+    deps: ProcessDependencies,
     *,
     explain: Callable[[bytes], Awaitable[bytes]] | None = None,
     findings: Callable[[], tuple[Finding, ...]] = tuple,
     on_forgotten: Callable[[], None] = lambda: None,
     changing: ConfigurationChanger | None = None,
-    joined: RemoteClusters | None = None,
+    remotes: RemoteClusters | None = None,
     agreement: Agreement | None = None,
 ) -> Components:
     """Open the state directory and create the parts.
@@ -270,41 +270,41 @@ def open_components(
     Args:
         settings: The control plane's settings.
         state: The state directory.
-        world: Network, clock and files.
+        deps: Network, clock and files.
         explain: As in ``ApiContext``.
         findings: As in ``ApiContext``.
         on_forgotten: Called after a lost service was removed.
         changing: As in ``ApiContext``.
-        joined: The other clusters of the mesh.
+        remotes: The other clusters of the mesh.
         agreement: The agreement with control planes that share the state.
 
     Raises:
         ConfigError: the directory or the CA is not valid.
     """
-    authority = _open_authority(settings, state, world, agreement)
-    identity = _open_identity(authority, world)
-    audit = AuditLog(state / "audit.log", world.wall_clock)
+    authority = _open_authority(settings, state, deps, agreement)
+    identity = _open_identity(authority, deps)
+    audit = AuditLog(state / "audit.log", deps.wall_clock)
     secret = discovery.keep_secret(state)
-    tokens = TokenStore(state / "tokens", world.wall_clock)
+    tokens = TokenStore(state / "tokens", deps.wall_clock)
     issuer = Issuer(authority, tokens, audit, local_secret=secret)
     ordered = OrderedCertificates()
     publisher: Publisher[Any, ProxyAttributes] = _publisher(ordered)
-    machines = open_node_agent_service(
-        settings, state, world, authority=authority, issuer=issuer, tokens=tokens, audit=audit, publisher=publisher
+    node_agents = open_node_agent_service(
+        settings, state, deps, authority=authority, issuer=issuer, tokens=tokens, audit=audit, publisher=publisher
     )
-    nodes = Nodes(world.wall_clock, on_scope_gone=publisher.forget, silent=_silent(state, world))
+    nodes = Nodes(deps.wall_clock, on_scope_gone=publisher.forget, silent=_silent(state, deps))
     services = ServiceMemory(state / "services.json", on_forgotten)
     registry = Registry()
-    parts = ApiContext(
+    api_context = ApiContext(
         authority=authority,
         issuer=issuer,
         tokens=tokens,
-        access=_access(state, world, authority, issuer),
+        access=_access(state, deps, authority, issuer),
         nodes=nodes,
         publisher=publisher,
-        wall_clock=world.wall_clock,
+        wall_clock=deps.wall_clock,
         epoch=tokens_of_chance.token_hex(8),
-        secrets=partial(_secret, publisher, ordered),
+        secrets=partial(_find_secret, publisher, ordered),
         ordered=ordered,
         explain=explain,
         findings=findings,
@@ -314,12 +314,12 @@ def open_components(
         refusal=lambda workload: "" if publisher.mesh is None else refusal_of(publisher.mesh, workload),
         record=audit.write,
         changing=changing,
-        count=_counting(registry),
-        routes=machines.routes,
-        review=reviewer_of(settings, world, joined),
-        machines=machines.workloads.rows,
-        bank=_bank(state, world, publisher),
-        calls=_recorded_calls(state, world, publisher),
+        count=_request_counter(registry),
+        routes=node_agents.routes,
+        review=reviewer_of(settings, deps, remotes),
+        machines=node_agents.workloads.rows,
+        bank=_open_quotas(state, deps, publisher),
+        calls=_recorded_calls(state, deps, publisher),
     )
     on_trust = [identity.renew, publisher.wake]
     register_ca_metrics(registry, authority, issuer)
@@ -332,55 +332,55 @@ def open_components(
         node_file=NodeFile(state / "nodes.json", nodes),
         services=services,
         publisher=publisher,
-        api=ControlApi(parts),
-        parts=parts,
+        api=ControlApi(api_context),
+        api_context=api_context,
         secret=secret,
         registry=registry,
-        machines=machines,
-        keeper=open_root_rotation(settings, authority, nodes, parts.epoch, on_trust),
-        domains=watch_domains(state, dict(settings.endpoint_ids), world, authority, on_trust),
+        node_agents=node_agents,
+        rotation=open_root_rotation(settings, authority, nodes, api_context.epoch, on_trust),
+        domains=watch_domains(state, dict(settings.endpoint_ids), deps, authority, on_trust),
         on_trust=on_trust,
     )
 
 
 def _open_authority(
-    settings: ControlSettings, state: Path, world: ProcessDependencies, agreement: Agreement | None
+    settings: ControlSettings, state: Path, deps: ProcessDependencies, agreement: Agreement | None
 ) -> Authority:
     """The certificate authority in the state directory."""
     files.ensure_directory(state)
-    authority = open_signing(settings, state, world.wall_clock)
+    authority = open_signing(settings, state, deps.wall_clock)
     authority.agreement = agreement or authority.agreement
     return authority
 
 
-def _open_identity(authority: Authority, world: ProcessDependencies) -> ControlIdentity:
+def _open_identity(authority: Authority, deps: ProcessDependencies) -> ControlIdentity:
     """The certificate of the control plane itself."""
-    identity = ControlIdentity(authority, world.wall_clock, world.rng)
+    identity = ControlIdentity(authority, deps.wall_clock, deps.rng)
     identity.renew()
     return identity
 
 
 def _recorded_calls(
-    state: Path, world: ProcessDependencies, publisher: Publisher[Any, ProxyAttributes]
+    state: Path, deps: ProcessDependencies, publisher: Publisher[Any, ProxyAttributes]
 ) -> RecordedCallsApi:
     """The record of the kinds of calls."""
-    names = ComparedNameSearch(lambda: publisher.mesh, world.wall_clock)
-    return RecordedCallsApi(state / "calls.jsonl", world.wall_clock, lambda: publisher.mesh, names)
+    names = ComparedNameSearch(lambda: publisher.mesh, deps.wall_clock)
+    return RecordedCallsApi(state / "calls.jsonl", deps.wall_clock, lambda: publisher.mesh, names)
 
 
-def _access(state: Path, world: ProcessDependencies, authority: Authority, issuer: Issuer) -> Access:
+def _access(state: Path, deps: ProcessDependencies, authority: Authority, issuer: Issuer) -> Access:
     """The operators, including the control plane itself."""
     admins = frozenset({f"spiffe://{authority.trust_domain}{CONTROL_PATH}"})
-    return Access(OperatorStore(state / OPERATORS, world.wall_clock), issuer.is_local, admins)
+    return Access(OperatorStore(state / OPERATORS, deps.wall_clock), issuer.is_local, admins)
 
 
-def _counting(registry: Registry) -> Callable[[str, int], None]:
+def _request_counter(registry: Registry) -> Callable[[str, int], None]:
     """Counts the API's responses."""
     answers = registry.counter("meshd_control_requests_total", "Number of API requests.", ("endpoint", "status"))
     return lambda endpoint, status: answers.labels(endpoint, str(status)).inc()
 
 
-def _secret(
+def _find_secret(
     publisher: Publisher[Any, ProxyAttributes], ordered: OrderedCertificates, scope: ProxyAttributes, name: str
 ) -> SecretResponse | None:
     if name.startswith(ACME_CERTIFICATE):
@@ -389,28 +389,28 @@ def _secret(
     return None if mesh is None else find_secret(mesh.secrets, scope, name, mesh.gateway_secrets)
 
 
-def _silent(state: Path, world: ProcessDependencies) -> SilentNodes:
-    return SilentNodes(state / "silent.json", world.wall_clock)
+def _silent(state: Path, deps: ProcessDependencies) -> SilentNodes:
+    return SilentNodes(state / "silent.json", deps.wall_clock)
 
 
-def _bank(state: Path, world: ProcessDependencies, publisher: Publisher[Any, ProxyAttributes]) -> SharedQuotas:
+def _open_quotas(state: Path, deps: ProcessDependencies, publisher: Publisher[Any, ProxyAttributes]) -> SharedQuotas:
     def in_force() -> tuple[Quota, ...]:
         return (
             () if publisher.mesh is None else tuple(map(quota.compile_quota, publisher.mesh.extensions_of(quota.Quota)))
         )
 
-    return SharedQuotas(state / QUOTAS, world.wall_clock, in_force)
+    return SharedQuotas(state / QUOTAS, deps.wall_clock, in_force)
 
 
 def _publisher(ordered: OrderedCertificates) -> Publisher[Any, ProxyAttributes]:
     """All proxies share one cache: common parts are compiled, encoded and stored only once."""
-    memo = ResultCache()
+    cache = ResultCache()
 
     def write(own: Half, shared: Half | None, scope: ProxyAttributes) -> Joined:
-        return join(own, shared, memo.encoded, scope.reads)
+        return join(own, shared, cache.encoded, scope.reads)
 
     def compile_both(mesh: Mesh, scope: ProxyAttributes) -> tuple[Half, Half | None]:
-        own, shared = compile_halves(mesh, scope, memo)
+        own, shared = compile_halves(mesh, scope, cache)
         return ordered.add(own, scope), shared
 
     return Publisher(compile_both, write)

@@ -75,9 +75,9 @@ class Explainer:
     """The mesh that the control plane created from the current resources; None if it has to be created."""
     budget: float = BUDGET
     # The whole mutable state: the input of the last answer, and a lock for the current request.
-    _world: MeshConfiguration | None = attrs.field(default=None, init=False)
-    _turn: trio.Lock = attrs.field(factory=trio.Lock, init=False)
-    _evaluation: trio.Lock = attrs.field(factory=trio.Lock, init=False)
+    _config: MeshConfiguration | None = attrs.field(default=None, init=False)
+    _lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
+    _evaluation_lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
     """For the current evaluation of recorded calls."""
 
     async def answer(self, body: bytes) -> bytes:
@@ -87,10 +87,10 @@ class Explainer:
             ConfigError: the request is not valid.
             Refusal: it has too many calls, or an explanation failed because of a bug.
         """
-        asked = read_object(body)
-        if "describe" in asked:
-            return await self._guarded(partial(self._description, subject_of(asked)))
-        return await self._guarded(partial(self._answers, read(asked)))
+        request = read_object(body)
+        if "describe" in request:
+            return await self._with_config(partial(self._description, read_subject(request)))
+        return await self._with_config(partial(self._answers, read(request)))
 
     async def portrait(self, host: str, namespace: str) -> bytes:
         """A service in the format of ``analysis/describe/service.py``.
@@ -99,13 +99,13 @@ class Explainer:
             Refusal: there is no such service.
         """
 
-        async def answer(world: MeshConfiguration) -> bytes:
-            found = await self.work(partial(service_view, world, host, namespace, self.nodes()))
+        async def answer(config: MeshConfiguration) -> bytes:
+            found = await self.work(partial(service_view, config, host, namespace, self.nodes()))
             if found is None:
                 raise Refusal(404, "no_service", f"there is no resource and no proxy of a service {host[:253]!r}")
             return json.dumps(attrs.asdict(found)).encode()
 
-        return await self._guarded(answer)
+        return await self._with_config(answer)
 
     async def evaluate(self, task: Callable[[MeshConfiguration], bytes]) -> bytes:
         """Run a function with the present configuration in a thread.
@@ -118,52 +118,52 @@ class Explainer:
         """
 
         async def answer() -> bytes:
-            async with self._turn:
-                world = (await self._present()).separate()
-            return await self.work(partial(task, world))
+            async with self._lock:
+                config = (await self._current_config()).separate()
+            return await self.work(partial(task, config))
 
-        async with self._evaluation:
+        async with self._evaluation_lock:
             return await _without_bugs(answer())
 
-    async def _guarded(self, explain: Callable[[MeshConfiguration], Awaitable[bytes]]) -> bytes:
+    async def _with_config(self, explain: Callable[[MeshConfiguration], Awaitable[bytes]]) -> bytes:
         async def answer() -> bytes:
-            return await explain(await self._present())
+            return await explain(await self._current_config())
 
-        async with self._turn:
+        async with self._lock:
             return await _without_bugs(answer())
 
-    async def _present(self) -> MeshConfiguration:
+    async def _current_config(self) -> MeshConfiguration:
         documents = self.documents()
-        world = self._world
-        if world is None or world.documents is not documents:
+        config = self._config
+        if config is None or config.documents is not documents:
             mesh = self.mesh()
             create = (
                 partial(MeshConfiguration.of, documents)
                 if mesh is None
                 else partial(MeshConfiguration, documents, mesh)
             )
-            world = self._world = await self.work(partial(create, complete=True))
-        world.proxies, world.witnesses = self.proxies(), self.witnesses()
-        world.trust_domain, world.banned = self.trust_domain, self.banned()
-        return world
+            config = self._config = await self.work(partial(create, complete=True))
+        config.proxies, config.witnesses = self.proxies(), self.witnesses()
+        config.trust_domain, config.banned = self.trust_domain, self.banned()
+        return config
 
-    async def _description(self, subject: tuple[str, str], world: MeshConfiguration) -> bytes:
-        found = await self.work(partial(describe, world, *subject, self.findings(), self.nodes()))
+    async def _description(self, subject: tuple[str, str], config: MeshConfiguration) -> bytes:
+        found = await self.work(partial(describe, config, *subject, self.findings(), self.nodes()))
         return json.dumps(found.to_json()).encode()
 
-    async def _answers(self, asked: ExplainApiRequest, world: MeshConfiguration) -> bytes:
+    async def _answers(self, request: ExplainApiRequest, config: MeshConfiguration) -> bytes:
         found: list[bytes] = []
         deadline = trio.current_time() + self.budget
-        for question in asked.questions:
+        for question in request.questions:
             if found and trio.current_time() > deadline:
-                answered = f"{len(found)} of {len(asked.questions)} calls were explained within {self.budget:g} s"
+                answered = f"{len(found)} of {len(request.questions)} calls were explained within {self.budget:g} s"
                 raise Refusal(503, "too_expensive", answered, mend="send fewer calls at a time")
-            found.append(await self.work(partial(_answered, world, question, asked)))
+            found.append(await self.work(partial(_explain_call, config, question, request)))
         return b"[" + b", ".join(found) + b"]"
 
 
 def explainer_of(
-    office: Components,
+    components: Components,
     documents: Callable[[], tuple[Document, ...]],
     findings: Callable[[], tuple[Finding, ...]],
     work: Work,
@@ -172,36 +172,36 @@ def explainer_of(
 
     def witnesses() -> tuple[RunningProxy, ...]:
         now = trio.current_time()
-        said = ((node, node.ejected(now)) for node in office.nodes)
+        ejected = ((node, node.ejected(now)) for node in components.nodes)
         return tuple(
             RunningProxy(f"{node.key.name}.{node.workload.namespace}", node.scope, ejections)
-            for node, ejections in said
+            for node, ejections in ejected
             if ejections
         )
 
-    own = office.authority
+    authority = components.authority
     return Explainer(
         documents,
         work,
-        lambda: tuple(node.scope for node in office.nodes),
+        lambda: tuple(node.scope for node in components.nodes),
         witnesses,
-        own.trust_domain,
-        own.bans.identities,
+        authority.trust_domain,
+        authority.bans.identities,
         findings,
-        lambda: office.api.questions.nodes_response().nodes,
-        lambda: office.publisher.mesh,
+        lambda: components.api.questions.nodes_response().nodes,
+        lambda: components.publisher.mesh,
     )
 
 
-def _answered(world: MeshConfiguration, question: ExplainRequest, asked: ExplainApiRequest) -> bytes:
-    explanation = explain(world, question)
+def _explain_call(config: MeshConfiguration, question: ExplainRequest, request: ExplainApiRequest) -> bytes:
+    explanation = explain(config, question)
     answer = {
         "served": explanation.served,
         "explanation": explanation.to_json(),
-        "text": None if asked.texts is None else explanation_text(explanation, **asked.texts),
+        "text": None if request.texts is None else explanation_text(explanation, **request.texts),
     }
-    if asked.rows is not None:
-        answer["rows"] = rows(explanation, **asked.rows)
+    if request.rows is not None:
+        answer["rows"] = rows(explanation, **request.rows)
     return json.dumps(answer).encode()
 
 
@@ -223,44 +223,44 @@ def read_object(body: bytes) -> dict[str, Any]:
         ConfigError: it is not JSON.
     """
     try:
-        asked = json.loads(body)
+        request = json.loads(body)
     except (ValueError, RecursionError) as error:
         raise ConfigError(f"the body is not JSON: {error}") from error
-    return asked if isinstance(asked, dict) else {}
+    return request if isinstance(request, dict) else {}
 
 
-def subject_of(asked: dict[str, Any]) -> tuple[str, str]:
+def read_subject(request: dict[str, Any]) -> tuple[str, str]:
     """The name to describe, and the namespace for short names.
 
     Raises:
         ConfigError: it is not valid.
     """
-    wanted = asked["describe"]
-    name, namespace = (wanted.get("name"), wanted.get("namespace", "default")) if isinstance(wanted, dict) else ("", "")
+    value = request["describe"]
+    name, namespace = (value.get("name"), value.get("namespace", "default")) if isinstance(value, dict) else ("", "")
     if not (isinstance(name, str) and isinstance(namespace, str) and 0 < len(name) <= LONGEST_NAME >= len(namespace)):
         raise ConfigError('expected {"describe": {"name": "...", "namespace": "..."}}')
     return name, namespace
 
 
-def read(asked: dict[str, Any]) -> ExplainApiRequest:
+def read(request: dict[str, Any]) -> ExplainApiRequest:
     """The calls to explain.
 
     Raises:
         ConfigError: a call is not valid; the message has its position and the reason.
     """
-    calls = asked.get("calls")
+    calls = request.get("calls")
     if not isinstance(calls, list) or not 0 < len(calls) <= MOST_CALLS:
         raise ConfigError(f'expected {{"calls": [...]}} with 1 to {MOST_CALLS} calls')
-    texts, as_rows = _wanted(asked, "text", "verbose", "colour"), _wanted(asked, "rows", "verbose")
+    texts, as_rows = _format_options(request, "text", "verbose", "colour"), _format_options(request, "rows", "verbose")
     return ExplainApiRequest(
         tuple(ExplainRequest.of(each if isinstance(each, dict) else {}) for each in calls), texts, as_rows
     )
 
 
-def _wanted(asked: dict[str, Any], key: str, *names: str) -> dict[str, bool] | None:
-    wanted = asked.get(key)
-    if wanted is None:
+def _format_options(request: dict[str, Any], key: str, *names: str) -> dict[str, bool] | None:
+    value = request.get(key)
+    if value is None:
         return None
-    if not isinstance(wanted, dict):
+    if not isinstance(value, dict):
         raise ConfigError(f'"{key}": expected an object')
-    return {name: wanted.get(name) is True for name in names}
+    return {name: value.get(name) is True for name in names}

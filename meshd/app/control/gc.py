@@ -14,15 +14,15 @@ from typing import Final
 import attrs
 import trio
 
-LOOK: Final = 0.5
+CHECK_INTERVAL: Final = 0.5
 """Seconds between two checks."""
-QUIET: Final = 0.1
+IDLE_SHARE: Final = 0.1
 """The share of a processor below which there is time for it."""
-SOME: Final = 20_000
+MIN_YOUNG: Final = 20_000
 """The number of young objects that is worth a collection, the same as for proxies (``process_runtime.GC_THRESHOLD``)."""
-MOST: Final = 100_000
+MAX_YOUNG: Final = 100_000
 """The number of young objects at which it no longer waits: at most some 30 MB, and 50 ms."""
-OLDER: Final = 20
+OLDER_EVERY: Final = 20
 """The number of collections after which older objects are included (Python's default is 10; proxies use the same)."""
 
 
@@ -30,10 +30,10 @@ OLDER: Final = 20
 class GarbageCollection:
     """Created for a process whose only program is a control plane, because a process has only one collector.
 
-    ``worked``: seconds of processor time of the event loop.
+    ``cpu_time``: seconds of processor time of the event loop.
     """
 
-    worked: Callable[[], float] = time.thread_time
+    cpu_time: Callable[[], float] = time.thread_time
     # The whole mutable state: the processor time at the last check, and the number of collections.
     _before: float = attrs.field(default=0.0, init=False)
     _times: int = attrs.field(default=0, init=False)
@@ -43,8 +43,8 @@ class GarbageCollection:
         gc.disable()
         try:
             while True:
-                self._before = self.worked()
-                await trio.sleep(LOOK)
+                self._before = self.cpu_time()
+                await trio.sleep(CHECK_INTERVAL)
                 generation = self.due(gc.get_count()[0])
                 if generation is not None:
                     gc.collect(generation)
@@ -53,10 +53,10 @@ class GarbageCollection:
 
     def due(self, young: int) -> int | None:
         """The oldest generation to collect now, or None. ``young``: objects created since the last collection."""
-        quiet = self.worked() - self._before < QUIET * LOOK
-        if young < (SOME if quiet else MOST):
+        quiet = self.cpu_time() - self._before < IDLE_SHARE * CHECK_INTERVAL
+        if young < (MIN_YOUNG if quiet else MAX_YOUNG):
             return None
         self._times += 1
-        if self._times % OLDER:
+        if self._times % OLDER_EVERY:
             return 0
-        return 1 if self._times % OLDER**2 else 2
+        return 1 if self._times % OLDER_EVERY**2 else 2

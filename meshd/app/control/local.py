@@ -42,9 +42,9 @@ class ControlPlaneDescriptor:
     directory: Path
     """The directory of descriptors."""
     # The whole mutable state: the content of the file, and whether it exists.
-    _present: discovery.LocalDescriptor | None = attrs.field(default=None, init=False)
+    _written: discovery.LocalDescriptor | None = attrs.field(default=None, init=False)
 
-    def put_up(self) -> None:
+    def publish(self) -> None:
         """Write the control plane's address and root certificates. Call it again after each change.
 
         The control plane also works without this file, for example for a user without a home directory.
@@ -69,18 +69,18 @@ class ControlPlaneDescriptor:
             )
             return
         if written:
-            self._present = descriptor
-        elif self._present is None:
+            self._written = descriptor
+        elif self._written is None:
             log.warning(
                 "proxies without --control use another control plane of yours, which started first; for this one, start "
                 "them with --control %s",
                 descriptor.url,
             )
 
-    def take_down(self) -> None:
+    def remove(self) -> None:
         """Remove the descriptor, if it belongs to this control plane."""
-        if self._present is not None:
-            discovery.remove(self.directory, self._present)
+        if self._written is not None:
+            discovery.remove(self.directory, self._written)
 
 
 # The control plane's API for its own user: a Unix socket in the state directory.
@@ -90,15 +90,15 @@ logger = logging.getLogger(__name__)
 SOCKET = "control.sock"
 
 
-async def serve_owner(world: ProcessDependencies, handler: Handler, state: Path) -> None:
+async def serve_owner(deps: ProcessDependencies, handler: Handler, state: Path) -> None:
     """Serve the socket until cancelled, if the system supports it. The control plane also works without it.
 
     Cancellation: the socket is closed and removed.
     """
-    network = world.network
+    network = deps.network
     if not isinstance(network, SocketNetwork):
         return
-    path = _place(state)
+    path = _socket_path(state)
     try:
         sock = listen_unix(path, mode=0o600)
     except ConfigError as error:
@@ -111,11 +111,11 @@ async def serve_owner(world: ProcessDependencies, handler: Handler, state: Path)
         return network.hold(accepted, address)
 
     try:
-        await ApiListener(handler, world.timers).serve(SocketListener(sock, address, adopt))
+        await ApiListener(handler, deps.timers).serve(SocketListener(sock, address, adopt))
     finally:
         path.unlink(missing_ok=True)
 
 
-def _place(state: Path) -> Path:
+def _socket_path(state: Path) -> Path:
     """The absolute path, because it identifies the clients (``Caller.is_owner``)."""
     return state.absolute() / SOCKET

@@ -17,7 +17,7 @@ import trio
 
 from meshd.app.control import registries
 from meshd.app.control.ca import Upstream
-from meshd.app.control.changes import Analysis, Changes, without_suppressed_findings
+from meshd.app.control.changes import BackgroundAnalysis, Changes, without_suppressed_findings
 from meshd.app.control.components import Components, open_components
 from meshd.app.control.gc import GarbageCollection
 from meshd.app.control.kubernetes import store as kubernetes_store
@@ -59,18 +59,18 @@ from meshd.net.network import SocketNetwork
 
 if TYPE_CHECKING:
     from meshd.app.control.explain import Explainer
-    from meshd.app.control.replication import Shared
+    from meshd.app.control.replication import SharedState
     from meshd.protocol.messages.calls import RecordedCalls
     from meshd.protocol.messages.evaluation import TrafficRequest
 
 
 # Decides whether a control plane has its own state, or shares it in an etcd.
 
-COPY: Final = "replica.json"
+REPLICA_FILE: Final = "replica.json"
 """The name of a file in a copy of the shared state (``control/replicas/sync.py``)."""
 
 
-async def share_state(settings: ControlSettings, state: Path, world: ProcessDependencies) -> Shared | None:
+async def share_state(settings: ControlSettings, state: Path, deps: ProcessDependencies) -> SharedState | None:
     """Load the shared state into a state directory. None when the state is not shared.
 
     Raises:
@@ -80,8 +80,8 @@ async def share_state(settings: ControlSettings, state: Path, world: ProcessDepe
         # Most control planes do not share their state.
         from meshd.app.control.replication import begin_shared
 
-        return await begin_shared(settings, settings.state_key, state, world)
-    if (state / COPY).exists():
+        return await begin_shared(settings, settings.state_key, state, deps)
+    if (state / REPLICA_FILE).exists():
         raise ConfigError(
             "is a copy of the state that control planes share in an etcd: give --state-key FILE, or create a separate state"
             " with `meshd state save`",
@@ -95,7 +95,7 @@ async def share_state(settings: ControlSettings, state: Path, world: ProcessDepe
 Query = Mapping[str, str]
 
 
-def control_api_handlers(explainer: Callable[[], Explainer]) -> Mapping[str, Callable[[Query], Awaitable[bytes]]]:
+def console_handlers(explainer: Callable[[], Explainer]) -> Mapping[str, Callable[[Query], Awaitable[bytes]]]:
     """The functions by path. ``explainer`` may raise Refusal."""
 
     async def service(query: Query) -> bytes:
@@ -104,10 +104,10 @@ def control_api_handlers(explainer: Callable[[], Explainer]) -> Mapping[str, Cal
             raise Refusal(400, "bad_request", "which service?", mend="add ?host=reviews.default.svc.cluster.local")
         return await explainer().portrait(host, query.get("namespace", ""))
 
-    return {"/debug/service": service, "/debug/advice": advice}
+    return {"/debug/service": service, "/debug/advice": finding_help}
 
 
-async def advice(_: Query) -> bytes:
+async def finding_help(_: Query) -> bytes:
     """The meaning of each finding code, and how to fix it."""
     from meshd.analysis.analyzers.help import FINDING_HELP
     from meshd.config.model.codes import CODES
@@ -123,13 +123,13 @@ async def advice(_: Query) -> bytes:
 
 logger = logging.getLogger(__name__)
 
-LOOK_AT_KEYS = 300.0
+KEY_CHECK_INTERVAL = 300.0
 """Maximum seconds between two checks for new signing keys of tokens."""
 
-FOR_EACH_PROXY = 0.001
+DELAY_PER_PROXY = 0.001
 """Seconds to wait with the analysis of a change, for each proxy that gets the change."""
-LONGEST_BEFORE_ANALYSIS = 3.0
-SWITCH = 0.0005
+MAX_ANALYSIS_DELAY = 3.0
+SWITCH_INTERVAL = 0.0005
 """Seconds after which a computing thread lets others run.
 
 Python's default is ten times longer, for each response in the meantime.
@@ -150,26 +150,26 @@ class ControlPlane:
     beside: tuple[Callable[[], Awaitable[None]], ...] = ()
     """Additional tasks that run while the control plane serves."""
     # The whole mutable state: the parts that are created at the start, and the next resources to analyze.
-    _office: Components | None = attrs.field(default=None, init=False)
-    _ingest: SourceMerger | None = attrs.field(default=None, init=False)
+    _components: Components | None = attrs.field(default=None, init=False)
+    _merger: SourceMerger | None = attrs.field(default=None, init=False)
     _supervisor: Supervisor | None = attrs.field(default=None, init=False)
-    _https: ApiListener | None = attrs.field(default=None, init=False)
+    _api_listener: ApiListener | None = attrs.field(default=None, init=False)
     _files: RefreshableSource | None = attrs.field(default=None, init=False)
     _registries: tuple[Source, ...] = attrs.field(default=(), init=False)
-    _clusters: RemoteClusters = attrs.field(init=False)
+    _remotes: RemoteClusters = attrs.field(init=False)
     _merged: Merged = attrs.field(factory=Merged, init=False)
     """The resources as the sources have published them."""
     _declared: Merged = attrs.field(factory=Merged, init=False)
     """The resources of all sources. ``_analysis`` also has the remembered services."""
-    _analysis: Analysis = attrs.field(init=False)
-    _kept: IncrementalCache = attrs.field(factory=IncrementalCache, init=False)
-    _joined: SidecarMergeCache = attrs.field(factory=SidecarMergeCache, init=False)
+    _analysis: BackgroundAnalysis = attrs.field(init=False)
+    _model_cache: IncrementalCache = attrs.field(factory=IncrementalCache, init=False)
+    _sidecar_cache: SidecarMergeCache = attrs.field(factory=SidecarMergeCache, init=False)
     """The input of the last compiled mesh, and the merged resources of its sources."""
     _explainer: Explainer | None = attrs.field(default=None, init=False)
     _changes: Changes = attrs.field(init=False)
-    _upstream: Upstream | None = attrs.field(default=None, init=False)
+    _upstream_ca: Upstream | None = attrs.field(default=None, init=False)
     """The external CA that signs the mesh's CA, if there is one."""
-    _shared: Shared | None = attrs.field(default=None, init=False)
+    _shared: SharedState | None = attrs.field(default=None, init=False)
     """The shared state, if there are several control planes."""
     _work: Work = attrs.field(default=runtime.in_thread, init=False)
     _wall_clock: Callable[[], float] = attrs.field(default=float, init=False)
@@ -177,13 +177,13 @@ class ControlPlane:
     """Set when there is a configuration."""
 
     @_analysis.default
-    def _make_analysis(self) -> Analysis:
-        return Analysis(self._until_told, self.on_loaded)
+    def _make_analysis(self) -> BackgroundAnalysis:
+        return BackgroundAnalysis(self._delivery_time, self.on_loaded)
 
     @property
-    def office(self) -> Components | None:
+    def components(self) -> Components | None:
         """The parts of the running control plane."""
-        return self._office
+        return self._components
 
     @property
     def findings(self) -> tuple[Finding, ...]:
@@ -192,9 +192,9 @@ class ControlPlane:
         They are about single resources, about several resources, about proxies that do not support the configuration,
         and about failed sources.
         """
-        domains = () if self._office is None else self._office.domains.findings
+        domains = () if self._components is None else self._components.domains.findings
         sources = () if self._supervisor is None else self._supervisor.findings
-        return (*self._analysis.findings, *self._of_proxies(), *domains, *sources)
+        return (*self._analysis.findings, *self._proxy_findings(), *domains, *sources)
 
     @property
     def documents(self) -> tuple[Document, ...]:
@@ -204,7 +204,7 @@ class ControlPlane:
     @property
     def registered(self) -> tuple[Document, ...]:
         """The generated resources of all registered workloads."""
-        return () if self._office is None else workloads.documents(self._office.nodes.endpoints)
+        return () if self._components is None else workloads.documents(self._components.nodes.endpoints)
 
     def found_in(self, documents: tuple[Document, ...]) -> tuple[Finding, ...] | None:
         """The findings across these resources; None if they have not been analyzed yet."""
@@ -214,35 +214,35 @@ class ControlPlane:
     def settled(self) -> bool:
         """Whether all changes of the sources are published."""
         looking = self._files is not None and self._files.looking
-        return self._ingest is not None and not self._ingest.pending and not looking
+        return self._merger is not None and not self._merger.pending and not looking
 
-    async def run(self, world: ProcessDependencies) -> None:
+    async def run(self, deps: ProcessDependencies) -> None:
         """Serve until cancelled."""
         state = self.settings.state or state_home(os.environ) / "control"
         with usable_directories(self.settings, state, reads_store=self.source is None):
-            await self._run(world, state)
+            await self._run(deps, state)
 
-    async def _run(self, world: ProcessDependencies, state: Path) -> None:
+    async def _run(self, deps: ProcessDependencies, state: Path) -> None:
         settings = self.settings
-        self._work, self._wall_clock = world.work, world.wall_clock
-        opened = open_store(self.source, settings, state, world)
+        self._work, self._wall_clock = deps.work, deps.wall_clock
+        opened = open_store(self.source, settings, state, deps)
         self._changes, self._files = opened.changes, opened.files
-        self._registries = registries.sources_of(settings, world)
-        self._clusters = kubernetes_store.joined_of(settings, state, world)
+        self._registries = registries.sources_of(settings, deps)
+        self._remotes = kubernetes_store.open_remote_clusters(settings, state, deps)
         try:
             if settings.vault is not None:
-                self._upstream = Upstream(settings.vault, settings, state, world)
-                await self._upstream.renewal.begin()
-            self._shared = await share_state(settings, state, world)
-            office = self._office = open_components(
+                self._upstream_ca = Upstream(settings.vault, settings, state, deps)
+                await self._upstream_ca.renewal.begin()
+            self._shared = await share_state(settings, state, deps)
+            components = self._components = open_components(
                 settings,
                 state,
-                world,
+                deps,
                 explain=self._explain,
-                findings=self._tell_findings,
+                findings=self._analyzed_findings,
                 on_forgotten=lambda: self._on_merged(self._merged, Change.CONTENT),
-                changing=opened.changes.changing(self, world, settings.without_certificate),
-                joined=self._clusters,
+                changing=opened.changes.changing(self, deps, settings.without_certificate),
+                remotes=self._remotes,
                 agreement=self._shared.replica if self._shared is not None else None,
             )
         except ConfigError as error:
@@ -251,147 +251,166 @@ class ControlPlane:
             # Few control planes need the library for its messages.
             from meshd.app.control.acme import open_gateway_certificates
 
-            self.beside = (*self.beside, open_gateway_certificates(settings, office, world).run)
-        self._changes.chronicle.pause = self._until_told
-        listener = listen(world, settings.listen, "listen")
+            self.beside = (*self.beside, open_gateway_certificates(settings, components, deps).run)
+        self._changes.history.pause = self._delivery_time
+        listener = listen(deps, settings.listen, "listen")
         assert listener is not None
-        console = listen(world, settings.console, "console")
-        office.node_file.load()
-        office.services.load()
-        self._joined = SidecarMergeCache(office.services.sidecars)
-        office.nodes.silent.load()
-        office.calls.load()
-        office.calls.evaluate = self._evaluate_calls
-        office.let_banned_go()
-        office.on_trust.insert(0, office.let_banned_go)
+        console = listen(deps, settings.console, "console")
+        components.node_file.load()
+        components.services.load()
+        self._sidecar_cache = SidecarMergeCache(components.services.sidecars)
+        components.nodes.silent.load()
+        components.calls.load()
+        components.calls.evaluate = self._evaluate_calls
+        components.disconnect_banned()
+        components.on_trust.insert(0, components.disconnect_banned)
         found = discovery.runtime_directory(os.environ)
         advertised = ControlPlaneDescriptor(
-            office.authority, office.secret, listener.address, console.address if console else None, state, found
+            components.authority,
+            components.secret,
+            listener.address,
+            console.address if console else None,
+            state,
+            found,
         )
         if settings.advertise_locally:
-            advertised.put_up()
-            office.on_trust.append(advertised.put_up)
+            advertised.publish()
+            components.on_trust.append(advertised.publish)
         try:
-            await self._serve(world, office, opened.source, listener, console)
+            await self._serve(deps, components, opened.source, listener, console)
         finally:
-            advertised.take_down()
-            office.audit.close()
+            advertised.remove()
+            components.audit.close()
             if self._shared is not None:
                 self._shared.close()
 
     async def _serve(
         self,
-        world: ProcessDependencies,
-        office: Components,
+        deps: ProcessDependencies,
+        components: Components,
         source: Source,
         listener: Listener,
         console: Listener | None,
     ) -> None:
         settings = self.settings
-        webhooks = listen(world, settings.webhooks, "webhooks")
+        webhooks = listen(deps, settings.webhooks, "webhooks")
         # The sources of resources. The store has the security policies, so nothing is published without it.
-        sources = (source, *self._registries, ProxySource(office.nodes))
+        sources = (source, *self._registries, ProxySource(components.nodes))
         others = [each.name for each in sources if each is not source]
-        ingest = self._ingest = SourceMerger(self._on_sources, required=(source.name,), expected=others)
-        accept = self._clusters.accept
-        supervisor = self._supervisor = Supervisor(sources, accept, wall_clock=world.wall_clock, rng=world.rng)
-        self._clusters.serve(source.name, ingest, supervisor, SourceMetrics.of(office.registry, supervisor))
-        secure = make_tls_handshaker(TlsContexts(office.identity, wall_clock=world.wall_clock), settings.trust_domain)
-        self._https = ApiListener(office.api.handle, world.timers, secure=secure)
-        office.keeper.on_root_removed = self._https.end_connections
+        merger = self._merger = SourceMerger(self._on_sources, required=(source.name,), expected=others)
+        accept = self._remotes.accept
+        supervisor = self._supervisor = Supervisor(sources, accept, wall_clock=deps.wall_clock, rng=deps.rng)
+        self._remotes.serve(source.name, merger, supervisor, SourceMetrics.of(components.registry, supervisor))
+        secure = make_tls_handshaker(
+            TlsContexts(components.identity, wall_clock=deps.wall_clock), settings.trust_domain
+        )
+        self._api_listener = ApiListener(components.api.handle, deps.timers, secure=secure)
+        components.rotation.on_root_removed = self._api_listener.end_connections
         # No other machine can reach the network of a mesh inside a test.
-        reachable = console.address if console is not None and isinstance(world.network, SocketNetwork) else None
-        self._offer_health(office, supervisor, source.name, reachable)
+        reachable = console.address if console is not None and isinstance(deps.network, SocketNetwork) else None
+        self._connect_health(components, supervisor, source.name, reachable)
         # Each loop handles the errors that it expects. Every other failure is a bug and ends the process.
         async with trio.open_nursery() as control_nursery:
-            for loop in (*self.beside, *office.loops):
+            for loop in (*self.beside, *components.loops):
                 control_nursery.start_soon(loop)
             control_nursery.start_soon(supervisor.run)
-            control_nursery.start_soon(ingest.run)
-            control_nursery.start_soon(self._changes.chronicle.run)
-            control_nursery.start_soon(self._analysis.run, world.work, self._clusters.unknown, world.wall_clock)
-            control_nursery.start_soon(self._watch_proxies, office)
-            control_nursery.start_soon(self._watch_keys, office)
+            control_nursery.start_soon(merger.run)
+            control_nursery.start_soon(self._changes.history.run)
+            control_nursery.start_soon(self._analysis.run, deps.work, self._remotes.is_relevant, deps.wall_clock)
+            control_nursery.start_soon(self._watch_proxies, components)
+            control_nursery.start_soon(self._watch_keys, components)
             if self._shared is not None:
-                control_nursery.start_soon(self._shared.run, office)
-            if self._upstream is not None:
-                office.keeper.above = self._upstream.problem
-                control_nursery.start_soon(self._upstream.run)
-            control_nursery.start_soon(self._https.serve, listener)
-            control_nursery.start_soon(serve_owner, world, office.api.handle, office.state)
-            control_nursery.start_soon(self._tell_ready, world)
-            control_nursery.start_soon(self._serve_cluster, world, office, webhooks)
+                control_nursery.start_soon(self._shared.run, components)
+            if self._upstream_ca is not None:
+                components.rotation.above = self._upstream_ca.problem
+                control_nursery.start_soon(self._upstream_ca.run)
+            control_nursery.start_soon(self._api_listener.serve, listener)
+            control_nursery.start_soon(serve_owner, deps, components.api.handle, components.state)
+            control_nursery.start_soon(self._report_ready, deps)
+            control_nursery.start_soon(self._serve_cluster, deps, components, webhooks)
             if console is not None:
                 operators = OperatorApi(
-                    office.parts,
-                    office.api,
+                    components.api_context,
+                    components.api,
                     ready=self._not_ready,
-                    metrics=office.registry.render,
+                    metrics=components.registry.render,
                     sources=supervisor.status.values,
-                    authority=lambda: office.keeper.report,
-                    others=control_api_handlers(self._answering),
+                    authority=lambda: components.rotation.report,
+                    others=console_handlers(self._get_explainer),
                     private=settings.private_console,
                 )
-                control_nursery.start_soon(ApiListener(operators.handle, world.timers).serve, console)
+                control_nursery.start_soon(ApiListener(operators.handle, deps.timers).serve, console)
             logger.info(
                 "serving",
                 extra={
                     "api": f"https://{listener.address}",
                     "console": f"http://{console.address}" if console else "off",
                     "store": as_typed(settings.store),
-                    "ca_hash": office.authority.pin,
+                    "ca_hash": components.authority.pin,
                 },
             )
             if console is not None:
                 logger.info("the web console is available", extra={"at": f"http://{console.address}/"})
 
-    def _offer_health(self, office: Components, supervisor: Supervisor, store: str, console: Address | None) -> None:
+    def _connect_health(
+        self, components: Components, supervisor: Supervisor, store: str, console: Address | None
+    ) -> None:
         warnings = tuple(check_console(console, private=self.settings.private_console))
         for line in warnings:
             logger.warning("%s; %s", line.text, line.mend)
-        health = Health(office.parts, office.keeper, office.audit, office.domains, supervisor, store, warnings)
-        if self._upstream is not None:
-            health.vault = self._upstream.probe
+        health = Health(
+            components.api_context,
+            components.rotation,
+            components.audit,
+            components.domains,
+            supervisor,
+            store,
+            warnings,
+        )
+        if self._upstream_ca is not None:
+            health.vault = self._upstream_ca.probe
         if (shared := self._shared) is not None:
             health.shared_state = lambda: shared.replica.problem
-        office.parts.health.answer = health.answer
+        components.api_context.health.answer = health.answer
 
     def _on_sources(self, merged: Merged, change: Change) -> None:
         """A newly listed cluster shows which objects were deleted, even if no resource has changed."""
-        self._on_merged(merged, Change.CONTENT if self._clusters.note_merge() else change)
+        self._on_merged(merged, Change.CONTENT if self._remotes.note_merge() else change)
 
     def _on_merged(self, merged: Merged, change: Change) -> None:
         """Publish changes. The analysis follows later."""
         self._merged, documents = merged, self._declared.documents
         if change:
-            assert self._office is not None
-            documents = self._joined.of(merged.documents, (self._office.nodes.home, *own_addresses()))
+            assert self._components is not None
+            documents = self._sidecar_cache.of(merged.documents, (self._components.nodes.home, *own_addresses()))
         self._declared = Merged(documents, merged.findings)
-        self._put_in_force(change)
+        self._publish(change)
 
-    def _put_in_force(self, change: Change) -> None:
+    def _publish(self, change: Change) -> None:
         """The resources of the sources, and the data that must not get lost with them."""
-        assert self._office is not None
-        services = self._office.services
-        documents = services.complete(self._declared.documents, self._clusters.listed()) if change else self.documents
+        assert self._components is not None
+        services = self._components.services
+        documents = services.complete(self._declared.documents, self._remotes.listed()) if change else self.documents
         if change is Change.CONTENT:
-            mesh = Mesh.of(documents, self._kept, jwks=self._office.machines.tokens.jwks, home=self._clusters.home)
+            mesh = Mesh.of(
+                documents, self._model_cache, jwks=self._components.node_agents.tokens.jwks, home=self._remotes.home
+            )
             # Trusted roots come first, because the published configuration may need them.
-            self._office.domains.adopt(mesh.config.caCertificates)
-            self._office.nodes.follow_pods(documents, self._clusters.home, self._clusters.listed)
-            self._office.publisher.publish(mesh)
+            self._components.domains.adopt(mesh.config.caCertificates)
+            self._components.nodes.follow_pods(documents, self._remotes.home, self._remotes.listed)
+            self._components.publisher.publish(mesh)
             self._published.set()
             services.learn(mesh)
             self._changes.hear(self._declared.documents)
         found = (*without_suppressed_findings(self._declared.findings, documents), *services.findings)
-        self._analysis.look_at(Merged(documents, found))
+        self._analysis.update(Merged(documents, found))
 
-    def _until_told(self) -> float:
+    def _delivery_time(self) -> float:
         """Seconds until all proxies have got a change."""
-        proxies = 0 if self._office is None else len(self._office.nodes)
-        return min(FOR_EACH_PROXY * proxies, LONGEST_BEFORE_ANALYSIS)
+        proxies = 0 if self._components is None else len(self._components.nodes)
+        return min(DELAY_PER_PROXY * proxies, MAX_ANALYSIS_DELAY)
 
-    def _tell_findings(self) -> tuple[Finding, ...]:
+    def _analyzed_findings(self) -> tuple[Finding, ...]:
         """The findings.
 
         Before the first analysis this raises an error, because an empty list would look like success.
@@ -402,58 +421,58 @@ class ControlPlane:
             raise Refusal(503, "not_ready", reason, retry_after=0 if unread else 1)
         return self.findings
 
-    def _of_proxies(self) -> tuple[Finding, ...]:
-        office = self._office
-        if office is None:
+    def _proxy_findings(self) -> tuple[Finding, ...]:
+        components = self._components
+        if components is None:
             return ()
-        named = ((f"{node.key.name}.{node.workload.namespace}", node.troubles) for node in office.nodes)
-        standings = map(office.parts.standing, office.nodes)
-        return (*findings_of(standings), *troubles_of(named), *duplicate_name_findings(office.nodes.twins))
+        named = ((f"{node.key.name}.{node.workload.namespace}", node.troubles) for node in components.nodes)
+        standings = map(components.api_context.standing, components.nodes)
+        return (*findings_of(standings), *troubles_of(named), *duplicate_name_findings(components.nodes.twins))
 
-    async def _watch_proxies(self, office: Components) -> None:
+    async def _watch_proxies(self, components: Components) -> None:
         """Log once which settings the proxies of other releases do not support."""
         log = FindingLog()
         while True:
-            await office.publisher.wait_standing()
-            log.tell(self._of_proxies())
+            await components.publisher.wait_standing()
+            log.update(self._proxy_findings())
 
-    async def _watch_keys(self, office: Components) -> None:
+    async def _watch_keys(self, components: Components) -> None:
         """Sign with a new key only after all proxies that verify tokens know it."""
-        tokens = office.machines.tokens
+        tokens = components.node_agents.tokens
         while True:
             # The system time may change during this pause.
-            await trio.sleep(min(tokens.lasts, LOOK_AT_KEYS))
-            mesh = office.publisher.mesh
+            await trio.sleep(min(tokens.lasts, KEY_CHECK_INTERVAL))
+            mesh = components.publisher.mesh
             if mesh is not None and mesh.jwks != tokens.jwks:
-                self._put_in_force(Change.CONTENT)
+                self._publish(Change.CONTENT)
 
-    def _answering(self) -> Explainer:
+    def _get_explainer(self) -> Explainer:
         """The explainer for requests and services. Its modules are loaded for the first request."""
         if reason := self._not_ready():
             raise Refusal(503, "not_ready", reason, retry_after=1)
         if self._explainer is None:
             from meshd.app.control.explain import explainer_of
 
-            assert self._office is not None
-            self._explainer = explainer_of(self._office, lambda: self.documents, lambda: self.findings, self._work)
+            assert self._components is not None
+            self._explainer = explainer_of(self._components, lambda: self.documents, lambda: self.findings, self._work)
         return self._explainer
 
     async def _explain(self, body: bytes) -> bytes:
-        return await self._answering().answer(body)
+        return await self._get_explainer().answer(body)
 
-    async def _evaluate_calls(self, calls: Sequence[RecordedCalls], asked: TrafficRequest) -> bytes:
-        explainer = self._answering()
+    async def _evaluate_calls(self, calls: Sequence[RecordedCalls], request: TrafficRequest) -> bytes:
+        explainer = self._get_explainer()
         from meshd.app.control.traffic import evaluate
 
-        assert self._office is not None
-        silent = tuple(node.scope for node in self._office.nodes if not node.counts_calls)
+        assert self._components is not None
+        silent = tuple(node.scope for node in self._components.nodes if not node.counts_calls)
         return await explainer.evaluate(
-            partial(evaluate, calls, silent, asked, clock=self._wall_clock, kept=self._kept.copy())
+            partial(evaluate, calls, silent, request, clock=self._wall_clock, cache=self._model_cache.copy())
         )
 
     def _not_ready(self) -> str:
-        office = self._office
-        if office is not None and office.publisher.mesh is not None:
+        components = self._components
+        if components is not None and components.publisher.mesh is not None:
             return ""
         return ": ".join(filter(None, ("the store has not been read yet", self.unread)))
 
@@ -466,7 +485,9 @@ class ControlPlane:
         status = () if self._supervisor is None else self._supervisor.status.values()
         return next((f"{each.name}: {each.problem}" for each in status if each.state is State.FAILING), "")
 
-    async def _serve_cluster(self, world: ProcessDependencies, office: Components, webhooks: Listener | None) -> None:
+    async def _serve_cluster(
+        self, deps: ProcessDependencies, components: Components, webhooks: Listener | None
+    ) -> None:
         """The connections with a Kubernetes cluster: statuses and webhooks."""
         settings = self.settings
         async with trio.open_nursery() as cluster_nursery:
@@ -474,23 +495,23 @@ class ControlPlane:
                 from meshd.app.control.kubernetes.webhooks import serve_webhooks
 
                 serve = partial(serve_webhooks, documents=lambda: self.documents)
-                cluster_nursery.start_soon(serve, settings, world, office, webhooks, self._clusters)
+                cluster_nursery.start_soon(serve, settings, deps, components, webhooks, self._remotes)
             if kubernetes_store.is_kubernetes(settings.store):
                 from meshd.app.control.kubernetes.gateways import serve_gateway_api
 
                 await self._published.wait()
-                await serve_gateway_api(settings, office, lambda: self.documents, world)
+                await serve_gateway_api(settings, components, lambda: self.documents, deps)
 
-    async def _tell_ready(self, world: ProcessDependencies) -> None:
+    async def _report_ready(self, deps: ProcessDependencies) -> None:
         await self._published.wait()
-        world.on_ready()
+        deps.on_ready()
 
     async def drain(self) -> None:
         """See ``Program``: answer waiting requests, and close connections."""
-        if self._office is not None and self._https is not None:
-            self._office.machines.workloads.drain()
-            self._office.api.drain()
-            self._https.drain()
+        if self._components is not None and self._api_listener is not None:
+            self._components.node_agents.workloads.drain()
+            self._components.api.drain()
+            self._api_listener.drain()
             # One cycle of the event loop, so that the responses are sent.
             await trio.sleep(0.05)
 
@@ -501,25 +522,25 @@ class ControlPlane:
 
     def record(self, event: str, **fields: Any) -> None:
         """Write an entry of the audit log. If this fails, reject the action."""
-        assert self._office is not None
-        self._office.audit.write(event, **fields)
+        assert self._components is not None
+        self._components.audit.write(event, **fields)
 
     def reload(self) -> None:
         """See ``Program``: read the store and the trusted roots again."""
         self.look()
-        office = self._office
-        if office is None:
+        components = self._components
+        if components is None:
             return
         try:
-            office.audit.reopen()
+            components.audit.reopen()
         except OSError as error:
             logger.warning("the audit log cannot be opened again", extra={"error": error.strerror})
-        office.keeper.look(anew=True)
+        components.rotation.look(anew=True)
 
 
 def run(settings: ControlSettings) -> None:
     """Run a control plane until a signal stops it."""
-    sys.setswitchinterval(SWITCH)
+    sys.setswitchinterval(SWITCH_INTERVAL)
     # The garbage collector would scan all resources again and again, and delay all responses.
     program = ControlPlane(settings, on_loaded=gc.freeze, beside=(GarbageCollection().run,))
     runtime.run(Service(program), settings.logging)

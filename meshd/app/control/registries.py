@@ -14,7 +14,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 import attrs
 
-from meshd.app.control.settings import ControlSettings, RegistryAt
+from meshd.app.control.settings import ControlSettings, RegistryUrl
 from meshd.app.pem import read_pem
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.tls.clients import client_context
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from meshd.app.process.runtime import ProcessDependencies
     from meshd.config.documents.source import Source
 
-    Maker = Callable[[RegistryAt, ControlSettings, ProcessDependencies], Source | None]
+    Maker = Callable[[RegistryUrl, ControlSettings, ProcessDependencies], Source | None]
     """Creates the source of a registry.
 
     Its name is the URL. None when another source already has these services.
@@ -39,30 +39,30 @@ if TYPE_CHECKING:
     """
 
 
-def _kubernetes(at: RegistryAt, settings: ControlSettings, world: ProcessDependencies) -> Source | None:
+def _kubernetes(url: RegistryUrl, settings: ControlSettings, deps: ProcessDependencies) -> Source | None:
     from meshd.app.control.kubernetes.store import registry_of
 
-    return registry_of(at, settings, world)
+    return registry_of(url, settings, deps)
 
 
-def _consul(at: RegistryAt, _settings: ControlSettings, world: ProcessDependencies) -> Source:
+def _consul(url: RegistryUrl, _settings: ControlSettings, deps: ProcessDependencies) -> Source:
     from meshd.control.sources.consul import ConsulSource
 
-    agent = _checked(at, parse_consul)
-    return ConsulSource(str(at), partial(read_service, agent), _client_context(world), agent.datacenter)
+    agent = _parse_agent(url, parse_consul)
+    return ConsulSource(str(url), partial(read_service, agent), _client_context(deps), agent.datacenter)
 
 
-def _nomad(at: RegistryAt, _settings: ControlSettings, world: ProcessDependencies) -> Source:
+def _nomad(url: RegistryUrl, _settings: ControlSettings, deps: ProcessDependencies) -> Source:
     from meshd.control.sources.nomad import NomadSource
 
-    agent = _checked(at, parse_nomad)
-    return NomadSource(str(at), partial(read_service, agent), _client_context(world), agent.namespace, agent.region)
+    agent = _parse_agent(url, parse_nomad)
+    return NomadSource(str(url), partial(read_service, agent), _client_context(deps), agent.namespace, agent.region)
 
 
 MAKERS: Final[Mapping[str, Maker]] = {"kubernetes": _kubernetes, "consul": _consul, "nomad": _nomad}
 
 
-def parse(text: str) -> RegistryAt:
+def parse(text: str) -> RegistryUrl:
     """Parse ``SCHEME://PLACE``.
 
     Raises:
@@ -72,17 +72,17 @@ def parse(text: str) -> RegistryAt:
     if not found or scheme not in MAKERS:
         known = ", ".join(f"{each}://" for each in MAKERS)
         raise ConfigError(f"{text!r:.200} is not a registry: expected a URL that begins with {known}")
-    return RegistryAt(scheme, place)
+    return RegistryUrl(scheme, place)
 
 
-def sources_of(settings: ControlSettings, world: ProcessDependencies) -> tuple[Source, ...]:
+def sources_of(settings: ControlSettings, deps: ProcessDependencies) -> tuple[Source, ...]:
     """The sources of all registries of the settings, without duplicates.
 
     Raises:
         StartError: the description of one is not valid.
     """
-    made = (MAKERS[at.scheme](at, settings, world) for at in dict.fromkeys(settings.registries))
-    return tuple(source for source in made if source is not None)
+    sources = (MAKERS[url.scheme](url, settings, deps) for url in dict.fromkeys(settings.registries))
+    return tuple(source for source in sources if source is not None)
 
 
 # ``--registry consul://`` and ``nomad://``: the address of an agent, and the credential for it.
@@ -111,7 +111,7 @@ NOMAD_VARIABLES: Final[Mapping[str, str]] = {
 
 
 @attrs.frozen
-class ConsulAt:
+class ConsulAgent:
     """A Consul agent, and the credential for it."""
 
     product: ClassVar[str] = "Consul"
@@ -125,7 +125,7 @@ class ConsulAt:
 
 
 @attrs.frozen
-class NomadAt:
+class NomadAgent:
     """A Nomad agent, and the credential for it."""
 
     product: ClassVar[str] = "Nomad"
@@ -139,44 +139,44 @@ class NomadAt:
     key_file: str = ""
 
 
-AgentAt = ConsulAt | NomadAt
-A = TypeVar("A", ConsulAt, NomadAt)
+RegistryAgent = ConsulAgent | NomadAgent
+A = TypeVar("A", ConsulAgent, NomadAgent)
 
 
-def _checked(at: RegistryAt, parse_agent: Callable[[str, Mapping[str, str]], A]) -> A:
+def _parse_agent(url: RegistryUrl, parse_agent: Callable[[str, Mapping[str, str]], A]) -> A:
     """The agent of a registry, or a ``StartError`` if its description is not valid."""
     try:
-        agent = parse_agent(at.place, os.environ)
+        agent = parse_agent(url.place, os.environ)
         read_service(agent)
     except ConfigError as error:
-        raise StartError(f"--registry {at}: {error}") from error
+        raise StartError(f"--registry {url}: {error}") from error
     return agent
 
 
-def _client_context(world: ProcessDependencies) -> ClientContext:
-    return client_context(world)
+def _client_context(deps: ProcessDependencies) -> ClientContext:
+    return client_context(deps)
 
 
-def parse_consul(place: str, environ: Mapping[str, str]) -> ConsulAt:
+def parse_consul(place: str, environ: Mapping[str, str]) -> ConsulAgent:
     """Parse ``[HOST[:PORT]][?dc=DATACENTER&...]``.
 
     Raises:
         ConfigError: it is not valid; the message has the valid options.
     """
-    address, said = _options(place, environ, CONSUL_VARIABLES, "CONSUL_HTTP_TOKEN")
-    url = _url(address or environ.get("CONSUL_HTTP_ADDR", ""), said["tls"], ports=(8500, 8501))
-    return ConsulAt(url, said["dc"], *_credential(said))
+    address, options = _options(place, environ, CONSUL_VARIABLES, "CONSUL_HTTP_TOKEN")
+    url = _url(address or environ.get("CONSUL_HTTP_ADDR", ""), options["tls"], ports=(8500, 8501))
+    return ConsulAgent(url, options["dc"], *_credential(options))
 
 
-def parse_nomad(place: str, environ: Mapping[str, str]) -> NomadAt:
+def parse_nomad(place: str, environ: Mapping[str, str]) -> NomadAgent:
     """Parse ``[HOST[:PORT]][?namespace=NAMESPACE&...]``. Raises as ``parse_consul``."""
-    address, said = _options(place, environ, NOMAD_VARIABLES, "NOMAD_TOKEN")
-    url = _url(address or environ.get("NOMAD_ADDR", ""), said["tls"], ports=(4646, 4646))
-    return NomadAt(url, said["namespace"], said["region"], *_credential(said))
+    address, options = _options(place, environ, NOMAD_VARIABLES, "NOMAD_TOKEN")
+    url = _url(address or environ.get("NOMAD_ADDR", ""), options["tls"], ports=(4646, 4646))
+    return NomadAgent(url, options["namespace"], options["region"], *_credential(options))
 
 
-def _credential(said: Mapping[str, str]) -> tuple[str, str, str, str, str]:
-    return said["token"], said["token-file"], said["ca-file"], said["cert-file"], said["key-file"]
+def _credential(options: Mapping[str, str]) -> tuple[str, str, str, str, str]:
+    return options["token"], options["token-file"], options["ca-file"], options["cert-file"], options["key-file"]
 
 
 def _options(
@@ -195,9 +195,9 @@ def _options(
             several = "datacenters" if name == "dc" else "values"
             raise ConfigError(f"{name!r} is there twice; for several {several}, give --registry several times")
         given[name] = value
-    said = {name: given.get(name) or environ.get(variable, "") for name, variable in variables.items()}
+    options = {name: given.get(name) or environ.get(variable, "") for name, variable in variables.items()}
     # A file in the URL is for this agent only. The variable is for all agents.
-    return address.rstrip("/"), said | {"token": "" if "token-file" in given else environ.get(token_variable, "")}
+    return address.rstrip("/"), options | {"token": "" if "token-file" in given else environ.get(token_variable, "")}
 
 
 def _url(address: str, tls: str, *, ports: tuple[int, int]) -> str:
@@ -219,7 +219,7 @@ def _has_port(address: str) -> bool:
         raise ConfigError(f"{address!r:.200} is not HOST:PORT: {error}") from error
 
 
-def read_service(agent: AgentAt) -> Service:
+def read_service(agent: RegistryAgent) -> Service:
     """The client for the agent, with the current content of the files, because tokens and certificates are renewed.
 
     Raises:

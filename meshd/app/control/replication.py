@@ -28,7 +28,7 @@ from meshd.net.clients.service import Limits, ServiceError
 from meshd.text import NotText, read_text
 
 CONFIG = 78
-MOMENT = 0.05
+LOCK_RETRY_DELAY = 0.05
 PREFIX = "state/"
 """The key prefix of the state. It follows the prefix of the configuration."""
 LIMITS = Limits(answer=3.0, total=3.5, body=256 * 1024 * 1024, tries=2)
@@ -36,30 +36,32 @@ LIMITS = Limits(answer=3.0, total=3.5, body=256 * 1024 * 1024, tries=2)
 
 
 @attrs.frozen(eq=False)
-class Shared:
+class SharedState:
     """A copy of the shared state, and the resources to close with it."""
 
     replica: Replica
     _lock: int
 
-    async def run(self, office: Components) -> None:
+    async def run(self, components: Components) -> None:
         """Update the copy, and inform the control plane's parts about changes, until cancelled."""
-        replica, keeper, above = self.replica, office.keeper, office.keeper.above
-        replica.audit = office.audit
-        keeper.above = lambda: above() or replica.problem
+        replica, rotation, previous_problem = self.replica, components.rotation, components.rotation.above
+        replica.audit = components.audit
+        rotation.above = lambda: previous_problem() or replica.problem
 
         def take(names: frozenset[str]) -> None:
             if any(name.startswith("jwt/") for name in names):
-                office.machines.tokens.look_again()
+                components.node_agents.tokens.look_again()
             # All proxies get changes of bans and trusted roots at once.
-            keeper.look(steps=False)
+            rotation.look(steps=False)
 
         replica.copy.taken = take
-        agreed = office.registry.gauge(
+        agreed = components.registry.gauge(
             "meshd_control_state_agreed", "Whether the shared state of the control planes can be read and written."
         )
         agreed.labels().follow(lambda: not replica.problem)
-        replica.counting = QuotaUsageSync(office.parts.bank.accounts, replica.copy.ledger, office.parts.epoch)
+        replica.counting = QuotaUsageSync(
+            components.api_context.bank.accounts, replica.copy.ledger, components.api_context.epoch
+        )
         # Both tasks handle the errors that they expect.
         async with trio.open_nursery() as shared_nursery:
             shared_nursery.start_soon(replica.run)
@@ -87,48 +89,48 @@ def read_key(path: Path) -> Encryption:
         raise ConfigError(f"--state-key {path}: {error}") from error
 
 
-async def open_shared(store: Path, key: Path, state: Path, world: ProcessDependencies) -> Shared:
+async def open_shared(store: Path, key: Path, state: Path, deps: ProcessDependencies) -> SharedState:
     """The copy in a state directory. It is created if it does not exist.
 
     Raises:
         ConfigError: the directory is not valid, or another process uses it.
     """
-    at = find_etcd(str(store).removeprefix(SCHEME), os.environ)
-    seal = read_key(key)
+    etcd = find_etcd(str(store).removeprefix(SCHEME), os.environ)
+    encryption = read_key(key)
     files.ensure_directory(state)
-    outside = client_context(world)
-    services = tuple(attrs.evolve(service, limits=LIMITS) for service in services_of(at))
+    context = client_context(deps)
+    services = tuple(attrs.evolve(service, limits=LIMITS) for service in services_of(etcd))
     for _ in range(10):
         # A command that checks for a running control plane locks it for a moment.
         if (held := lock(state)) is not None:
             break
-        await trio.sleep(MOMENT)
+        await trio.sleep(LOCK_RETRY_DELAY)
     else:
         raise ConfigError(
             "is the copy of another running control plane: with --state-key, each control plane needs its own directory (--state)",
             origin=str(state),
         )
-    ledger = EtcdState(EtcdClient(services, at.login, outside), f"{at.prefix}{PREFIX}", seal)
-    copy = Copy(Folder(state), ledger, state / AUDIT_LOG, world.wall_clock, read_mark(state))
-    return Shared(Replica(copy), held)
+    ledger = EtcdState(EtcdClient(services, etcd.login, context), f"{etcd.prefix}{PREFIX}", encryption)
+    copy = Copy(Folder(state), ledger, state / AUDIT_LOG, deps.wall_clock, read_mark(state))
+    return SharedState(Replica(copy), held)
 
 
-async def begin_shared(settings: ControlSettings, key: Path, state: Path, world: ProcessDependencies) -> Shared:
+async def begin_shared(settings: ControlSettings, key: Path, state: Path, deps: ProcessDependencies) -> SharedState:
     """Load the shared state into a state directory.
 
     Raises:
         ConfigError: it cannot be loaded; see ``begin``.
     """
-    shared = await open_shared(settings.store, key, state, world)
+    shared = await open_shared(settings.store, key, state, deps)
     try:
-        await begin(shared.replica.copy, _maker(settings, state, world.wall_clock))
+        await begin(shared.replica.copy, _state_creator(settings, state, deps.wall_clock))
     except BaseException:
         shared.close()
         raise
     return shared
 
 
-def _maker(settings: ControlSettings, state: Path, wall_clock: Callable[[], float]) -> Callable[[], None]:
+def _state_creator(settings: ControlSettings, state: Path, wall_clock: Callable[[], float]) -> Callable[[], None]:
     def make() -> None:
         open_signing(settings, state, wall_clock)
         JwtAuthority(state / "jwt", settings.trust_domain, wall_clock).look_again()
@@ -143,10 +145,10 @@ def load_state(state: Path, store: Path, key: Path) -> int:
         StartError: the etcd already has a state, or cannot be used.
     """
 
-    async def bring(world: ProcessDependencies) -> int:
+    async def bring(deps: ProcessDependencies) -> int:
         if not (state / SIGNING_ROOT).exists():
             raise ConfigError("is not the state directory of a control plane", origin=str(state))
-        shared = await open_shared(store, key, state, world)
+        shared = await open_shared(store, key, state, deps)
         try:
             copy = shared.replica.copy
             if copy.mark is not None or not await copy.bring():
@@ -165,11 +167,11 @@ def save_state(state: Path, store: Path, key: Path) -> int:
         StartError: the directory is not empty, or the etcd has no state or cannot be used.
     """
 
-    async def fetch(world: ProcessDependencies) -> int:
+    async def fetch(deps: ProcessDependencies) -> int:
         files.ensure_directory(state)
         if os.listdir(state):  # noqa: PTH208 - nothing else runs here
             raise ConfigError("is not empty: use another directory", origin=str(state))
-        shared = await open_shared(store, key, state, world)
+        shared = await open_shared(store, key, state, deps)
         try:
             return await shared.replica.copy.save()
         finally:
@@ -181,8 +183,8 @@ def save_state(state: Path, store: Path, key: Path) -> int:
 
 def _run(command: Callable[[ProcessDependencies], Awaitable[int]]) -> int:
     async def run() -> int:
-        async with open_dependencies() as world:
-            return await command(world)
+        async with open_dependencies() as deps:
+            return await command(deps)
 
     try:
         return trio.run(run)

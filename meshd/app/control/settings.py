@@ -48,7 +48,7 @@ class CaFiles:
 
 
 @attrs.frozen
-class RegistryAt:
+class RegistryUrl:
     """An additional source of services: ``SCHEME://PLACE`` (``app/control/registries.py``)."""
 
     scheme: str
@@ -66,7 +66,7 @@ class ControlSettings:
     """
 
     store: Path
-    registries: tuple[RegistryAt, ...] = ()
+    registries: tuple[RegistryUrl, ...] = ()
     cluster: str = ""
     """The name of the control plane's own cluster in the mesh; "" for Istio's default name, if there is a cluster."""
     mesh: MeshFiles = MeshFiles()

@@ -46,7 +46,7 @@ LIMITS: Final = Limits(answer=10.0, total=20.0, body=256 * 1024 * 1024, tries=2)
 
 
 @attrs.frozen
-class EtcdAt:
+class EtcdSettings:
     """An etcd cluster, and the credential for it. Files are read again for each connection or start."""
 
     servers: tuple[Address, ...]
@@ -62,7 +62,7 @@ def is_etcd(store: Path) -> bool:
     return str(store).startswith(SCHEME)
 
 
-def source_of(settings: ControlSettings, state: Path, world: ProcessDependencies) -> EtcdStore | None:
+def _etcd_store(settings: ControlSettings, state: Path, deps: ProcessDependencies) -> EtcdStore | None:
     """The source for the settings' store; None if it is not an etcd.
 
     Raises:
@@ -74,33 +74,33 @@ def source_of(settings: ControlSettings, state: Path, world: ProcessDependencies
     from meshd.control.store.etcd import EtcdStore
     from meshd.net.clients.etcd import EtcdClient
 
-    outside = client_context(world)
+    context = client_context(deps)
     try:
-        at = find_etcd(str(settings.store).removeprefix(SCHEME), os.environ)
-        services_of(at)
+        etcd = find_etcd(str(settings.store).removeprefix(SCHEME), os.environ)
+        services_of(etcd)
     except ConfigError as error:
         raise StartError(f"--store etcd://: {error}") from error
     return EtcdStore(
-        lambda: EtcdClient(services_of(at), at.login, outside),
-        at.prefix,
-        world.wall_clock,
+        lambda: EtcdClient(services_of(etcd), etcd.login, context),
+        etcd.prefix,
+        deps.wall_clock,
         lambda store: with_settings_of(store, settings.mesh),
         Loader(without_certificate=settings.without_certificate),
         state / "etcd-configuration",
     )
 
 
-def find_etcd(named: str, environ: Mapping[str, str]) -> EtcdAt:
+def find_etcd(url: str, environ: Mapping[str, str]) -> EtcdSettings:
     """The cluster from a URL and the environment variables of ``etcdctl``.
 
     Args:
-        named: ``/HOST:PORT,HOST:PORT/PREFIX``.
+        url: ``/HOST:PORT,HOST:PORT/PREFIX``.
         environ: ``ETCDCTL_CACERT``, ``_CERT``, ``_KEY``, ``_USER`` (``NAME`` or ``NAME:PASSWORD``), ``_PASSWORD``.
 
     Raises:
         ConfigError: it is not valid, or the configuration would be sent without encryption.
     """
-    hosts, _, prefix = named.strip("/").partition("/")
+    hosts, _, prefix = url.strip("/").partition("/")
     try:
         servers = tuple(Address.parse(host if ":" in host else f"{host}:{PORT}") for host in hosts.split(",") if host)
     except (ConfigError, ProtocolError, ValueError) as error:
@@ -110,32 +110,34 @@ def find_etcd(named: str, environ: Mapping[str, str]) -> EtcdAt:
     files = {name: environ.get(f"ETCDCTL_{name}", "") for name in ("CACERT", "CERT", "KEY")}
     if bool(files["CERT"]) != bool(files["KEY"]):
         raise ConfigError("set ETCDCTL_CERT and ETCDCTL_KEY together")
-    far = next((each for each in servers if not is_loopback(each.host)), None)
-    if far is not None and not files["CACERT"]:
+    remote = next((each for each in servers if not is_loopback(each.host)), None)
+    if remote is not None and not files["CACERT"]:
         raise ConfigError(
-            f"{far} is another machine, and the configuration contains secrets: use TLS, with the CA of etcd's certificate "
+            f"{remote} is another machine, and the configuration contains secrets: use TLS, with the CA of etcd's certificate "
             "in the file of ETCDCTL_CACERT"
         )
     name, _, password = environ.get("ETCDCTL_USER", "").partition(":")
-    authority, certificate, key = (Path(said) if said else None for said in files.values())
+    authority, certificate, key = (Path(value) if value else None for value in files.values())
     login = (name, password or environ.get("ETCDCTL_PASSWORD", "")) if name else None
-    return EtcdAt(servers, f"{prefix.strip('/') or PREFIX}/", authority, certificate, key, login)
+    return EtcdSettings(servers, f"{prefix.strip('/') or PREFIX}/", authority, certificate, key, login)
 
 
-def services_of(at: EtcdAt) -> tuple[Service, ...]:
+def services_of(etcd: EtcdSettings) -> tuple[Service, ...]:
     """The clients for its servers.
 
     Raises:
         ConfigError: a file cannot be read.
     """
     try:
-        credential = Credential(read_pem(at.certificate), read_pem(at.key)) if at.certificate and at.key else None
+        credential = (
+            Credential(read_pem(etcd.certificate), read_pem(etcd.key)) if etcd.certificate and etcd.key else None
+        )
     except OSError as error:
         raise ConfigError(f"{error.filename} cannot be read: {error.strerror}") from error
-    scheme = "https" if at.authority is not None else "http"
-    trust = Trust(at.authority, credential=credential)
+    scheme = "https" if etcd.authority is not None else "http"
+    trust = Trust(etcd.authority, credential=credential)
     return tuple(
-        Service(f"etcd at {server}", f"{scheme}://{server}/v3/", trust=trust, limits=LIMITS) for server in at.servers
+        Service(f"etcd at {server}", f"{scheme}://{server}/v3/", trust=trust, limits=LIMITS) for server in etcd.servers
     )
 
 
@@ -158,7 +160,7 @@ class RefreshableSource(Protocol):
 
 
 @attrs.frozen(eq=False)
-class Opened:
+class OpenStore:
     """A store, with its changes and its history."""
 
     source: Source
@@ -167,7 +169,7 @@ class Opened:
     """The source, if it can be read again on request."""
 
 
-def open_store(given: Source | None, settings: ControlSettings, state: Path, world: ProcessDependencies) -> Opened:
+def open_store(given: Source | None, settings: ControlSettings, state: Path, deps: ProcessDependencies) -> OpenStore:
     """The store of the settings, unless a source is given.
 
     Raises:
@@ -175,39 +177,39 @@ def open_store(given: Source | None, settings: ControlSettings, state: Path, wor
     """
     if given is not None:
         history = History(state / "history", given.name)
-        return Opened(given, Changes(VersionHistory(history, world.work, world.wall_clock)))
+        return OpenStore(given, Changes(VersionHistory(history, deps.work, deps.wall_clock)))
     if kubernetes_store.is_kubernetes(settings.store):
-        return _open_cluster(settings, state, world)
-    shared = source_of(settings, state, world)
+        return _open_cluster(settings, state, deps)
+    shared = _etcd_store(settings, state, deps)
     if shared is not None:
         # The etcd also has the history.
-        chronicle = VersionHistory(shared, world.work, world.wall_clock)
-        return Opened(shared, Changes(chronicle, shared, lambda: shared.held), shared)
-    folder = Folder(settings.store, state, world.work)
+        versions = VersionHistory(shared, deps.work, deps.wall_clock)
+        return OpenStore(shared, Changes(versions, shared, lambda: shared.held), shared)
+    folder = Folder(settings.store, state, deps.work)
     history = History(state / "history", "--mesh-config")
-    noting = RecordingMemory(LastValidResourceStore(state / "last-good"), folder.name_of, history.keep_texts)
+    memory = RecordingMemory(LastValidResourceStore(state / "last-good"), folder.name_of, history.keep_texts)
     loader = Loader(without_certificate=settings.without_certificate)
-    store = DirectoryStore([settings.store], loader, wall_clock=world.wall_clock, name=FILES, last_good=noting)
+    store = DirectoryStore([settings.store], loader, wall_clock=deps.wall_clock, name=FILES, last_good=memory)
     files = FileSource(
         with_settings_of(folder.reading(store), settings.mesh),
         lambda: make_watcher([str(settings.store)]),
-        run_sync=world.work,
-        after=noting.save,
+        run_sync=deps.work,
+        after=memory.save,
     )
-    chronicle = VersionHistory(history, world.work, world.wall_clock)
-    return Opened(files, Changes(chronicle, folder, lambda: noting.held, folder.name_of), files)
+    versions = VersionHistory(history, deps.work, deps.wall_clock)
+    return OpenStore(files, Changes(versions, folder, lambda: memory.held, folder.name_of), files)
 
 
-def _open_cluster(settings: ControlSettings, state: Path, world: ProcessDependencies) -> Opened:
+def _open_cluster(settings: ControlSettings, state: Path, deps: ProcessDependencies) -> OpenStore:
     from meshd.control.sources.kubernetes.conversion import mark_unknown_content
 
     history = History(state / "history", "kubernetes")
     history.past = mark_unknown_content(history.past)
-    noting = RecordingMemory(LastValidResourceStore(state / "last-good"), str, history.keep_texts)
-    cluster = kubernetes_store.store_of(settings, history, noting, world)
+    memory = RecordingMemory(LastValidResourceStore(state / "last-good"), str, history.keep_texts)
+    cluster = kubernetes_store.store_of(settings, history, memory, deps)
     history.authors = cluster.source.objects.authors
-    changes = Changes(VersionHistory(history, world.work, world.wall_clock), keeper=cluster, held=lambda: cluster.held)
-    return Opened(cluster.source, changes, cluster.source)
+    changes = Changes(VersionHistory(history, deps.work, deps.wall_clock), keeper=cluster, held=lambda: cluster.held)
+    return OpenStore(cluster.source, changes, cluster.source)
 
 
 def check_store(store: Path) -> None:
@@ -224,8 +226,8 @@ def check_store(store: Path) -> None:
         ) from None
     except FileNotFoundError:
         typed = as_typed(store)
-        mend = "a URL must begin with etcd:// or kubernetes://" if "://" in typed else "create it; it can be empty"
-        raise StartError(f"--store {typed}: no such directory; {mend}") from None
+        hint = "a URL must begin with etcd:// or kubernetes://" if "://" in typed else "create it; it can be empty"
+        raise StartError(f"--store {typed}: no such directory; {hint}") from None
     except PermissionError as error:
         raise StartError(f"--store {store}: {certs_files.permission_problem(store)}") from error
     except OSError as error:

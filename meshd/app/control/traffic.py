@@ -32,21 +32,21 @@ TIME_LIMIT: Final = 60.0
 def evaluate(
     calls: Sequence[RecordedCalls],
     silent: Sequence[ProxyAttributes],
-    asked: TrafficRequest,
-    world: MeshConfiguration,
+    request: TrafficRequest,
+    config: MeshConfiguration,
     *,
     clock: Callable[[], float],
-    kept: IncrementalCache | None = None,
+    cache: IncrementalCache | None = None,
 ) -> bytes:
     """The response to a request. It takes seconds for a large mesh, so it must run in a thread.
 
     Args:
         calls: The recorded calls.
         silent: The proxies that do not report their calls.
-        asked: The request.
-        world: The present configuration.
+        request: The request.
+        config: The present configuration.
         clock: Seconds, for the time limit.
-        kept: A copy of the cache with which the present mesh was created. The changed mesh is similar.
+        cache: A copy of the cache with which the present mesh was created. The changed mesh is similar.
 
     Raises:
         ConfigError: The resources are not valid, or there are no calls.
@@ -54,15 +54,15 @@ def evaluate(
     if not calls:
         raise ConfigError("there are no recorded calls yet: proxies report them within a minute")
     unknown = frozenset(
-        service.host for service in world.mesh.services if any(serves(each, service) for each in silent)
+        service.host for service in config.mesh.services if any(serves(each, service) for each in silent)
     )
     end = clock() + TIME_LIMIT
-    simulation = Simulation(lambda: clock() > end, kept=kept)
-    if asked.files:
-        response = _compared(calls, asked, world, simulation)
+    simulation = Simulation(lambda: clock() > end, kept=cache)
+    if request.files:
+        response = _compare(calls, request, config, simulation)
     else:
         gaps = Gaps(unknown, frozenset(each.namespace for each in silent if each.kind == "sidecar"))
-        found = propose(asked.proposal, world, calls, asked.service, gaps, simulation=simulation)
+        found = propose(request.proposal, config, calls, request.service, gaps, simulation=simulation)
         response = TrafficResponse(found.text, outside=found.outside, notes=found.notes)
     if others := sorted({each.name for each in silent if each.kind == "gateway"}):
         note = f"these gateways do not report their requests, so their routes are not tested: {some(others)}"
@@ -70,10 +70,10 @@ def evaluate(
     return write(attrs.evolve(response, silent=tuple(sorted(unknown))))
 
 
-def _compared(
-    calls: Sequence[RecordedCalls], asked: TrafficRequest, world: MeshConfiguration, simulation: Simulation
+def _compare(
+    calls: Sequence[RecordedCalls], request: TrafficRequest, config: MeshConfiguration, simulation: Simulation
 ) -> TrafficResponse:
-    new = [each for file in asked.files for each in valid_documents(file.text, file.name, asked.namespace)]
-    found = compare(*before_and_after(world, new, simulation.kept), calls, simulation.expired)
+    new = [each for file in request.files for each in valid_documents(file.text, file.name, request.namespace)]
+    found = compare(*before_and_after(config, new, simulation.kept), calls, simulation.expired)
     text, data = "\n".join(comparison_text(found)), json.dumps(comparison_to_json(found))
     return TrafficResponse(text, data, found.failing, left_out=found.left_out)

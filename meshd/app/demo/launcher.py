@@ -42,7 +42,7 @@ from meshd.errors import ConfigError, MeshdError, StartError
 
 READY_WITHIN = 90.0
 """Seconds. A machine that needs longer has other problems."""
-LOOK_EVERY = 0.05
+POLL_INTERVAL = 0.05
 VISIT_EVERY = 1.0
 
 
@@ -80,7 +80,7 @@ def _directory(settings: DemoSettings) -> Iterator[Path]:
     else:
         directory = settings.directory.absolute()
     try:
-        _lay_out(directory)
+        _create_files(directory)
         yield directory
     finally:
         if settings.directory is None and not settings.keep:
@@ -89,7 +89,7 @@ def _directory(settings: DemoSettings) -> Iterator[Path]:
             say(f"Left behind: {directory}")
 
 
-def _lay_out(directory: Path) -> None:
+def _create_files(directory: Path) -> None:
     try:
         for name in ("store", "try"):
             target = directory / name
@@ -106,14 +106,14 @@ def _lay_out(directory: Path) -> None:
 
 
 async def _main(settings: DemoSettings, directory: Path) -> int:
-    async with open_dependencies() as world:
-        with PortReservations() as claims:
-            gateway = claims.door(settings.port)
+    async with open_dependencies() as deps:
+        with PortReservations() as ports:
+            gateway = ports.gateway_address(settings.port)
             ttl = TOUR_CERTIFICATE_TTL if settings.check else CERTIFICATE_TTL
-            plan = make_plan(directory, gateway, claims.take(PORTS_NEEDED, world.rng), certificate_ttl=ttl)
+            plan = make_plan(directory, gateway, ports.take(PORTS_NEEDED, deps.rng), certificate_ttl=ttl)
             (directory / demo_plan.NAME).write_text(demo_plan.prometheus_targets_json(plan))
             demo = Demo(plan, Children(environment(plan, os.environ), plan.logs, say))
-            return await demo.run(Visitor.make(plan, world), settings)
+            return await demo.run(Visitor.make(plan, deps), settings)
 
 
 @attrs.define(eq=False)
@@ -131,7 +131,7 @@ class Demo:
         try:
             # A failure here (a process that does not start, or the tour) ends the demo.
             async with trio.open_nursery() as demo_nursery:
-                demo_nursery.start_soon(self._interrupted, demo_nursery.cancel_scope)
+                demo_nursery.start_soon(self._stop_on_signal, demo_nursery.cancel_scope)
                 for member in self.plan.members():
                     demo_nursery.start_soon(self._keep, member)
                 await self._wait_ready(visitor)
@@ -148,7 +148,7 @@ class Demo:
         finally:
             with trio.CancelScope(shield=True, deadline=trio.current_time() + 20):
                 async with trio.open_nursery() as stopping_nursery:
-                    stopping_nursery.start_soon(self._hurried)
+                    stopping_nursery.start_soon(self._kill_on_signal)
                     await self.children.stop_all()
                     stopping_nursery.cancel_scope.cancel()
             self.children.kill_all()
@@ -157,10 +157,10 @@ class Demo:
     async def _keep(self, member: Member) -> None:
         # A proxy searches for the control plane once, when it starts.
         while member.waits and discovery.find(self.plan.runtime) is None:
-            await trio.sleep(LOOK_EVERY)
+            await trio.sleep(POLL_INTERVAL)
         await self.children.keep(member)
 
-    async def _interrupted(self, scope: trio.CancelScope) -> None:
+    async def _stop_on_signal(self, scope: trio.CancelScope) -> None:
         """Stop after Ctrl-C, or when the terminal is closed. SIGUSR1 is for the log files of the processes."""
         with trio.open_signal_receiver(*handled_signals()) as signals:
             async for number in signals:
@@ -173,7 +173,7 @@ class Demo:
                         say(f"\nStopping ({name_of(number)}) ...")
                     scope.cancel()
 
-    async def _hurried(self) -> None:
+    async def _kill_on_signal(self) -> None:
         """After a second signal, kill all processes at once. Nothing remains."""
         with trio.open_signal_receiver(*handled_signals()) as signals:
             async for number in signals:
@@ -197,7 +197,7 @@ class Demo:
                     missing = ", ".join(waiting) or "a whole page"
                 except MeshdError as error:
                     missing = str(error)
-                await trio.sleep(LOOK_EVERY)
+                await trio.sleep(POLL_INTERVAL)
         raise StartError(
             f"the demo is not ready after {READY_WITHIN:.0f} seconds: {missing}; see the logs in {self.plan.logs} (--keep)",
             exit_code=1,

@@ -27,13 +27,13 @@ from meshd.net.address import Address
 
 RESTART_DELAY = 1.0
 """Seconds between a crash and a new start."""
-YOUNG = 3.0
+MIN_UPTIME = 3.0
 """Seconds. A process that ends earlier has not really started."""
 MOST_FAILURES = 3
 """Failed starts in a row before the demo gives up."""
-PATIENCE = 8.0
+STOP_TIMEOUT = 8.0
 """Seconds between SIGTERM and SIGKILL; more than the proxies' drain timeout."""
-LAST_WORDS = 3
+LOG_LINES = 3
 """Lines of a failed process's log to show."""
 
 Say = Callable[[str], None]
@@ -63,10 +63,10 @@ class Children:
             code = await self._run(member)
             if self.stopping():
                 return
-            failures = failures + 1 if trio.current_time() - started < YOUNG else 0
+            failures = failures + 1 if trio.current_time() - started < MIN_UPTIME else 0
             if failures >= MOST_FAILURES:
                 raise StartError(
-                    f"{member.name} does not start ({how_ended(code)}): {self._last_words(member)}", exit_code=1
+                    f"{member.name} does not start ({how_ended(code)}): {self._log_tail(member)}", exit_code=1
                 )
             self.say(f"{member.name} ended ({how_ended(code)}); starting it again")
             await trio.sleep(RESTART_DELAY)
@@ -113,7 +113,7 @@ class Children:
         self._stopping = True
         for name in self._alive:
             self.signal(name, signal.SIGTERM)
-        with trio.move_on_after(PATIENCE):
+        with trio.move_on_after(STOP_TIMEOUT):
             for process in self._alive.values():
                 await wait_ended(process)
         self.kill_all()
@@ -129,9 +129,9 @@ class Children:
     def _log(self, member: Member) -> Path:
         return self.logs / f"{member.name}.log"
 
-    def _last_words(self, member: Member) -> str:
+    def _log_tail(self, member: Member) -> str:
         lines = self._log(member).read_text(encoding="utf-8", errors="replace").splitlines()
-        return " | ".join(lines[-LAST_WORDS:]) or f"its log is empty; see {self._log(member)}"
+        return " | ".join(lines[-LOG_LINES:]) or f"its log is empty; see {self._log(member)}"
 
 
 # Finds free ports for processes that bind them shortly afterwards. Two demos never choose the same port.
@@ -139,7 +139,7 @@ class Children:
 HOST = "127.0.0.1"
 RANGE = range(20_000, 32_000)
 """Below the ports that Linux gives to outgoing connections (ip_local_port_range)."""
-DOORS = 200
+GATEWAY_PORTS_TRIED = 200
 """How many ports to try for the gateway."""
 
 
@@ -175,7 +175,7 @@ class PortReservations:
                 return found
         raise StartError(f"no {count} free ports on {HOST}", exit_code=1)
 
-    def door(self, listening: Listening) -> Address:
+    def gateway_address(self, listening: Listening) -> Address:
         """The gateway's address: the requested one, or the first free one from the default.
 
         Raises:
@@ -187,7 +187,7 @@ class PortReservations:
         if wanted.port == 0:
             with socket.create_server((host, 0)) as free:
                 return Address(host, free.getsockname()[1])
-        tries = 1 if listening.asked else DOORS
+        tries = 1 if listening.asked else GATEWAY_PORTS_TRIED
         why = ""
         for port in range(wanted.port, min(wanted.port + tries, 65536)):
             why = _why_not(Address(host, port)) or ("" if self._claim(port) else "another demo uses it")

@@ -56,9 +56,9 @@ class Service:
     mesh: Address
     _drain: Drain = attrs.field(factory=Drain, init=False)
 
-    async def run(self, world: ProcessDependencies) -> None:
+    async def run(self, deps: ProcessDependencies) -> None:
         """Serve until cancelled."""
-        client = demo_client(world)
+        client = demo_client(deps)
 
         async def ask(authority: str, path: str, headers: Headers) -> Answer:
             head = RequestHead(b"GET", path.encode(), authority.encode(), HttpHeaders.of(headers))
@@ -72,11 +72,11 @@ class Service:
         async def handle(stream: ServerStream) -> None:
             await answer(stream, app)
 
-        listener = listen(world, Listening(self.address, asked=True), "listen")
+        listener = listen(deps, Listening(self.address, asked=True), "listen")
         assert listener is not None
         logger.info("serving", extra={"service": self.name, "version": self.version, "address": listener.address})
         try:
-            await self._serve(listener, handle, world)
+            await self._serve(listener, handle, deps)
         finally:
             listener.close()
             client.close()
@@ -88,12 +88,12 @@ class Service:
             return bookinfo.reviews(self.version, ask)
         return {"details": bookinfo.details, "ratings": bookinfo.ratings}[self.name](self.version)
 
-    async def _serve(self, listener: Listener, handler: Handler, world: ProcessDependencies) -> None:
+    async def _serve(self, listener: Listener, handler: Handler, deps: ProcessDependencies) -> None:
         room = trio.Semaphore(MOST_CONNECTIONS)
 
         async def one(connection: Connection) -> None:
             try:
-                await serve_connection(connection, handler, timers=world.timers, drain=self._drain)
+                await serve_connection(connection, handler, timers=deps.timers, drain=self._drain)
             finally:
                 room.release()
 

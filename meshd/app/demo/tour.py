@@ -34,7 +34,7 @@ from meshd.net.tls.connection import wrap_client
 
 MOST_BODY = 4 * 1024 * 1024
 """Maximum bytes of a page or a configuration dump."""
-PATIENCE = 12.0
+PAGE_TIMEOUT = 12.0
 """Seconds for a page. A page that waits twice for reviews needs six."""
 
 _HOP = re.compile(
@@ -87,9 +87,9 @@ class Visitor:
     client: HttpClient
 
     @classmethod
-    def make(cls, plan: Plan, world: ProcessDependencies) -> Visitor:
+    def make(cls, plan: Plan, deps: ProcessDependencies) -> Visitor:
         """A visitor that uses this network."""
-        return cls(plan, world.network, demo_client(world))
+        return cls(plan, deps.network, demo_client(deps))
 
     async def get(
         self, address: Address, path: str, *, authority: str = "", headers: tuple[tuple[bytes, bytes], ...] = ()
@@ -100,10 +100,10 @@ class Visitor:
             MeshdError: there is no response.
         """
         head = RequestHead(b"GET", path.encode(), (authority or str(address)).encode(), Headers.of(headers))
-        with trio.move_on_after(PATIENCE):
+        with trio.move_on_after(PAGE_TIMEOUT):
             response = await self.client.send(address, head, max_body=MOST_BODY)
             return response.status, response.body.decode("utf-8", "replace")
-        raise ConnectionLost(f"no response from {address} within {PATIENCE:.0f} seconds")
+        raise ConnectionLost(f"no response from {address} within {PAGE_TIMEOUT:.0f} seconds")
 
     async def page(self) -> Page:
         """The product page."""
@@ -131,7 +131,7 @@ class Visitor:
         """Connect to a sidecar's inbound port without TLS: "" when it rejects this, else its response."""
         connection = await self.network.connect(Address(HOST, workload.inbound))
         try:
-            with trio.move_on_after(PATIENCE):
+            with trio.move_on_after(PAGE_TIMEOUT):
                 await connection.send(b"GET /health HTTP/1.1\r\nhost: %b\r\n\r\n" % workload.service.encode())
                 return (await connection.receive()).decode("latin-1")
         except MeshdError:
@@ -160,7 +160,7 @@ class Visitor:
 
         connection = await self.network.connect(Address(HOST, workload.inbound))
         try:
-            with trio.move_on_after(PATIENCE):
+            with trio.move_on_after(PAGE_TIMEOUT):
                 await wrap_client(connection, context, verify=look)
                 return hashlib.sha256(shown).hexdigest()
         finally:
@@ -174,13 +174,13 @@ HANDSHAKE_EVERY = 0.2
 """Seconds between two checks of a certificate."""
 LIVE_WITHIN = 1.0
 """Seconds from a new file in the store to its effect on an idle machine. A busy machine takes longer."""
-STOP_WITHIN = 60.0
+STEP_WITHIN = 60.0
 """Time limit in seconds for most steps. It is far above what a step needs, because the machine may be busy."""
 ROTATION_WITHIN = 90.0
 """Seconds. Certificates of the tour are valid for 40 s and are renewed after half of it."""
 TOUR_WITHIN = 300.0
 """Time limit in seconds for all steps. They take half a minute on an idle machine."""
-LOOK_EVERY = 0.02
+POLL_INTERVAL = 0.02
 PAGES_TO_TRUST = 8
 """Number of correct pages in a row after which a change counts as complete."""
 PAGES_TO_COUNT = 120
@@ -229,7 +229,7 @@ class Tour:
     children: Children
     visitor: Visitor
 
-    def stops(self) -> tuple[tuple[str, Callable[[], Awaitable[str]]], ...]:
+    def steps(self) -> tuple[tuple[str, Callable[[], Awaitable[str]]], ...]:
         """Title and function of each step, in order."""
         return (
             ("mutual TLS on every hop", self.mutual_tls),
@@ -263,7 +263,7 @@ class Tour:
 
     async def turns(self) -> str:
         seen: dict[str, int] = {}
-        with trio.move_on_after(STOP_WITHIN):
+        with trio.move_on_after(STEP_WITHIN):
             while len(seen) < 3:
                 page = await self.visitor.page()
                 seen[page.reviews] = seen.get(page.reviews, 0) + 1
@@ -295,13 +295,13 @@ class Tour:
         return f"{percent} % of {PAGES_TO_COUNT} pages come from version 2; the route sends it 20 %"
 
     async def abort(self) -> str:
-        async with self._calm():
+        async with self._stable_start():
             with self._in_store("ratings-abort.yaml"):
                 took = await self._live(lambda page: page.stars == "unavailable" and page.whole)
                 return f"reviews without ratings after {took}, the rest of the page complete"
 
     async def delay(self) -> str:
-        async with self._calm():
+        async with self._stable_start():
             with self._in_store("ratings-delay.yaml"):
                 page = await self._until(lambda page: page.seconds >= 1.5, "a slow page")
                 if page.stars != "red":
@@ -314,7 +314,7 @@ class Tour:
         async def ask(caller: Workload) -> tuple[int, str]:
             return await self.visitor.ask_as(caller, "ratings:9080", "/ratings/0")
 
-        async with self._calm():
+        async with self._stable_start():
             # Only reviews calls ratings. Other policies in the store may refuse this request of productpage.
             usual, _ = await ask(shop)
             with self._in_store("ratings-deny.yaml"):
@@ -327,22 +327,22 @@ class Tour:
     async def sidecar(self) -> str:
         name = "reviews-v2.sidecar"
         async with self._traffic() as traffic:
-            dead = self.children.pid(name)
+            old_pid = self.children.pid(name)
             self.children.signal(name, signal.SIGKILL)
-            await self._back(name, dead)
+            await self._wait_restarted(name, old_pid)
             await self._until(lambda page: page.reviews == "reviews-v2", "an answer of reviews-v2")
-        return f"SIGKILL to {dead}; reviews-v2 is back; {traffic.verdict()}"
+        return f"SIGKILL to {old_pid}; reviews-v2 is back; {traffic.verdict()}"
 
     async def control(self) -> str:
         async with self._traffic() as traffic:
-            dead = self.children.pid("control")
+            old_pid = self.children.pid("control")
             self.children.signal("control", signal.SIGKILL)
-            await self._back("control", dead)
+            await self._wait_restarted("control", old_pid)
             with self._in_store("reviews-v3.yaml"):
                 began = trio.current_time()
                 await self._settled(lambda page: page.reviews == "reviews-v3", "the change made after its return")
                 took = trio.current_time() - began
-        return f"SIGKILL to {dead}; a change was live {took:.1f} s after its return; {traffic.verdict()}"
+        return f"SIGKILL to {old_pid}; a change was live {took:.1f} s after its return; {traffic.verdict()}"
 
     async def rotation(self) -> str:
         # New connections get the new certificate. Existing ones keep the old one.
@@ -372,48 +372,48 @@ class Tour:
             target.unlink(missing_ok=True)
 
     @contextlib.asynccontextmanager
-    async def _calm(self) -> AsyncIterator[None]:
+    async def _stable_start(self) -> AsyncIterator[None]:
         """Wait until all pages come from version 3, without delays and errors, as a start for the next change."""
         with self._in_store("reviews-v3.yaml"):
             await self._settled(lambda page: page.stars == "red" and page.seconds < 1, "a quiet page with red stars")
             yield
 
-    async def _until(self, seen: Callable[[Page], bool], what: str) -> Page:
-        with trio.move_on_after(STOP_WITHIN):
+    async def _until(self, is_expected: Callable[[Page], bool], what: str) -> Page:
+        with trio.move_on_after(STEP_WITHIN):
             while True:
                 page = await self.visitor.page()
-                if seen(page):
+                if is_expected(page):
                     return page
-                await trio.sleep(LOOK_EVERY)
-        raise FeatureCheckFailed(f"{what} did not come within {STOP_WITHIN:.0f} s")
+                await trio.sleep(POLL_INTERVAL)
+        raise FeatureCheckFailed(f"{what} did not come within {STEP_WITHIN:.0f} s")
 
-    async def _settled(self, seen: Callable[[Page], bool], what: str) -> float:
+    async def _settled(self, is_expected: Callable[[Page], bool], what: str) -> float:
         """The time (trio's clock) of the first of several correct pages in a row."""
         row, first = 0, 0.0
-        with trio.move_on_after(STOP_WITHIN):
+        with trio.move_on_after(STEP_WITHIN):
             while row < PAGES_TO_TRUST:
-                if seen(await self.visitor.page()):
+                if is_expected(await self.visitor.page()):
                     first = first if row else trio.current_time()
                     row += 1
                 else:
                     row = 0
-                    await trio.sleep(LOOK_EVERY)
+                    await trio.sleep(POLL_INTERVAL)
             return first
-        raise FeatureCheckFailed(f"{what} did not come within {STOP_WITHIN:.0f} s")
+        raise FeatureCheckFailed(f"{what} did not come within {STEP_WITHIN:.0f} s")
 
-    async def _live(self, seen: Callable[[Page], bool]) -> str:
+    async def _live(self, is_expected: Callable[[Page], bool]) -> str:
         """The time from now until every page is correct, as text."""
         began = trio.current_time()
-        took = max(0.0, await self._settled(seen, "the change") - began)
+        took = max(0.0, await self._settled(is_expected, "the change") - began)
         if took > LIVE_WITHIN:
             return f"{took:.1f} s (an idle machine needs less than {LIVE_WITHIN:.0f} s)"
         return f"{took * 1000:.0f} ms"
 
-    async def _back(self, name: str, dead: int) -> None:
+    async def _wait_restarted(self, name: str, old_pid: int) -> None:
         """Wait for the successor of a killed process."""
-        with trio.move_on_after(STOP_WITHIN):
-            while self.children.pid(name) == dead or not self.children.is_alive(name):
-                await trio.sleep(LOOK_EVERY)
+        with trio.move_on_after(STEP_WITHIN):
+            while self.children.pid(name) == old_pid or not self.children.is_alive(name):
+                await trio.sleep(POLL_INTERVAL)
             return
         raise FeatureCheckFailed(f"{name} was not started again")
 
@@ -426,7 +426,7 @@ class Tour:
             traffic_nursery.start_soon(self._ask_steadily, traffic)
             yield traffic
             while traffic.asked < LEAST_TRAFFIC:
-                await trio.sleep(LOOK_EVERY)
+                await trio.sleep(POLL_INTERVAL)
             traffic_nursery.cancel_scope.cancel()
 
     async def _ask_steadily(self, traffic: Traffic) -> None:
@@ -460,26 +460,26 @@ async def run_feature_checks(plan: Plan, children: Children, visitor: Visitor, s
     failed = 0
     done = 0
     tour = Tour(plan, children, visitor)
-    stops = tour.stops()
+    steps = tour.steps()
     with trio.move_on_after(TOUR_WITHIN - took):
-        for title, stop in stops:
-            saw, trouble = await _attempt(stop)
+        for title, step in steps:
+            result, trouble = await _attempt(step)
             failed += bool(trouble)
-            say(f"FAIL  {title}: {trouble}" if trouble else f"ok    {title}: {saw}")
+            say(f"FAIL  {title}: {trouble}" if trouble else f"ok    {title}: {result}")
             done += 1
-    if done < len(stops):
+    if done < len(steps):
         failed += 1
-        say(f"FAIL  {stops[done][0]}: the tour took longer than {TOUR_WITHIN:.0f} s")
+        say(f"FAIL  {steps[done][0]}: the tour took longer than {TOUR_WITHIN:.0f} s")
     say(
         f"{'All steps passed' if not failed else f'{failed} steps failed'}, in {trio.current_time() - began + took:.0f} s."
     )
     return 1 if failed else 0
 
 
-async def _attempt(stop: Callable[[], Awaitable[str]]) -> tuple[str, str]:
+async def _attempt(step: Callable[[], Awaitable[str]]) -> tuple[str, str]:
     """The result of a step, and its problem ("" without one)."""
     try:
-        return await stop(), ""
+        return await step(), ""
     except MeshdError as error:
         return "", str(error)
     except BaseExceptionGroup as group:

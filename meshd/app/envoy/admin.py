@@ -27,7 +27,7 @@ from meshd.proxy.upstream.endpoint import ConsecutiveErrors, Ejection
 SECONDS = 1.0
 MIB = 1024 * 1024
 
-PATIENCE = 5 * SECONDS
+ADMIN_TIMEOUT = 5 * SECONDS
 MOST_ANSWER = 256 * MIB
 """Maximum bytes of a response. The metrics of ten thousand clusters have some 100 MB."""
 
@@ -35,10 +35,10 @@ MOST_ANSWER = 256 * MIB
 class EnvoyAdmin:
     """The admin interface of an Envoy, at the path of a Unix socket. The creator closes it."""
 
-    def __init__(self, path: str, world: ProcessDependencies) -> None:
-        assert isinstance(world.network, SocketNetwork)
-        connect = partial(_connect, world.network, path)
-        self._client = HttpClient(connect, world.timers)
+    def __init__(self, path: str, deps: ProcessDependencies) -> None:
+        assert isinstance(deps.network, SocketNetwork)
+        connect = partial(_connect, deps.network, path)
+        self._client = HttpClient(connect, deps.timers)
 
     def close(self) -> None:
         """Close idle connections."""
@@ -73,7 +73,7 @@ class EnvoyAdmin:
 
     async def _ask(self, method: str, path: str, query: Mapping[str, str]) -> ClientResponse:
         target = f"{path}?{urlencode(query)}" if query else path
-        return await self._client.request(method, f"http://envoy{target}", timeout=PATIENCE, max_body=MOST_ANSWER)
+        return await self._client.request(method, f"http://envoy{target}", timeout=ADMIN_TIMEOUT, max_body=MOST_ANSWER)
 
 
 async def _connect(network: SocketNetwork, path: str, _origin: Origin) -> Connection:
@@ -91,32 +91,32 @@ _ROWS: Final = {
 }
 """The fields of ``OutlierDetection`` with the duration of each ejection."""
 
-Tell = Callable[[str, str, Ejection | None], None]
+OnEjection = Callable[[str, str, Ejection | None], None]
 """See ``ProxyDependencies.on_ejection``."""
 
 
 class EjectionReporter:
     """Created by ``EnvoyDataPlane``, which calls it regularly."""
 
-    def __init__(self, admin: EnvoyAdmin, tell: Tell) -> None:
+    def __init__(self, admin: EnvoyAdmin, on_ejection: OnEjection) -> None:
         self._admin = admin
-        self._tell = tell
+        self._on_ejection = on_ejection
         # The whole mutable state: the ejected endpoints, by cluster and address.
-        self._out: set[tuple[str, str]] = set()
+        self._reported: set[tuple[str, str]] = set()
 
-    async def look(self, snapshot: Snapshot) -> None:
+    async def poll(self, snapshot: Snapshot) -> None:
         """Report endpoints that were ejected or returned since the last check."""
         detections = {each.name: each.outlier_detection for each in snapshot.clusters if each.outlier_detection}
         stats = await self._admin.stats(EJECTION_STATISTICS) if detections else {}
-        if not self._out and not any(value for name, value in stats.items() if name.endswith("_active")):
+        if not self._reported and not any(value for name, value in stats.items() if name.endswith("_active")):
             # This is the usual case, and the page of all endpoints may be long.
             return
         found = {each for each in await self._ejected() if each[0] in detections}
-        for cluster, host in self._out - found:
-            self._tell(cluster, host, None)
-        for cluster, host in found - self._out:
-            self._tell(cluster, host, _ejection(cluster, detections[cluster], stats))
-        self._out = found
+        for cluster, host in self._reported - found:
+            self._on_ejection(cluster, host, None)
+        for cluster, host in found - self._reported:
+            self._on_ejection(cluster, host, _ejection(cluster, detections[cluster], stats))
+        self._reported = found
 
     async def _ejected(self) -> list[tuple[str, str]]:
         try:
@@ -143,7 +143,7 @@ def _ejection(cluster: str, detection: OutlierDetection, stats: Mapping[str, int
 
 # Decides when a draining Envoy has finished.
 
-LOOK = 0.05 * SECONDS
+POLL_INTERVAL = 0.05 * SECONDS
 QUIET = 0.5 * SECONDS
 """Seconds without a request.
 
@@ -176,4 +176,4 @@ async def wait_idle(admin: EnvoyAdmin) -> None:
             since, before = trio.current_time(), total
         elif trio.current_time() - since >= QUIET:
             return
-        await trio.sleep(LOOK)
+        await trio.sleep(POLL_INTERVAL)

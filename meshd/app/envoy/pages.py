@@ -122,7 +122,7 @@ class EnvoyMetrics:
         """A new Envoy has started, with all counts at zero."""
         self._before = {}
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Add the difference since the last read."""
         try:
             answer = await self._admin.get(STATS, {"filter": FILTER, "usedonly": ""})
@@ -199,10 +199,10 @@ SLICE = 256 * 1024
 class EnvoyAdminPages:
     """Created by ``EnvoyDataPlane``."""
 
-    def __init__(self, engine: Engine, admin: EnvoyAdmin, counting: EnvoyMetrics) -> None:
+    def __init__(self, engine: Engine, admin: EnvoyAdmin, metrics: EnvoyMetrics) -> None:
         self._engine = engine
         self._admin = admin
-        self._counting = counting
+        self._metrics = metrics
 
     def pages(self) -> dict[str, Action]:
         """Admin pages that Envoy serves, not the supervisor."""
@@ -215,7 +215,7 @@ class EnvoyAdminPages:
 
     async def metrics(self, _query: Query) -> Page:
         """The metrics of both on one page. If Envoy does not respond, its part is missing."""
-        await self._counting.look()
+        await self._metrics.poll()
         own = metrics_page(self._engine.world.registry)
         try:
             # Metrics that only serve as input for Istio's metrics are removed.

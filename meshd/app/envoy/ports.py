@@ -36,10 +36,10 @@ class HeldListener:
 
 
 class HeldNetwork:
-    """A ``Network`` that only reserves addresses. ``estate``: the sockets for a successor."""
+    """A ``Network`` that only reserves addresses. ``resources``: the sockets for a successor."""
 
-    def __init__(self, estate: TransferableResources) -> None:
-        self._estate = estate
+    def __init__(self, resources: TransferableResources) -> None:
+        self._resources = resources
 
     async def connect(self, address: Address, *, source: str = "") -> NoReturn:
         """See ``Network``: this process forwards nothing."""
@@ -47,7 +47,7 @@ class HeldNetwork:
 
     def listen(self, address: Address, *, backlog: int = 1024) -> HeldListener:  # noqa: ARG002
         """See ``Network``."""
-        taken = self._estate.take(address)
+        taken = self._resources.take(address)
         if taken is not None and self._is_systemds(address):
             taken.close()
             raise OSError(
@@ -67,8 +67,8 @@ class HeldNetwork:
             sock.close()
             raise
         bound = BoundSocket(Address(address.host, sock.getsockname()[1]), sock)
-        self._estate.use(bound, sock.close)
+        self._resources.use(bound, sock.close)
         return HeldListener(bound)
 
     def _is_systemds(self, address: Address) -> bool:
-        return any(each.lasting and each.address.port == address.port for each in self._estate.sockets)
+        return any(each.lasting and each.address.port == address.port for each in self._resources.sockets)

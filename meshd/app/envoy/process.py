@@ -36,12 +36,12 @@ KIB = 1024
 
 MOST_LINE = 64 * KIB
 """Maximum bytes of a log line. Longer lines are split."""
-REMEMBERED = 20
+KEPT_ERRORS = 20
 """Number of error lines to keep.
 
 They contain the reason of a rejected configuration, or of the end of Envoy.
 """
-UNHEARD = ("REST update for ", "REST config: initial fetch timeout for /v3/discovery:secrets")
+UNANSWERED = ("REST update for ", "REST config: initial fetch timeout for /v3/discovery:secrets")
 """The beginnings of lines about unanswered requests for configuration.
 
 Envoy repeats these requests, and they fail when it ends. A certificate that does not exist yet gets no answer, and the
@@ -65,7 +65,7 @@ class EnvoyProcess:
         # The whole mutable state.
         self.pid = 0
         self.ended = trio.Event()
-        self.complaints: deque[str] = deque(maxlen=REMEMBERED)
+        self.errors: deque[str] = deque(maxlen=KEPT_ERRORS)
 
     async def live(self, command: list[str]) -> str:
         """Start Envoy and read its log until it ends. Returns how it ended.
@@ -94,8 +94,8 @@ class EnvoyProcess:
             os.close(writing)
         self.pid = process.pid
         try:
-            async with trio.lowlevel.FdStream(reading) as said:
-                await self._hear(said)
+            async with trio.lowlevel.FdStream(reading) as stream:
+                await self._read_log(stream)
             return how_ended(await wait_ended(process))
         finally:
             process.kill()
@@ -103,16 +103,16 @@ class EnvoyProcess:
             self.pid = 0
             self.ended.set()
 
-    async def _hear(self, said: trio.lowlevel.FdStream) -> None:
+    async def _read_log(self, stream: trio.lowlevel.FdStream) -> None:
         rest = b""
-        async for piece in said:
+        async for piece in stream:
             *lines, rest = (rest + piece).split(b"\n")
             if len(rest) > MOST_LINE:
                 lines, rest = [*lines, rest], b""
             for line in lines:
-                self._say(line.decode("utf-8", "replace"))
+                self._log_line(line.decode("utf-8", "replace"))
 
-    def _say(self, line: str) -> None:
+    def _log_line(self, line: str) -> None:
         level, _, more = line.partition(" ")
         name, space, message = more.partition(" ")
         if level not in LEVELS or not space:
@@ -120,9 +120,9 @@ class EnvoyProcess:
             level, name, message = "warning", "", line
         if not message.strip():
             return
-        number = logging.DEBUG if message.startswith(UNHEARD) else LEVELS[level]
+        number = logging.DEBUG if message.startswith(UNANSWERED) else LEVELS[level]
         if number >= logging.WARNING:
-            self.complaints.append(message)
+            self.errors.append(message)
         logger.log(number, "Envoy: %s", message, extra={"component": name} if name else {})
 
 
@@ -130,15 +130,15 @@ class EnvoyProcess:
 
 SECONDS = 1.0
 
-SETTLING = 10 * SECONDS
+APPLY_TIMEOUT = 10 * SECONDS
 """Seconds for Envoy to apply a part of a configuration.
 
 It may wait for a certificate that does not exist yet.
 """
-FIRST_LOOK = 0.002 * SECONDS
-LAST_LOOK = 0.1 * SECONDS
+FIRST_POLL = 0.002 * SECONDS
+LAST_POLL = 0.1 * SECONDS
 """Seconds between checks whether it is ready; doubled each time."""
-FAREWELL = 2 * SECONDS
+EXIT_TIMEOUT = 2 * SECONDS
 """Seconds for Envoy to write its last log lines and end. Then it is killed."""
 
 WARMING: Final = "^(cluster_manager[.]warming_clusters|listener_manager[.]total_listeners_warming)$"
@@ -195,9 +195,9 @@ class EnvoyManager:
         # the last change that it runs, with an event for that; whether any Envoy has served; whether the proxy is
         # stopping.
         self._wanted: EnvoyConfiguration | None = None
-        self._news = trio.Event()
-        self.desk = XdsServer()
-        self.life = EnvoyProcess()
+        self._changed = trio.Event()
+        self.xds = XdsServer()
+        self.process = EnvoyProcess()
         self.waiting = STARTING
         self._done = -1
         self._progress = trio.Event()
@@ -209,8 +209,8 @@ class EnvoyManager:
         self._wanted = EnvoyConfiguration(
             self._wanted.serial + 1 if self._wanted is not None else 0, resources, secrets
         )
-        self._news.set()
-        self._news = trio.Event()
+        self._changed.set()
+        self._changed = trio.Event()
 
     async def wait_done(self) -> None:
         """Wait until Envoy runs the desired configuration."""
@@ -225,123 +225,123 @@ class EnvoyManager:
             StartError: it cannot be started at all.
         """
         while self._wanted is None:
-            await self._news.wait()
-        ends = RestartBackoff()
+            await self._changed.wait()
+        backoff = RestartBackoff()
         while True:
             began = trio.current_time()
             how = await self._live()
             if self.ending:
                 return
             restarted()
-            delay = ends.note(trio.current_time() - began)
-            if ends.hopeless and not self._served:
+            delay = backoff.record_exit(trio.current_time() - began)
+            if backoff.exhausted and not self._served:
                 raise StartError(
-                    f"Envoy does not start ({how}): {' '.join([*self.life.complaints][-1:]) or 'it wrote no error'}"
+                    f"Envoy does not start ({how}): {' '.join([*self.process.errors][-1:]) or 'it wrote no error'}"
                 )
             logger.warning("Envoy has ended; a new process replaces it", extra={"reason": how, "delay": delay})
             await trio.sleep(delay)
 
     async def _live(self) -> str:
         """Run one Envoy until it ends. Returns how it ended."""
-        self.desk, self.life, self._done, self.waiting = XdsServer(), EnvoyProcess(), -1, STARTING
+        self.xds, self.process, self._done, self.waiting = XdsServer(), EnvoyProcess(), -1, STARTING
         how = ""
         # Every failure in this nursery is a bug. The end of an Envoy is not a failure.
-        async with trio.open_nursery() as life_nursery:
-            life_nursery.start_soon(self._instruct, self.desk)
+        async with trio.open_nursery() as process_nursery:
+            process_nursery.start_soon(self._configure, self.xds)
             try:
-                how = await self.life.live(self._command())
+                how = await self.process.live(self._command())
             except OSError as error:
                 how = f"it cannot be started: {(error.strerror or str(error)).lower()}"
-            life_nursery.cancel_scope.cancel()
+            process_nursery.cancel_scope.cancel()
         self.waiting = "Envoy has ended"
         return how
 
     async def end(self) -> None:
         """Stop Envoy, and let it write its last log lines."""
         self.ending = True
-        if self.life.pid and await self._admin.post("/quitquitquit"):
-            with trio.move_on_after(FAREWELL):
-                await self.life.ended.wait()
+        if self.process.pid and await self._admin.post("/quitquitquit"):
+            with trio.move_on_after(EXIT_TIMEOUT):
+                await self.process.ended.wait()
 
     # Telling it what to do.
 
-    async def _instruct(self, desk: XdsServer) -> None:
-        told, done = SentConfiguration(), -1
+    async def _configure(self, xds: XdsServer) -> None:
+        sent, done = SentConfiguration(), -1
         while True:
-            wanted, news = self._wanted, self._news
+            wanted, changed = self._wanted, self._changed
             assert wanted is not None
             if wanted.serial == done:
-                await news.wait()
+                await changed.wait()
                 continue
-            taken = await self.change(desk, told, wanted)
+            accepted = await self.change(xds, sent, wanted)
             done = self._done = wanted.serial
-            if taken and self.waiting:
-                await self._wait_quiet(STARTED, 1)
+            if accepted and self.waiting:
+                await self._wait_for_stats(STARTED, 1)
                 self.waiting, self._served = "", True
             self._progress.set()
             self._progress = trio.Event()
 
-    async def change(self, desk: XdsServer, told: SentConfiguration, wanted: EnvoyConfiguration) -> bool:
+    async def change(self, xds: XdsServer, sent: SentConfiguration, wanted: EnvoyConfiguration) -> bool:
         """Replace the configuration. Returns whether Envoy has accepted it."""
-        every, known = wanted.every, told.clusters
-        told.clusters = clusters = {**known, **wanted.resources.clusters}
+        every, known = wanted.every, sent.clusters
+        sent.clusters = clusters = {**known, **wanted.resources.clusters}
         first = {key: each for key, each in every.items() if key[0] in {"endpoints", "secrets"}}
         changed = [name for name, each in clusters.items() if known.get(name) != each]
-        desk.show(first | {CLUSTERS: answer("clusters", clusters.values())})
-        taken = await self._settle(desk, [CLUSTERS])
+        xds.show(first | {CLUSTERS: answer("clusters", clusters.values())})
+        accepted = await self._settle(xds, [CLUSTERS])
         if changed:
-            desk.endpoints.repeat(name for name in changed if name in known)
+            xds.endpoints.repeat(name for name in changed if name in known)
             await self._wait_warm()
-        desk.show({key: each for key, each in every.items() if key != CLUSTERS})
-        taken &= await self._settle(desk, [LISTENERS])
-        if told.listeners != every[LISTENERS].version:
-            told.listeners = every[LISTENERS].version
+        xds.show({key: each for key, each in every.items() if key != CLUSTERS})
+        accepted &= await self._settle(xds, [LISTENERS])
+        if sent.listeners != every[LISTENERS].version:
+            sent.listeners = every[LISTENERS].version
             await self._wait_warm()
-        taken &= await self._settle(desk, [key for key in every if key[0] == "routes"])
-        if taken:
+        accepted &= await self._settle(xds, [key for key in every if key[0] == "routes"])
+        if accepted:
             # Otherwise the remaining resources could still lead to removed ones.
-            told.clusters = dict(wanted.resources.clusters)
-            desk.show(every)
-            desk.keep_only(every)
-        return taken
+            sent.clusters = dict(wanted.resources.clusters)
+            xds.show(every)
+            xds.keep_only(every)
+        return accepted
 
-    async def _settle(self, desk: XdsServer, keys: list[Key]) -> bool:
+    async def _settle(self, xds: XdsServer, keys: list[Key]) -> bool:
         """Wait until Envoy has received these resources, but not longer than a limit."""
-        with trio.move_on_after(SETTLING):
+        with trio.move_on_after(APPLY_TIMEOUT):
             for key in keys:
-                taken = await desk.wait_heard(key)
-                self._refused(key[0], "" if taken else self._why())
-                if not taken:
+                accepted = await xds.wait_acknowledged(key)
+                self._refused(key[0], "" if accepted else self._why())
+                if not accepted:
                     return False
             return True
         return False
 
     async def _wait_warm(self) -> None:
         """Wait until the new resources are usable, but not longer than a limit."""
-        with trio.move_on_after(SETTLING):
-            await self._wait_quiet(WARMING, 0)
+        with trio.move_on_after(APPLY_TIMEOUT):
+            await self._wait_for_stats(WARMING, 0)
 
-    async def _wait_quiet(self, pattern: str, wanted: int) -> None:
-        delay = FIRST_LOOK
+    async def _wait_for_stats(self, pattern: str, wanted: int) -> None:
+        delay = FIRST_POLL
         while True:
             found = await self._admin.stats(pattern)
             if found and all(value == wanted for value in found.values()):
                 return
             await trio.sleep(delay)
-            delay = min(2 * delay, LAST_LOOK)
+            delay = min(2 * delay, LAST_POLL)
 
     def _why(self) -> str:
-        said = [each for each in self.life.complaints if "rejected" in each]
-        return said[-1] if said else "it gives no reason"
+        rejections = [each for each in self.process.errors if "rejected" in each]
+        return rejections[-1] if rejections else "it gives no reason"
 
 
 # Finds an Envoy program, and builds its command line.
 
 OLDEST = (1, 40)
 """The oldest supported release. meshd is tested with it, and older ones do not know some settings."""
-PATIENCE = 10.0
+VERSION_TIMEOUT = 10.0
 """Seconds for an Envoy to print its version."""
-STAY = 600
+DRAIN_TIME = 600
 """Seconds for which TCP connections may stay with a changed filter chain (Envoy's default)."""
 FLUSH = 1000
 """Milliseconds between writes of the access log.
@@ -377,12 +377,12 @@ def find(named: str) -> EnvoyProgram:
         where = "is not an executable program" if "/" in named else "is not on PATH"
         raise StartError(f"--envoy {named}: it {where}; install Envoy (https://www.envoyproxy.io), or give its path")
     try:
-        asked = subprocess.run(  # noqa: S603 - what the user has named
-            [path, "--version"], capture_output=True, text=True, timeout=PATIENCE, check=False
+        result = subprocess.run(  # noqa: S603 - what the user has named
+            [path, "--version"], capture_output=True, text=True, timeout=VERSION_TIMEOUT, check=False
         )
     except (OSError, subprocess.TimeoutExpired) as error:
         raise StartError(f"--envoy {path}: it does not print its version: {error}") from error
-    found = re.search(r"version: [^/\s]*/((\d+)\.(\d+)[^/\s]*)/", asked.stdout)
+    found = re.search(r"version: [^/\s]*/((\d+)\.(\d+)[^/\s]*)/", result.stdout)
     oldest = ".".join(map(str, OLDEST))
     if found is None:
         raise StartError(f"--envoy {path}: this is not an Envoy; give one of release {oldest} or newer")
@@ -407,7 +407,7 @@ def command(program: EnvoyProgram, bootstrap: str, *, workers: int, level: str) 
         "--disable-hot-restart",
         # During a drain, Envoy closes connections with the next response, and not only with some random later one.
         *("--drain-strategy", "immediate"),
-        *("--drain-time-s", str(STAY)),
+        *("--drain-time-s", str(DRAIN_TIME)),
         *("--file-flush-interval-msec", str(FLUSH)),
         *("-l", ENVOY_LEVELS[level]),
         *("--log-format", "%l %n %v"),
@@ -425,7 +425,7 @@ def sweep(parent: Path) -> None:
     """Remove unused directories. Several proxies may do this at the same time."""
     for folder in parent.glob(f"{PREFIX}*"):
         number = folder.name.removeprefix(PREFIX).partition("-")[0]
-        if number.isdecimal() and not Path(f"/proc/{number}").exists() and _left(folder):
+        if number.isdecimal() and not Path(f"/proc/{number}").exists() and _is_abandoned(folder):
             remove(folder)
 
 
@@ -434,7 +434,7 @@ def remove(folder: Path) -> None:
     shutil.rmtree(folder, ignore_errors=True)
 
 
-def _left(folder: Path) -> bool:
+def _is_abandoned(folder: Path) -> bool:
     """Whether the directory is ours and no process listens there.
 
     Containers may share directories, but not process IDs.

@@ -70,11 +70,11 @@ COUNT_INTERVAL = 5 * SECONDS
 """Seconds between two reads of Envoy's counters. Envoy updates its histograms at the same interval."""
 MOST_COUNTING = 20
 """The pause after a read is at least this many times as long as the read."""
-SETTLING = 10 * SECONDS
+APPLY_TIMEOUT = 10 * SECONDS
 """Seconds to wait until Envoy runs a new configuration."""
-MOST_CHORES: Final = 16
+MAX_COMMANDS: Final = 16
 """Seconds between two checks whether Envoy has finished."""
-MANY: Final = 1_000_000
+MAX_REQUESTS: Final = 1_000_000
 """Maximum open requests. Envoy has one for each resource."""
 
 
@@ -96,32 +96,32 @@ class EnvoySupervisorSettings:
 class EnvoyDataPlane:
     """Created by a proxy with an Envoy. ``run`` belongs in the proxy's nursery (a ``DataPlane``)."""
 
-    def __init__(self, engine: Engine, world: ProcessDependencies, staffing: EnvoySupervisorSettings) -> None:
+    def __init__(self, engine: Engine, deps: ProcessDependencies, envoy_settings: EnvoySupervisorSettings) -> None:
         """``engine`` checks configurations and never runs."""
         self._engine = engine
-        self._world = world
-        self._staffing = staffing
-        self._bounds = bounds_of(engine.world.limits, engine.world.http_limits)
+        self._deps = deps
+        self._settings = envoy_settings
+        self._limits = bounds_of(engine.world.limits, engine.world.http_limits)
         # No other process can have created this directory before.
-        name = f"{PREFIX}{os.getpid()}-{world.rng.getrandbits(64):016x}"
-        self._places = EnvoySockets(str(_temporary() / name))
-        self._admin = EnvoyAdmin(self._places.admin, world)
-        self._translating = SnapshotTranslator(self._places, self._bounds, staffing.log)
-        self._keeper = EnvoyManager(self._admin, self._command, self._hear_refusal)
-        self._counting = EnvoyMetrics(engine.world.registry, self._admin, lambda: self._translating.known)
-        self._ejecting = EjectionReporter(self._admin, engine.world.on_ejection)
-        self._looking = EnvoyAdminPages(engine, self._admin, self._counting)
+        name = f"{PREFIX}{os.getpid()}-{deps.rng.getrandbits(64):016x}"
+        self._sockets = EnvoySockets(str(_temporary() / name))
+        self._admin = EnvoyAdmin(self._sockets.admin, deps)
+        self._translator = SnapshotTranslator(self._sockets, self._limits, envoy_settings.log)
+        self._manager = EnvoyManager(self._admin, self._command, self._on_refusal)
+        self._metrics = EnvoyMetrics(engine.world.registry, self._admin, lambda: self._translator.known)
+        self._ejections = EjectionReporter(self._admin, engine.world.on_ejection)
+        self._pages = EnvoyAdminPages(engine, self._admin, self._metrics)
         self._restarted = engine.world.registry.counter(
             "meshd_envoy_restarted_total", "Envoy processes that ended unexpectedly and were replaced."
         ).labels()
         # The rest of the mutable state: the number of threads, once it is known; the current snapshot, and the identity
         # for which it was translated; the log level; and the errors of Envoy, by kind of resource.
-        self.count = staffing.threads
+        self.count = envoy_settings.threads
         self._snapshot: Snapshot | None = None
         self._identity: Identity | None = None
-        self._level = staffing.log_level
+        self._level = envoy_settings.log_level
         self._refusals: dict[str, str] = {}
-        self._chores, self._waiting_chores = trio.open_memory_channel[tuple[str, Query]](MOST_CHORES)
+        self._commands, self._queued_commands = trio.open_memory_channel[tuple[str, Query]](MAX_COMMANDS)
 
     # Configuration.
 
@@ -139,7 +139,7 @@ class EnvoyDataPlane:
             # A port 0 has become a real port.
             packed = self._translate(snapshot, self._engine.addresses)
         if self.count == AUTO:
-            self.count = workers_for(snapshot.concurrency, self._staffing.most)
+            self.count = workers_for(snapshot.concurrency, self._settings.most)
         self._want(snapshot, packed)
 
     def _planned(self, snapshot: Snapshot) -> dict[str, Address]:
@@ -147,14 +147,14 @@ class EnvoyDataPlane:
         return {name: binding.address for name, binding in bindings.items()}
 
     def _translate(self, snapshot: Snapshot, addresses: Mapping[str, Address]) -> Resources:
-        return self._translating.translate(snapshot, addresses, self._staffing.identity.current)
+        return self._translator.translate(snapshot, addresses, self._settings.identity.current)
 
     def _want(self, snapshot: Snapshot, resources: Resources) -> None:
-        self._snapshot, self._identity = snapshot, self._staffing.identity.current
-        self._counting.adopt(snapshot)
-        self._keeper.want(resources, secrets_for(snapshot, self._identity, self._staffing.secrets))
+        self._snapshot, self._identity = snapshot, self._settings.identity.current
+        self._metrics.adopt(snapshot)
+        self._manager.want(resources, secrets_for(snapshot, self._identity, self._settings.secrets))
 
-    def _hear_refusal(self, kind: str, why: str) -> None:
+    def _on_refusal(self, kind: str, why: str) -> None:
         before = self._refusals.pop(kind, "")
         if why:
             self._refusals[kind] = why
@@ -166,8 +166,8 @@ class EnvoyDataPlane:
 
     async def wait_done(self) -> None:
         """Wait until Envoy runs the current snapshot, but not longer than a limit."""
-        with trio.move_on_after(SETTLING):
-            await self._keeper.wait_done()
+        with trio.move_on_after(APPLY_TIMEOUT):
+            await self._manager.wait_done()
 
     # Running.
 
@@ -177,8 +177,10 @@ class EnvoyDataPlane:
         Raises:
             StartError: it cannot be started at all.
         """
-        folder = Path(self._places.folder)
-        limits = ServingLimits(max_connections=MANY, max_anonymous=MANY, http=HttpLimits(stream_idle_timeout=0.0))
+        folder = Path(self._sockets.folder)
+        limits = ServingLimits(
+            max_connections=MAX_REQUESTS, max_anonymous=MAX_REQUESTS, http=HttpLimits(stream_idle_timeout=0.0)
+        )
         try:
             sweep(folder.parent)
             files.ensure_directory(folder)
@@ -187,22 +189,22 @@ class EnvoyDataPlane:
             raise StartError(str(error)) from error
         try:
             # The end of an Envoy is handled. Every other failure in this nursery ends the proxy.
-            async with trio.open_nursery() as carrier_nursery:
-                carrier_nursery.start_soon(ApiListener(self._answer, self._world.timers, limits=limits).serve, listener)
-                carrier_nursery.start_soon(self._watch)
-                carrier_nursery.start_soon(self._do_chores)
-                carrier_nursery.start_soon(self._count)
-                carrier_nursery.start_soon(self._engine.certificate_check.run)
-                carrier_nursery.start_soon(self._keeper.run, self._restarted.inc)
+            async with trio.open_nursery() as envoy_nursery:
+                envoy_nursery.start_soon(ApiListener(self._answer, self._deps.timers, limits=limits).serve, listener)
+                envoy_nursery.start_soon(self._watch)
+                envoy_nursery.start_soon(self._send_commands)
+                envoy_nursery.start_soon(self._count)
+                envoy_nursery.start_soon(self._engine.certificate_check.run)
+                envoy_nursery.start_soon(self._manager.run, self._restarted.inc)
                 task_status.started()
         finally:
             self._admin.close()
             remove(folder)
 
     def _listen(self) -> SocketListener[Connection]:
-        network = self._world.network
+        network = self._deps.network
         assert isinstance(network, SocketNetwork)
-        path = self._places.configuration
+        path = self._sockets.configuration
 
         def adopt(accepted: socket.socket, _: object) -> Connection:
             accepted.settimeout(0)
@@ -211,23 +213,23 @@ class EnvoyDataPlane:
         return SocketListener(listen_unix(Path(path), mode=0o600), Address(path, 0), adopt)
 
     async def _answer(self, stream: ServerStream) -> None:
-        await self._keeper.desk.handle(stream)
+        await self._manager.xds.handle(stream)
 
     def _command(self) -> list[str]:
         assert self._snapshot is not None
         node = self._snapshot.telemetry.node
-        file = Path(self._places.folder) / "bootstrap.json"
-        made = bootstrap(self._world.hostname, node, self._places, self._bounds, bucket_settings())
+        file = Path(self._sockets.folder) / "bootstrap.json"
+        made = bootstrap(self._deps.hostname, node, self._sockets, self._limits, bucket_settings())
         files.write(file, json.dumps(made).encode())
-        self._counting.begin()
-        return command(self._staffing.program, str(file), workers=self.count, level=self._level)
+        self._metrics.begin()
+        return command(self._settings.program, str(file), workers=self.count, level=self._level)
 
     async def _count(self) -> None:
         while True:
             began = trio.current_time()
-            await self._counting.look()
+            await self._metrics.poll()
             if self._snapshot is not None:
-                await self._ejecting.look(self._snapshot)
+                await self._ejections.poll(self._snapshot)
             # A page with thousands of series takes some time, but it must not take all of ours.
             await trio.sleep(max(COUNT_INTERVAL, MOST_COUNTING * (trio.current_time() - began)))
 
@@ -235,20 +237,20 @@ class EnvoyDataPlane:
         while True:
             await trio.sleep(WATCH_INTERVAL)
             snapshot = self._snapshot
-            if snapshot is None or self._staffing.identity.current is self._identity:
+            if snapshot is None or self._settings.identity.current is self._identity:
                 continue
             try:
                 # The secrets also contain the banned identities.
                 self._want(snapshot, self._translate(snapshot, self._engine.addresses))
             except ConfigError as error:
                 logger.error("Envoy keeps its old certificate: %s", error)  # noqa: TRY400 - no bug
-                self._identity = self._staffing.identity.current
+                self._identity = self._settings.identity.current
 
     # Ending.
 
     def expect_end(self) -> None:
         """The proxy is about to stop: an Envoy that ends now is not replaced."""
-        self._keeper.ending = True
+        self._manager.ending = True
 
     async def drain(self) -> None:
         """Drain: report "not ready", accept nothing new, let requests finish, and close the rest at the deadline.
@@ -262,19 +264,19 @@ class EnvoyDataPlane:
         """Drain while another process accepts in our place; see ``Engine.hand_over``."""
         await self._end(self._engine.hand_over, grace=0.0)
 
-    async def _end(self, let_go: Callable[[], Awaitable[None]], *, grace: float) -> None:
+    async def _end(self, stop_engine: Callable[[], Awaitable[None]], *, grace: float) -> None:
         self.expect_end()
         # The supervisor's engine has no requests. It only closes its sockets.
         async with trio.open_nursery() as drain_nursery:
-            drain_nursery.start_soon(let_go)
+            drain_nursery.start_soon(stop_engine)
             # From now on, Envoy tells clients in each response to connect again.
             await self._admin.post("/drain_listeners", {"graceful": "", "skip_exit": ""})
             await trio.sleep(grace)
             await self._admin.post("/drain_listeners")
             with trio.move_on_after(self._engine.world.limits.drain_timeout):
                 await wait_idle(self._admin)
-            await self._counting.look()
-        await self._keeper.end()
+            await self._metrics.poll()
+        await self._manager.end()
 
     # Looking at it.
 
@@ -289,23 +291,23 @@ class EnvoyDataPlane:
     def _why_not_serving(self) -> str:
         """An Envoy that rejected a configuration keeps the old one, if it has one."""
         refused = (f"Envoy rejects the {kind}: {why}" for kind, why in self._refusals.items())
-        return self._keeper.waiting and next(refused, self._keeper.waiting)
+        return self._manager.waiting and next(refused, self._manager.waiting)
 
     def set_level(self, level: str) -> None:
         """Set Envoy's log level."""
         self._level = level
-        self._do_soon("/logging", {"level": ENVOY_LEVELS[level]})
+        self._queue_command("/logging", {"level": ENVOY_LEVELS[level]})
 
     def reopen_logs(self) -> None:
         """See ``DataPlane``."""
-        self._do_soon("/reopen_logs", {})
+        self._queue_command("/reopen_logs", {})
 
-    def _do_soon(self, path: str, query: Query) -> None:
+    def _queue_command(self, path: str, query: Query) -> None:
         with suppress(trio.WouldBlock):
-            self._chores.send_nowait((path, query))
+            self._commands.send_nowait((path, query))
 
-    async def _do_chores(self) -> None:
-        async for path, query in self._waiting_chores:
+    async def _send_commands(self) -> None:
+        async for path, query in self._queued_commands:
             await self._admin.post(path, query)
 
     def count_calls(self, names: ComparedNames | None) -> None:
@@ -323,7 +325,7 @@ class EnvoyDataPlane:
 
     def pages(self) -> dict[str, Action]:
         """Admin pages that Envoy serves, not the supervisor."""
-        return {**self._looking.pages(), "/drain": Action(self.drain_page, changes=True)}
+        return {**self._pages.pages(), "/drain": Action(self.drain_page, changes=True)}
 
     async def drain_page(self, _query: Query) -> Page:
         """Drain, and respond when it has finished."""
@@ -345,7 +347,7 @@ OFF = "off"
 
 
 def create_envoy(
-    settings: ProxySettings, most: int, engine: Engine, world: ProcessDependencies, feed: Feed
+    settings: ProxySettings, most: int, engine: Engine, deps: ProcessDependencies, feed: Feed
 ) -> EnvoyDataPlane:
     """An Envoy that has not been started yet.
 
@@ -354,9 +356,9 @@ def create_envoy(
     """
     if not sys.platform.startswith("linux"):
         raise StartError("--envoy needs Linux, where a supervisor can hold a port for another process; omit the flag")
-    said = settings.logging
-    log = "" if said.access_log == OFF else said.access_log
-    staffing = EnvoySupervisorSettings(
-        find(settings.envoy), feed.identity, feed.secrets, log, said.level, settings.workers, most
+    logs = settings.logging
+    log = "" if logs.access_log == OFF else logs.access_log
+    envoy_settings = EnvoySupervisorSettings(
+        find(settings.envoy), feed.identity, feed.secrets, log, logs.level, settings.workers, most
     )
-    return EnvoyDataPlane(engine, world, staffing)
+    return EnvoyDataPlane(engine, deps, envoy_settings)

@@ -63,7 +63,7 @@ class SnapshotTranslator:
     # The whole mutable state: unchanged parts are reused, and each unsupported setting is reported once.
     _translator: Translator = attrs.field(factory=Translator, init=False)
     _peers: AcceptedIdentities = attrs.field(default=AcceptedIdentities(), init=False)
-    _left: set[str] = attrs.field(factory=set, init=False)
+    _unsupported: set[str] = attrs.field(factory=set, init=False)
 
     def translate(self, snapshot: Snapshot, addresses: Mapping[str, Address], identity: Identity | None) -> Resources:
         """All resources that Envoy may request, except secrets.
@@ -73,10 +73,10 @@ class SnapshotTranslator:
         """
         if self.bounds.connect:
             snapshot = with_shared_tcp_ports(snapshot)
-        logs = access_loggers(snapshot.telemetry, LogPlace(self.log, TEXT_FORMAT, JSON_FORMAT), self._leave)
-        terms = TranslationContext(
+        logs = access_loggers(snapshot.telemetry, LogPlace(self.log, TEXT_FORMAT, JSON_FORMAT), self._log_unsupported)
+        context = TranslationContext(
             places=self.places,
-            leave=self._leave,
+            leave=self._log_unsupported,
             tables={each.name: each for each in snapshot.route_tables},
             listeners=snapshot.listeners,
             clusters={each.name: each for each in snapshot.clusters},
@@ -89,7 +89,7 @@ class SnapshotTranslator:
             peers=self._peers_of(identity),
         )
         bound = {name: (_literal(address.host), address.port) for name, address in addresses.items()}
-        return self._translator.translate(snapshot, bound, terms)
+        return self._translator.translate(snapshot, bound, context)
 
     def _with_counters(
         self, telemetry: Telemetry, logs: Mapping[Direction, list[Json]], count: Callable[[Direction], Json]
@@ -97,7 +97,7 @@ class SnapshotTranslator:
         """The parts for logs and metrics."""
         counted = set(Direction) if telemetry.metrics else set()
         if telemetry.measures is not None:
-            self._leave("changes of metric tags by a Telemetry, and single disabled metrics")
+            self._log_unsupported("changes of metric tags by a Telemetry, and single disabled metrics")
             counted -= {Direction.INBOUND} if telemetry.measures.server.disabled else set()
             counted -= {Direction.OUTBOUND, Direction.GATEWAY} if telemetry.measures.client.disabled else set()
         return {each: [*logs.get(each, ()), *([count(each)] if each in counted else [])] for each in Direction}
@@ -111,14 +111,14 @@ class SnapshotTranslator:
         """The same object as long as its content does not change, because other caches depend on it."""
         found = accepted_identities(identity, refusing=True)
         if found.serials:
-            self._leave("bans of single certificates of servers: you can ban their identities instead")
+            self._log_unsupported("bans of single certificates of servers: you can ban their identities instead")
         if found != self._peers:
             self._peers = found
         return self._peers
 
-    def _leave(self, what: str) -> None:
-        if what not in self._left:
-            self._left.add(what)
+    def _log_unsupported(self, what: str) -> None:
+        if what not in self._unsupported:
+            self._unsupported.add(what)
             logger.info("Envoy does not support: %s", what)
 
 

@@ -46,59 +46,59 @@ class Endpoints:
     # The rest of the mutable state: the clusters that Envoy requests, the last sent version of each, the number of
     # responses, an event for the next change, and the reason when Envoy's requests can no longer be parsed.
     _wanted: frozenset[str] = attrs.field(default=frozenset(), init=False)
-    _told: dict[str, str] = attrs.field(factory=dict, init=False)
+    _sent_versions: dict[str, str] = attrs.field(factory=dict, init=False)
     _sent: int = attrs.field(default=0, init=False)
-    _news: trio.Event = attrs.field(factory=trio.Event, init=False)
+    _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
     _failure: MeshdError | None = attrs.field(default=None, init=False)
     _ended: bool = attrs.field(default=False, init=False)
 
-    def look(self) -> None:
+    def wake(self) -> None:
         """The endpoints may have changed."""
-        self._news.set()
+        self._changed.set()
 
     def repeat(self, clusters: Iterable[str]) -> None:
         """These clusters were created again, and do not have the endpoints of the old ones."""
         for name in clusters:
-            self._told.pop(name, None)
-        self._news.set()
+            self._sent_versions.pop(name, None)
+        self._changed.set()
 
     async def serve(self, call: ServerCall) -> None:
         """Send changes until Envoy ends the stream (a ``Method``)."""
-        self._told, self._ended, self._failure = {}, False, None
+        self._sent_versions, self._ended, self._failure = {}, False, None
         # A task that reads requests, and ends with this one.
-        async with trio.open_nursery() as hearing:
-            hearing.start_soon(self._hear, call)
+        async with trio.open_nursery() as receive_nursery:
+            receive_nursery.start_soon(self._receive_loop, call)
             try:
-                await self._tell(call)
+                await self._send_loop(call)
             except MeshdError as error:
                 # Raised here, because a nursery would wrap it in an exception group.
                 self._failure = error
-            hearing.cancel_scope.cancel()
+            receive_nursery.cancel_scope.cancel()
         if self._failure is not None:
             raise self._failure
 
-    async def _tell(self, call: ServerCall) -> None:
+    async def _send_loop(self, call: ServerCall) -> None:
         while not self._ended:
-            self._news = trio.Event()
+            self._changed = trio.Event()
             found = {name: self.shown[key] for name in self._wanted if (key := ("endpoints", name)) in self.shown}
-            fresh = {name: each for name, each in found.items() if self._told.get(name) != each.version}
+            fresh = {name: each for name, each in found.items() if self._sent_versions.get(name) != each.version}
             if fresh:
                 self._sent += 1
                 number = str(self._sent).encode()
                 resources = [field(2, field(1, KIND) + field(2, fresh[name].body)) for name in sorted(fresh)]
-                self._told |= {name: each.version for name, each in fresh.items()}
+                self._sent_versions |= {name: each.version for name, each in fresh.items()}
                 await call.send(field(1, number) + b"".join(resources) + field(4, KIND) + field(5, number))
                 continue
-            await self._news.wait()
+            await self._changed.wait()
 
-    async def _hear(self, call: ServerCall) -> None:
+    async def _receive_loop(self, call: ServerCall) -> None:
         try:
             while (message := await call.receive()) is not None:
                 self._take(message)
         except MeshdError as error:
             self._failure = error
         self._ended = True
-        self._news.set()
+        self._changed.set()
 
     def _take(self, message: bytes) -> None:
         names: set[str] = set()
@@ -118,8 +118,8 @@ class Endpoints:
         if kind == KIND:
             self._wanted = frozenset(names)
             # A cluster that was removed and added again has no endpoints.
-            self._told = {name: version for name, version in self._told.items() if name in names}
-            self._news.set()
+            self._sent_versions = {name: version for name, version in self._sent_versions.items() if name in names}
+            self._changed.set()
 
 
 # The server from which an Envoy gets its configuration.
@@ -128,7 +128,7 @@ SECONDS = 1.0
 MIB = 1024 * 1024
 
 PATH = "/v3/discovery:"
-MOST_QUESTION = 1 * MIB
+MAX_REQUEST = 1 * MIB
 """Maximum bytes of a request. Envoy 1.40 sends 80 kB about itself each time."""
 HOLD = 0.9 * PATIENCE
 """Seconds to hold a request. Then Envoy gets "no change" and asks again."""
@@ -139,13 +139,13 @@ WHOLE = (CLUSTERS, LISTENERS)
 
 
 @attrs.define(eq=False)
-class _Conversation:
+class _ResourceState:
     """The state of one resource."""
 
-    bell: trio.Event = attrs.field(factory=trio.Event)
+    changed: trio.Event = attrs.field(factory=trio.Event)
     """Set when there is a new version, or when Envoy has accepted one."""
     sent: str = ""
-    taken: str = ""
+    accepted: str = ""
     refusals: int = 0
     """The version of the last response."""
 
@@ -158,7 +158,7 @@ class XdsServer:
         self._shown: dict[Key, Resource] = {}
         self.endpoints = Endpoints(self._shown)
         self._calls = GrpcServer({METHOD: self.endpoints.serve})
-        self._conversations: dict[Key, _Conversation] = {}
+        self._states: dict[Key, _ResourceState] = {}
 
     def show(self, resources: Mapping[Key, Resource]) -> None:
         """Add or replace these resources."""
@@ -166,34 +166,34 @@ class XdsServer:
             before = self._shown.get(key)
             if before is None or before.version != resource.version:
                 self._shown[key] = resource
-                self._ring(self._conversation(key))
-        self.endpoints.look()
+                self._notify(self._state(key))
+        self.endpoints.wake()
 
     def keep_only(self, wanted: Mapping[Key, Resource]) -> None:
         """Remove resources that Envoy no longer requests."""
         for key in [key for key in self._shown if key not in wanted]:
             del self._shown[key]
-            conversation = self._conversations.pop(key, None)
-            if conversation is not None:
-                conversation.bell.set()
+            state = self._states.pop(key, None)
+            if state is not None:
+                state.changed.set()
 
-    async def wait_heard(self, key: Key) -> bool:
+    async def wait_acknowledged(self, key: Key) -> bool:
         """Wait until Envoy has accepted or rejected the current version. Returns whether it accepted it."""
-        conversation = self._conversation(key)
+        state = self._state(key)
         while True:
             wanted = self._shown[key].version
-            if conversation.taken == wanted:
+            if state.accepted == wanted:
                 return True
-            if conversation.sent == wanted and conversation.refusals:
+            if state.sent == wanted and state.refusals:
                 return False
-            await conversation.bell.wait()
+            await state.changed.wait()
 
-    def _conversation(self, key: Key) -> _Conversation:
-        return self._conversations.setdefault(key, _Conversation())
+    def _state(self, key: Key) -> _ResourceState:
+        return self._states.setdefault(key, _ResourceState())
 
-    def _ring(self, conversation: _Conversation) -> None:
-        conversation.bell.set()
-        conversation.bell = trio.Event()
+    def _notify(self, state: _ResourceState) -> None:
+        state.changed.set()
+        state.changed = trio.Event()
 
     # Answering.
 
@@ -203,13 +203,13 @@ class XdsServer:
         if path == METHOD:
             await self._calls.handle(stream)
             return
-        question = await _read(stream)
+        request = await _read(stream)
         kind = path.removeprefix(PATH)
-        key = (kind, next(iter(question.get("resource_names", ())), ""))
+        key = (kind, next(iter(request.get("resource_names", ())), ""))
         found: Resource | None = None
         with trio.move_on_after(HOLD) as asking:
             stream.on_abort = lambda _error: asking.cancel()
-            found = await self.news(key, question.get("version_info", ""))
+            found = await self.next_version(key, request.get("version_info", ""))
         if stream.aborted:
             return
         if found is None:
@@ -218,31 +218,31 @@ class XdsServer:
         headers = Headers.of([(b"content-type", b"application/json")])
         await stream.respond(ResponseHead(200, headers, length=len(found.body)), found.body, end=True)
 
-    async def news(self, key: Key, has: str) -> Resource:
+    async def next_version(self, key: Key, has: str) -> Resource:
         """The current version, as soon as it differs from Envoy's."""
-        conversation = self._conversation(key)
-        if conversation.sent and has == conversation.sent:
-            conversation.taken, conversation.refusals = has, 0
-            self._ring(conversation)
-        elif conversation.sent and (shown := self._shown.get(key)) and shown.version == conversation.sent:
+        state = self._state(key)
+        if state.sent and has == state.sent:
+            state.accepted, state.refusals = has, 0
+            self._notify(state)
+        elif state.sent and (shown := self._shown.get(key)) and shown.version == state.sent:
             # A new subscriber also needs it, for example after a cluster was created again. The pauses between
             # repetitions grow.
-            conversation.refusals += 1
+            state.refusals += 1
             if key in WHOLE:
-                self._ring(conversation)
-            await self._wait_other(key, conversation)
+                self._notify(state)
+            await self._wait_other(key, state)
         while (resource := self._shown.get(key)) is None or resource.version == has:
-            await self._conversation(key).bell.wait()
-        self._conversation(key).sent = resource.version
+            await self._state(key).changed.wait()
+        self._state(key).sent = resource.version
         return resource
 
-    async def _wait_other(self, key: Key, conversation: _Conversation) -> None:
-        refused = conversation.sent
-        with trio.move_on_after(restart_delay(conversation.refusals, FIRST_DELAY)):
+    async def _wait_other(self, key: Key, state: _ResourceState) -> None:
+        refused = state.sent
+        with trio.move_on_after(restart_delay(state.refusals, FIRST_DELAY)):
             while (shown := self._shown.get(key)) is not None and shown.version == refused:
-                await self._conversation(key).bell.wait()
+                await self._state(key).changed.wait()
         if shown is not None and shown.version != refused:
-            conversation.refusals = 0
+            state.refusals = 0
 
 
 async def _read(stream: ServerStream) -> dict[str, Any]:
@@ -250,10 +250,10 @@ async def _read(stream: ServerStream) -> dict[str, Any]:
     size = 0
     while piece := await stream.body.receive():
         size += len(piece)
-        if size > MOST_QUESTION:
+        if size > MAX_REQUEST:
             raise ProtocolError("the request has more than one megabyte", status=413, detail="question_too_large")
         pieces.append(piece)
-    question: dict[str, Any] = json.loads(b"".join(pieces))
+    request: dict[str, Any] = json.loads(b"".join(pieces))
     # Nearly all of the body describes Envoy itself.
-    question.pop("node", None)
-    return question
+    request.pop("node", None)
+    return request

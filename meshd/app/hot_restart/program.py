@@ -40,7 +40,7 @@ from meshd.app.hot_restart.protocol import (
     create_handover_socket,
 )
 from meshd.app.process.runtime import ProcessDependencies, Program
-from meshd.app.process.systemd import Notifier, receive, tell_unclaimed
+from meshd.app.process.systemd import Notifier, log_unclaimed, receive
 from meshd.control import discovery
 from meshd.errors import ConfigError, ConnectionLost
 from meshd.net.handover import Channel, TransferableResources, send_sockets
@@ -54,7 +54,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 SECONDS = 1.0
-PATIENCE = 10 * SECONDS
+REQUEST_TIMEOUT = 10 * SECONDS
 """Seconds for a client to send its request."""
 
 
@@ -67,13 +67,13 @@ class Handover:
     """
 
     def __init__(
-        self, who: ProcessIdentity, estate: TransferableResources, node: Callable[[], str] = lambda: ""
+        self, who: ProcessIdentity, resources: TransferableResources, node: Callable[[], str] = lambda: ""
     ) -> None:
         self.taken = trio.Event()
         self.renamed = False
         self._node = node
         self._who = who
-        self._estate = estate
+        self._resources = resources
         # The rest of the mutable state: whether a successor is starting.
         self._successor = False
 
@@ -89,11 +89,11 @@ class Handover:
             return
         try:
             # An error affects only one client.
-            async with trio.open_nursery() as visitors:
-                with trio.socket.from_stdlib_socket(sock) as place:
+            async with trio.open_nursery() as clients_nursery:
+                with trio.socket.from_stdlib_socket(sock) as listener:
                     while True:
-                        visitor, _ = await place.accept()
-                        visitors.start_soon(self._receive, Channel(socket.socket(fileno=visitor.detach())))
+                        client, _ = await listener.accept()
+                        clients_nursery.start_soon(self._receive, Channel(socket.socket(fileno=client.detach())))
         finally:
             path.unlink(missing_ok=True)
 
@@ -102,16 +102,16 @@ class Handover:
             if channel.peer_user not in (None, os.geteuid()):
                 logger.warning("another user has requested this process's sockets", extra={"user": channel.peer_user})
                 return
-            wish = None
-            with trio.move_on_after(PATIENCE):
-                admin = str(self._estate.named.get("admin", ""))
+            request = None
+            with trio.move_on_after(REQUEST_TIMEOUT):
+                admin = str(self._resources.named.get("admin", ""))
                 pid, node = os.getpid(), self._node()
                 greeting = Greeting(
                     self._who, PROTOCOL, __version__, pid, self._successor, admin, node, unregisters=True
                 )
                 await channel.send(greeting.write())
-                wish = await channel.receive()
-            if wish is not None and wish.data == TAKE and not self._successor:
+                request = await channel.receive()
+            if request is not None and request.data == TAKE and not self._successor:
                 await self._hand_over(channel)
         except ConnectionLost as error:
             logger.debug("a client has disconnected", extra={"reason": str(error)})
@@ -123,15 +123,15 @@ class Handover:
         logger.info("a successor is starting")
         answer = None
         with suppress(ConnectionLost):
-            locks = dict(self._estate.locks)
-            await send_sockets(channel, self._estate.sockets)
-            await channel.send(HandedOverResources(self._estate.named, tuple(locks)).write(), list(locks.values()))
+            locks = dict(self._resources.locks)
+            await send_sockets(channel, self._resources.sockets)
+            await channel.send(HandedOverResources(self._resources.named, tuple(locks)).write(), list(locks.values()))
             answer = await channel.receive()
         if answer is None or answer.data not in (READY, RENAMED):
             self._successor = False
             logger.warning("the successor did not start; this process continues")
             return
-        self._estate.release()
+        self._resources.release()
         self.renamed = answer.data == RENAMED
         self.taken.set()
         await channel.send(GOING)
@@ -178,77 +178,77 @@ class RestartableProgram:
     _notifier: Notifier = attrs.field(init=False)
     # The whole mutable state: whether we serve, and whether a successor does.
     _ready: bool = attrs.field(default=False, init=False)
-    _succeeded: bool = attrs.field(default=False, init=False)
+    _handed_over: bool = attrs.field(default=False, init=False)
 
     @_notifier.default
     def _make_notifier(self) -> Notifier:
         return Notifier.of(self.environ)
 
-    async def run(self, world: ProcessDependencies) -> None:
+    async def run(self, deps: ProcessDependencies) -> None:
         """See ``Program``. It also ends when a successor has taken over and no request is active any more."""
-        estate = world.estate
-        receive(estate, self.environ)
-        place = handover_socket_directory(self.environ)
-        claim = await self._claim(place, world) if self.takeover else None
+        resources = deps.resources
+        receive(resources, self.environ)
+        directory = handover_socket_directory(self.environ)
+        takeover = await self._begin_takeover(directory, deps) if self.takeover else None
         ready = trio.Event()
-        offer = Handover(self.who, estate, partial(self.node, world))
+        handover = Handover(self.who, resources, partial(self.node, deps))
         try:
             # The process ends with the program, also after a crash.
             async with trio.open_nursery() as program_nursery:
 
                 async def run() -> None:
-                    await self.program.run(attrs.evolve(world, on_ready=ready.set))
+                    await self.program.run(attrs.evolve(deps, on_ready=ready.set))
                     program_nursery.cancel_scope.cancel()
 
                 async def follow() -> None:
                     await ready.wait()
-                    if estate.opening is not None:
-                        estate.opening.set()
-                    if claim is not None:
+                    if resources.opening is not None:
+                        resources.opening.set()
+                    if takeover is not None:
                         self._notifier.following()
-                        await claim.finish(self.who)
-                        program_nursery.start_soon(offer.run, place)
-                    estate.forget()
+                        await takeover.finish(self.who)
+                        program_nursery.start_soon(handover.run, directory)
+                    resources.forget()
                     self._ready = True
-                    tell_unclaimed(estate)
+                    log_unclaimed(resources)
                     self._notifier.ready()
-                    world.on_ready()
+                    deps.on_ready()
 
                 program_nursery.start_soon(self._notifier.keep_alive)
                 program_nursery.start_soon(run)
                 program_nursery.start_soon(follow)
-                if claim is None:
-                    program_nursery.start_soon(offer.run, place)
-                await offer.taken.wait()
-                self._succeeded = True
-                await self.program.hand_over(renamed=offer.renamed)
+                if takeover is None:
+                    program_nursery.start_soon(handover.run, directory)
+                await handover.taken.wait()
+                self._handed_over = True
+                await self.program.hand_over(renamed=handover.renamed)
                 program_nursery.cancel_scope.cancel()
         finally:
-            if claim is not None:
-                claim.channel.close()
+            if takeover is not None:
+                takeover.channel.close()
 
-    async def _claim(self, place: Path, world: ProcessDependencies) -> Takeover | None:
+    async def _begin_takeover(self, directory: Path, deps: ProcessDependencies) -> Takeover | None:
         # Loaded only by processes that replace another one.
         from meshd.app.hot_restart.takeover import find
 
-        claim = await find(place, self.who)
-        if claim is None and self.former is not None:
-            claim = await find(place, self.former)
-        if claim is None:
+        takeover = await find(directory, self.who)
+        if takeover is None and self.former is not None:
+            takeover = await find(directory, self.former)
+        if takeover is None:
             logger.info("there is no process to take over from: starting normally", extra={"as": str(self.who)})
             return None
-        world.estate.opening = trio.Event()
+        deps.resources.opening = trio.Event()
         try:
-            await claim.take(world.estate)
+            await takeover.take(deps.resources)
         except BaseException:
-            claim.channel.close()
+            takeover.channel.close()
             raise
-        return claim
+        return takeover
 
     async def drain(self) -> None:
         """See ``Program``."""
         self._notifier.stopping()
-        await (self.program.hand_over() if self._succeeded else self.program.drain())
+        await (self.program.hand_over() if self._handed_over else self.program.drain())
 
     def reload(self) -> None:
         """See ``Program``."""

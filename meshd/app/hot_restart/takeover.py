@@ -25,7 +25,7 @@ from meshd.net.handover import Channel, Message, TransferableResources, receive_
 logger = logging.getLogger(__name__)
 
 SECONDS = 1.0
-PATIENCE = 10 * SECONDS
+MESSAGE_TIMEOUT = 10 * SECONDS
 """Seconds for each message of the old process."""
 
 
@@ -36,25 +36,25 @@ class Takeover:
     greeting: Greeting
     channel: Channel
 
-    async def take(self, estate: TransferableResources) -> None:
+    async def take(self, resources: TransferableResources) -> None:
         """Add the sockets and files of the old process to ours. It continues to serve.
 
         Raises:
             StartError: the old process did not send them.
         """
         try:
-            with trio.fail_after(PATIENCE):
+            with trio.fail_after(MESSAGE_TIMEOUT):
                 await self.channel.send(TAKE)
                 sockets = await receive_sockets(self.channel)
-                estate.receive(sockets)
+                resources.receive(sockets)
                 message = await self.channel.receive() or Message(b"")
-                belongings = HandedOverResources.read(message.data)
-                estate.receive((), dict(zip(belongings.locks, message.descriptors, strict=True)))
+                handed_over = HandedOverResources.read(message.data)
+                resources.receive((), dict(zip(handed_over.locks, message.descriptors, strict=True)))
         except (ConnectionLost, trio.TooSlowError, ValueError) as error:
             raise StartError(
                 f"--takeover: process {self.greeting.pid} did not hand over its sockets: {error}"
             ) from error
-        estate.addresses = belongings.addresses
+        resources.addresses = handed_over.addresses
         logger.info("taking over", extra={"from": self.greeting.pid, "sockets": len(sockets)})
 
     async def finish(self, who: ProcessIdentity) -> None:
@@ -63,7 +63,7 @@ class Takeover:
         It never fails, because the old process may have ended already.
         """
         try:
-            with trio.move_on_after(PATIENCE):
+            with trio.move_on_after(MESSAGE_TIMEOUT):
                 renamed = self.greeting.unregisters and self.greeting.who != who
                 await self.channel.send(RENAMED if renamed else READY)
                 await self.channel.receive()
@@ -79,26 +79,26 @@ async def find(directory: Path, who: ProcessIdentity) -> Takeover | None:
     Raises:
         StartError: there are several, or it cannot hand over to this one.
     """
-    claims: list[Takeover] = []
+    takeovers: list[Takeover] = []
     for sock in connect_running_processes(directory):
         channel = Channel(sock)
         greeting = await greeting_of(channel)
         if greeting is not None and greeting.who == who:
-            claims.append(Takeover(greeting, channel))
+            takeovers.append(Takeover(greeting, channel))
         else:
             channel.close()
-    problem = _problem(claims, who)
+    problem = _problem(takeovers, who)
     if problem:
-        for claim in claims:
-            claim.channel.close()
+        for takeover in takeovers:
+            takeover.channel.close()
         raise StartError(f"--takeover: {problem}")
-    return claims[0] if claims else None
+    return takeovers[0] if takeovers else None
 
 
 async def greeting_of(channel: Channel) -> Greeting | None:
     """Read the greeting of a process; None when it does not come in time."""
     try:
-        with trio.move_on_after(PATIENCE):
+        with trio.move_on_after(MESSAGE_TIMEOUT):
             message = await channel.receive()
             return None if message is None else Greeting.read(message.data)
     except ConnectionLost:
@@ -106,13 +106,13 @@ async def greeting_of(channel: Channel) -> Greeting | None:
     return None
 
 
-def _problem(claims: list[Takeover], who: ProcessIdentity) -> str:
-    if not claims:
+def _problem(takeovers: list[Takeover], who: ProcessIdentity) -> str:
+    if not takeovers:
         return ""
-    if len(claims) > 1:
-        pids = ", ".join(str(claim.greeting.pid) for claim in claims)
+    if len(takeovers) > 1:
+        pids = ", ".join(str(takeover.greeting.pid) for takeover in takeovers)
         return f"several processes run as {who} ({pids}): stop all but one, or give each one its own name"
-    greeting = claims[0].greeting
+    greeting = takeovers[0].greeting
     if greeting.protocol != PROTOCOL:
         return (
             f"process {greeting.pid} is meshd {greeting.release}, which cannot hand over to {__version__}:"

@@ -16,7 +16,7 @@ import trio
 
 SECONDS = 1.0
 
-YOUNG: Final = 10 * SECONDS
+MIN_UPTIME: Final = 10 * SECONDS
 """Seconds. A process that ends earlier may fail again, so its successor waits."""
 FIRST_DELAY: Final = 0.5 * SECONDS
 LAST_DELAY: Final = 30 * SECONDS
@@ -37,25 +37,25 @@ def restart_delay(failures: int, first: float = FIRST_DELAY) -> float:
 class RestartBackoff:
     """The failures of one process and its successors."""
 
-    young: int = 0
+    early_exits: int = 0
     """The number of early ends in a row."""
 
-    def note(self, age: float) -> float:
+    def record_exit(self, age: float) -> float:
         """Count an end after this number of seconds. Returns how long the next process must wait."""
-        self.young = self.young + 1 if age < YOUNG else 0
-        return restart_delay(self.young)
+        self.early_exits = self.early_exits + 1 if age < MIN_UPTIME else 0
+        return restart_delay(self.early_exits)
 
     @property
-    def hopeless(self) -> bool:
+    def exhausted(self) -> bool:
         """Whether to give up on a process that has never served."""
-        return self.young >= MOST_STARTS
+        return self.early_exits >= MOST_STARTS
 
 
 # Child processes that always end with this process.
 
 PR_SET_PDEATHSIG = 1
 """prctl(2)."""
-LOOK = 0.05
+POLL_INTERVAL = 0.05
 """Seconds between checks of a process where the kernel does not report its end."""
 
 
@@ -84,7 +84,7 @@ async def wait_ended(process: subprocess.Popen[bytes]) -> int:
         watch = os.pidfd_open(process.pid)
     except (AttributeError, OSError):
         while (code := process.poll()) is None:  # noqa: ASYNC110 - the kernel tells nobody
-            await trio.sleep(LOOK)
+            await trio.sleep(POLL_INTERVAL)
         return code
     try:
         await trio.lowlevel.wait_readable(watch)

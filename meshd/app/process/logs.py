@@ -99,7 +99,7 @@ def set_level(level: str) -> None:
     logging.getLogger("meshd").setLevel(level.upper())
 
 
-def tell_configuration(version: str) -> None:
+def set_config_version(version: str) -> None:
     """Add the version of the current configuration to every line from now on."""
     # `meshd proxy-status` and `meshd history` show the same version.
     _CONFIGURATION["configuration"] = version[:12]

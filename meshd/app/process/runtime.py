@@ -61,8 +61,8 @@ DEFAULT_PORTS = frozenset({15000, 15001, 15006, 15012, 15014, 15021, 15053, 1509
 
 A control plane that starts after ten sidecars must find its port free.
 """
-OFFSET_ADVICE = " (for ports that never change, set --port-offset 1000 or MESHD_SIDECAR_PORT_OFFSET=1000)"
-OFFSET_ADVICE_FLAGS = frozenset({"inbound", "outbound"})
+OFFSET_HINT = " (for ports that never change, set --port-offset 1000 or MESHD_SIDECAR_PORT_OFFSET=1000)"
+OFFSET_HINT_FLAGS = frozenset({"inbound", "outbound"})
 """Applications and firewalls depend on these two ports of a sidecar."""
 
 
@@ -100,7 +100,7 @@ class ProcessDependencies:
     key_maker: KeyMaker | None = None
     hostname: str = attrs.field(factory=socket.gethostname)
     work: Work = in_thread
-    estate: TransferableResources = attrs.field(factory=TransferableResources)
+    resources: TransferableResources = attrs.field(factory=TransferableResources)
     """The sockets from a predecessor, and those for a successor."""
     on_ready: Callable[[], None] = lambda: None
     """The program calls it when it can accept traffic."""
@@ -113,7 +113,7 @@ class ProcessDependencies:
 class Program(Protocol):
     """The program of a process."""
 
-    async def run(self, world: ProcessDependencies) -> None:
+    async def run(self, deps: ProcessDependencies) -> None:
         """Run until cancelled.
 
         Raises:
@@ -205,11 +205,11 @@ def expected_error(group: BaseExceptionGroup[BaseException]) -> MeshdError | Non
 
 async def _main(program: Program) -> None:
     stop = trio.Event()
-    async with open_dependencies() as world, trio.open_nursery() as process_nursery:
+    async with open_dependencies() as deps, trio.open_nursery() as process_nursery:
 
         async def run() -> None:
             # A program may also end by itself (`/quitquitquit`).
-            await program.run(world)
+            await program.run(deps)
             process_nursery.cancel_scope.cancel()
 
         # Both tasks run as long as the process. A crash of either ends it.
@@ -224,10 +224,10 @@ async def _main(program: Program) -> None:
 async def open_dependencies() -> AsyncIterator[ProcessDependencies]:
     """The real environment: the kernel's sockets, trio's clock, the system's random numbers."""
     timers = Timers()
-    estate = TransferableResources()
-    async with open_socket_network(estate=estate) as network, trio.open_nursery() as ground_nursery:
+    resources = TransferableResources()
+    async with open_socket_network(estate=resources) as network, trio.open_nursery() as timers_nursery:
         # All other parts need the timers, so their crash ends the process.
-        ground_nursery.start_soon(timers.run)
+        timers_nursery.start_soon(timers.run)
         # This is the only place that reads the system time. All other parts get it as an argument.
         wall_clock = time.time  # noqa: TID251
         try:
@@ -237,14 +237,14 @@ async def open_dependencies() -> AsyncIterator[ProcessDependencies]:
                 timers,
                 rng,
                 wall_clock,
-                estate=estate,
+                resources=resources,
                 on_ready=BYTECODE.keep,
                 on_loaded=_collect_loaded,
                 listens=listens,
             )
         finally:
-            estate.close()
-        ground_nursery.cancel_scope.cancel()
+            resources.close()
+        timers_nursery.cancel_scope.cancel()
 
 
 async def _watch_signals(
@@ -279,14 +279,14 @@ async def _watch_signals(
                     os._exit(128 + number)
 
 
-def listen(world: ProcessDependencies, listening: Listening, what: str) -> Listener | None:
+def listen(deps: ProcessDependencies, listening: Listening, flag: str) -> Listener | None:
     """Bind a listener for one of our own servers, not for the traffic of the mesh.
 
     Args:
-        world: The network, and the sockets from a predecessor.
+        deps: The network, and the sockets from a predecessor.
         listening: The address. If it is only a default, a socket of systemd, the address of a predecessor, or the
             next free port may replace it.
-        what: The name of the flag, for messages: ``admin``.
+        flag: The name of the flag, for messages: ``admin``.
 
     Raises:
         StartError: the requested address is not available (exit code 78).
@@ -294,22 +294,22 @@ def listen(world: ProcessDependencies, listening: Listening, what: str) -> Liste
     address = listening.address
     if address is None:
         return None
-    assigned = world.estate.assigned.get(what)
+    assigned = deps.resources.assigned.get(flag)
     if assigned is not None and not listening.asked:
         listening, address = Listening(assigned, asked=True), assigned
-    own = {each.port for name, each in world.estate.named.items() if name != what}
-    candidates = _candidates(listening, address, world.estate.addresses.get(what), own)
+    own = {each.port for name, each in deps.resources.named.items() if name != flag}
+    candidates = _candidates(listening, address, deps.resources.addresses.get(flag), own)
     for candidate in candidates:
         try:
-            listener = world.network.listen(candidate)
+            listener = deps.network.listen(candidate)
         except OSError as error:
             if error.errno == errno.EADDRINUSE and candidate != candidates[-1]:
                 continue
-            raise StartError(f"--{what} {candidate}: {_why(error, fixed=listening.fixed)}") from error
+            raise StartError(f"--{flag} {candidate}: {_why(error, fixed=listening.fixed)}") from error
         if address.port not in (0, listener.address.port):
-            advice = OFFSET_ADVICE if what in OFFSET_ADVICE_FLAGS else ""
-            logger.warning("port %d is in use; %s listens at %s%s", address.port, what, listener.address, advice)
-        world.estate.named[what] = listener.address
+            hint = OFFSET_HINT if flag in OFFSET_HINT_FLAGS else ""
+            logger.warning("port %d is in use; %s listens at %s%s", address.port, flag, listener.address, hint)
+        deps.resources.named[flag] = listener.address
         return listener
     raise AssertionError("the loop ends by return or raise")
 

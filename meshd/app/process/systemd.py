@@ -83,24 +83,24 @@ def _problem(sock: socket.socket) -> str:
     return ""
 
 
-def receive(estate: TransferableResources, environ: MutableMapping[str, str], *, first: int = FIRST) -> None:
+def receive(resources: TransferableResources, environ: MutableMapping[str, str], *, first: int = FIRST) -> None:
     """Give the sockets of systemd to a program.
 
     Raises:
         StartError: as ``activated``.
     """
     given = activated(environ, first=first)
-    estate.receive(given.sockets)
-    estate.assigned = given.addresses
+    resources.receive(given.sockets)
+    resources.assigned = given.addresses
 
 
-def tell_unclaimed(estate: TransferableResources) -> None:
+def log_unclaimed(resources: TransferableResources) -> None:
     """Log sockets without a listener, when all listeners exist, because nothing accepts their connections."""
-    unclaimed = estate.unclaimed
-    names = {address: f" ({name})" for name, address in estate.assigned.items()}
-    ports = sorted({each.address.port for each in estate.sockets if each not in unclaimed})
+    unclaimed = resources.unclaimed
+    names = {address: f" ({name})" for name, address in resources.assigned.items()}
+    ports = sorted({each.address.port for each in resources.sockets if each not in unclaimed})
     remedies = [f"ListenStream= with the port of a listener ({', '.join(map(str, ports))})"] if ports else []
-    remedies += [f"FileDescriptorName={name}" for name in sorted(estate.named)]
+    remedies += [f"FileDescriptorName={name}" for name in sorted(resources.named)]
     for bound in unclaimed:
         logger.warning(
             "systemd's socket %s%s matches no listener, so nothing accepts its connections; set in its unit %s",
@@ -110,7 +110,7 @@ def tell_unclaimed(estate: TransferableResources) -> None:
         )
 
 
-AGAIN = 0.1
+RETRY_DELAY = 0.1
 """Seconds between two attempts to send a report."""
 FULL = frozenset({errno.EAGAIN, errno.ENOBUFS})
 """The socket accepts no more reports at the moment. While a machine starts, many services report to systemd."""
@@ -126,7 +126,7 @@ class Notifier:
 
     address: str = ""
     """A Unix datagram socket; "" without a supervisor."""
-    patience: float = 0.0
+    watchdog_timeout: float = 0.0
     """Seconds without a report after which systemd treats this process as hanging (``WatchdogSec=``); 0: never."""
     # The whole mutable state: the reports that are not sent yet, and an event for them.
     _unsent: list[str] = attrs.field(factory=list, init=False)
@@ -138,9 +138,11 @@ class Notifier:
 
         They are removed, because child processes do not need them.
         """
-        address, pid, patience = (environ.pop(name, "") for name in ("NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC"))
-        ours = patience.isdecimal() and pid in {"", str(os.getpid())}
-        return cls(address, int(patience) / 1e6 if ours else 0.0)
+        address, pid, watchdog_timeout = (
+            environ.pop(name, "") for name in ("NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC")
+        )
+        ours = watchdog_timeout.isdecimal() and pid in {"", str(os.getpid())}
+        return cls(address, int(watchdog_timeout) / 1e6 if ours else 0.0)
 
     async def keep_alive(self) -> None:
         """Report regularly that the event loop runs (sd_watchdog_enabled(3): after half of the time).
@@ -149,10 +151,10 @@ class Notifier:
         """
         async with trio.open_nursery() as reports_nursery:
             reports_nursery.start_soon(self._send_later)
-            while self.address and self.patience:
+            while self.address and self.watchdog_timeout:
                 # An old one is worthless, so it is not sent later.
                 self._send("WATCHDOG=1")
-                await trio.sleep(self.patience / 2)
+                await trio.sleep(self.watchdog_timeout / 2)
 
     async def _send_later(self) -> None:
         try:
@@ -160,7 +162,7 @@ class Notifier:
                 await self._full.wait()
                 self._send_unsent()
                 if self._unsent:
-                    await trio.sleep(AGAIN)
+                    await trio.sleep(RETRY_DELAY)
                 else:
                     self._full = trio.Event()
         finally:
@@ -172,26 +174,26 @@ class Notifier:
 
     def ready(self) -> None:
         """Report that the process serves, for the first time or again."""
-        self._tell("READY=1")
+        self._report("READY=1")
 
     def following(self) -> None:
         """Report that this process is now the main process of the service.
 
         The process that systemd has started will end.
         """
-        self._tell(f"MAINPID={os.getpid()}")
+        self._report(f"MAINPID={os.getpid()}")
 
     def reloading(self) -> None:
         """Report that the process reads its configuration again. ``ready`` follows."""
         # systemd compares this time with its own (Type=notify-reload).
         now = time.clock_gettime_ns(time.CLOCK_MONOTONIC) // 1000
-        self._tell(f"RELOADING=1\nMONOTONIC_USEC={now}")
+        self._report(f"RELOADING=1\nMONOTONIC_USEC={now}")
 
     def stopping(self) -> None:
         """Report that the process is draining."""
-        self._tell("STOPPING=1")
+        self._report("STOPPING=1")
 
-    def _tell(self, text: str) -> None:
+    def _report(self, text: str) -> None:
         if self.address:
             self._unsent.append(text)
             self._send_unsent()
@@ -228,20 +230,20 @@ class Service:
     def _make_notifier(self) -> Notifier:
         return Notifier.of(self.environ)
 
-    async def run(self, world: ProcessDependencies) -> None:
+    async def run(self, deps: ProcessDependencies) -> None:
         """See ``Program``."""
-        receive(world.estate, self.environ)
+        receive(deps.resources, self.environ)
 
-        def tell_ready() -> None:
+        def on_ready() -> None:
             self._ready = True
-            tell_unclaimed(world.estate)
+            log_unclaimed(deps.resources)
             self._notifier.ready()
-            world.on_ready()
+            deps.on_ready()
 
         # The process ends with the program, also after a crash.
         async with trio.open_nursery() as program_nursery:
             program_nursery.start_soon(self._notifier.keep_alive)
-            await self.program.run(attrs.evolve(world, on_ready=tell_ready))
+            await self.program.run(attrs.evolve(deps, on_ready=on_ready))
             program_nursery.cancel_scope.cancel()
 
     async def drain(self) -> None:

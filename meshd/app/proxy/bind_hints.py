@@ -43,17 +43,17 @@ def bind_mistakes(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> Iterator[
     for bind in binds:
         wanted = bind.host.lower()
         # db-0.db is one workload of a headless service.
-        there = called.get(wanted) or called.get(wanted.partition(".")[2]) if "." in wanted else called.get(wanted)
-        message = (
-            f"--bind {bind.host}:{bind.port}={bind.address}: {_reason(bind, there, ports)}; connections to it fail"
+        service_ports = (
+            called.get(wanted) or called.get(wanted.partition(".")[2]) if "." in wanted else called.get(wanted)
         )
-        yield BindMistake(bind, frozenset(there or ()), message)
+        message = f"--bind {bind.host}:{bind.port}={bind.address}: {_reason(bind, service_ports, ports)}; connections to it fail"
+        yield BindMistake(bind, frozenset(service_ports or ()), message)
 
 
-def _reason(bind: ServiceBind, there: set[int] | None, services: dict[str, set[int]]) -> str:
-    if there:
-        have = ", ".join(map(str, sorted(there)))
-        return f"the service {bind.host} has no port {bind.port}, but the port{'s' * (len(there) > 1)} {have}"
+def _reason(bind: ServiceBind, service_ports: set[int] | None, services: dict[str, set[int]]) -> str:
+    if service_ports:
+        have = ", ".join(map(str, sorted(service_ports)))
+        return f"the service {bind.host} has no port {bind.port}, but the port{'s' * (len(service_ports) > 1)} {have}"
     unknown = f"the mesh has no service {bind.host}"
     if not services:
         return f"{unknown}, and no other service that this sidecar can call"

@@ -98,7 +98,7 @@ class DataPlane(Protocol):
         ...
 
 
-def network_of(settings: ProxySettings, world: ProcessDependencies) -> Network:
+def network_of(settings: ProxySettings, deps: ProcessDependencies) -> Network:
     """The network on which a proxy listens for its data plane.
 
     Raises:
@@ -107,21 +107,21 @@ def network_of(settings: ProxySettings, world: ProcessDependencies) -> Network:
     if settings.envoy:
         from meshd.app.envoy.ports import HeldNetwork
 
-        return HeldNetwork(world.estate)
+        return HeldNetwork(deps.resources)
     from meshd.app.workers.supervisor import share
 
-    return share(world.estate, settings.workers)
+    return share(deps.resources, settings.workers)
 
 
 def create_data_plane(
-    settings: ProxySettings, engine: Engine, world: ProcessDependencies, feed: Feed, *, network: Network, most: int
+    settings: ProxySettings, engine: Engine, deps: ProcessDependencies, feed: Feed, *, network: Network, most: int
 ) -> DataPlane:
     """The data plane of a proxy. It has not started yet.
 
     Args:
         settings: The proxy's settings.
         engine: Checks configurations.
-        world: The environment of the process.
+        deps: The environment of the process.
         feed: Has the certificates.
         network: The result of ``network_of``.
         most: The maximum number of processes or threads.
@@ -132,7 +132,7 @@ def create_data_plane(
     if settings.envoy:
         from meshd.app.envoy.supervisor import create_envoy as hire_envoy
 
-        return hire_envoy(settings, most, engine, world, feed)
+        return hire_envoy(settings, most, engine, deps, feed)
     from meshd.app.workers.sockets import SharedNetwork
     from meshd.app.workers.supervisor import create_workers as hire_workers
 

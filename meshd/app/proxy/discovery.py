@@ -86,10 +86,10 @@ def find_agent(environ: Mapping[str, str]) -> str:
     ``SPIFFE_ENDPOINT_SOCKET`` has its address for every program (SPIFFE Workload Endpoint, section 4). TCP addresses
     are not used, because they do not prove the identity of a client.
     """
-    if said := environ.get("SPIFFE_ENDPOINT_SOCKET"):
+    if endpoint := environ.get("SPIFFE_ENDPOINT_SOCKET"):
         from urllib.parse import urlsplit
 
-        parts = urlsplit(said)
+        parts = urlsplit(endpoint)
         return parts.path if parts.scheme == "unix" and not parts.netloc and parts.path.startswith("/") else ""
     # Only this user and root can create a socket in these two places.
     for path in (discovery.runtime_directory(environ) / AGENTS_SOCKET, MACHINES_SOCKET):
@@ -99,29 +99,29 @@ def find_agent(environ: Mapping[str, str]) -> str:
     return ""
 
 
-def find_identity_agent(settings: ProxySettings, world: ProcessDependencies) -> NodeAgentSocket | None:
+def find_identity_agent(settings: ProxySettings, deps: ProcessDependencies) -> NodeAgentSocket | None:
     """This machine's agent, which may have an identity for a proxy without a token; None when there is none."""
     path = "" if settings.control.token else find_agent(os.environ)
-    if not path or not isinstance(world.network, SocketNetwork):
+    if not path or not isinstance(deps.network, SocketNetwork):
         return None
     # Only for machines with an agent.
     from meshd.net.unix import connect_unix
     from meshd.proxy.agent.settings import NodeAgentSocket
 
     named = bool(settings.workload.service_account)
-    return NodeAgentSocket(path, partial(connect_unix, world.network, path), world.timers, named=named)
+    return NodeAgentSocket(path, partial(connect_unix, deps.network, path), deps.timers, named=named)
 
 
 def find_agent_identity(
-    settings: ProxySettings, service_account: str, world: ProcessDependencies
+    settings: ProxySettings, service_account: str, deps: ProcessDependencies
 ) -> NodeAgentIdentity | None:
     """The source of an identity for a proxy with configuration from files; None when this machine has no agent."""
-    lender = find_identity_agent(settings, world)
-    if lender is None:
+    node_agent = find_identity_agent(settings, deps)
+    if node_agent is None:
         return None
     from meshd.app.proxy.identity import NodeAgentIdentity
 
-    return NodeAgentIdentity(lender, settings.workload.namespace, service_account, world)
+    return NodeAgentIdentity(node_agent, settings.workload.namespace, service_account, deps)
 
 
 def _check_roots(bundle: str, now: float) -> None:
@@ -153,16 +153,16 @@ def recall_control(state: Path) -> ControlAccess | None:
     return access
 
 
-def needs_local_token(settings: ProxySettings, access: ControlAccess, state: Path, world: ProcessDependencies) -> bool:
+def needs_local_token(settings: ProxySettings, access: ControlAccess, state: Path, deps: ProcessDependencies) -> bool:
     """Whether a proxy has no valid certificate, and only a control plane on this machine can issue one.
 
     A proxy may have stopped before its first certificate, or for longer than its certificate was valid.
     """
-    if not is_loopback(access.addresses[0].host) or find_identity_agent(settings, world) is not None:
+    if not is_loopback(access.addresses[0].host) or find_identity_agent(settings, deps) is not None:
         return False
     from meshd.app.proxy.identity import has_valid_identity
 
-    return not has_valid_identity(state, world.wall_clock())
+    return not has_valid_identity(state, deps.wall_clock())
 
 
 @attrs.frozen

@@ -50,17 +50,17 @@ class ServiceNames:
 
 
 def open_dns(
-    listening: Listening, names: ServiceNames, world: ProcessDependencies, engine: Engine, limits: DnsLimits
+    listening: Listening, names: ServiceNames, deps: ProcessDependencies, engine: Engine, limits: DnsLimits
 ) -> tuple[Callable[[], Awaitable[None]], ...]:
     """Bind UDP and TCP at one port. Returns the server.
 
     Raises:
         StartError: the address is not available.
     """
-    listener = listen(world, listening, "dns")
+    listener = listen(deps, listening, "dns")
     assert listener is not None
     try:
-        given = world.estate.take(listener.address, socket.SOCK_DGRAM)
+        given = deps.resources.take(listener.address, socket.SOCK_DGRAM)
         plain = given if given is not None else _bind(listener.address)
         sock = trio.socket.from_stdlib_socket(plain)
     except OSError as error:
@@ -69,23 +69,23 @@ def open_dns(
         raise StartError(f"--dns {listener.address} by UDP: {why}") from error
     if not is_loopback(listener.address.host):
         logger.warning("--dns %s also answers other machines (use 127.0.0.1 for only this one)", listener.address)
-    resolv = without(read_resolv_conf(hostname=world.hostname), listener.address)
+    resolv = without(read_resolv_conf(hostname=deps.hostname), listener.address)
     if not resolv.servers:
         logger.warning("/etc/resolv.conf has no other name server: only names of the mesh are answered")
     server = DnsServer(
-        world.network,
+        deps.network,
         resolv,
         partial(names.current, engine),
-        rng=world.rng,
+        rng=deps.rng,
         registry=engine.world.registry,
         limits=limits,
     )
-    world.estate.use(BoundSocket(listener.address, plain), server.stop)
+    deps.resources.use(BoundSocket(listener.address, plain), server.stop)
     logger.info("answering DNS queries", extra={"dns": str(listener.address)})
 
     async def serve_udp() -> None:
-        if given is not None and world.estate.opening is not None:
-            await world.estate.opening.wait()
+        if given is not None and deps.resources.opening is not None:
+            await deps.resources.opening.wait()
         await server.serve_udp(sock)
 
     return (serve_udp, partial(server.serve_tcp, listener))

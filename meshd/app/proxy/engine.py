@@ -61,42 +61,42 @@ class EngineDependencies:
     """See ``ProxyDependencies``."""
 
 
-def make_engine(world: ProcessDependencies, network: Network, fittings: EngineDependencies) -> Engine:
+def make_engine(deps: ProcessDependencies, network: Network, engine_deps: EngineDependencies) -> Engine:
     """An engine that connects and listens on ``network``."""
     own = OwnConnections()
     return Engine(
         ProxyDependencies(
-            network=ReservedNetwork(network, fittings.reserved, own),
+            network=ReservedNetwork(network, engine_deps.reserved, own),
             own_connections=own,
-            resolver=world.resolver,
-            timers=world.timers,
-            rng=world.rng,
-            tls=MeshTls(partial(_make_keys, world, fittings)),
-            wall_clock=world.wall_clock,
-            registry=fittings.registry,
-            bindings=fittings.bindings,
-            limits=fittings.limits.proxy,
-            http_limits=fittings.limits.http,
+            resolver=deps.resolver,
+            timers=deps.timers,
+            rng=deps.rng,
+            tls=MeshTls(partial(_make_keys, deps, engine_deps)),
+            wall_clock=deps.wall_clock,
+            registry=engine_deps.registry,
+            bindings=engine_deps.bindings,
+            limits=engine_deps.limits.proxy,
+            http_limits=engine_deps.limits.http,
             memory=process_memory(),
-            log_writer=fittings.log_writer,
-            others=fittings.others,
-            on_ejection=fittings.on_ejection,
-            redis_logins=fittings.redis_logins,
-            observers=fittings.observers,
-            adapters=fittings.adapters,
-            lists=fittings.lists,
-            on_trouble=fittings.on_trouble,
-            pool=fittings.pool,
+            log_writer=engine_deps.log_writer,
+            others=engine_deps.others,
+            on_ejection=engine_deps.on_ejection,
+            redis_logins=engine_deps.redis_logins,
+            observers=engine_deps.observers,
+            adapters=engine_deps.adapters,
+            lists=engine_deps.lists,
+            on_trouble=engine_deps.on_trouble,
+            pool=engine_deps.pool,
         )
     )
 
 
-def _make_keys(world: ProcessDependencies, fittings: EngineDependencies) -> TlsKeys:
+def _make_keys(deps: ProcessDependencies, engine_deps: EngineDependencies) -> TlsKeys:
     from meshd.app.pem import read_pem
     from meshd.app.proxy.certs.files import WithFiles, problem_of
     from meshd.certs.tls.contexts import TlsContexts
     from meshd.proxy.tls.handshakes import TlsKeys
 
-    contexts = TlsContexts(fittings.identity, wall_clock=world.wall_clock)
-    files = WithFiles(fittings.secrets, partial(problem_of, contexts))
-    return TlsKeys(contexts, fittings.identity, files, read_pem)
+    contexts = TlsContexts(engine_deps.identity, wall_clock=deps.wall_clock)
+    files = WithFiles(engine_deps.secrets, partial(problem_of, contexts))
+    return TlsKeys(contexts, engine_deps.identity, files, read_pem)

@@ -30,7 +30,7 @@ from meshd.proxy.addresses import Binding, Bindings
 
 logger = logging.getLogger(__name__)
 
-PATIENCE = 10.0
+CONTROL_TIMEOUT = 10.0
 """Seconds to wait for a control plane that the same script may have started."""
 NOTHING_TO_DO = "a gateway needs --config FILE_OR_DIR, --control URL, or a control plane on this machine"
 
@@ -44,37 +44,37 @@ class GatewayRole:
     """The directories of ``--config``, if there is no file in them."""
     kind: str = "gateway"
     limits: Limits = GATEWAY
-    _in_vain: frozenset[int] = attrs.field(default=frozenset(), init=False)
+    _unused_ports: frozenset[int] = attrs.field(default=frozenset(), init=False)
     """The ports of ``--port`` without a server, as last logged."""
 
-    def reserve(self, world: ProcessDependencies) -> tuple[Bindings, Mapping[Address, Listener]]:
+    def reserve(self, deps: ProcessDependencies) -> tuple[Bindings, Mapping[Address, Listener]]:
         """See ``Role``: the ports of ``--port``."""
         ports: list[tuple[int, Binding]] = []
         reserved: dict[Address, Listener] = {}
         for each in self.settings.ports:
-            listener = listen(world, Listening(each.address, asked=True), f"port {each.port}=")
+            listener = listen(deps, Listening(each.address, asked=True), f"port {each.port}=")
             assert listener is not None
             ports.append((each.port, Binding(listener.address)))
             reserved[listener.address] = listener
         return Bindings(ports=tuple(ports)), reserved
 
-    def make_feed(self, world: ProcessDependencies, proxy: Proxy) -> Feed:
+    def make_feed(self, deps: ProcessDependencies, proxy: Proxy) -> Feed:
         """See ``Role``: files, or a control plane."""
         if self.settings.config:
-            return self._static_feed(world, proxy)
-        state = self._state(world)
-        access = discovery.find_control(self.settings.control, os.environ, world.wall_clock)
+            return self._static_feed(deps, proxy)
+        state = self._state(deps)
+        access = discovery.find_control(self.settings.control, os.environ, deps.wall_clock)
         recalled = None if access is not None else discovery.recall_control(state)
-        waits = recalled is not None and discovery.needs_local_token(self.settings, recalled, state, world)
+        waits = recalled is not None and discovery.needs_local_token(self.settings, recalled, state, deps)
         access = access or recalled
         if access is None or waits:
             from meshd.app.proxy.sources.late import JoiningFeed
 
             # A gateway that was in a mesh waits for its control plane without a limit.
-            find, patience = partial(self._joined, state, world, proxy), math.inf if waits else PATIENCE
-            return JoiningFeed(find, plain=None, patience=patience, in_vain=self._without_mesh())
-        feed = self._control_feed(access, state, world, proxy)
-        world.on_loaded()
+            find, timeout = partial(self._joined, state, deps, proxy), math.inf if waits else CONTROL_TIMEOUT
+            return JoiningFeed(find, plain=None, timeout=timeout, timeout_error=self._without_mesh())
+        feed = self._control_feed(access, state, deps, proxy)
+        deps.on_loaded()
         return feed
 
     def _without_mesh(self) -> StartError:
@@ -83,11 +83,11 @@ class GatewayRole:
         names = ", ".join(map(str, self.empty))
         return StartError(f"no configuration in {names}, and this machine belongs to no mesh", exit_code=UNUSABLE)
 
-    def _joined(self, state: Path, world: ProcessDependencies, proxy: Proxy) -> Feed | None:
-        access = discovery.find_control(ControlAccess(), os.environ, world.wall_clock)
-        return None if access is None else self._control_feed(access, state, world, proxy)
+    def _joined(self, state: Path, deps: ProcessDependencies, proxy: Proxy) -> Feed | None:
+        access = discovery.find_control(ControlAccess(), os.environ, deps.wall_clock)
+        return None if access is None else self._control_feed(access, state, deps, proxy)
 
-    def _static_feed(self, world: ProcessDependencies, proxy: Proxy) -> Feed:
+    def _static_feed(self, deps: ProcessDependencies, proxy: Proxy) -> Feed:
         from meshd.app.proxy.certs.secrets import MeshSecrets
         from meshd.app.proxy.sources.files import StaticFeed
         from meshd.config.model.proxy import ProxyAttributes
@@ -102,23 +102,25 @@ class GatewayRole:
             labels=tuple(sorted({"app": workload.service, **dict(workload.labels)}.items())),
         )
         paths = tuple(str(path) for path in self.settings.config)
-        borrower = discovery.find_agent_identity(self.settings, self._account(), world)
+        agent_identity = discovery.find_agent_identity(self.settings, self._account(), deps)
         secrets = MeshSecrets(scope)
         if self.settings.acme is None:
-            given = (proxy.apply, world.wall_clock, secrets, self.settings.mesh)
-            return StaticFeed(paths, scope, *given, borrower=borrower, state=self._state(world)).speak_for(proxy)
+            given = (proxy.apply, deps.wall_clock, secrets, self.settings.mesh)
+            return StaticFeed(paths, scope, *given, agent_identity=agent_identity, state=self._state(deps)).attach(
+                proxy
+            )
         # Only gateways with automatic certificates load the library for signatures.
         from meshd.app.proxy.certs import acme as automatic
 
-        state = self._state(world)
-        additions = automatic.create_additions(self.settings, state, world, proxy)
-        given = (additions.apply, world.wall_clock, secrets, self.settings.mesh)
-        files = StaticFeed(paths, scope, *given, borrower=borrower, state=state, automatic_certificates=True)
-        return automatic.FeedWithCertificates(
-            files.speak_for(proxy), additions.certificates, proxy.accepts_traffic.wait
+        state = self._state(deps)
+        additions = automatic.create_additions(self.settings, state, deps, proxy)
+        given = (additions.apply, deps.wall_clock, secrets, self.settings.mesh)
+        files = StaticFeed(
+            paths, scope, *given, agent_identity=agent_identity, state=state, automatic_certificates=True
         )
+        return automatic.FeedWithCertificates(files.attach(proxy), additions.certificates, proxy.accepts_traffic.wait)
 
-    def _control_feed(self, access: ControlAccess, state: Path, world: ProcessDependencies, proxy: Proxy) -> Feed:
+    def _control_feed(self, access: ControlAccess, state: Path, deps: ProcessDependencies, proxy: Proxy) -> Feed:
         from meshd.app.proxy.sources import control
         from meshd.protocol.messages.proxy import Registration
 
@@ -126,24 +128,24 @@ class GatewayRole:
         registration = Registration(
             kind="gateway", service=workload.service, labels=workload.labels, release=__version__
         )
-        place = control.Place(workload.namespace, self._account(), self.node(world), state, registration)
-        lender = discovery.find_identity_agent(self.settings, world)
-        feed = control.make(access, place, world, proxy.apply, proxy.wait_settled, lender=lender)
-        feed.speak_for(proxy)
+        place = control.Place(workload.namespace, self._account(), self.node(deps), state, registration)
+        node_agent = discovery.find_identity_agent(self.settings, deps)
+        feed = control.make(access, place, deps, proxy.apply, proxy.wait_settled, lender=node_agent)
+        feed.attach(proxy)
         # Without a certificate, a restart must not expect this control plane.
         feed.agent.on_joined = partial(remember_control, state, access)
         return feed
 
-    def node(self, world: ProcessDependencies) -> str:
+    def node(self, deps: ProcessDependencies) -> str:
         """The name of this proxy in `meshd proxy-status`, without the namespace."""
         settings = self.settings
         admin = settings.admin.address
         first = settings.ports[0].address.port if settings.ports else admin.port if admin else 0
-        return node_name(world.hostname, settings.workload.service, "", first)
+        return node_name(deps.hostname, settings.workload.service, "", first)
 
-    def _state(self, world: ProcessDependencies) -> Path:
+    def _state(self, deps: ProcessDependencies) -> Path:
         """The directory for the configuration of the control plane."""
-        default = state_home(os.environ) / "gateway" / f"{self.settings.workload.namespace}.{self.node(world)}"
+        default = state_home(os.environ) / "gateway" / f"{self.settings.workload.namespace}.{self.node(deps)}"
         return self.settings.state or default
 
     def _account(self) -> str:
@@ -152,14 +154,14 @@ class GatewayRole:
     def adapt(self, snapshot: Snapshot) -> Snapshot:
         """See ``Role``: the snapshot is not changed. Ports of ``--port`` without a server are logged."""
         served = {port for each in snapshot.listeners for port in (each.port, *each.server_ports)}
-        in_vain = frozenset(each.port for each in self.settings.ports) - served if served else frozenset()
-        if in_vain - self._in_vain:
+        unused = frozenset(each.port for each in self.settings.ports) - served if served else frozenset()
+        if unused - self._unused_ports:
             logger.warning(
                 "--port %s: no server of a Gateway has this port, so nothing listens there; the Gateways have the ports %s",
-                ", ".join(map(str, sorted(in_vain))),
+                ", ".join(map(str, sorted(unused))),
                 ", ".join(map(str, sorted(served))),
             )
-        self._in_vain = in_vain
+        self._unused_ports = unused
         return snapshot
 
     def describe(self, addresses: Mapping[str, Address]) -> dict[str, str]:
@@ -187,6 +189,6 @@ def run(settings: GatewaySettings) -> None:
         settings = attrs.evolve(settings, config=())
     settings = discovery.with_joined(settings, os.environ)
     role = GatewayRole(settings, empty)
-    who = ProcessIdentity("gateway", settings.workload.namespace, settings.workload.service)
-    program = RestartableProgram(Proxy(settings, role), who, takeover=settings.takeover, node=role.node)
+    identity = ProcessIdentity("gateway", settings.workload.namespace, settings.workload.service)
+    program = RestartableProgram(Proxy(settings, role), identity, takeover=settings.takeover, node=role.node)
     runtime.run(program, settings.logging)

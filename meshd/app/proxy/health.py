@@ -36,19 +36,19 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 SECONDS = 1.0
-LOOK = 1 * SECONDS
+CHECK_INTERVAL = 1 * SECONDS
 """Seconds between two checks that the application does not notice.
 
 They read the kernel's data, or connect to a port without a server.
 """
-EXPECT = 0.5 * SECONDS
+STARTUP_INTERVAL = 0.5 * SECONDS
 """The same for an application on this machine that does not listen yet, because it may have just started."""
-CONNECT = 10 * SECONDS
+CONNECT_INTERVAL = 10 * SECONDS
 """Seconds between two checks that the application notices. Source: Kubernetes' period of a probe."""
 LOOPBACK = ("127.0.0.1", "::1")
 UNPROVED = "it has not been probed yet"
 
-Tell = Callable[[bool, str], None]
+OnChange = Callable[[bool, str], None]
 """Called with whether callers may use the application, and the problem ("" for none)."""
 
 
@@ -68,42 +68,42 @@ class Application:
         self._commands = commands
         # The whole mutable state: the listeners for changes; the results of both checks ("" for healthy); the current
         # probe, and whether it is known; and an event that is set when the probe may have changed.
-        self._tell: Tell = lambda _healthy, _trouble: None
+        self._on_change: OnChange = lambda _healthy, _trouble: None
         self._absent = ""
-        self._looked = False
-        self._unwell = ""
+        self._checked = False
+        self._unhealthy = ""
         self._probe: Probe | None = None
         self._known = False
         self._refused: tuple[str, ...] = ()
-        self._news = trio.Event()
+        self._probe_changed = trio.Event()
 
     @property
     def healthy(self) -> bool:
         """Whether callers may use the application, according to its probe."""
-        return not self._unwell
+        return not self._unhealthy
 
     @property
     def trouble(self) -> str:
         """The problem, "" for none."""
-        return self._unwell or self._absent
+        return self._unhealthy or self._absent
 
     @property
     def not_ready(self) -> str:
         """Why the application cannot handle requests, "" if it can. Unlike ``trouble``, this needs a finished check."""
-        return self.trouble or ("" if self._looked and self._known else "the application has not been checked yet")
+        return self.trouble or ("" if self._checked and self._known else "the application has not been checked yet")
 
     def expect_probe(self) -> None:
         """There may be a probe that is not known yet. Until then, callers must not use the application."""
-        self._unwell, self._known = UNPROVED, False
+        self._unhealthy, self._known = UNPROVED, False
 
-    def tell(self, tell: Tell) -> None:
+    def tell(self, on_change: OnChange) -> None:
         """Add a listener, and call it with the current state."""
-        self._tell = tell
-        tell(self.healthy, self.trouble)
+        self._on_change = on_change
+        on_change(self.healthy, self.trouble)
 
-    def look_again(self) -> None:
+    def config_changed(self) -> None:
         """The configuration changes now, or within this cycle of the event loop."""
-        self._news.set()
+        self._probe_changed.set()
 
     def page(self, _query: Query) -> Page:
         """The page of the admin interface."""
@@ -120,28 +120,28 @@ class Application:
         }
         return Page(json.dumps(shown, indent=1).encode() + b"\n", content_type="application/json")
 
-    async def run(self, world: ProcessDependencies, current: Callable[[], Snapshot | None]) -> None:
+    async def run(self, deps: ProcessDependencies, current: Callable[[], Snapshot | None]) -> None:
         """Run both checks until cancelled. ``current`` returns the current configuration."""
         # Neither task ends, and no behaviour of the application makes them fail.
         async with trio.open_nursery() as application_nursery:
-            application_nursery.start_soon(self._look, world)
-            application_nursery.start_soon(self._follow, world, current)
+            application_nursery.start_soon(self._check_port, deps)
+            application_nursery.start_soon(self._follow, deps, current)
 
-    async def _look(self, world: ProcessDependencies) -> None:
-        near = is_loopback(self.upstream.host)
+    async def _check_port(self, deps: ProcessDependencies) -> None:
+        is_local = is_loopback(self.upstream.host)
         # The kernel has only addresses, and the address of `localhost` does not change.
-        at = await _addresses(self.upstream, world) if near else ()
+        addresses = await _addresses(self.upstream, deps) if is_local else ()
         while True:
-            listens = any(map(world.listens, at))
-            why = "" if listens else await _reach(self.upstream, world)
-            if why and near and not self._absent:
-                why += _beside(at, world)
+            listens = any(map(deps.listens, addresses))
+            why = "" if listens else await _reach(self.upstream, deps)
+            if why and is_local and not self._absent:
+                why += _other_loopback_hint(addresses, deps)
             self._note_absence(why)
-            self._looked = True
+            self._checked = True
             if self._absent:
-                await trio.sleep(EXPECT if near else LOOK)
+                await trio.sleep(STARTUP_INTERVAL if is_local else CHECK_INTERVAL)
             else:
-                await trio.sleep(LOOK if listens else CONNECT)
+                await trio.sleep(CHECK_INTERVAL if listens else CONNECT_INTERVAL)
 
     def _note_absence(self, why: str) -> None:
         if why and not self._absent and not self.expected:
@@ -152,33 +152,33 @@ class Application:
             )
         elif self._absent and not why:
             logger.info("the application listens at %s", self.upstream)
-        self._note(self._unwell, f"no application listens at {self.upstream}" if why else "")
+        self._update(self._unhealthy, f"no application listens at {self.upstream}" if why else "")
 
-    def _note(self, unwell: str, absent: str) -> None:
+    def _update(self, unhealthy: str, absent: str) -> None:
         before = (self.healthy, self.trouble)
-        self._unwell, self._absent = unwell, absent
+        self._unhealthy, self._absent = unhealthy, absent
         if (self.healthy, self.trouble) != before:
-            self._tell(self.healthy, self.trouble)
+            self._on_change(self.healthy, self.trouble)
 
-    async def _follow(self, world: ProcessDependencies, current: Callable[[], Snapshot | None]) -> None:
+    async def _follow(self, deps: ProcessDependencies, current: Callable[[], Snapshot | None]) -> None:
         """Probe with the settings of the current configuration."""
-        if world.estate.opening is not None:
+        if deps.resources.opening is not None:
             # The predecessor of this process has already found it healthy.
             self._known = True
         probing = trio.CancelScope()
         # There is only one probe at a time.
         async with trio.open_nursery() as probe_nursery:
             while True:
-                self._news = trio.Event()
+                self._probe_changed = trio.Event()
                 snapshot = current()
                 wanted = self._allowed(snapshot.probe) if snapshot is not None else None
                 if snapshot is not None and (wanted != self._probe or not self._known):
                     probing.cancel()
-                    self._take(wanted)
+                    self._set_probe(wanted)
                     if wanted is not None:
                         probing = trio.CancelScope()
-                        probe_nursery.start_soon(self._probe_on, world, wanted, probing)
-                await self._news.wait()
+                        probe_nursery.start_soon(self._run_probe, deps, wanted, probing)
+                await self._probe_changed.wait()
 
     def _allowed(self, probe: Probe | None) -> Probe | None:
         if probe is None or probe.way != "exec" or self._commands:
@@ -192,33 +192,33 @@ class Application:
             )
         return None
 
-    def _take(self, probe: Probe | None) -> None:
+    def _set_probe(self, probe: Probe | None) -> None:
         """A new application must pass the probe before it gets requests.
 
         A running one keeps them until the probe fails.
         """
         if probe is None:
-            self._note("", self._absent)
+            self._update("", self._absent)
         elif not self._known:
-            self._note(UNPROVED, self._absent)
+            self._update(UNPROVED, self._absent)
         self._probe, self._known = probe, True
 
-    async def _probe_on(self, world: ProcessDependencies, probe: Probe, scope: trio.CancelScope) -> None:
+    async def _run_probe(self, deps: ProcessDependencies, probe: Probe, scope: trio.CancelScope) -> None:
         # Loaded only when there is a probe.
         from meshd.proxy.health.probes import Prober
         from meshd.proxy.health.thresholds import Verdict
 
-        asker = Prober(self.upstream, world.network, world.resolver, world.timers)
+        prober = Prober(self.upstream, deps.network, deps.resolver, deps.timers)
         verdict = Verdict(probe, well=self.healthy)
         with scope:
             await trio.sleep(probe.initial_delay)
             while True:
-                due = trio.current_time() + max(probe.period, LOOK)
-                why = await asker.ask(probe)
+                due = trio.current_time() + max(probe.period, CHECK_INTERVAL)
+                why = await prober.ask(probe)
                 if verdict.count(succeeded=not why):
                     self._note_verdict(why)
-                elif why and self._unwell == UNPROVED:
-                    self._note(why, self._absent)
+                elif why and self._unhealthy == UNPROVED:
+                    self._update(why, self._absent)
                 await trio.sleep_until(due)
 
     def _note_verdict(self, why: str) -> None:
@@ -228,30 +228,30 @@ class Application:
             )
         else:
             logger.info("the application is healthy")
-        self._note(why, self._absent)
+        self._update(why, self._absent)
 
 
-async def _addresses(upstream: Address, world: ProcessDependencies) -> tuple[Address, ...]:
+async def _addresses(upstream: Address, deps: ProcessDependencies) -> tuple[Address, ...]:
     try:
-        return tuple(Address(each, upstream.port) for each in await world.resolver.resolve(upstream.host))
+        return tuple(Address(each, upstream.port) for each in await deps.resolver.resolve(upstream.host))
     except ConnectionLost:
         return ()
 
 
-def _beside(at: tuple[Address, ...], world: ProcessDependencies) -> str:
+def _other_loopback_hint(addresses: tuple[Address, ...], deps: ProcessDependencies) -> str:
     """Check this machine's other loopback address, because many servers listen only on IPv6 for `localhost`."""
-    others = (Address(each, address.port) for address in at[:1] for each in LOOPBACK)
-    found = next((other for other in others if other not in at and world.listens(other)), None)
+    others = (Address(each, address.port) for address in addresses[:1] for each in LOOPBACK)
+    found = next((other for other in others if other not in addresses and deps.listens(other)), None)
     return f"; but a program listens at {found}" if found else ""
 
 
-async def _reach(upstream: Address, world: ProcessDependencies) -> str:
+async def _reach(upstream: Address, deps: ProcessDependencies) -> str:
     """Why no server can be reached at any address of the name, "" when one can."""
     why = "it has no address"
     try:
-        for each in await world.resolver.resolve(upstream.host):
+        for each in await deps.resolver.resolve(upstream.host):
             try:
-                (await world.network.connect(Address(each, upstream.port))).close()
+                (await deps.network.connect(Address(each, upstream.port))).close()
             except (ConnectionLost, OSError) as error:
                 why = str(error) or type(error).__name__
             else:
@@ -263,12 +263,12 @@ async def _reach(upstream: Address, world: ProcessDependencies) -> str:
 
 # The metrics of the sidecar and the application on one page of the health port.
 
-TIMEOUT: Final = 10 * SECONDS
+METRICS_TIMEOUT: Final = 10 * SECONDS
 """Seconds for each of the two. Source: Prometheus' ``scrape_timeout``."""
-MOST: Final = 32 * 1024 * 1024
+MAX_METRICS: Final = 32 * 1024 * 1024
 """Maximum bytes of the application's metrics. The rest is left out."""
-PAGE: Final = "/stats/prometheus"
-FORM: Final = "text/plain; version=0.0.4"
+METRICS_PATH: Final = "/stats/prometheus"
+METRICS_TYPE: Final = "text/plain; version=0.0.4"
 
 
 def parse(text: str) -> Probe:
@@ -280,41 +280,41 @@ def parse(text: str) -> Probe:
     port, _, path = text.partition("/")
     if not (port.isascii() and port.isdigit() and 0 < int(port) < 65536):
         raise ConfigError(f"{port!r} is not a port: expected PORT/PATH, as in 8080/metrics")
-    return _at(int(port), f"/{path}")
+    return _metrics_probe(int(port), f"/{path}")
 
 
-def pages(application: Probe, stats: Address | None, world: ProcessDependencies) -> Mapping[str, Action]:
+def pages(application: Probe, stats: Address | None, deps: ProcessDependencies) -> Mapping[str, Action]:
     """The additional pages of the health port. ``stats``: the sidecar's own metrics."""
-    own = () if stats is None else (_at(stats.port, PAGE),)
-    return {PAGE: Action(partial(_both, (*own, application), world))}
+    own = () if stats is None else (_metrics_probe(stats.port, METRICS_PATH),)
+    return {METRICS_PATH: Action(partial(_merged_metrics, (*own, application), deps))}
 
 
-def _at(port: int, path: str) -> Probe:
-    return Probe("http", "127.0.0.1", port, path, (("accept", FORM),))
+def _metrics_probe(port: int, path: str) -> Probe:
+    return Probe("http", "127.0.0.1", port, path, (("accept", METRICS_TYPE),))
 
 
-async def _both(asked: tuple[Probe, ...], world: ProcessDependencies, _query: Query) -> Page:
+async def _merged_metrics(asked: tuple[Probe, ...], deps: ProcessDependencies, _query: Query) -> Page:
     found: list[bytes] = []
     for each in asked:
-        why = f"no response within {TIMEOUT:g} s"
+        why = f"no response within {METRICS_TIMEOUT:g} s"
         try:
-            with trio.move_on_after(TIMEOUT):
-                found += await _fetch(each, world)
+            with trio.move_on_after(METRICS_TIMEOUT):
+                found += await _fetch(each, deps)
                 continue
         except (MeshdError, ValueError) as error:
             why = str(error)
         found.append(f"# the metrics at port {each.port} are missing: {why}\n".encode())
-    return Page(found, content_type=f"{FORM}; charset=utf-8")
+    return Page(found, content_type=f"{METRICS_TYPE}; charset=utf-8")
 
 
-async def _fetch(asked: Probe, world: ProcessDependencies) -> list[bytes]:
+async def _fetch(asked: Probe, deps: ProcessDependencies) -> list[bytes]:
     # Loaded only when the application has metrics.
     from meshd.net.clients.dialer import Dialer
     from meshd.proxy.health.probes import fetch, request_of
 
     place = Address(asked.host, asked.port)
-    connection = await Dialer(world.network, world.resolver, TIMEOUT).connect(place.host, place.port)
-    head, found = await fetch(connection, request_of(asked, place), MOST)
+    connection = await Dialer(deps.network, deps.resolver, METRICS_TIMEOUT).connect(place.host, place.port)
+    head, found = await fetch(connection, request_of(asked, place), MAX_METRICS)
     if head.status != 200:
         raise ConfigError(f"status {head.status}")
     return found if not found or found[-1].endswith(b"\n") else [*found, b"\n"]

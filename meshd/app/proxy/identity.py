@@ -69,11 +69,11 @@ def with_joined(settings: S, environ: Mapping[str, str]) -> S:
     found = _choose(known, settings.workload)
     if found is None:
         names = ", ".join(f"{each.spiffe.namespace}/{each.spiffe.service_account}" for each in known)
-        asked = settings.workload
-        account = asked.service_account or asked.service or "NAME"
+        wanted = settings.workload
+        account = wanted.service_account or wanted.service or "NAME"
         raise StartError(
-            f"this machine has joined as {names}, not as {asked.namespace}/{account}: run `meshd token create --namespace "
-            f"{asked.namespace} --service-account {account}` on the control plane's machine, and here the `meshd join` that it prints"
+            f"this machine has joined as {names}, not as {wanted.namespace}/{account}: run `meshd token create --namespace "
+            f"{wanted.namespace} --service-account {account}` on the control plane's machine, and here the `meshd join` that it prints"
         )
     account = found.spiffe.service_account
     serves = isinstance(settings, SidecarSettings) and settings.upstream is not None and account != "default"
@@ -120,14 +120,16 @@ def seed_proxy_identity(access: ControlAccess, state: Path, now: float) -> None:
         return
     own, before = _read(state), read_control(state)
     known = before is not None and before.url == access.url
-    if known and own is not None and _is_good(own, first, now):
+    if known and own is not None and _is_valid(own, first, now):
         return
-    others = (each for each in state.parent.glob("*") if each != state and _is_of(each, access))
-    found = {place: identity for place in (access.identity, *others) if (identity := _read(place)) is not None}
-    good = [place for place, identity in found.items() if _is_good(identity, first, now)]
+    others = (each for each in state.parent.glob("*") if each != state and _belongs_to(each, access))
+    found = {
+        directory: identity for directory in (access.identity, *others) if (identity := _read(directory)) is not None
+    }
+    good = [directory for directory, identity in found.items() if _is_valid(identity, first, now)]
     if not good:
         return
-    best = max(good, key=lambda place: float(found[place]["not_after"]))
+    best = max(good, key=lambda directory: float(found[directory]["not_after"]))
     certs_files.ensure_directory(state)
     for name in (IDENTITY, JOINED_WITH):
         if (data := certs_files.read(best / name)) is not None:
@@ -167,22 +169,22 @@ def has_valid_identity(state: Path, now: float) -> bool:
     return found is not None and float(found["not_after"]) > now
 
 
-def _is_of(place: Path, access: ControlAccess) -> bool:
+def _belongs_to(directory: Path, access: ControlAccess) -> bool:
     try:
-        known = read_control(place)
+        known = read_control(directory)
     except StartError:
         return False
     return known is not None and known.url == access.url
 
 
-def _is_good(identity: Mapping[str, Any], like: Mapping[str, Any], now: float) -> bool:
+def _is_valid(identity: Mapping[str, Any], like: Mapping[str, Any], now: float) -> bool:
     return bool(identity["spiffe_id"] == like["spiffe_id"] and identity["not_after"] > now)
 
 
-def _read(place: Path) -> dict[str, Any] | None:
+def _read(directory: Path) -> dict[str, Any] | None:
     """The needed fields of a stored identity; None when there is none, or it cannot be read."""
     try:
-        found = json.loads(certs_files.read(place / IDENTITY) or b"null")
+        found = json.loads(certs_files.read(directory / IDENTITY) or b"null")
         SpiffeId.parse(found["spiffe_id"])
         float(found["not_after"])
     except (OSError, ValueError, TypeError, KeyError, RecursionError, IdentityError):
@@ -197,21 +199,21 @@ def _read(place: Path) -> dict[str, Any] | None:
 class NodeAgentIdentity:
     """Gets the identity for a proxy. Created by its role, run by its feed."""
 
-    lender: NodeAgentSocket
+    node_agent: NodeAgentSocket
     namespace: str
     service_account: str
-    world: ProcessDependencies
+    deps: ProcessDependencies
     identity: IdentityHolder = attrs.field(factory=IdentityHolder)
 
-    async def run(self, begun: Callable[[], None]) -> NoReturn:
+    async def run(self, on_identity: Callable[[], None]) -> NoReturn:
         """Get an identity, without a time limit, and renew it.
 
-        ``begun`` is called when the first one is available.
+        ``on_identity`` is called when the first one is available.
         """
-        world = self.world
+        deps = self.deps
         config = AgentConfig(Address("", 0), "", self.namespace, self.service_account)
-        outside = AgentWorld(world.network, world.resolver, world.rng, ChildKeyMaker(), world.wall_clock)
-        lending = WorkloadApiClient(self.lender, config, outside, self.identity)
-        await lending.begin(ControlPlaneConnectionStatus(config, outside))
-        begun()
-        await lending.run()
+        agent_deps = AgentWorld(deps.network, deps.resolver, deps.rng, ChildKeyMaker(), deps.wall_clock)
+        client = WorkloadApiClient(self.node_agent, config, agent_deps, self.identity)
+        await client.begin(ControlPlaneConnectionStatus(config, agent_deps))
+        on_identity()
+        await client.run()

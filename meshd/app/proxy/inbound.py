@@ -48,7 +48,7 @@ def is_open(settings: SidecarSettings) -> bool:
     return settings.inbound.asked or settings.plain or bool(settings.config)
 
 
-def reserve_inbound_port(settings: SidecarSettings, world: ProcessDependencies) -> InboundPort:
+def reserve_inbound_port(settings: SidecarSettings, deps: ProcessDependencies) -> InboundPort:
     """Bind the inbound port: on loopback, or at its final address if the flags open it.
 
     A socket from systemd or from the previous process keeps its address.
@@ -56,11 +56,11 @@ def reserve_inbound_port(settings: SidecarSettings, world: ProcessDependencies) 
     Raises:
         StartError: a requested address is not available.
     """
-    estate = world.estate
-    before = estate.addresses.get(FLAG)
-    taken_over = before is not None and estate.has_received(Address("", before.port))
-    if is_open(settings) or settings.envoy or FLAG in estate.assigned or taken_over:
-        listener = listen(world, settings.inbound, FLAG)
+    resources = deps.resources
+    before = resources.addresses.get(FLAG)
+    taken_over = before is not None and resources.has_received(Address("", before.port))
+    if is_open(settings) or settings.envoy or FLAG in resources.assigned or taken_over:
+        listener = listen(deps, settings.inbound, FLAG)
         assert listener is not None
         address = listener.address
         # An Envoy opens the port itself, at the address of its configuration.
@@ -69,8 +69,8 @@ def reserve_inbound_port(settings: SidecarSettings, world: ProcessDependencies) 
         return InboundPort(address, (listener, *held), taken_over)
     assert settings.inbound.address is not None
     port = settings.inbound.address.port if before is None or settings.inbound.fixed else before.port
-    listener = listen(world, attrs.evolve(settings.inbound, address=Address(LOOPBACK, port)), FLAG)
+    listener = listen(deps, attrs.evolve(settings.inbound, address=Address(LOOPBACK, port)), FLAG)
     assert listener is not None
     # A successor finds the port by this address.
-    address = estate.named[FLAG] = Address("", listener.address.port)
+    address = resources.named[FLAG] = Address("", listener.address.port)
     return InboundPort(address, (listener,))

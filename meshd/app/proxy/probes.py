@@ -57,24 +57,24 @@ def _probe(path: str, value: Any) -> Probe:
         raise ConfigError(f"expected a probe below {PREFIX}", path=path[:200])
     timeout = value.get("timeoutSeconds") or 1
     get, socket, grpc = (value.get(name) for name in ("httpGet", "tcpSocket", "grpc"))
-    asked: dict[str, Any] = next((each for each in (get, socket, grpc) if isinstance(each, dict)), {})
-    if not asked or not isinstance(timeout, int | float):
+    action: dict[str, Any] = next((each for each in (get, socket, grpc) if isinstance(each, dict)), {})
+    if not action or not isinstance(timeout, int | float):
         raise ConfigError("expected httpGet, tcpSocket or grpc, and timeoutSeconds", path=path[:200])
-    port, host = asked.get("port"), str(asked.get("host") or "")
+    port, host = action.get("port"), str(action.get("host") or "")
     if not isinstance(port, int) or not 0 < port < 65536:
         raise ConfigError(f"{port!r} is not a port", path=path[:200])
     if path.endswith(HOOKS):
         timeout = math.inf
-    if asked is socket:
+    if action is socket:
         return Probe("tcp", host, port, timeout=float(timeout))
-    if asked is grpc:
-        return Probe("grpc", host, port, service=str(asked.get("service") or ""), timeout=float(timeout))
-    way = "https" if str(asked.get("scheme") or "").upper() == "HTTPS" else "http"
+    if action is grpc:
+        return Probe("grpc", host, port, service=str(action.get("service") or ""), timeout=float(timeout))
+    way = "https" if str(action.get("scheme") or "").upper() == "HTTPS" else "http"
     headers = tuple(
         (str(each.get("name")), str(each.get("value") or ""))
-        for each in asked.get("httpHeaders") or ()
+        for each in action.get("httpHeaders") or ()
         if isinstance(each, dict)
     )
     own = {name.lower() for name, _ in headers}
     headers += tuple(each for each in HEADERS if each[0].lower() not in own)
-    return Probe(way, host, port, str(asked.get("path") or "/"), headers, timeout=float(timeout))
+    return Probe(way, host, port, str(action.get("path") or "/"), headers, timeout=float(timeout))

@@ -69,7 +69,7 @@ class Role(Protocol):
     limits: Limits
     """The default limits."""
 
-    def reserve(self, world: ProcessDependencies) -> tuple[Bindings, Mapping[Address, Listener]]:
+    def reserve(self, deps: ProcessDependencies) -> tuple[Bindings, Mapping[Address, Listener]]:
         """Bind the addresses that are needed before the first configuration.
 
         Raises:
@@ -77,7 +77,7 @@ class Role(Protocol):
         """
         ...
 
-    def make_feed(self, world: ProcessDependencies, proxy: Proxy) -> Feed:
+    def make_feed(self, deps: ProcessDependencies, proxy: Proxy) -> Feed:
         """The source of snapshots.
 
         Raises:
@@ -109,7 +109,7 @@ class Proxy:
     """
     pages: Mapping[str, Action] = attrs.field(factory=dict)
     """The role's pages of the admin interface."""
-    health_pages: Callable[[ProcessDependencies], Mapping[str, Action]] = lambda _world: {}
+    health_pages: Callable[[ProcessDependencies], Mapping[str, Action]] = lambda _deps: {}
     """The role's pages of the health port."""
     istio_agent: Listening = Listening(None)
     """See ``SidecarSettings``."""
@@ -127,26 +127,26 @@ class Proxy:
     """Set when the proxy, with all of its workers, has become ready for the first time."""
     # The rest of the mutable state: the parts that are created at the start, and the requested actions.
     _engine: Engine | None = attrs.field(default=None, init=False)
-    _shared: Network | None = attrs.field(default=None, init=False)
-    _crew: DataPlane | None = attrs.field(default=None, init=False)
+    _data_plane_network: Network | None = attrs.field(default=None, init=False)
+    _data_plane: DataPlane | None = attrs.field(default=None, init=False)
     """The workers or the Envoy that handle the traffic instead of the engine, and the network on which they listen."""
     _feed: Feed | None = attrs.field(default=None, init=False)
     _log_writer: LogWriter | None = attrs.field(default=None, init=False)
-    _beside: dict[str, str] = attrs.field(factory=dict, init=False)
+    _server_addresses: dict[str, str] = attrs.field(factory=dict, init=False)
     """The addresses of the small servers, by flag."""
     _counter: OnDemandCallCounter | None = attrs.field(default=None, init=False)
     _metrics: ProcessMetrics | None = attrs.field(default=None, init=False)
-    _served: ServedCertificateMetrics | None = attrs.field(default=None, init=False)
+    _certificate_metrics: ServedCertificateMetrics | None = attrs.field(default=None, init=False)
     _quit: trio.Event = attrs.field(factory=trio.Event, init=False)
-    _feeding: trio.CancelScope = attrs.field(factory=trio.CancelScope, init=False)
+    _feed_scope: trio.CancelScope = attrs.field(factory=trio.CancelScope, init=False)
     """Cancels the feed."""
     _idle_ports: IdlePorts | None = attrs.field(default=None, init=False)
     _most_workers: int = attrs.field(default=1, init=False)
-    _unheeded: str = attrs.field(default="", init=False)
+    _worker_warning: str = attrs.field(default="", init=False)
     """The last log message about the number of workers."""
     _left: bool = attrs.field(default=False, init=False)
     """Whether the proxy has signed off from the mesh."""
-    _succeeded: bool = attrs.field(default=False, init=False)
+    _handed_over: bool = attrs.field(default=False, init=False)
     """Whether another process serves in our place."""
     _on_ready: Callable[[], None] = attrs.field(default=lambda: None, init=False)
 
@@ -165,45 +165,45 @@ class Proxy:
         """The source of snapshots, once it exists."""
         return self._feed
 
-    async def run(self, world: ProcessDependencies) -> None:
+    async def run(self, deps: ProcessDependencies) -> None:
         """Start, and serve until cancelled or until a request of the admin interface stops it."""
-        self._on_ready = world.on_ready
+        self._on_ready = deps.on_ready
         self._most_workers = self.settings.workers or processors()
         if self._most_workers > 1 or self.settings.envoy:
             from meshd.app.proxy.data_plane import network_of
 
-            self._shared = network_of(self.settings, world)
-        bindings, bound = self.role.reserve(attrs.evolve(world, network=self._shared or world.network))
+            self._data_plane_network = network_of(self.settings, deps)
+        bindings, bound = self.role.reserve(attrs.evolve(deps, network=self._data_plane_network or deps.network))
         reserved = dict(bound)
         try:
-            await self._run(world, bindings, reserved)
+            await self._run(deps, bindings, reserved)
         finally:
             # The predecessor's sockets that no configuration has used.
             for listener in reserved.values():
                 listener.close()
 
-    async def _run(self, world: ProcessDependencies, bindings: Bindings, reserved: dict[Address, Listener]) -> None:
+    async def _run(self, deps: ProcessDependencies, bindings: Bindings, reserved: dict[Address, Listener]) -> None:
         try:
-            feed = self._feed = self.role.make_feed(world, self)
+            feed = self._feed = self.role.make_feed(deps, self)
         except ConfigError as error:
             raise StartError(str(error)) from error
-        engine = self._engine = self._make_engine(world, bindings, reserved, feed)
-        if self._shared is not None:
+        engine = self._engine = self._make_engine(deps, bindings, reserved, feed)
+        if self._data_plane_network is not None:
             from meshd.app.proxy.data_plane import create_data_plane
 
-            self._crew = create_data_plane(
-                self.settings, engine, world, feed, network=self._shared, most=self._most_workers
+            self._data_plane = create_data_plane(
+                self.settings, engine, deps, feed, network=self._data_plane_network, most=self._most_workers
             )
-        self._idle_ports = self._make_idle_ports(world, reserved, feed)
-        small = self._small_servers(world, engine, feed)
-        beside = self.beside(world, engine) if self.beside is not None else ()
+        self._idle_ports = self._make_idle_ports(deps, reserved, feed)
+        servers = self._bind_servers(deps, engine, feed)
+        beside = self.beside(deps, engine) if self.beside is not None else ()
         try:
             feed.begin()
         except ConfigError as error:
             # A port is not available, or the configuration is not valid.
             raise StartError(str(error), exit_code=78 if isinstance(error.__cause__, OSError) else 65) from error
         try:
-            await self._serve(engine, feed, small, beside)
+            await self._serve(engine, feed, servers, beside)
         finally:
             feed.close()
 
@@ -211,28 +211,28 @@ class Proxy:
         self,
         engine: Engine,
         feed: Feed,
-        small: list[tuple[SmallServer, Listener]],
+        servers: list[tuple[SmallServer, Listener]],
         beside: tuple[Callable[[], Awaitable[None]], ...],
     ) -> None:
         # If one of traffic, configuration and log fails, all of them end. The same is true for the small servers.
         async with trio.open_nursery() as proxy_nursery:
             if self._log_writer is not None:
                 proxy_nursery.start_soon(self._log_writer.run)
-            await proxy_nursery.start((self._crew or engine).run)
-            for server, listener in small:
+            await proxy_nursery.start((self._data_plane or engine).run)
+            for server, listener in servers:
                 await proxy_nursery.start(server.serve, listener)
             for task in beside:
                 proxy_nursery.start_soon(task)
-            proxy_nursery.start_soon(self._feed_on, feed)
+            proxy_nursery.start_soon(self._run_feed, feed)
             assert self._idle_ports is not None
             proxy_nursery.start_soon(self._idle_ports.run)
-            proxy_nursery.start_soon(self._tell_ready, engine, feed)
+            proxy_nursery.start_soon(self._report_ready, engine, feed)
             await self._quit.wait()
             await self.drain()
             proxy_nursery.cancel_scope.cancel()
 
     def _make_idle_ports(
-        self, world: ProcessDependencies, reserved: Mapping[Address, Listener], feed: Feed
+        self, deps: ProcessDependencies, reserved: Mapping[Address, Listener], feed: Feed
     ) -> IdlePorts:
         def reason() -> str:
             if self.role.kind == "gateway":
@@ -240,19 +240,19 @@ class Proxy:
                 return ""
             return f"the sidecar is not ready: {feed.waiting_for() or 'its configuration does not use this port'}"
 
-        if self._shared is None or self.settings.envoy:
-            return IdlePorts(reserved, reason, world.timers)
+        if self._data_plane_network is None or self.settings.envoy:
+            return IdlePorts(reserved, reason, deps.timers)
         from meshd.app.workers.sockets import listeners_of_supervisor
 
-        return IdlePorts(reserved, reason, world.timers, partial(listeners_of_supervisor, world.network, world.estate))
+        return IdlePorts(reserved, reason, deps.timers, partial(listeners_of_supervisor, deps.network, deps.resources))
 
-    def _stop_feeding(self) -> None:
-        self._feeding.cancel()
+    def _stop_feed(self) -> None:
+        self._feed_scope.cancel()
         if self._idle_ports is not None:
             self._idle_ports.stop()
 
-    async def _feed_on(self, feed: Feed) -> None:
-        with self._feeding:
+    async def _run_feed(self, feed: Feed) -> None:
+        with self._feed_scope:
             await feed.run()
 
     def apply(self, snapshot: Snapshot) -> None:
@@ -267,36 +267,36 @@ class Proxy:
         self._idle_ports.interrupt()
         adapted = self._adapt(snapshot)
         try:
-            encoded = self._crew.pack(adapted) if self._crew is not None else None
+            encoded = self._data_plane.pack(adapted) if self._data_plane is not None else None
             prepared = self._engine.prepare(adapted)
         except ConfigError:
             self._metrics.rejected()
             raise
-        logs.tell_configuration(snapshot.version)
+        logs.set_config_version(snapshot.version)
         self._engine.commit(prepared)
-        if self._crew is not None and encoded is not None:
-            self._crew.adopt(adapted, encoded)
+        if self._data_plane is not None and encoded is not None:
+            self._data_plane.adopt(adapted, encoded)
         self._metrics.config(snapshot.version)
         self._follow_certificates(adapted.served_certificates)
-        self._tell_workers(snapshot.concurrency)
+        self._log_worker_count(snapshot.concurrency)
 
     def _follow_certificates(self, names: Sequence[str]) -> None:
         """Show in the metrics when the certificates for clients outside the mesh expire."""
-        if names and self._served is None:
+        if names and self._certificate_metrics is None:
             from meshd.app.proxy.certs.metrics import ServedCertificateMetrics
 
             assert self._engine is not None
-            self._served = ServedCertificateMetrics(self.registry(), self._engine.world.tls.chain)
-        if self._served is not None:
-            self._served.adopt(names)
+            self._certificate_metrics = ServedCertificateMetrics(self.registry(), self._engine.world.tls.chain)
+        if self._certificate_metrics is not None:
+            self._certificate_metrics.adopt(names)
 
-    def _tell_workers(self, concurrency: int) -> None:
+    def _log_worker_count(self, concurrency: int) -> None:
         """Log once when the configuration needs another number of workers than the running one."""
-        running = self._crew.count if self._crew is not None else 1
+        running = self._data_plane.count if self._data_plane is not None else 1
         found = worker_count_mismatch(concurrency, running, AUTO if self.settings.workers else self._most_workers)
-        if found and found != self._unheeded:
+        if found and found != self._worker_warning:
             logger.info("%s", found)
-        self._unheeded = found
+        self._worker_warning = found
 
     def open_port(self, address: Address) -> None:
         """Listen at an address that the next configuration will use, unless the current one already uses it."""
@@ -315,23 +315,23 @@ class Proxy:
 
     def judge_again(self) -> None:
         """Close the connections of banned clients. Workers do this themselves when they get the bans."""
-        if self._engine is not None and self._crew is None:
+        if self._engine is not None and self._data_plane is None:
             self._engine.world.tls.judge_again()
 
     async def wait_settled(self) -> None:
         """Wait until every worker runs the last applied snapshot, but not longer than a limit."""
-        if self._crew is not None:
-            await self._crew.wait_done()
+        if self._data_plane is not None:
+            await self._data_plane.wait_done()
 
     def count_calls(self, names: ComparedNames | None) -> None:
         """Begin to count the kinds of calls. ``names``: what to record of them; None to end."""
         assert self._counter is not None
-        (self._crew.count_calls if self._crew is not None else self._counter.want)(names)
+        (self._data_plane.count_calls if self._data_plane is not None else self._counter.want)(names)
 
     async def kinds_of_calls(self) -> Sequence[RecordedCalls]:
         """The kinds of the calls since the last time."""
-        if self._crew is not None:
-            return await self._crew.kinds_of_calls()
+        if self._data_plane is not None:
+            return await self._data_plane.kinds_of_calls()
         await trio.lowlevel.checkpoint()
         assert self._counter is not None
         return self._counter.take()
@@ -341,7 +341,7 @@ class Proxy:
         from meshd.app.proxy.reports import recall
 
         assert self._engine is not None
-        return await recall(self._crew, self._engine, query)
+        return await recall(self._data_plane, self._engine, query)
 
     def _adapt(self, snapshot: Snapshot) -> Snapshot:
         """Add the settings of this process to a snapshot: the role's ports, and JSON for the access log."""
@@ -353,38 +353,38 @@ class Proxy:
 
     async def drain(self) -> None:
         """See ``Program``: sign off from the mesh, let requests finish, write the last log lines."""
-        if self._crew is not None:
-            self._crew.expect_end()
+        if self._data_plane is not None:
+            self._data_plane.expect_end()
         await self.leave()
-        if self._carrier is not None:
-            await self._carrier.drain()
-        await self._say_last()
+        if self._traffic_handler is not None:
+            await self._traffic_handler.drain()
+        await self._finish()
 
     async def leave(self) -> None:
         """Sign off, so that callers avoid this proxy. Its own outgoing requests continue. Idempotent."""
         # The next request for news would register the proxy again.
-        self._stop_feeding()
+        self._stop_feed()
         if self._feed is not None and not self._left:
             self._left = True
             await self._feed.leave()
 
     async def hand_over(self, *, renamed: bool = False) -> None:
         """See ``DrainableProgram``: the successor has our registration, configuration and certificates."""
-        self._succeeded = True
-        self._stop_feeding()
-        if self._carrier is not None:
-            await self._carrier.hand_over()
+        self._handed_over = True
+        self._stop_feed()
+        if self._traffic_handler is not None:
+            await self._traffic_handler.hand_over()
         if renamed:
             await trio.sleep(REGISTRATION_TIME)
             await self.leave()
-        await self._say_last()
+        await self._finish()
 
     @property
-    def _carrier(self) -> Engine | DataPlane | None:
+    def _traffic_handler(self) -> Engine | DataPlane | None:
         """The part that handles the traffic."""
-        return self._crew or self._engine
+        return self._data_plane or self._engine
 
-    async def _say_last(self) -> None:
+    async def _finish(self) -> None:
         if self._log_writer is not None:
             with trio.move_on_after(1):
                 await self._log_writer.flush()
@@ -396,17 +396,17 @@ class Proxy:
             self._feed.reload()
         if self._log_writer is not None:
             self._log_writer.reopen()
-        if self._crew is not None:
-            self._crew.reopen_logs()
+        if self._data_plane is not None:
+            self._data_plane.reopen_logs()
 
     def _make_engine(
-        self, world: ProcessDependencies, bindings: Bindings, reserved: dict[Address, Listener], feed: Feed
+        self, deps: ProcessDependencies, bindings: Bindings, reserved: dict[Address, Listener], feed: Feed
     ) -> Engine:
         self._log_writer = self._open_access_log()
         registry = Registry()
         self._metrics = _process_metrics(registry, feed)
-        self._counter = OnDemandCallCounter(world.wall_clock)
-        fittings = EngineDependencies(
+        self._counter = OnDemandCallCounter(deps.wall_clock)
+        engine_deps = EngineDependencies(
             identity=feed.identity,
             secrets=feed.secrets,
             registry=registry,
@@ -416,19 +416,19 @@ class Proxy:
             reserved=reserved,
             redis_logins=str(self.settings.redis_logins.absolute()) if self.settings.redis_logins is not None else "",
             observers=(*self.observers, self._counter.observer),
-            on_ejection=self._hear_ejection,
-            on_trouble=self._hear_trouble,
+            on_ejection=self._report_ejection,
+            on_trouble=self._report_trouble,
             pool=feed,
             adapters=str(self.settings.adapters.absolute()) if self.settings.adapters is not None else "",
             lists=str(self.settings.lists.absolute()) if self.settings.lists is not None else "",
         )
-        return make_engine(world, self._shared or world.network, fittings)
+        return make_engine(deps, self._data_plane_network or deps.network, engine_deps)
 
-    def _hear_ejection(self, cluster: str, host: str, ejection: Ejection | None) -> None:
+    def _report_ejection(self, cluster: str, host: str, ejection: Ejection | None) -> None:
         # The engine is created before the receivers of its reports are known.
         self.on_ejection(cluster, host, ejection)
 
-    def _hear_trouble(self, resource: str, part: str, problem: str) -> None:
+    def _report_trouble(self, resource: str, part: str, problem: str) -> None:
         self.on_trouble(resource, part, problem)
 
     def _limits(self) -> Limits:
@@ -446,35 +446,35 @@ class Proxy:
         if target == OFF:
             return None
         # The workers have already delayed these reports.
-        interval = FLUSH_INTERVAL if self._shared is None else 0.0
+        interval = FLUSH_INTERVAL if self._data_plane_network is None else 0.0
         return LogWriter(open_sink(target), flush_interval=interval)
 
-    def _small_servers(
-        self, world: ProcessDependencies, engine: Engine, feed: Feed
+    def _bind_servers(
+        self, deps: ProcessDependencies, engine: Engine, feed: Feed
     ) -> list[tuple[SmallServer, Listener]]:
-        crew, started = self._crew, trio.current_time()
+        data_plane, started = self._data_plane, trio.current_time()
 
         def not_ready() -> str:
             # Clients that still use this process mean the proxy, which is now another process.
-            return "" if self._succeeded else feed.waiting_for() or (crew or engine).ready.reason
+            return "" if self._handed_over else feed.waiting_for() or (data_plane or engine).ready.reason
 
         def set_level(level: str) -> None:
             logs.set_level(level)
-            if crew is not None:
-                crew.set_level(level)
+            if data_plane is not None:
+                data_plane.set_level(level)
 
-        admin = Admin(engine, feed.identity, world.wall_clock, self._quit.set, set_level, not_ready)
-        instead = crew.pages() if crew is not None else {}
+        admin = Admin(engine, feed.identity, deps.wall_clock, self._quit.set, set_level, not_ready)
+        instead = data_plane.pages() if data_plane is not None else {}
         with_application = Action(lambda _query: ready_page(not_ready() or self.application_not_ready()))
-        health_pages = {**self.health_pages(world), "/healthz/application": with_application}
-        timers: Timers = world.timers
+        health_pages = {**self.health_pages(deps), "/healthz/application": with_application}
+        timers: Timers = deps.timers
         servers: list[tuple[str, Listening, SmallServer]] = [
             (
                 "admin",
                 self.settings.admin,
                 admin.server(
                     timers,
-                    names=names_of(self.settings.admin.address, world.hostname),
+                    names=names_of(self.settings.admin.address, deps.hostname),
                     instead={**instead, **self.pages, "/status": Action(lambda _query: self._status(started))},
                 ),
             ),
@@ -483,14 +483,14 @@ class Proxy:
         ]
         if self.istio_agent.address is not None:
             pages = {"/quitquitquit": Action(admin.quitquitquit, changes=True)}
-            names = names_of(self.istio_agent.address, world.hostname)
+            names = names_of(self.istio_agent.address, deps.hostname)
             servers.append(("istio-agent", self.istio_agent, health_server(not_ready, timers, more=pages, names=names)))
         found: list[tuple[SmallServer, Listener]] = []
-        for what, where, server in servers:
-            listener = listen(world, where, what)
+        for flag, listening, server in servers:
+            listener = listen(deps, listening, flag)
             if listener is not None:
                 found.append((server, listener))
-                self._beside[what] = str(listener.address)
+                self._server_addresses[flag] = str(listener.address)
         return found
 
     def _status(self, started: float) -> Page:
@@ -503,16 +503,18 @@ class Proxy:
         }
         return Page(json.dumps(shown, indent=1).encode() + b"\n", content_type="application/json")
 
-    async def _tell_ready(self, engine: Engine, feed: Feed) -> None:
-        told = ""
-        while reason := feed.waiting_for() or (self._crew or engine).ready.reason:
-            if reason != told:
+    async def _report_ready(self, engine: Engine, feed: Feed) -> None:
+        logged = ""
+        while reason := feed.waiting_for() or (self._data_plane or engine).ready.reason:
+            if reason != logged:
                 logger.info("not ready yet: %s", reason)
-                told = reason
+                logged = reason
             await trio.sleep(WATCH_READY)
         self.accepts_traffic.set()
         self._on_ready()
-        logger.info("ready", extra={"pid": os.getpid(), **self.role.describe(engine.addresses), **self._beside})
+        logger.info(
+            "ready", extra={"pid": os.getpid(), **self.role.describe(engine.addresses), **self._server_addresses}
+        )
 
 
 def _process_metrics(registry: Registry, feed: Feed) -> ProcessMetrics:

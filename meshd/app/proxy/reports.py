@@ -27,20 +27,20 @@ class EjectedEndpoints:
 
     def __init__(self) -> None:
         # The whole mutable state: for each endpoint of a cluster, the reason and the end of the ejection.
-        self._out: dict[tuple[str, str], Ejection] = {}
+        self._ejections: dict[tuple[str, str], Ejection] = {}
 
     def note(self, cluster: str, host: str, ejection: Ejection | None) -> None:
         """See ``ProxyDependencies.on_ejection``."""
         if ejection is None:
-            self._out.pop((cluster, host), None)
+            self._ejections.pop((cluster, host), None)
         else:
-            self._out[cluster, host] = ejection
+            self._ejections[cluster, host] = ejection
 
     def ejections(self) -> Ejections:
         """The currently ejected endpoints. If there are many, those with the latest end are returned."""
         now = trio.current_time()
-        self._out = {key: each for key, each in self._out.items() if each.until > now}
-        longest = sorted(self._out.items(), key=lambda item: -item[1].until)
+        self._ejections = {key: each for key, each in self._ejections.items() if each.until > now}
+        longest = sorted(self._ejections.items(), key=lambda item: -item[1].until)
         named = (
             Ejected(cluster, host, each.why, min(ceil(each.until - now), LONGEST_EJECTION))
             for (cluster, host), each in longest[:MOST_EJECTED]
@@ -56,19 +56,19 @@ class EjectedEndpoints:
 # The recorded requests of a proxy, for its control plane.
 
 
-async def recall(crew: DataPlane | None, engine: Engine, query: Mapping[str, str]) -> list[dict[str, Any]]:
+async def recall(data_plane: DataPlane | None, engine: Engine, query: Mapping[str, str]) -> list[dict[str, Any]]:
     """The newest records.
 
     Args:
-        crew: Handles the traffic, if the engine does not.
+        data_plane: Handles the traffic, if the engine does not.
         engine: Handles the traffic otherwise.
         query: The filters, as for the admin interface's ``/requests``.
     """
-    if crew is not None:
-        body = (await crew.requests(dict(query))).body
+    if data_plane is not None:
+        body = (await data_plane.requests(dict(query))).body
     else:
-        world = engine.world
-        wall = world.wall_clock()
-        body = render_records(world.recorder, Wanted.read(query, wall), now=trio.current_time(), wall=wall)
+        deps = engine.world
+        wall = deps.wall_clock()
+        body = render_records(deps.recorder, Wanted.read(query, wall), now=trio.current_time(), wall=wall)
     found: list[dict[str, Any]] = json.loads(body if isinstance(body, bytes) else b"".join(body))["requests"]
     return found

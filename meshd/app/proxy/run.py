@@ -32,21 +32,21 @@ from meshd.net.address import Address
 logger = logging.getLogger(__name__)
 
 SECONDS = 1.0
-NEWS = 1.5 * SECONDS
+PROPAGATION_TIME = 1.5 * SECONDS
 """Seconds until callers avoid this workload. A change reaches a thousand proxies within about one second."""
-COMING = 10 * SECONDS
+LISTEN_TIMEOUT = 10 * SECONDS
 """Seconds for an application to start listening, before a warning is logged."""
 STDOUT, STDERR = 1, 2
 """File descriptors."""
 NOT_FOUND = 127
 """The exit code of shells for this case."""
 SIGNALLED = 128
-OWN = "MESHD_"
+OWN_PREFIX = "MESHD_"
 """The prefix of the sidecar's own variables.
 
 The application does not get them, because they may contain join tokens.
 """
-NEAR = ("localhost", "127.0.0.1", "::1")
+LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
 
 
 @attrs.define(eq=False)
@@ -55,10 +55,10 @@ class ApplicationRunner:
 
     sidecar: Sidecar
     command: Sequence[str]
-    patience: float
+    stop_timeout: float
     """Seconds for the application to end after SIGTERM."""
     environ: Mapping[str, str]
-    news: float = NEWS
+    propagation_time: float = PROPAGATION_TIME
     """Seconds between signing off and the SIGTERM for the application."""
     stdout: int | None = None
     """The descriptor for the application's standard output; None: that of this process."""
@@ -69,33 +69,33 @@ class ApplicationRunner:
     _ended: trio.Event = attrs.field(factory=trio.Event, init=False)
     _stopping: bool = attrs.field(default=False, init=False)
 
-    async def run(self, world: ProcessDependencies) -> None:
+    async def run(self, deps: ProcessDependencies) -> None:
         """See ``Program``. It ends when the application has ended."""
         ready = trio.Event()
 
         def on_ready() -> None:
             ready.set()
-            world.on_ready()
+            deps.on_ready()
 
         try:
             # When one of them ends, the other must end, too.
-            async with trio.open_nursery() as family_nursery:
+            async with trio.open_nursery() as runner_nursery:
 
                 async def serve() -> None:
-                    await self.sidecar.program.run(attrs.evolve(world, on_ready=on_ready))
-                    family_nursery.cancel_scope.cancel()
+                    await self.sidecar.program.run(attrs.evolve(deps, on_ready=on_ready))
+                    runner_nursery.cancel_scope.cancel()
 
-                family_nursery.start_soon(serve)
+                runner_nursery.start_soon(serve)
                 await ready.wait()
                 if not self._stopping:
                     self._child = self._start()
-                    family_nursery.start_soon(self._wonder)
+                    runner_nursery.start_soon(self._warn_if_not_listening)
                     self.code = shell_exit_code(await wait_ended(self._child))
                     self._ended.set()
                 if not self._stopping:
                     logger.info("the application has ended", extra={"code": self.code})
                     await self.sidecar.program.drain()
-                    family_nursery.cancel_scope.cancel()
+                    runner_nursery.cancel_scope.cancel()
         finally:
             if self._child is not None and self._child.poll() is None:
                 self._child.kill()
@@ -108,13 +108,13 @@ class ApplicationRunner:
         if child is not None and child.poll() is None:
             await self.sidecar.proxy.leave()
             # Ctrl-C in a terminal also reaches the application, and it ends at once.
-            with trio.move_on_after(self.news):
+            with trio.move_on_after(self.propagation_time):
                 await self._ended.wait()
             child.terminate()
-            with trio.move_on_after(self.patience):
+            with trio.move_on_after(self.stop_timeout):
                 await self._ended.wait()
             if child.poll() is None:
-                logger.warning("the application does not end: it is killed", extra={"after": self.patience})
+                logger.warning("the application does not end: it is killed", extra={"after": self.stop_timeout})
                 child.kill()
         await self.sidecar.program.drain()
 
@@ -136,11 +136,11 @@ class ApplicationRunner:
         except OSError as error:
             raise StartError(f"{self.command[0]} cannot be run: {error.strerror}", exit_code=NOT_FOUND - 1) from error
 
-    async def _wonder(self) -> None:
+    async def _warn_if_not_listening(self) -> None:
         application = self.sidecar.role.application
         if application is None:
             return
-        await trio.sleep(COMING)
+        await trio.sleep(LISTEN_TIMEOUT)
         application.expected = False
         if application.trouble:
             logger.warning("the application runs, but %s: check the port of --upstream", application.trouble)
@@ -151,12 +151,14 @@ def environment(inherited: Mapping[str, str], outbound: Address) -> dict[str, st
 
     With its proxy variables, most HTTP clients reach the services of the mesh by name.
     """
-    own = {name: value for name, value in inherited.items() if not name.startswith(OWN)}
+    own = {name: value for name, value in inherited.items() if not name.startswith(OWN_PREFIX)}
     if "http_proxy" in own or "HTTP_PROXY" in own:
         return own
-    near = ",".join(dict.fromkeys(filter(None, (*own.get("no_proxy", own.get("NO_PROXY", "")).split(","), *NEAR))))
+    bypassed = ",".join(
+        dict.fromkeys(filter(None, (*own.get("no_proxy", own.get("NO_PROXY", "")).split(","), *LOCAL_HOSTS)))
+    )
     url = f"http://{outbound}"
-    return own | {"http_proxy": url, "HTTP_PROXY": url, "no_proxy": near, "NO_PROXY": near}
+    return own | {"http_proxy": url, "HTTP_PROXY": url, "no_proxy": bypassed, "NO_PROXY": bypassed}
 
 
 def shell_exit_code(code: int) -> int:
@@ -174,15 +176,15 @@ def run(settings: SidecarSettings, command: Sequence[str]) -> int:
         StartError: the program does not exist, or the sidecar cannot start.
     """
     if shutil.which(command[0]) is None:
-        mend = "; remove the quotes around the command, or use a shell: sh -c '...'" if " " in command[0] else ""
-        raise StartError(f"{command[0]}: there is no such program{mend}", exit_code=NOT_FOUND)
+        hint = "; remove the quotes around the command, or use a shell: sh -c '...'" if " " in command[0] else ""
+        raise StartError(f"{command[0]}: there is no such program{hint}", exit_code=NOT_FOUND)
     sidecar = make(settings)
     if sidecar.role.application is not None:
         sidecar.role.application.expected = True
     with stdout_for_application() as stdout:
-        parent = ApplicationRunner(sidecar, command, settings.drain_timeout, os.environ, stdout=stdout)
-        runtime.run(parent, settings.logging)
-    return parent.code
+        runner = ApplicationRunner(sidecar, command, settings.drain_timeout, os.environ, stdout=stdout)
+        runtime.run(runner, settings.logging)
+    return runner.code
 
 
 @contextmanager

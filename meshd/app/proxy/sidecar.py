@@ -45,15 +45,15 @@ if TYPE_CHECKING:
 # Answers the kubelet's probes for the application, because injection has redirected them to the sidecar.
 
 
-def pages(probes: AppProbes, world: ProcessDependencies, pod_address: str = "") -> Mapping[str, Action]:
+def pages(probes: AppProbes, deps: ProcessDependencies, pod_address: str = "") -> Mapping[str, Action]:
     """The response of the health port: 200 if the application is healthy, else 500 and the reason.
 
     ``pod_address``: the address that the kubelet would probe, if connections are captured.
     """
-    return {path: Action(partial(_ask, probe, world, pod_address)) for path, probe in probes.by_path}
+    return {path: Action(partial(_ask, probe, deps, pod_address)) for path, probe in probes.by_path}
 
 
-async def _ask(probe: Probe, world: ProcessDependencies, pod_address: str, _query: Query) -> Page:
+async def _ask(probe: Probe, deps: ProcessDependencies, pod_address: str, _query: Query) -> Page:
     # Loaded only when there is a probe.
     from meshd.proxy.health.probes import Prober
     from meshd.proxy.upstream.inbound import capture_source
@@ -61,8 +61,8 @@ async def _ask(probe: Probe, world: ProcessDependencies, pod_address: str, _quer
     # With another source, the kernel would redirect the probe to this sidecar.
     source = capture_source(pod_address) if pod_address and probe.host in {"", pod_address} else ""
     application = Address(pod_address or "127.0.0.1", probe.port)
-    asker = Prober(application, world.network, world.resolver, world.timers, source, follows_redirects=True)
-    why = await asker.ask(probe)
+    prober = Prober(application, deps.network, deps.resolver, deps.timers, source, follows_redirects=True)
+    why = await prober.ask(probe)
     return Page(f"{why}\n".encode(), 500) if why else Page(b"ok\n")
 
 
@@ -121,14 +121,14 @@ class SidecarRole:
         """The application, None if this sidecar only sends requests."""
         return self._application
 
-    def reserve(self, world: ProcessDependencies) -> tuple[Bindings, Mapping[Address, Listener]]:
+    def reserve(self, deps: ProcessDependencies) -> tuple[Bindings, Mapping[Address, Listener]]:
         """See ``Role``: the address must be known before the registration at the control plane."""
         settings = self.settings
         names: list[tuple[str, Binding]] = []
         reserved: dict[Address, Listener] = {}
 
         def bind(name: str, listening: Listening, flag: str) -> Address:
-            listener = listen(world, listening, flag)
+            listener = listen(deps, listening, flag)
             assert listener is not None
             names.append((name, Binding(listener.address)))
             reserved[listener.address] = listener
@@ -143,7 +143,7 @@ class SidecarRole:
 
         self._outbound = bind(OUTBOUND, settings.outbound, "outbound")
         if settings.upstream is not None or settings.captured:
-            port = reserve_inbound_port(settings, world)
+            port = reserve_inbound_port(settings, deps)
             names.append((INBOUND, Binding(port.address)))
             reserved.update((each.address, each) for each in port.reserved)
             self._inbound, self._taken_over = port.address, port.taken_over
@@ -151,29 +151,29 @@ class SidecarRole:
             bind(listener_name(each), Listening(each.address, asked=True), f"bind {each.host}:{each.port}=")
         return Bindings(names=tuple(names)), reserved
 
-    def make_feed(self, world: ProcessDependencies, proxy: Proxy) -> Feed:
+    def make_feed(self, deps: ProcessDependencies, proxy: Proxy) -> Feed:
         """See ``Role``: files, a control plane, or a snapshot that forwards everything."""
         settings = self.settings
         if settings.config:
-            return self._static_feed(world, proxy)
-        state = self._state(world)
-        access = discovery.find_control(settings.control, os.environ, world.wall_clock)
+            return self._static_feed(deps, proxy)
+        state = self._state(deps)
+        access = discovery.find_control(settings.control, os.environ, deps.wall_clock)
         if access is None and not settings.plain:
             access = discovery.recall_control(state)
-            if access is not None and discovery.needs_local_token(settings, access, state, world):
+            if access is not None and discovery.needs_local_token(settings, access, state, deps):
                 # Only the running control plane can give this proxy a certificate.
-                return self._joining_feed(world, proxy, None)
+                return self._joining_feed(deps, proxy, None)
         if access is None:
-            return self._joining_feed(world, proxy, self._plain_feed(state, world, proxy))
-        feed = self._control_feed(access, state, world, proxy)
-        world.on_loaded()
+            return self._joining_feed(deps, proxy, self._plain_feed(state, deps, proxy))
+        feed = self._control_feed(access, state, deps, proxy)
+        deps.on_loaded()
         return feed
 
-    def _joining_feed(self, world: ProcessDependencies, proxy: Proxy, plain: PlainFeed | None) -> Feed:
+    def _joining_feed(self, deps: ProcessDependencies, proxy: Proxy, plain: PlainFeed | None) -> Feed:
         from meshd.app.proxy.sources.late import JoiningFeed
 
         def find() -> Feed | None:
-            access = discovery.find_control(ControlAccess(), os.environ, world.wall_clock)
+            access = discovery.find_control(ControlAccess(), os.environ, deps.wall_clock)
             if access is None and not self.settings.plain:
                 # The operator may have run `meshd join` in the meantime.
                 self.settings = discovery.with_joined(self.settings, os.environ)
@@ -182,11 +182,11 @@ class SidecarRole:
                     logger.info("this machine has joined a mesh", extra={"control": access.url})
                     if self._names is not None:
                         self._names.namespace = self.settings.workload.namespace
-            return None if access is None else self._control_feed(access, self._state(world), world, proxy)
+            return None if access is None else self._control_feed(access, self._state(deps), deps, proxy)
 
         return JoiningFeed(find, plain)
 
-    def _plain_feed(self, state: Path, world: ProcessDependencies, proxy: Proxy) -> PlainFeed | None:
+    def _plain_feed(self, state: Path, deps: ProcessDependencies, proxy: Proxy) -> PlainFeed | None:
         """Without a control plane, the sidecar forwards everything until there is one.
 
         Without an application, or if this machine has joined a mesh before, it waits instead.
@@ -205,11 +205,11 @@ class SidecarRole:
                 "--takeover: the running process accepts requests from other machines without a mesh, and this one would not: "
                 "add --plain to continue this, or stop the running process first"
             )
-        logger.warning("%s", plain_proxy_warning(local, other_control=world.listens(OTHER_CONTROL)))
+        logger.warning("%s", plain_proxy_warning(local, other_control=deps.listens(OTHER_CONTROL)))
         snapshot = plain_snapshot(settings.upstream, self._peer(), settings.protocol, local=local)
         return PlainFeed(snapshot, proxy.apply)
 
-    def _static_feed(self, world: ProcessDependencies, proxy: Proxy) -> Feed:
+    def _static_feed(self, deps: ProcessDependencies, proxy: Proxy) -> Feed:
         # Only sidecars with configuration from files need the libraries to read and compile it.
         from meshd.app.proxy.certs.secrets import MeshSecrets
         from meshd.app.proxy.sources.files import StaticFeed
@@ -227,22 +227,22 @@ class SidecarRole:
             group=workload.group,
         )
         paths = tuple(str(path) for path in self.settings.config)
-        borrower = discovery.find_agent_identity(self.settings, self._account(), world)
-        given = (proxy.apply, world.wall_clock, MeshSecrets(scope))
-        return StaticFeed(paths, scope, *given, borrower=borrower, state=self._state(world)).speak_for(proxy)
+        agent_identity = discovery.find_agent_identity(self.settings, self._account(), deps)
+        given = (proxy.apply, deps.wall_clock, MeshSecrets(scope))
+        return StaticFeed(paths, scope, *given, agent_identity=agent_identity, state=self._state(deps)).attach(proxy)
 
-    def _control_feed(self, access: ControlAccess, state: Path, world: ProcessDependencies, proxy: Proxy) -> Feed:
+    def _control_feed(self, access: ControlAccess, state: Path, deps: ProcessDependencies, proxy: Proxy) -> Feed:
         # Only proxies with a control plane load an agent.
         from meshd.app.proxy.sources import control
         from meshd.protocol.messages.proxy import Registration
 
         workload, upstream, inbound = self.settings.workload, self.settings.upstream, self._inbound
-        reached, said = Address("", 0), None
+        reached, advertised = Address("", 0), None
         if inbound is not None:
-            said = self._reached(inbound)
-            reached = said or Address(control.own_address(access), inbound.port)
+            advertised = self._advertised_address(inbound)
+            reached = advertised or Address(control.own_address(access), inbound.port)
         application = self._application
-        if application is not None and workload.group and world.estate.opening is None:
+        if application is not None and workload.group and deps.resources.opening is None:
             application.expect_probe()
         registration = Registration(
             service=workload.service,
@@ -253,13 +253,13 @@ class SidecarRole:
             app_host=self._application_host(),
             protocol=self.settings.protocol,
             release=__version__,
-            anywhere=inbound is not None and said is None,
+            anywhere=inbound is not None and advertised is None,
             group=workload.group,
         )
-        place = control.Place(workload.namespace, self._account(), self.node(world), state, registration)
-        lender = discovery.find_identity_agent(self.settings, world)
-        feed = control.make(access, place, world, proxy.apply, proxy.wait_settled, lender=lender)
-        feed.speak_for(proxy)
+        place = control.Place(workload.namespace, self._account(), self.node(deps), state, registration)
+        node_agent = discovery.find_identity_agent(self.settings, deps)
+        feed = control.make(access, place, deps, proxy.apply, proxy.wait_settled, lender=node_agent)
+        feed.attach(proxy)
         if application is not None:
             application.tell(feed.agent.set_health)
 
@@ -272,18 +272,18 @@ class SidecarRole:
         feed.agent.on_joined = on_joined
         return feed
 
-    def node(self, world: ProcessDependencies) -> str:
+    def node(self, deps: ProcessDependencies) -> str:
         """The name of this proxy in `meshd proxy-status`, without the namespace."""
         workload, inbound, outbound = self.settings.workload, self._inbound, self._outbound
         port = inbound.port if inbound else outbound.port if outbound else 0
-        return node_name(world.hostname, workload.service, dict(workload.labels).get("version", ""), port)
+        return node_name(deps.hostname, workload.service, dict(workload.labels).get("version", ""), port)
 
-    def _state(self, world: ProcessDependencies) -> Path:
+    def _state(self, deps: ProcessDependencies) -> Path:
         """The directory for the configuration of the control plane."""
-        default = state_home(os.environ) / "sidecar" / f"{self.settings.workload.namespace}.{self.node(world)}"
+        default = state_home(os.environ) / "sidecar" / f"{self.settings.workload.namespace}.{self.node(deps)}"
         return self.settings.state or default
 
-    def _reached(self, inbound: Address) -> Address | None:
+    def _advertised_address(self, inbound: Address) -> Address | None:
         """The sidecar's address for others, when flags define it."""
         advertised = self.settings.advertise or Address("", 0)
         host = advertised.host or ("" if inbound.host in ANYWHERE else inbound.host)
@@ -315,32 +315,32 @@ class SidecarRole:
             canonical_revision=version or "latest",
         )
 
-    def beside(self, world: ProcessDependencies, engine: Engine) -> tuple[Callable[[], Awaitable[None]], ...]:
+    def beside(self, deps: ProcessDependencies, engine: Engine) -> tuple[Callable[[], Awaitable[None]], ...]:
         """Tasks beside the engine, see ``Proxy.beside``: the DNS proxy, and the checks of the application."""
-        return (*self._watch_application(world, engine), *self._open_dns(world, engine))
+        return (*self._watch_application(deps, engine), *self._open_dns(deps, engine))
 
     def _watch_application(
-        self, world: ProcessDependencies, engine: Engine
+        self, deps: ProcessDependencies, engine: Engine
     ) -> tuple[Callable[[], Awaitable[None]], ...]:
         application = self._application
         if application is None:
             return ()
-        well = engine.world.registry.gauge(
+        healthy = engine.world.registry.gauge(
             "meshd_application_healthy", "1 while the application listens at --upstream and its probe succeeds, else 0."
         )
-        well.labels().follow(lambda: not application.trouble)
+        healthy.labels().follow(lambda: not application.trouble)
 
         def current() -> Snapshot | None:
             return engine.live.snapshot if engine.live is not None else None
 
-        return (partial(application.run, world, current),)
+        return (partial(application.run, deps, current),)
 
     def pages(self) -> dict[str, Action]:
         """The admin interface's page about the application, see ``Proxy.pages``."""
         application = self._application
         return {} if application is None else {"/application": Action(application.page)}
 
-    def _open_dns(self, world: ProcessDependencies, engine: Engine) -> tuple[Callable[[], Awaitable[None]], ...]:
+    def _open_dns(self, deps: ProcessDependencies, engine: Engine) -> tuple[Callable[[], Awaitable[None]], ...]:
         if self.settings.dns is None:
             return ()
         # Loaded only when needed.
@@ -348,7 +348,7 @@ class SidecarRole:
 
         assert self._names is not None
         limits = with_settings(self.limits, self.settings.limits).dns
-        return open_dns(self.settings.dns, self._names, world, engine, limits)
+        return open_dns(self.settings.dns, self._names, deps, engine, limits)
 
     def adapt(self, snapshot: Snapshot) -> Snapshot:
         """See ``Role``: adds ``--bind`` and ``--dns``.
@@ -358,9 +358,9 @@ class SidecarRole:
         if self._names is not None:
             snapshot = self._names.adapt(snapshot)
         if self._application is not None:
-            self._application.look_again()
+            self._application.config_changed()
         if self.settings.upstream is not None:
-            self._tell_exposure(snapshot, self.settings.upstream)
+            self._log_exposure(snapshot, self.settings.upstream)
             snapshot = self._with_source(snapshot, self.settings.upstream)
         elif self.settings.captured:
             snapshot = with_original_destinations(snapshot)
@@ -369,7 +369,7 @@ class SidecarRole:
             snapshot = attrs.evolve(snapshot, listeners=kept)
         snapshot = with_binds(snapshot, self.settings.binds)
         if self.settings.binds and snapshot.version != VERSION:
-            self._tell_bind_mistakes(snapshot)
+            self._log_bind_mistakes(snapshot)
         return snapshot
 
     def _with_source(self, snapshot: Snapshot, upstream: Address) -> Snapshot:
@@ -381,7 +381,7 @@ class SidecarRole:
             logger.warning("%s", warning)
         return snapshot
 
-    def _tell_bind_mistakes(self, snapshot: Snapshot) -> None:
+    def _log_bind_mistakes(self, snapshot: Snapshot) -> None:
         """Log each bind without a destination, and again when its service appears or gets other ports."""
         before, mistakes = self._mistaken_binds, {}
         if mistaken := without_destination(snapshot, self.settings.binds):
@@ -397,7 +397,7 @@ class SidecarRole:
                 logger.info("the service of --bind %s:%d exists now", bind.host, bind.port)
         self._mistaken_binds = mistakes
 
-    def _tell_exposure(self, snapshot: Snapshot, upstream: Address) -> None:
+    def _log_exposure(self, snapshot: Snapshot, upstream: Address) -> None:
         """Log once when clients outside of the mesh can reach the application."""
         assert self._inbound is not None
         exposed = exposure(
@@ -427,14 +427,14 @@ def make(settings: SidecarSettings) -> Sidecar:
         settings = discovery.with_joined(settings, os.environ)
     role = SidecarRole(settings)
 
-    def of_application(world: ProcessDependencies) -> Mapping[str, Action]:
+    def of_application(deps: ProcessDependencies) -> Mapping[str, Action]:
         advertised = settings.advertise.host if settings.captured and settings.advertise else ""
-        found = pages(settings.app_probes, world, advertised if is_ip_literal(advertised) else "")
+        found = pages(settings.app_probes, deps, advertised if is_ip_literal(advertised) else "")
         if settings.app_metrics is None:
             return found
         from meshd.app.proxy import health
 
-        return {**found, **health.pages(settings.app_metrics, settings.stats.address, world)}
+        return {**found, **health.pages(settings.app_metrics, settings.stats.address, deps)}
 
     proxy = Proxy(
         settings,

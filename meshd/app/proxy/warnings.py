@@ -103,12 +103,12 @@ def plain_proxy_warning(local: Address | None, *, other_control: bool) -> str:
 def waiting_warning(control: str) -> str:
     """A warning that a sidecar waits, because this machine has joined a mesh before. ``control``: its control plane."""
     address = Address.parse(control.partition(",")[0].removeprefix("https://"))
-    mend = (
+    hint = (
         "start it with `meshd control`"
         if is_loopback(address.host)
         else "run `meshd token create` there, and here the `meshd join` command that it prints"
     )
     return (
-        f"this machine has joined a mesh before, so this sidecar waits for the control plane at {control}: {mend}; "
+        f"this machine has joined a mesh before, so this sidecar waits for the control plane at {control}: {hint}; "
         "to run without a mesh, start the sidecar with --plain"
     )

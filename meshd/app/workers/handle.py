@@ -19,7 +19,7 @@ import trio
 from meshd.app.process.children import how_ended
 from meshd.app.workers import messages
 from meshd.app.workers.limits import Place
-from meshd.app.workers.messages import Credentials, Order, Start, Word
+from meshd.app.workers.messages import Credentials, Order, Report, Start
 from meshd.app.workers.sockets import SharedListener
 from meshd.certs.x509.keygen import child_environment
 from meshd.errors import ConfigError, ConnectionLost
@@ -30,15 +30,15 @@ KIB = 1024
 MIB = 1024 * KIB
 
 COMMAND = (sys.executable, "-m", "meshd.app.process.launcher", "meshd.app.workers.program")
-SILENCE = 60 * SECONDS
+SILENCE_TIMEOUT = 60 * SECONDS
 """Seconds.
 
 A worker reports every second. One that is silent for this time hangs, and is replaced (Envoy's watchdog would kill
 it).
 """
-FAREWELL = 2 * SECONDS
+EXIT_TIMEOUT = 2 * SECONDS
 """Seconds for a process to end when it is no longer needed. Then it is killed."""
-PATIENCE = 2 * SECONDS
+PAGE_TIMEOUT = 2 * SECONDS
 """Seconds for the response to a request, so that a busy worker does not delay an admin page."""
 MOST_MESSAGE = 16 * MIB
 """Maximum bytes of one message from a worker: an admin page with some ten thousand endpoints."""
@@ -72,7 +72,7 @@ class SupervisorServices(Protocol):
         ...
 
     @property
-    def ledger(self) -> int:
+    def shared_memory(self) -> int:
         """The descriptor of the workers' shared memory."""
         ...
 
@@ -80,7 +80,7 @@ class SupervisorServices(Protocol):
         """The first message for a worker."""
         ...
 
-    def hear(self, place: Place, word: Word, behind: bytes) -> None:
+    def handle(self, place: Place, report: Report, payload: bytes) -> None:
         """Handle a worker's counts and log lines.
 
         Raises:
@@ -91,12 +91,12 @@ class SupervisorServices(Protocol):
 
 @attrs.define(eq=False)
 class _Answer:
-    came: trio.Event = attrs.field(factory=trio.Event)
+    received: trio.Event = attrs.field(factory=trio.Event)
     body: bytes | None = None
 
 
 @attrs.define
-class _Told:
+class _Sent:
     """The data that a process has received."""
 
     sockets: set[SharedListener] = attrs.field(factory=set)
@@ -109,26 +109,31 @@ class WorkerHandle:
     """Created by ``WorkerSupervisor``, which calls ``live``."""
 
     def __init__(
-        self, place: Place, office: SupervisorServices, command: tuple[str, ...] = COMMAND, *, silence: float = SILENCE
+        self,
+        place: Place,
+        supervisor: SupervisorServices,
+        command: tuple[str, ...] = COMMAND,
+        *,
+        silence: float = SILENCE_TIMEOUT,
     ) -> None:
         self.place = place
-        self._office = office
+        self._supervisor = supervisor
         self._command = command
         self._silence = silence
         # The whole mutable state. All but the first two are reset for each process.
         self.served = False
         """Whether any process of this member has served."""
         self._questions = 0
-        self._begin()
+        self._reset()
 
-    def _begin(self) -> None:
+    def _reset(self) -> None:
         self.pid = 0
         self.waiting = f"worker {self.place.index + 1} is starting"
         """Why it does not serve, "" when it does."""
         self.done = -1
         """The serial number of its configuration."""
         self._orders: list[Order] = []
-        self._bell = trio.Event()
+        self._wakeup = trio.Event()
         self._answers: dict[int, _Answer] = {}
         self._drained = trio.Event()
         self._progress = trio.Event()
@@ -144,8 +149,8 @@ class WorkerHandle:
 
         Cancellation: the process ends, too.
         """
-        self._begin()
-        for listener in self._office.listeners:
+        self._reset()
+        for listener in self._supervisor.listeners:
             # Bind the closed sockets again. If this fails, the process is not started.
             listener.socket_of(self.place.index)
         process, channel = await self._spawn()
@@ -153,21 +158,21 @@ class WorkerHandle:
         trouble = ""
         try:
             # Every failure in this nursery is a bug and ends the supervisor. The loss of a worker is not a failure.
-            async with trio.open_nursery() as talk_nursery:
-                talk_nursery.start_soon(self._speak, channel)
-                trouble = await self._hear(channel)
-                talk_nursery.cancel_scope.cancel()
+            async with trio.open_nursery() as channel_nursery:
+                channel_nursery.start_soon(self._send_loop, channel)
+                trouble = await self._receive_loop(channel)
+                channel_nursery.cancel_scope.cancel()
         finally:
             if trouble:
                 process.kill()
             channel.close()
-            with trio.CancelScope(shield=True, deadline=trio.current_time() + 2 * FAREWELL):
+            with trio.CancelScope(shield=True, deadline=trio.current_time() + 2 * EXIT_TIMEOUT):
                 await _end(process)
             self.pid, self.done, self.waiting = 0, -1, f"worker {self.place.index + 1} has ended"
             self._drained.set()
             self._progress.set()
             for answer in self._answers.values():
-                answer.came.set()
+                answer.received.set()
         return trouble or how_ended(process.returncode)
 
     async def _spawn(self) -> tuple[trio.Process, Channel]:
@@ -189,56 +194,56 @@ class WorkerHandle:
 
     # Sending: only one task sends, so that a cancellation never cuts a message.
 
-    def tell(self, order: Order) -> None:
+    def send(self, order: Order) -> None:
         """Send a message to the process, if there is one."""
         self._orders.append(order)
-        self._bell.set()
+        self._wakeup.set()
 
     def reply(self, pid: int, order: Order) -> None:
         """Send a message to a certain process. Its successor does not expect it."""
         if pid == self.pid:
-            self.tell(order)
+            self.send(order)
 
-    def look(self) -> None:
+    def wake(self) -> None:
         """The desired configuration has changed."""
-        self._bell.set()
+        self._wakeup.set()
 
-    async def _speak(self, channel: Channel) -> None:
-        told = _Told()
+    async def _send_loop(self, channel: Channel) -> None:
+        sent = _Sent()
         try:
-            await channel.send(messages.encode(self._office.start(self.place)), (self._office.ledger,))
+            await channel.send(messages.encode(self._supervisor.start(self.place)), (self._supervisor.shared_memory,))
             while True:
-                self._bell = trio.Event()
+                self._wakeup = trio.Event()
                 if self._orders:
                     await channel.send(messages.encode(self._orders.pop(0)))
                     continue
-                await self._bring_up_to_date(channel, told)
+                await self._bring_up_to_date(channel, sent)
                 if not self._orders:
-                    await self._bell.wait()
+                    await self._wakeup.wait()
         except ConnectionLost:
             # The task that receives reports how the process ended.
             return
 
-    async def _bring_up_to_date(self, channel: Channel, told: _Told) -> None:
-        wanted = self._office.wanted
-        if wanted.serial == told.serial:
+    async def _bring_up_to_date(self, channel: Channel, sent: _Sent) -> None:
+        wanted = self._supervisor.wanted
+        if wanted.serial == sent.serial:
             return
-        await self._send_sockets(channel, told)
-        if wanted.credentials != told.credentials:
+        await self._send_sockets(channel, sent)
+        if wanted.credentials != sent.credentials:
             await channel.send(messages.encode(wanted.credentials))
-            told.credentials = wanted.credentials
+            sent.credentials = wanted.credentials
         if wanted.manifest:
-            await _send_parts(channel, [part for name, part in wanted.parts.items() if name not in told.parts])
+            await _send_parts(channel, [part for name, part in wanted.parts.items() if name not in sent.parts])
             await channel.send(messages.encode(messages.Configuration(wanted.version, wanted.slots), wanted.manifest))
-            told.parts = frozenset(wanted.parts)
+            sent.parts = frozenset(wanted.parts)
         await channel.send(messages.encode(messages.Confirm(wanted.serial)))
-        told.serial = wanted.serial
+        sent.serial = wanted.serial
 
-    async def _send_sockets(self, channel: Channel, told: _Told) -> None:
-        listeners = self._office.listeners
-        told.sockets &= set(listeners)
+    async def _send_sockets(self, channel: Channel, sent: _Sent) -> None:
+        listeners = self._supervisor.listeners
+        sent.sockets &= set(listeners)
         for listener in listeners:
-            if listener in told.sockets:
+            if listener in sent.sockets:
                 continue
             bound = listener.socket_of(self.place.index)
             # The listener may close while this task waits.
@@ -247,11 +252,11 @@ class WorkerHandle:
                 await channel.send(messages.encode(messages.Sockets((bound.address,))), (descriptor,))
             finally:
                 os.close(descriptor)
-            told.sockets.add(listener)
+            sent.sockets.add(listener)
 
     # Hearing.
 
-    async def _hear(self, channel: Channel) -> str:
+    async def _receive_loop(self, channel: Channel) -> str:
         """Receive until the process closes the connection. Returns the problem, "" when it ended normally."""
         while True:
             message = None
@@ -262,15 +267,15 @@ class WorkerHandle:
                     return f"it has been silent for {self._silence:g} s"
                 if message is None:
                     return ""
-                word, behind = messages.read_word(message.data)
-                self._take(word, behind)
+                report, payload = messages.read_report(message.data)
+                self._dispatch(report, payload)
             except ConnectionLost:
                 return ""
             except ConfigError as error:
                 return f"it sent a message that is not valid: {error}"
 
-    def _take(self, word: Word, behind: bytes) -> None:
-        match word:
+    def _dispatch(self, report: Report, payload: bytes) -> None:
+        match report:
             case messages.Done(serial, waiting, refused):
                 if refused:
                     raise ConfigError(f"it rejects a configuration that the supervisor has accepted: {refused}")
@@ -281,12 +286,12 @@ class WorkerHandle:
             case messages.Page(number):
                 answer = self._answers.get(number)
                 if answer is not None:
-                    answer.body = behind
-                    answer.came.set()
+                    answer.body = payload
+                    answer.received.set()
             case messages.Drained():
                 self._drained.set()
             case _:
-                self._office.hear(self.place, word, behind)
+                self._supervisor.handle(self.place, report, payload)
 
     async def ask(self, path: str, *, as_json: bool = False) -> bytes | None:
         """An admin page of the process; None when it has not started yet, or does not respond soon."""
@@ -295,16 +300,16 @@ class WorkerHandle:
         self._questions += 1
         number = self._questions
         answer = self._answers[number] = _Answer()
-        self.tell(messages.AdminRequest(number, path, as_json))
-        with trio.move_on_after(PATIENCE):
-            await answer.came.wait()
+        self.send(messages.AdminRequest(number, path, as_json))
+        with trio.move_on_after(PAGE_TIMEOUT):
+            await answer.received.wait()
         del self._answers[number]
         return answer.body
 
     async def drain(self, *, succeeded: bool = False) -> None:
         """Drain the process. Returns when it has finished or ended. The process itself watches the deadline."""
         if self.pid:
-            self.tell(messages.DrainNow(succeeded))
+            self.send(messages.DrainNow(succeeded))
             await self._drained.wait()
 
     async def wait_done(self, serial: int) -> None:
@@ -329,7 +334,7 @@ async def _send_parts(channel: Channel, parts: list[bytes]) -> None:
 
 async def _end(process: trio.Process) -> None:
     """Wait for the end of a process whose connection is closed. Kill it when this takes too long."""
-    with trio.move_on_after(FAREWELL):
+    with trio.move_on_after(EXIT_TIMEOUT):
         await process.wait()
     if process.returncode is None:
         process.kill()

@@ -100,38 +100,38 @@ class SharedNotes:
         self._mine = tables.pop(place.index)
         self._tables = (self._mine, *tables)
 
-    def read(self, thing: int) -> Sequence[Note]:
+    def read(self, item: int) -> Sequence[Note]:
         """See ``Notes``."""
-        memory, first = self._memory, thing % PLACES * _ENTRY.size
+        memory, first = self._memory, item % PLACES * _ENTRY.size
         notes: list[Note] = []
         for table in self._tables:
             number, passed, level, counted, moment = _ENTRY.unpack_from(memory, table + first)
             # Few items share their first place with others.
-            notes.append((passed, level, counted, moment) if number == thing else self._look(thing, table + first))
+            notes.append((passed, level, counted, moment) if number == item else self._search(item, table + first))
         return notes
 
-    def _look(self, thing: int, at: int) -> Note:
+    def _search(self, item: int, at: int) -> Note:
         for place in range(at, at + CHOICES * _ENTRY.size, _ENTRY.size):
             number, passed, level, counted, moment = _ENTRY.unpack_from(self._memory, place)
-            if number == thing:
+            if number == item:
                 return passed, level, counted, moment
             if not number:
                 # A note would be in the first free one of its places.
                 break
         return SILENT
 
-    def write(self, thing: int, note: Note) -> None:
+    def write(self, item: int, note: Note) -> None:
         """See ``Notes``."""
-        at = self._mine + thing % PLACES * _ENTRY.size
-        if _ENTRY.unpack_from(self._memory, at)[0] != thing:
-            at = self._place_for(thing, at)
-        _ENTRY.pack_into(self._memory, at, thing, *note)
+        at = self._mine + item % PLACES * _ENTRY.size
+        if _ENTRY.unpack_from(self._memory, at)[0] != item:
+            at = self._place_for(item, at)
+        _ENTRY.pack_into(self._memory, at, item, *note)
 
-    def _place_for(self, thing: int, at: int) -> int:
+    def _place_for(self, item: int, at: int) -> int:
         """The place of the item's own note, else a free one, else that of the oldest note."""
         places = range(at, at + CHOICES * _ENTRY.size, _ENTRY.size)
         taken = {place: _ENTRY.unpack_from(self._memory, place) for place in places}
-        return min(taken, key=lambda place: (taken[place][0] != thing, taken[place][0] != 0, taken[place][-1]))
+        return min(taken, key=lambda place: (taken[place][0] != item, taken[place][0] != 0, taken[place][-1]))
 
 
 # The open connections and requests of each worker, in shared memory, so that limits apply to the whole proxy.
@@ -276,18 +276,18 @@ class CommonLimits(ConnectionLimits):
     ``max_requests``, because it needs this value for every request. The ledger updates it in each cycle.
     """
 
-    __slots__ = ("_ledger", "_slot", "whole")
+    __slots__ = ("_counts", "_slot", "whole")
 
     whole: ConnectionLimits
-    _ledger: SharedCounts
+    _counts: SharedCounts
     _slot: int
 
-    def __init__(self, whole: ConnectionLimits, ledger: SharedCounts, slot: int) -> None:
+    def __init__(self, whole: ConnectionLimits, counts: SharedCounts, slot: int) -> None:
         for field in attrs.fields(ConnectionLimits):
             if field.name not in (*BREAKERS, "least_retries"):
                 object.__setattr__(self, field.name, getattr(whole, field.name))
         object.__setattr__(self, "whole", whole)
-        object.__setattr__(self, "_ledger", ledger)
+        object.__setattr__(self, "_counts", counts)
         object.__setattr__(self, "_slot", slot)
 
     def __eq__(self, other: object) -> bool:
@@ -297,7 +297,7 @@ class CommonLimits(ConnectionLimits):
         return hash((self.whole, self._slot))
 
     def _left(self, at: int, whole: int) -> int:
-        return whole if whole >= UNLIMITED else whole - self._ledger.elsewhere(self._slot + at)
+        return whole if whole >= UNLIMITED else whole - self._counts.elsewhere(self._slot + at)
 
     @property
     def max_connections(self) -> int:

@@ -230,7 +230,7 @@ Order = (
     Start | Sockets | Credentials | Parts | Configuration | Confirm | AdminRequest | Eject | Level | Open | Ending | DrainNow
     | LeaseResponse | CountCalls
 )  # fmt: skip
-Word = Done | Page | Counts | Lines | Ejected | EjectionEnded | ResourceProblem | Drained | LeaseRequest
+Report = Done | Page | Counts | Lines | Ejected | EjectionEnded | ResourceProblem | Drained | LeaseRequest
 
 
 @cache
@@ -239,10 +239,10 @@ def _codec(kind: Any) -> Codec:
     return Codecs().of(kind)
 
 
-def encode(message: Order | Word, behind: bytes = b"") -> bytes:
+def encode(message: Order | Report, payload: bytes = b"") -> bytes:
     """The bytes of a message."""
-    kind = Word if isinstance(message, Word) else Order
-    return json.dumps(_codec(kind).write(message), separators=(",", ":")).encode() + b"\n" + behind
+    kind = Report if isinstance(message, Report) else Order
+    return json.dumps(_codec(kind).write(message), separators=(",", ":")).encode() + b"\n" + payload
 
 
 def read_order(data: bytes) -> tuple[Order, bytes]:
@@ -255,19 +255,19 @@ def read_order(data: bytes) -> tuple[Order, bytes]:
     return found
 
 
-def read_word(data: bytes) -> tuple[Word, bytes]:
+def read_report(data: bytes) -> tuple[Report, bytes]:
     """Parse a message from a worker, as ``read_order``."""
-    found: tuple[Word, bytes] = _read(Word, data)
+    found: tuple[Report, bytes] = _read(Report, data)
     return found
 
 
 def _read(kind: Any, data: bytes) -> Any:
-    line, _, behind = data.partition(b"\n")
+    line, _, payload = data.partition(b"\n")
     try:
         plain = json.loads(line)
     except (ValueError, RecursionError) as error:
         raise ConfigError("not a message between supervisor and worker") from error
-    return _codec(kind).read(plain, "message"), behind
+    return _codec(kind).read(plain, "message"), payload
 
 
 # Merges the recorded requests of the workers into one page.

@@ -98,11 +98,11 @@ JSON = "application/json"
 
 
 class WorkerAdminPages:
-    """Created by a ``WorkerSupervisor``. ``members`` returns the current workers."""
+    """Created by a ``WorkerSupervisor``. ``workers`` returns the current workers."""
 
-    def __init__(self, engine: Engine, members: Callable[[], Iterable[WorkerHandle]]) -> None:
+    def __init__(self, engine: Engine, workers: Callable[[], Iterable[WorkerHandle]]) -> None:
         self._engine = engine
-        self._members = members
+        self._workers = workers
 
     def pages(self) -> dict[str, Action]:
         """Admin pages that the workers serve, not the supervisor."""
@@ -158,12 +158,12 @@ class WorkerAdminPages:
         """The responses of the workers that respond, in their order."""
         found: dict[int, bytes] = {}
 
-        async def ask(member: WorkerHandle) -> None:
-            answer = await member.ask(path, as_json=as_json)
+        async def ask(worker: WorkerHandle) -> None:
+            answer = await worker.ask(path, as_json=as_json)
             if answer is not None:
-                found[member.place.index] = answer
+                found[worker.place.index] = answer
 
         async with trio.open_nursery() as ask_nursery:
-            for member in self._members():
-                ask_nursery.start_soon(ask, member)
+            for worker in self._workers():
+                ask_nursery.start_soon(ask, worker)
         return [found[index] for index in sorted(found)]

@@ -31,7 +31,7 @@ from meshd.app.proxy.engine import EngineDependencies, make_engine
 from meshd.app.settings import Logging
 from meshd.app.workers import messages
 from meshd.app.workers.limits import Place, SharedCounts
-from meshd.app.workers.messages import Configuration, Order, Start, Word
+from meshd.app.workers.messages import Configuration, Order, Report, Start
 from meshd.app.workers.relay import SupervisorPool
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.storage import SecretMaterial
@@ -89,28 +89,28 @@ class SupervisorConnection:
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
-        self._speaking = trio.Lock()
+        self._send_lock = trio.Lock()
 
-    async def say(self, word: Word, behind: bytes = b"") -> None:
+    async def send(self, report: Report, payload: bytes = b"") -> None:
         """Send a message.
 
         Raises:
             ConnectionLost: the supervisor has ended.
         """
-        async with self._speaking:
-            await self._channel.send(messages.encode(word, behind))
+        async with self._send_lock:
+            await self._channel.send(messages.encode(report, payload))
 
 
 @attrs.frozen
 class LineSink:
     """Sends access log lines to the supervisor, which writes the file (a ``Sink``)."""
 
-    line: SupervisorConnection
+    supervisor: SupervisorConnection
 
     async def write(self, data: bytes) -> None:
         """See ``Sink``."""
         try:
-            await self.line.say(messages.Lines(), data)
+            await self.supervisor.send(messages.Lines(), data)
         except ConnectionLost as error:
             raise BrokenPipeError(errno.EPIPE, str(error)) from error
 
@@ -124,52 +124,52 @@ class LineSink:
 class Worker:
     """An engine, and the handling of messages. Created by ``_main``; the process ends with ``run``."""
 
-    def __init__(self, channel: Channel, world: ProcessDependencies, ledger: SharedCounts, start: Start) -> None:
+    def __init__(self, channel: Channel, deps: ProcessDependencies, counts: SharedCounts, start: Start) -> None:
         self._channel = channel
-        self._line = SupervisorConnection(channel)
-        self._ledger = ledger
-        self._estate = world.estate
+        self._supervisor = SupervisorConnection(channel)
+        self._counts = counts
+        self._resources = deps.resources
         if start.held:
-            self._estate.opening = trio.Event()
+            self._resources.opening = trio.Event()
         self._given: set[Address] = set()
         registry = Registry()
-        self._tally = WorkerMetrics(registry)
-        self._log = LogWriter(LineSink(self._line)) if start.access_log else None
+        self._metrics = WorkerMetrics(registry)
+        self._log = LogWriter(LineSink(self._supervisor)) if start.access_log else None
         # The rest of the mutable state: the identity and secrets, the received parts of the next configuration, the
         # reason of a rejection, and whether the proxy is about to end.
-        self._who = CurrentIdentity()
+        self._identity = CurrentIdentity()
         self._secrets: dict[str, SecretMaterial] = {}
         self._parts: dict[str, bytes] = {}
         self._memo = decoder.DecodeMemo()
         self._refused = ""
         self._ending = False
-        self._ejections, self._told = trio.open_memory_channel[
+        self._events, self._queued_events = trio.open_memory_channel[
             messages.Ejected | messages.EjectionEnded | messages.ResourceProblem
         ](MOST_EJECTIONS)
-        self._pool = SupervisorPool(self._line.say)
-        self._kinds = OnDemandCallCounter(world.wall_clock)
+        self._pool = SupervisorPool(self._supervisor.send)
+        self._call_counter = OnDemandCallCounter(deps.wall_clock)
         self._count_calls(start.counted)
-        fittings = EngineDependencies(
-            identity=self._who,
+        engine_deps = EngineDependencies(
+            identity=self._identity,
             secrets=self._secrets,
             registry=registry,
             bindings=start.bindings,
             limits=Limits(start.http_limits, start.proxy_limits),
             log_writer=self._log,
             redis_logins=start.redis_logins,
-            on_ejection=self._ejected,
-            on_trouble=self._troubled,
-            observers=(self._kinds.observer,),
-            others=ledger,
+            on_ejection=self._on_ejection,
+            on_trouble=self._on_trouble,
+            observers=(self._call_counter.observer,),
+            others=counts,
             pool=self._pool,
             adapters=start.adapters,
             lists=start.lists,
         )
-        self._engine = make_engine(world, GivenNetwork(world.network, self._given), fittings)
+        self._engine = make_engine(deps, GivenNetwork(deps.network, self._given), engine_deps)
         self._admin = Admin(
             engine=self._engine,
             identity=None,
-            wall_clock=world.wall_clock,
+            wall_clock=deps.wall_clock,
             quit=lambda: None,
             set_level=lambda _level: None,
             ready=lambda: self._engine.ready.reason,
@@ -183,58 +183,60 @@ class Worker:
             if self._log is not None:
                 worker_nursery.start_soon(self._log.run)
             worker_nursery.start_soon(self._report_regularly)
-            worker_nursery.start_soon(self._share_ejections)
-            await self._obey(worker_nursery)
+            worker_nursery.start_soon(self._send_events)
+            await self._receive_loop(worker_nursery)
             if not self._ending:
                 logger.warning("the supervisor has ended: draining")
                 await self._engine.drain()
             worker_nursery.cancel_scope.cancel()
 
-    async def _obey(self, worker_nursery: trio.Nursery) -> None:
+    async def _receive_loop(self, worker_nursery: trio.Nursery) -> None:
         """Process messages in their order until the connection ends."""
         while True:
             try:
                 message = await self._channel.receive()
                 if message is None:
                     return
-                order, behind = messages.read_order(message.data)
-                await self._do(order, behind, message.descriptors, worker_nursery)
+                order, payload = messages.read_order(message.data)
+                await self._execute(order, payload, message.descriptors, worker_nursery)
             except ConnectionLost:
                 return
 
-    async def _do(self, order: Order, behind: bytes, descriptors: Sequence[int], worker_nursery: trio.Nursery) -> None:
+    async def _execute(
+        self, order: Order, payload: bytes, descriptors: Sequence[int], worker_nursery: trio.Nursery
+    ) -> None:
         match order:
             case messages.Sockets(addresses):
                 for address, descriptor in zip(addresses, descriptors, strict=True):
-                    self._estate.receive([BoundSocket(address, socket.socket(fileno=descriptor))])
+                    self._resources.receive([BoundSocket(address, socket.socket(fileno=descriptor))])
                     self._given.add(address)
             case messages.Credentials(identity, secrets):
-                self._who.current = identity
+                self._identity.current = identity
                 # Both change in one step, so that no handshake sees only one of them.
                 self._secrets.clear()
                 self._secrets.update((secret.name, secret) for secret in secrets)
                 self._engine.world.tls.judge_again()
             case messages.Parts():
-                self._parts.update((merkle.digest(part), part) for part in behind.split(b"\n"))
+                self._parts.update((merkle.digest(part), part) for part in payload.split(b"\n"))
             case messages.Configuration():
-                self._configure(order, behind)
+                self._configure(order, payload)
             case messages.Confirm(serial):
-                await self._line.say(messages.Done(serial, self._engine.ready.reason, self._refused))
+                await self._supervisor.send(messages.Done(serial, self._engine.ready.reason, self._refused))
             case messages.AdminRequest(number, path, as_json):
-                await self._line.say(messages.Page(number), await self._page(path, as_json=as_json))
+                await self._supervisor.send(messages.Page(number), await self._page(path, as_json=as_json))
             case messages.Eject(cluster, host, row):
                 upstream = self._engine.upstreams.get(cluster)
                 if upstream is not None and upstream.outliers is not None:
                     upstream.outliers.eject(host, row)
             case messages.LeaseResponse():
-                self._pool.hear(order)
+                self._pool.handle(order)
             case messages.Level(level):
                 logs.set_level(level)
             case messages.CountCalls(names):
                 self._count_calls(names)
             case messages.Open():
-                if self._estate.opening is not None:
-                    self._estate.opening.set()
+                if self._resources.opening is not None:
+                    self._resources.opening.set()
             case messages.Ending():
                 self._ending = True
             case messages.DrainNow(succeeded):
@@ -244,13 +246,13 @@ class Worker:
 
     def _count_calls(self, names: str) -> None:
         if not names:
-            self._kinds.want(None)
+            self._call_counter.want(None)
             return
         # Only proxies with a control plane need this module.
         from meshd.protocol.messages.calls import ComparedNames
         from meshd.protocol.messages.proxy import read
 
-        self._kinds.want(read(ComparedNames, names.encode()))
+        self._call_counter.want(read(ComparedNames, names.encode()))
 
     def _configure(self, order: Configuration, manifest: bytes) -> None:
         used: dict[str, bytes] = {}
@@ -261,11 +263,11 @@ class Worker:
 
         try:
             snapshot = decoder.decode(manifest, get_part, self._memo)
-            snapshot = self._ledger.adapt(attrs.evolve(snapshot, version=order.version), order.slots)
+            snapshot = self._counts.adapt(attrs.evolve(snapshot, version=order.version), order.slots)
             prepared = self._engine.prepare(snapshot)
-            logs.tell_configuration(order.version)
+            logs.set_config_version(order.version)
             self._engine.commit(prepared)
-            self._ledger.watch(self._engine)
+            self._counts.watch(self._engine)
         except ConfigError as error:
             self._refused = str(error)
             return
@@ -284,26 +286,26 @@ class Worker:
             local = Address("127.0.0.1", address.port)
             if is_everywhere(address.host) and local in self._given:
                 self._given.discard(local)
-                while (sock := self._estate.take(local)) is not None:
+                while (sock := self._resources.take(local)) is not None:
                     sock.close()
 
-    def _ejected(self, cluster: str, host: str, ejection: Ejection | None) -> None:
+    def _on_ejection(self, cluster: str, host: str, ejection: Ejection | None) -> None:
         """Tell the other workers, unless so many endpoints fail at once that they notice it themselves."""
-        word: messages.Ejected | messages.EjectionEnded = messages.EjectionEnded(cluster, host)
+        report: messages.Ejected | messages.EjectionEnded = messages.EjectionEnded(cluster, host)
         if ejection is not None:
             seconds = ejection.until - trio.current_time()
-            word = messages.Ejected(cluster, host, ejection.row, ejection.length, seconds)
+            report = messages.Ejected(cluster, host, ejection.row, ejection.length, seconds)
         with suppress(trio.WouldBlock):
-            self._ejections.send_nowait(word)
+            self._events.send_nowait(report)
 
-    def _troubled(self, resource: str, part: str, problem: str) -> None:
+    def _on_trouble(self, resource: str, part: str, problem: str) -> None:
         with suppress(trio.WouldBlock):
-            self._ejections.send_nowait(messages.ResourceProblem(resource, part, problem))
+            self._events.send_nowait(messages.ResourceProblem(resource, part, problem))
 
-    async def _share_ejections(self) -> None:
+    async def _send_events(self) -> None:
         try:
-            async for word in self._told:
-                await self._line.say(word)
+            async for report in self._queued_events:
+                await self._supervisor.send(report)
         except ConnectionLost:
             return
 
@@ -316,7 +318,7 @@ class Worker:
         elif path == messages.CALLS:
             from meshd.telemetry.calls.file import write_calls
 
-            body = b"".join(write_calls(self._kinds.take()))
+            body = b"".join(write_calls(self._call_counter.take()))
         elif path.startswith(messages.PATH):
             body = self._admin.requests(messages.query_of(path)).body
         else:
@@ -334,15 +336,15 @@ class Worker:
             return
 
     async def _report(self) -> None:
-        said = False
-        for report in self._tally.reports():
+        sent = False
+        for report in self._metrics.reports():
             if report:
-                await self._line.say(messages.Counts(), report)
-                said = True
+                await self._supervisor.send(messages.Counts(), report)
+                sent = True
             else:
                 await trio.lowlevel.checkpoint()
-        if not said:
-            await self._line.say(messages.Counts())
+        if not sent:
+            await self._supervisor.send(messages.Counts())
 
     async def _drain(self, drain: Callable[[], Awaitable[None]]) -> None:
         await drain()
@@ -351,7 +353,7 @@ class Worker:
             if self._log is not None:
                 await self._log.flush()
             await self._report()
-            await self._line.say(messages.Drained())
+            await self._supervisor.send(messages.Drained())
         except ConnectionLost:
             return
 
@@ -366,11 +368,11 @@ async def _main(sock: socket.socket) -> None:
     logs.set_up(Logging(start.log_format, start.log_level), always={"worker": start.index + 1})
     freeze_loaded_objects()
     ahead = perf_counter() - trio.current_time()
-    ledger = SharedCounts(first.descriptors[0], Place(start.index, start.count), ahead=ahead)
+    counts = SharedCounts(first.descriptors[0], Place(start.index, start.count), ahead=ahead)
     os.close(first.descriptors[0])
-    trio.lowlevel.add_instrument(ledger)
-    async with open_dependencies() as world:
-        await Worker(channel, world, ledger, start).run()
+    trio.lowlevel.add_instrument(counts)
+    async with open_dependencies() as deps:
+        await Worker(channel, deps, counts, start).run()
 
 
 def main() -> None:

@@ -23,7 +23,7 @@ from meshd.protocol.snapshot.limits import Allowance, Ask, Lease
 MOST_WAITING: Final = 1000
 """Maximum waiting requests of all workers. A worker has one per limit."""
 
-Tell = Callable[[LeaseResponse], None]
+Reply = Callable[[LeaseResponse], None]
 
 
 class RateLimitRelay:
@@ -32,42 +32,42 @@ class RateLimitRelay:
     def __init__(self, pool: LeaseStore) -> None:
         self._pool = pool
         # The whole mutable state: requests that are not processed yet.
-        self._asked, self._questions = trio.open_memory_channel[tuple[LeaseRequest, Tell]](MOST_WAITING)
+        self._queue, self._requests = trio.open_memory_channel[tuple[LeaseRequest, Reply]](MOST_WAITING)
 
-    def hear(self, question: LeaseRequest, tell: Tell) -> None:
+    def handle(self, request: LeaseRequest, reply: Reply) -> None:
         """Add the request of a worker."""
         try:
-            self._asked.send_nowait((question, tell))
+            self._queue.send_nowait((request, reply))
         except trio.WouldBlock:
-            tell(LeaseResponse(question.number, trouble="too many requests are waiting"))
+            reply(LeaseResponse(request.number, trouble="too many requests are waiting"))
 
     async def run(self) -> None:
         """Process the requests of the workers until cancelled."""
         # The worker gets the reason of a failed request. Every other failure is a bug and ends the proxy.
-        async with trio.open_nursery() as lending_nursery:
-            async for question, tell in self._questions:
-                lending_nursery.start_soon(partial(self._ask, question, tell))
+        async with trio.open_nursery() as relay_nursery:
+            async for request, reply in self._requests:
+                relay_nursery.start_soon(partial(self._ask, request, reply))
 
-    async def _ask(self, question: LeaseRequest, tell: Tell) -> None:
+    async def _ask(self, request: LeaseRequest, reply: Reply) -> None:
         try:
-            leases = await self._pool.ask(question.allowance, question.asks)
+            leases = await self._pool.ask(request.allowance, request.asks)
         except MeshdError as error:
-            tell(LeaseResponse(question.number, trouble=str(error) or type(error).__name__))
+            reply(LeaseResponse(request.number, trouble=str(error) or type(error).__name__))
         else:
-            tell(LeaseResponse(question.number, tuple(leases)))
+            reply(LeaseResponse(request.number, tuple(leases)))
 
 
 @attrs.define(eq=False)
 class _Answer:
-    came: trio.Event = attrs.field(factory=trio.Event)
-    lent: LeaseResponse | None = None
+    received: trio.Event = attrs.field(factory=trio.Event)
+    response: LeaseResponse | None = None
 
 
 class SupervisorPool:
     """The worker's side: a ``Pool``."""
 
-    def __init__(self, say: Callable[[LeaseRequest], Awaitable[None]]) -> None:
-        self._say = say
+    def __init__(self, send: Callable[[LeaseRequest], Awaitable[None]]) -> None:
+        self._send = send
         # The whole mutable state: the number of requests, and those without an answer.
         self._count = 0
         self._waiting: dict[int, _Answer] = {}
@@ -78,20 +78,20 @@ class SupervisorPool:
         number = self._count
         answer = self._waiting[number] = _Answer()
         try:
-            await self._say(LeaseRequest(number, allowance, tuple(asks)))
-            await answer.came.wait()
+            await self._send(LeaseRequest(number, allowance, tuple(asks)))
+            await answer.received.wait()
         except ConnectionLost as error:
             raise LeaseStoreError("the supervisor has ended") from error
         finally:
             del self._waiting[number]
-        assert answer.lent is not None
-        if len(answer.lent.leases) != len(asks):
-            raise LeaseStoreError(answer.lent.trouble)
-        return answer.lent.leases
+        assert answer.response is not None
+        if len(answer.response.leases) != len(asks):
+            raise LeaseStoreError(answer.response.trouble)
+        return answer.response.leases
 
-    def hear(self, lent: LeaseResponse) -> None:
+    def handle(self, response: LeaseResponse) -> None:
         """Handle an answer of the supervisor."""
-        answer = self._waiting.get(lent.number)
+        answer = self._waiting.get(response.number)
         if answer is not None:
-            answer.lent = lent
-            answer.came.set()
+            answer.response = response
+            answer.received.set()

@@ -79,7 +79,7 @@ class SharedListener:
             each.sock.close()
 
 
-def listeners_of_supervisor(network: Network, estate: TransferableResources, shared: Listener) -> list[Listener]:
+def listeners_of_supervisor(network: Network, resources: TransferableResources, shared: Listener) -> list[Listener]:
     """Listeners with which the supervisor itself accepts, while no worker uses an address. Do not close them."""
     assert isinstance(network, SocketNetwork)
     assert isinstance(shared, SharedListener)
@@ -88,19 +88,19 @@ def listeners_of_supervisor(network: Network, estate: TransferableResources, sha
         sock.settimeout(0)
         return network.hold(sock, shared.address)
 
-    return [SocketListener(each.sock, each.address, adopt, opening=estate.opening) for each in shared.sockets]
+    return [SocketListener(each.sock, each.address, adopt, opening=resources.opening) for each in shared.sockets]
 
 
 class SharedNetwork:
     """A ``Network`` that listens for workers.
 
     Args:
-        estate: The sockets from a predecessor, and for a successor.
+        resources: The sockets from a predecessor, and for a successor.
         count: The number of workers, as far as it is known.
     """
 
-    def __init__(self, estate: TransferableResources, count: int) -> None:
-        self._estate = estate
+    def __init__(self, resources: TransferableResources, count: int) -> None:
+        self._resources = resources
         # The whole mutable state.
         self._count = count
         self._listeners: list[SharedListener] = []
@@ -113,7 +113,7 @@ class SharedNetwork:
         """See ``Network``."""
 
         def bind(own: Address) -> BoundSocket:
-            taken = self._estate.take(own)
+            taken = self._resources.take(own)
             if taken is None and self.opening is not None and not self.opening.is_set():
                 # While a predecessor serves, no process would accept connections from a new socket. This worker shares
                 # the first one.
@@ -121,7 +121,7 @@ class SharedNetwork:
             return self._use(own, taken or open_listener(own, backlog, reuse_port=True), backlog)
 
         # First bind without SO_REUSEPORT. Otherwise the kernel would not report that another program uses the address.
-        first = self._use(address, self._estate.take(address) or self._open(address, backlog), backlog)
+        first = self._use(address, self._resources.take(address) or self._open(address, backlog), backlog)
         sockets = [first]
         try:
             first.sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
@@ -163,13 +163,13 @@ class SharedNetwork:
         sock.listen(backlog)
         SocketOptions().apply(sock)
         bound = BoundSocket(Address(address.host, sock.getsockname()[1]), sock)
-        self._estate.use(bound, sock.close)
+        self._resources.use(bound, sock.close)
         return bound
 
     @property
     def opening(self) -> trio.Event | None:
         """Until it is set, no worker accepts, see ``TransferableResources``; None: they may accept at once."""
-        return self._estate.opening
+        return self._resources.opening
 
     @property
     def listeners(self) -> tuple[SharedListener, ...]:

@@ -36,7 +36,7 @@ from meshd.app.workers import limits as workers_limits
 from meshd.app.workers import messages
 from meshd.app.workers.handle import COMMAND, DesiredConfiguration, WorkerHandle
 from meshd.app.workers.limits import Place, Slots, clear, make_memory
-from meshd.app.workers.messages import Credentials, Start, Word
+from meshd.app.workers.messages import Credentials, Report, Start
 from meshd.app.workers.pages import WorkerAdminPages
 from meshd.app.workers.relay import RateLimitRelay
 from meshd.app.workers.sockets import SharedListener, SharedNetwork
@@ -64,12 +64,12 @@ SECONDS = 1.0
 
 WATCH_INTERVAL = 1 * SECONDS
 """Seconds between two checks for a new certificate. It is renewed hours before the old one expires."""
-HELD = 1 * SECONDS
+MAX_BACKLOG_WAIT = 1 * SECONDS
 """Seconds for which new connections may wait for the successor of a worker.
 
 Afterwards the other workers get them.
 """
-SETTLING = 10 * SECONDS
+APPLY_TIMEOUT = 10 * SECONDS
 """Seconds for a worker to compile a configuration. With ten thousand services it takes some seconds."""
 NO_MEMORY = -1
 
@@ -94,14 +94,14 @@ class WorkerSupervisorSettings:
 class WorkerSupervisor:
     """Created by a proxy with workers. ``run`` belongs in its nursery."""
 
-    def __init__(self, engine: Engine, network: SharedNetwork, staffing: WorkerSupervisorSettings) -> None:
+    def __init__(self, engine: Engine, network: SharedNetwork, settings: WorkerSupervisorSettings) -> None:
         """``engine`` checks configurations and never runs. ``network`` is the one on which it listens."""
         self._engine = engine
         self._network = network
-        self._staffing = staffing
+        self._settings = settings
         registry = engine.world.registry
         self._totals = Totals(registry)
-        self._lending = RateLimitRelay(engine.world.pool or NoLeaseStore())
+        self._relay = RateLimitRelay(engine.world.pool or NoLeaseStore())
         self._restarted = registry.counter(
             "meshd_workers_restarted_total", "Workers that ended unexpectedly and were replaced."
         ).labels()
@@ -109,31 +109,31 @@ class WorkerSupervisor:
         # The rest of the mutable state: the workers and their shared memory, once their number is known; their desired
         # configuration and log level; what they record of calls; whether all of them have served once; and whether the
         # proxy is stopping.
-        self._members: tuple[WorkerHandle, ...] = ()
-        self.looking = WorkerAdminPages(engine, lambda: self._members)
-        self._hired = trio.Event()
-        self.ledger = NO_MEMORY
+        self._workers: tuple[WorkerHandle, ...] = ()
+        self._pages = WorkerAdminPages(engine, lambda: self._workers)
+        self._workers_created = trio.Event()
+        self.shared_memory = NO_MEMORY
         self._slots = Slots()
         self._memo = encoder.EncodeMemo()
         self._identity: Identity | None = None
         self.wanted = DesiredConfiguration()
-        self._level = staffing.log_level
+        self._level = settings.log_level
         self._counted = ""
         self._complete = False
         self._ending = False
-        if staffing.count != AUTO:
-            self._hire(staffing.count)
+        if settings.count != AUTO:
+            self._create_workers(settings.count)
 
-    def _hire(self, count: int) -> None:
+    def _create_workers(self, count: int) -> None:
         self._network.grow(count)
-        self.ledger = make_memory(count)
-        self._members = tuple(WorkerHandle(Place(index, count), self, self._staffing.command) for index in range(count))
-        self._hired.set()
+        self.shared_memory = make_memory(count)
+        self._workers = tuple(WorkerHandle(Place(index, count), self, self._settings.command) for index in range(count))
+        self._workers_created.set()
 
     @property
     def count(self) -> int:
         """The number of workers; 0 while it is not known."""
-        return len(self._members)
+        return len(self._workers)
 
     # The functions for members (``SupervisorServices``).
 
@@ -144,48 +144,48 @@ class WorkerSupervisor:
 
     def start(self, place: Place) -> Start:
         """See ``SupervisorServices``."""
-        world = self._engine.world
-        limits = workers_limits.limits_of(Limits(world.http_limits, world.limits), place, supervisor=resident())
+        deps = self._engine.world
+        limits = workers_limits.limits_of(Limits(deps.http_limits, deps.limits), place, supervisor=resident())
         return Start(
             index=place.index,
             count=place.count,
             http_limits=limits.http,
             proxy_limits=limits.proxy,
-            bindings=world.bindings,
-            log_format=self._staffing.log_format,
+            bindings=deps.bindings,
+            log_format=self._settings.log_format,
             log_level=self._level,
-            access_log=world.log_writer is not None,
-            redis_logins=world.redis_logins,
-            adapters=world.adapters,
-            lists=world.lists,
+            access_log=deps.log_writer is not None,
+            redis_logins=deps.redis_logins,
+            adapters=deps.adapters,
+            lists=deps.lists,
             counted=self._counted,
             held=self._network.opening is not None and not self._network.opening.is_set(),
         )
 
-    def hear(self, place: Place, word: Word, behind: bytes) -> None:
+    def handle(self, place: Place, report: Report, payload: bytes) -> None:
         """See ``SupervisorServices``."""
-        match word:
+        match report:
             case messages.Counts():
-                if behind:
-                    self._totals.add(place.index, behind)
+                if payload:
+                    self._totals.add(place.index, payload)
             case messages.Lines():
                 if self._engine.world.log_writer is not None:
-                    self._engine.world.log_writer.append(behind)
+                    self._engine.world.log_writer.append(payload)
             case messages.Ejected(cluster, host, row, length, seconds):
                 ejection = Ejection(row, length, trio.current_time() + seconds)
                 self._engine.world.on_ejection(cluster, host, ejection)
-                for member in self._members:
-                    if member.place != place:
-                        member.tell(messages.Eject(cluster, host, row))
+                for worker in self._workers:
+                    if worker.place != place:
+                        worker.send(messages.Eject(cluster, host, row))
             case messages.EjectionEnded(cluster, host):
                 self._engine.world.on_ejection(cluster, host, None)
             case messages.ResourceProblem(resource, part, problem):
                 self._engine.world.on_trouble(resource, part, problem)
             case messages.LeaseRequest():
-                member = self._members[place.index]
-                self._lending.hear(word, partial(member.reply, member.pid))
+                worker = self._workers[place.index]
+                self._relay.handle(report, partial(worker.reply, worker.pid))
             case _:
-                raise ConfigError(f"unexpected message {type(word).__name__}")
+                raise ConfigError(f"unexpected message {type(report).__name__}")
 
     # Configuration.
 
@@ -200,9 +200,9 @@ class WorkerSupervisor:
         """
         encoded = encoder.encode(snapshot, self._memo)
         self._memo.turn()
-        if not self._members:
+        if not self._workers:
             try:
-                self._hire(workers_for(snapshot.concurrency, self._staffing.most))
+                self._create_workers(workers_for(snapshot.concurrency, self._settings.most))
             except OSError as error:
                 raise ConfigError(f"cannot listen for several workers: {error.strerror or error}") from error
         return encoded
@@ -211,25 +211,25 @@ class WorkerSupervisor:
         """Let all workers run a snapshot that the engine has accepted."""
         slots = self._slots.assign(snapshot)
         wanted = self.wanted
-        self._want(
+        self._publish(
             DesiredConfiguration(
                 wanted.serial, snapshot.version, encoded.manifest, encoded.parts, slots, wanted.credentials
             )
         )
 
-    def _want(self, wanted: DesiredConfiguration) -> None:
-        self._identity = self._staffing.identity.current
-        credentials = Credentials(self._identity, _materials(self._staffing.secrets))
+    def _publish(self, wanted: DesiredConfiguration) -> None:
+        self._identity = self._settings.identity.current
+        credentials = Credentials(self._identity, _materials(self._settings.secrets))
         self.wanted = attrs.evolve(wanted, serial=wanted.serial + 1, credentials=credentials)
-        for member in self._members:
-            member.look()
+        for worker in self._workers:
+            worker.wake()
 
     async def wait_done(self) -> None:
         """Wait until every running worker has the current snapshot, but not longer than a limit."""
         serial = self.wanted.serial
-        with trio.move_on_after(SETTLING):
-            for member in self._members:
-                await member.wait_done(serial)
+        with trio.move_on_after(APPLY_TIMEOUT):
+            for worker in self._workers:
+                await worker.wait_done(serial)
 
     # Running.
 
@@ -241,60 +241,60 @@ class WorkerSupervisor:
         """
         try:
             # The end of a worker is handled. Every other failure in this nursery ends the proxy.
-            async with trio.open_nursery() as crew_nursery:
-                crew_nursery.start_soon(self._watch)
-                crew_nursery.start_soon(self._open)
-                crew_nursery.start_soon(self._lending.run)
+            async with trio.open_nursery() as workers_nursery:
+                workers_nursery.start_soon(self._watch)
+                workers_nursery.start_soon(self._open)
+                workers_nursery.start_soon(self._relay.run)
                 task_status.started()
-                await self._hired.wait()
-                for member in self._members:
-                    crew_nursery.start_soon(self._keep, member)
+                await self._workers_created.wait()
+                for worker in self._workers:
+                    workers_nursery.start_soon(self._supervise, worker)
         finally:
-            if self.ledger != NO_MEMORY:
-                os.close(self.ledger)
+            if self.shared_memory != NO_MEMORY:
+                os.close(self.shared_memory)
 
     async def _open(self) -> None:
         if self._network.opening is not None:
             await self._network.opening.wait()
-            for member in self._members:
-                member.tell(messages.Open())
+            for worker in self._workers:
+                worker.send(messages.Open())
 
     async def _watch(self) -> None:
         while True:
             await trio.sleep(WATCH_INTERVAL)
-            if self._staffing.identity.current is not self._identity:
-                self._want(self.wanted)
+            if self._settings.identity.current is not self._identity:
+                self._publish(self.wanted)
 
-    async def _keep(self, member: WorkerHandle) -> None:
-        ends = RestartBackoff()
+    async def _supervise(self, worker: WorkerHandle) -> None:
+        backoff = RestartBackoff()
         while True:
             began = trio.current_time()
             try:
-                how = await member.live()
+                how = await worker.live()
             except OSError as error:
                 how = f"it cannot be started: {(error.strerror or str(error)).lower()}"
             if self._ending:
                 return
-            self._totals.forget(member.place.index)
-            clear(self.ledger, member.place)
+            self._totals.forget(worker.place.index)
+            clear(self.shared_memory, worker.place)
             self._restarted.inc()
-            delay = ends.note(trio.current_time() - began)
-            if ends.hopeless and not member.served:
-                raise StartError(f"worker {member.place.index + 1} does not start ({how}); see its own log lines")
+            delay = backoff.record_exit(trio.current_time() - began)
+            if backoff.exhausted and not worker.served:
+                raise StartError(f"worker {worker.place.index + 1} does not start ({how}); see its own log lines")
             logger.warning(
                 "a worker has ended; a new process replaces it",
-                extra={"worker": member.place.index + 1, "reason": how, "delay": delay},
+                extra={"worker": worker.place.index + 1, "reason": how, "delay": delay},
             )
-            if delay > HELD:
+            if delay > MAX_BACKLOG_WAIT:
                 for listener in self.listeners:
-                    listener.give_up(member.place.index)
+                    listener.give_up(worker.place.index)
             await trio.sleep(delay)
 
     def expect_end(self) -> None:
         """The proxy is about to stop: if this process ends now, the workers end at once, too."""
         self._ending = True
-        for member in self._members:
-            member.tell(messages.Ending())
+        for worker in self._workers:
+            worker.send(messages.Ending())
 
     async def drain(self) -> None:
         """Drain all workers; see ``Engine.drain``."""
@@ -304,16 +304,16 @@ class WorkerSupervisor:
         """Drain all workers while another process accepts in our place; see ``Engine.hand_over``."""
         await self._end(self._engine.hand_over, succeeded=True)
 
-    async def _end(self, let_go: Callable[[], Awaitable[None]], *, succeeded: bool) -> None:
+    async def _end(self, stop_engine: Callable[[], Awaitable[None]], *, succeeded: bool) -> None:
         self._ending = True
         # The engines limit the time themselves. The supervisor's engine has no requests and only closes its sockets.
         async with trio.open_nursery() as drain_nursery:
-            drain_nursery.start_soon(let_go)
-            for member in self._members:
-                drain_nursery.start_soon(partial(member.drain, succeeded=succeeded))
+            drain_nursery.start_soon(stop_engine)
+            for worker in self._workers:
+                drain_nursery.start_soon(partial(worker.drain, succeeded=succeeded))
 
     def _serving(self) -> int:
-        return sum(1 for member in self._members if not member.waiting)
+        return sum(1 for worker in self._workers if not worker.waiting)
 
     @property
     def ready(self) -> Readiness:
@@ -322,10 +322,10 @@ class WorkerSupervisor:
             return Readiness("draining")
         if self._engine.live is None:
             return Readiness("no configuration yet")
-        waiting = [member.waiting for member in self._members if member.waiting]
+        waiting = [worker.waiting for worker in self._workers if worker.waiting]
         if not waiting:
             self._complete = True
-        elif not self._complete or len(waiting) == len(self._members):
+        elif not self._complete or len(waiting) == len(self._workers):
             return Readiness(waiting[0])
         return Readiness()
 
@@ -334,8 +334,8 @@ class WorkerSupervisor:
     def set_level(self, level: str) -> None:
         """Set the log level of the workers."""
         self._level = level
-        for member in self._members:
-            member.tell(messages.Level(level))
+        for worker in self._workers:
+            worker.send(messages.Level(level))
 
     def reopen_logs(self) -> None:
         """See ``DataPlane``: the supervisor writes the access log."""
@@ -345,20 +345,20 @@ class WorkerSupervisor:
         from meshd.protocol.messages.proxy import write
 
         self._counted = write(names).decode() if names is not None else ""
-        for member in self._members:
-            member.tell(messages.CountCalls(self._counted))
+        for worker in self._workers:
+            worker.send(messages.CountCalls(self._counted))
 
     async def kinds_of_calls(self) -> list[RecordedCalls]:
         """See ``DataPlane``."""
-        return await self.looking.kinds_of_calls()
+        return await self._pages.kinds_of_calls()
 
     async def requests(self, query: Query) -> Page:
         """See ``DataPlane``."""
-        return await self.looking.requests(query)
+        return await self._pages.requests(query)
 
     def pages(self) -> dict[str, Action]:
         """Admin pages that the workers serve, not the supervisor."""
-        return {**self.looking.pages(), "/drain": Action(self.drain_page, changes=True)}
+        return {**self._pages.pages(), "/drain": Action(self.drain_page, changes=True)}
 
     async def drain_page(self, _query: Query) -> Page:
         """Drain, and respond when it has finished."""
@@ -378,27 +378,27 @@ def _materials(secrets: Mapping[str, Secret]) -> tuple[SecretMaterial, ...]:
 # Creates the workers of a proxy.
 
 
-def share(estate: TransferableResources, workers: int) -> SharedNetwork:
+def share(resources: TransferableResources, workers: int) -> SharedNetwork:
     """A network that listens for this number of workers. With ``AUTO``, it grows when the number is known.
 
     Raises:
         StartError: this system cannot distribute connections to several processes.
     """
     if not sys.platform.startswith("linux"):
-        said = workers or "auto"
+        value = workers or "auto"
         raise StartError(
-            f"--workers {said} needs Linux, which distributes connections to several processes; omit the flag"
+            f"--workers {value} needs Linux, which distributes connections to several processes; omit the flag"
         )
-    return SharedNetwork(estate, workers or 1)
+    return SharedNetwork(resources, workers or 1)
 
 
 def create_workers(
     settings: ProxySettings, most: int, engine: Engine, network: SharedNetwork, feed: Feed
 ) -> WorkerSupervisor:
     """The workers. They have not started yet."""
-    said = settings.logging
+    logs = settings.logging
     return WorkerSupervisor(
         engine,
         network,
-        WorkerSupervisorSettings(settings.workers, feed.identity, feed.secrets, said.format, said.level, most),
+        WorkerSupervisorSettings(settings.workers, feed.identity, feed.secrets, logs.format, logs.level, most),
     )

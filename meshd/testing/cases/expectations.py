@@ -25,11 +25,13 @@ def policy_of(explanation: Explanation) -> str:
     return deciding[-1].rpartition(" ")[2] if deciding else ""
 
 
-def judge(expect: Expect, decided: Explanation) -> Iterator[Mismatch]:
+def judge(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
     """The differences to the expected decisions. Fields have the same names as in the file."""
     for name in fields_with_values(expect, DECISION):
         yield from (
-            JUDGES[name](expect, decided) if name in JUDGES else _judge_text(name, expect, decided.hops[0].decision)
+            JUDGES[name](expect, explanation)
+            if name in JUDGES
+            else _judge_text(name, expect, explanation.hops[0].decision)
         )
 
 
@@ -49,13 +51,13 @@ def _judge_text(name: str, expect: Expect, decision: Decision) -> Iterator[Misma
         yield Mismatch(name, expected or NOTHING, values[name] or NOTHING)
 
 
-def _judge_verdict(expect: Expect, decided: Explanation) -> Iterator[Mismatch]:
-    if decided.verdict != expect.verdict:
-        yield Mismatch("verdict", expect.verdict or "", decided.verdict.value)
+def _judge_verdict(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
+    if explanation.verdict != expect.verdict:
+        yield Mismatch("verdict", expect.verdict or "", explanation.verdict.value)
 
 
-def _judge_route(expect: Expect, decided: Explanation) -> Iterator[Mismatch]:
-    wanted, route = expect.route or Route(), decided.hops[0].decision.route
+def _judge_route(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
+    wanted, route = expect.route or Route(), explanation.hops[0].decision.route
     resource = route.resource if route is not None else ""
     if wanted.resource is not None and _full(wanted.resource) != resource:
         yield Mismatch("route", wanted.resource or NOTHING, resource or NOTHING)
@@ -66,9 +68,9 @@ def _judge_route(expect: Expect, decided: Explanation) -> Iterator[Mismatch]:
         yield Mismatch("route.name", wanted.name, NOTHING if route is None else route.name or NOTHING)
 
 
-def _judge_destination(expect: Expect, decided: Explanation) -> Iterator[Mismatch]:
-    got = [destination(share.cluster) for share in decided.hops[0].decision.shares] or [
-        destination(decided.hops[0].decision.cluster)
+def _judge_destination(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
+    got = [destination(share.cluster) for share in explanation.hops[0].decision.shares] or [
+        destination(explanation.hops[0].decision.cluster)
     ]
     host, slash, subset = (expect.destination or "").partition("/")
     wanted = f"{resolve(host, 'default')}{slash}{subset}"
@@ -78,20 +80,20 @@ def _judge_destination(expect: Expect, decided: Explanation) -> Iterator[Mismatc
         )
 
 
-def _judge_policy(expect: Expect, decided: Explanation) -> Iterator[Mismatch]:
-    wanted, got = expect.policy or "", policy_of(decided)
+def _judge_policy(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
+    wanted, got = expect.policy or "", policy_of(explanation)
     if wanted != (got if "/" in wanted or not got else got.partition("/")[2]):
         yield Mismatch("policy", wanted or NOTHING, got or NOTHING)
 
 
-def _judge_timeout(expect: Expect, decided: Explanation) -> Iterator[Mismatch]:
-    wanted, got = expect.timeout or 0.0, decided.hops[0].decision.timeout
+def _judge_timeout(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
+    wanted, got = expect.timeout or 0.0, explanation.hops[0].decision.timeout
     if abs(wanted - got) >= MILLISECOND:
         yield Mismatch("timeout", _seconds(wanted), _seconds(got))
 
 
-def _judge_retries(expect: Expect, decided: Explanation) -> Iterator[Mismatch]:
-    wanted, got = expect.retries, decided.hops[0].decision.retry
+def _judge_retries(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
+    wanted, got = expect.retries, explanation.hops[0].decision.retry
     assert wanted is not None
     attempts, on = (got.attempts, got.on) if got is not None else (0, ())
     if wanted.attempts is not None and wanted.attempts != attempts:

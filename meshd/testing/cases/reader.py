@@ -27,8 +27,8 @@ from meshd.testing.cases.schema import (
     Case,
     Expect,
     MeshTest,
+    expand,
     fields_with_values,
-    written_out,
 )
 from meshd.testing.client import PROTOCOLS, Call
 from meshd.testing.config import yaml_files
@@ -49,7 +49,7 @@ VERDICTS: Final = (
 SERVED_PROTOCOLS: Final = ("http", "http2", "grpc")
 MODES: Final = ("mutual", "simple", "disable")
 MOST_TIMES: Final = 100_000
-_LOOKS_LIKE_ONE: Final = re.compile(r"^\s*[\"']?kind[\"']?:\s*[\"']?MeshTest\b", re.MULTILINE)
+_KIND_LINE: Final = re.compile(r"^\s*[\"']?kind[\"']?:\s*[\"']?MeshTest\b", re.MULTILINE)
 
 Path_ = tuple[str | int, ...]
 
@@ -97,18 +97,18 @@ def read(paths: Iterable[Path]) -> Read:
                 findings.append(Finding(CANNOT_BE_READ, Level.ERROR, why, origin=Origin(str(file))))
                 continue
             # Most files in a directory of configuration are not test files.
-            if path.is_dir() and not _looks_like_one(text):
+            if path.is_dir() and not _has_mesh_test(text):
                 continue
             _read_file(file, text, converter, suites, findings)
     return Read(tuple(suites), tuple(findings))
 
 
-def _looks_like_one(source: bytes) -> bool:
+def _has_mesh_test(source: bytes) -> bool:
     try:
         text = read_text(source)
     except NotText:  # The kind is ASCII in every encoding. Errors in the rest are reported later.
         text = source.decode("ascii", "replace")
-    return _LOOKS_LIKE_ONE.search(text) is not None
+    return _KIND_LINE.search(text) is not None
 
 
 def _read_file(file: Path, text: bytes, converter: Converter, suites: list[Suite], findings: list[Finding]) -> None:
@@ -121,7 +121,7 @@ def _read_file(file: Path, text: bytes, converter: Converter, suites: list[Suite
             continue
         test, problems = _structure(tree.value, converter)
         if test is not None:
-            problems = (*_wrong_with_paths(test, file), *_wrong_with(test))
+            problems = (*_check_paths(test, file), *_check_test(test))
         if test is not None and not problems:
             metadata = tree.value.get("metadata")
             name = metadata.get("name") if isinstance(metadata, dict) else None
@@ -137,7 +137,7 @@ def _structure(value: dict[str, Any], converter: Converter) -> tuple[MeshTest | 
     _, found = converter.structure(value.get("metadata"), Metadata, ("metadata",))
     problems += found
     body = {name: each for name, each in value.items() if name not in ENVELOPE}
-    test, found = converter.structure(written_out(body), MeshTest)
+    test, found = converter.structure(expand(body), MeshTest)
     problems += found
     errors = tuple(each for each in problems if each.level is Level.ERROR)
     return (None if errors else test), errors
@@ -149,13 +149,13 @@ def _finding(problem: Problem, tree: Tree, file: Path) -> Finding:
     return Finding(problem.code or SCHEMA_ERROR, Level.ERROR, problem.message, KIND, origin, format_path(problem.path))
 
 
-def _wrong_with_paths(test: MeshTest, file: Path) -> Iterator[Problem]:
+def _check_paths(test: MeshTest, file: Path) -> Iterator[Problem]:
     for index, path in enumerate(test.config or ()):
         if not (file.parent / path).exists():
             yield error(("config", index), f"no file or directory {path!r} from {file.parent}")
 
 
-def _wrong_with(test: MeshTest) -> Iterator[Problem]:
+def _check_test(test: MeshTest) -> Iterator[Problem]:
     """Rules that the types cannot express."""
     if not test.cases:
         yield error(("cases",), "there is no case in it")
@@ -165,11 +165,11 @@ def _wrong_with(test: MeshTest) -> Iterator[Problem]:
         if case.name in names:
             yield error((*path, "name"), f"this is also the name of case {names[case.name] + 1}")
         names[case.name] = index
-        yield from _wrong_with_case(case, path)
+        yield from _check_case(case, path)
     for name, service in test.services.items():
-        yield from _wrong_with_answers(service.answers, ("services", name, "answers"))
+        yield from _check_answers(service.answers, ("services", name, "answers"))
         for version, answers in service.versions.items():
-            yield from _wrong_with_answers(answers, ("services", name, "versions", version))
+            yield from _check_answers(answers, ("services", name, "versions", version))
         wrong = topology.misnamed(name, service.namespace, service.account or name, service.versions)
         if wrong:
             yield error(("services", name), wrong, at_value=False)
@@ -181,7 +181,7 @@ def _wrong_with(test: MeshTest) -> Iterator[Problem]:
             yield error(("services", name), "give answers, or versions with an answer each, not both")
 
 
-def _wrong_with_case(case: Case, path: Path_) -> Iterator[Problem]:
+def _check_case(case: Case, path: Path_) -> Iterator[Problem]:
     try:
         Call.of(case.call)
     except ValueError as failure:
@@ -196,12 +196,12 @@ def _wrong_with_case(case: Case, path: Path_) -> Iterator[Problem]:
         yield error((*path, "claims"), "they become the header authorization, which this case already has")
     if not fields_with_values(case.expect, (*BEHAVIOUR, *DECISION)):
         yield error((*path, "expect"), "this case has no expectations")
-    yield from _wrong_with_expect(case, (*path, "expect"))
+    yield from _check_expect(case, (*path, "expect"))
     for name, given in case.given.items():
-        yield from _wrong_with_answers(given.answers, (*path, "given", name, "answers"))
+        yield from _check_answers(given.answers, (*path, "given", name, "answers"))
 
 
-def _wrong_with_expect(case: Case, path: Path_) -> Iterator[Problem]:
+def _check_expect(case: Case, path: Path_) -> Iterator[Problem]:
     expect = case.expect
     for name, choices, value in (("verdict", VERDICTS, expect.verdict), ("mtls", MODES, expect.mtls)):
         if value is not None and value not in choices:
@@ -238,7 +238,7 @@ def _all_texts(expect: Expect) -> Iterator[tuple[Path_, Text]]:
             yield (name,), getattr(expect, name)
 
 
-def _wrong_with_answers(answers: Sequence[Any], path: Path_) -> Iterator[Problem]:
+def _check_answers(answers: Sequence[Any], path: Path_) -> Iterator[Problem]:
     for index, answer in enumerate(answers):
         if not 200 <= answer.status <= 599:
             yield error(

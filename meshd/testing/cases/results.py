@@ -66,9 +66,9 @@ NAMES = 60
 """Maximum width of the names' column."""
 
 
-def text(played: Sequence[SuiteResult]) -> Iterator[str]:
+def text(results: Sequence[SuiteResult]) -> Iterator[str]:
     """Lines for people: all cases, and the differences to the expectations."""
-    for each in played:
+    for each in results:
         yield f"{each.suite.file}: {printable(each.suite.name)}"
         for finding in each.findings:
             yield f"  {finding}"
@@ -77,11 +77,11 @@ def text(played: Sequence[SuiteResult]) -> Iterator[str]:
         yield ""
 
 
-def summary(played: Sequence[SuiteResult], seconds: float) -> str:
+def summary(results: Sequence[SuiteResult], seconds: float) -> str:
     """The last line."""
-    outcomes = [outcome for each in played for outcome in each.outcomes]
+    outcomes = [outcome for each in results for outcome in each.outcomes]
     failed = sum(not outcome.passed for outcome in outcomes)
-    unusable = sum(bool(each.findings) for each in played)
+    unusable = sum(bool(each.findings) for each in results)
     parts = [f"{failed} failed"] if failed else []
     parts.append(f"{len(outcomes) - failed} passed")
     if unusable:
@@ -117,10 +117,10 @@ def details(outcome: Outcome) -> Iterator[str]:
         yield from (f"  {line}" for line in outcome.why[1:] if line)
 
 
-def to_json(played: Iterable[SuiteResult]) -> list[dict[str, Any]]:
+def to_json(results: Iterable[SuiteResult]) -> list[dict[str, Any]]:
     """One dictionary for each case, and for each document without a valid configuration."""
     rows: list[dict[str, Any]] = []
-    for each in played:
+    for each in results:
         if each.findings:
             rows.append(
                 {
@@ -152,10 +152,10 @@ def _row(outcome: Outcome) -> dict[str, Any]:
     }
 
 
-def junit(played: Iterable[SuiteResult]) -> str:
+def junit(results: Iterable[SuiteResult]) -> str:
     """The XML for build servers: a suite for each document, with its cases."""
     root = ElementTree.Element("testsuites", name="meshd test")
-    for each in played:
+    for each in results:
         wrong = [outcome for outcome in each.outcomes if not outcome.passed]
         errors = sum(bool(outcome.error) for outcome in wrong) + bool(each.findings)
         suite = ElementTree.SubElement(

@@ -55,7 +55,7 @@ from meshd.testing.workloads import Workload
 
 
 @attrs.frozen(eq=False)
-class Asked:
+class ProxyCall:
     """A call, and the first proxy on its path."""
 
     method: str
@@ -67,34 +67,34 @@ class Asked:
     mode: Direction
 
 
-def ask(mesh: Mesh, documents: tuple[Document, ...], asked: Asked) -> Explanation:
+def ask(mesh: Mesh, documents: tuple[Document, ...], proxy_call: ProxyCall) -> Explanation:
     """The decisions about a call, hop by hop.
 
     Raises:
         ConfigError: the call is not valid.
         RuntimeError: the control plane does not run, or does not know the proxy.
     """
-    published = mesh.control.office.publisher.mesh
-    scope = _scope(mesh, asked.proxy)
+    published = mesh.control.components.publisher.mesh
+    scope = _scope(mesh, proxy_call.proxy)
     if published is None or scope is None:
-        raise RuntimeError(f"the control plane does not know {asked.proxy.name}")
-    world = MeshConfiguration(documents, published, complete=True)
-    told = RequestOptions(headers=asked.headers, address=_address(world.snapshot(scope), asked))
-    question = ExplainRequest(asked.method, asked.url, mode=asked.mode.value, told=told)
-    view = DecidingProxy(asked.mode, scope, asked.name)
-    hops = trace_hops(world, view, infer_call_addresses(question.call(), view))
-    located = tuple(attrs.evolve(hop, decision=world.places.locate(hop.decision)) for hop in hops)
+        raise RuntimeError(f"the control plane does not know {proxy_call.proxy.name}")
+    config = MeshConfiguration(documents, published, complete=True)
+    options = RequestOptions(headers=proxy_call.headers, address=_address(config.snapshot(scope), proxy_call))
+    question = ExplainRequest(proxy_call.method, proxy_call.url, mode=proxy_call.mode.value, told=options)
+    view = DecidingProxy(proxy_call.mode, scope, proxy_call.name)
+    hops = trace_hops(config, view, infer_call_addresses(question.call(), view))
+    located = tuple(attrs.evolve(hop, decision=config.places.locate(hop.decision)) for hop in hops)
     return Explanation(question, located)
 
 
-def _address(snapshot: Snapshot, asked: Asked) -> str:
+def _address(snapshot: Snapshot, proxy_call: ProxyCall) -> str:
     """The destination of the call's connection, "" for the address in its URL.
 
     Applications connect to their sidecar's own port. For a host without a port, it uses the only service port that it
     knows.
     """
-    url = urlsplit(asked.url)
-    if asked.mode is not Direction.OUTBOUND or url.port is not None:
+    url = urlsplit(proxy_call.url)
+    if proxy_call.mode is not Direction.OUTBOUND or url.port is not None:
         return ""
     known = knowing_tables(snapshot.route_tables, (url.hostname or "").encode())
     return f":{known[0].name}" if len(known) == 1 else ""
@@ -102,7 +102,7 @@ def _address(snapshot: Snapshot, asked: Asked) -> str:
 
 def _scope(mesh: Mesh, proxy: ProxyProcess) -> ProxyAttributes | None:
     name = proxy.status.node
-    return next((node.scope for node in mesh.control.office.nodes if node.key.name == name), None)
+    return next((node.scope for node in mesh.control.components.nodes if node.key.name == name), None)
 
 
 # Runs test cases. Each YAML document gets its own mesh with the real data plane and simulated time.
@@ -143,14 +143,14 @@ def play(suite: Suite, chosen: Sequence[Case], options: Options) -> SuiteResult:
         documents = with_test_issuer(documents)
 
     async def inside(mesh: Mesh) -> tuple[Outcome, ...]:
-        stage = _Stage(suite, mesh, documents)
-        return tuple([await stage.play(case) for case in chosen])
+        runner = _CaseRunner(suite, mesh, documents)
+        return tuple([await runner.play(case) for case in chosen])
 
     seed = suite.test.seed if options.seed is None else options.seed
     return SuiteResult(suite, run_mesh(inside, seed, beside=suite.file.parent))
 
 
-class _Stage:
+class _CaseRunner:
     """A mesh with the workloads for the cases. Each one is added when the first case needs it."""
 
     def __init__(self, suite: Suite, mesh: Mesh, documents: tuple[Document, ...]) -> None:
@@ -169,14 +169,14 @@ class _Stage:
         outcome = Outcome(self._suite, case, self._suite.place(*path))
         try:
             self._prepare(case)
-            outcome = await self._played(case, outcome, path)
+            outcome = await self._run_case(case, outcome, path)
         except InvalidTestCase as failure:
             outcome = attrs.evolve(outcome, error=f"{self._suite.place(*path, *failure.path)}: {failure}")
         except (MeshdError, RuntimeError) as failure:
             outcome = attrs.evolve(outcome, error=str(failure))
         return attrs.evolve(outcome, took=_real_time() - began)
 
-    async def _played(self, case: Case, outcome: Outcome, path: tuple[str | int, ...]) -> Outcome:
+    async def _run_case(self, case: Case, outcome: Outcome, path: tuple[str | int, ...]) -> Outcome:
         answers: list[Answer] = []
         mismatches: list[Mismatch] = []
         lost = ""
@@ -199,7 +199,7 @@ class _Stage:
         return attrs.evolve(
             outcome,
             failures=failures,
-            story=_story(answers) or (f"no answer: {lost}" if lost else ""),
+            story=_describe(answers) or (f"no answer: {lost}" if lost else ""),
             why=_why(explained) if failures and explained is not None else (),
         )
 
@@ -214,19 +214,19 @@ class _Stage:
         if case.through:
             self._add_gateway(case.through)
         elif case.from_ != OUTSIDE and topology.find(case.from_, self._mesh.services) is None:
-            everybody = [*self._mesh.services, *(each.name for each in self._mesh.workloads)]
-            hint = suggestion(case.from_, everybody)
+            names = [*self._mesh.services, *(each.name for each in self._mesh.workloads)]
+            hint = suggestion(case.from_, names)
             raise InvalidTestCase(
                 f"there is no service or workload {case.from_!r}{hint}; add it under `services`", "from"
             )
-        self._name_others()
+        self._add_names()
         for service in self._mesh.services.values():
-            self._direct(service.name, self._test.services.get(service.name, Service()))
+            self._set_responses(service.name, self._test.services.get(service.name, Service()))
         for name, given in case.given.items():
             if topology.find(name, self._mesh.services) is None:
                 hint = suggestion(name, self._mesh.services)
                 raise InvalidTestCase(f"this case has no service {name!r}{hint}", "given", name)
-            self._direct(name, given)
+            self._set_responses(name, given)
 
     def _add(self, name: str, service: Service) -> None:
         declared = topology.declared(name, service.namespace, self._documents)
@@ -247,21 +247,21 @@ class _Stage:
 
     def _add_gateway(self, name: str) -> None:
         if all(gateway.name != name for gateway in self._mesh.gateways):
-            said_of_it = self._test.gateways.get(name, Gateway())
-            labels = said_of_it.labels or {"istio": name.removeprefix("istio-")}
-            self._mesh.gateway(name, namespace=said_of_it.namespace, account=said_of_it.account, labels=labels)
+            declared = self._test.gateways.get(name, Gateway())
+            labels = declared.labels or {"istio": name.removeprefix("istio-")}
+            self._mesh.gateway(name, namespace=declared.namespace, account=declared.account, labels=labels)
 
-    def _direct(self, name: str, said_of_it: Any) -> None:
+    def _set_responses(self, name: str, declared: Any) -> None:
         """Set the responses of a service (or of one workload), beginning with the first line of its script."""
         service = self._mesh.services.get(name)
-        everybody = service.workloads if service is not None else (self._mesh.workload(name),)
-        for workload in everybody:
+        workloads = service.workloads if service is not None else (self._mesh.workload(name),)
+        for workload in workloads:
             version = workload.name.removeprefix(f"{name}-") if workload.name != name else ""
-            answers = said_of_it.versions.get(version) or said_of_it.answers
-            if answers or isinstance(said_of_it, Service):
+            answers = declared.versions.get(version) or declared.answers
+            if answers or isinstance(declared, Service):
                 workload.app.behave(_script(answers))
 
-    def _name_others(self) -> None:
+    def _add_names(self) -> None:
         for name, addresses in self._test.names.items():
             found: list[str] = []
             for each in addresses:
@@ -292,14 +292,14 @@ class _Stage:
         call = Call.of(case.call)
         if case.through:
             gateway = next(each for each in self._mesh.gateways if each.name == case.through)
-            whose, proxy, mode = gateway.name, gateway.proxy, Direction.GATEWAY
+            owner, proxy, mode = gateway.name, gateway.proxy, Direction.GATEWAY
         else:
-            stranger = case.from_ == OUTSIDE
-            workload = self._target(case) if stranger else self._mesh.workload(case.from_)
-            whose, proxy = workload.name, workload.proxy
-            mode = Direction.INBOUND if stranger else Direction.OUTBOUND
-        asked = Asked(call.method, call.url, tuple(_headers(case).items()), proxy, whose, mode)
-        return ask(self._mesh, self._documents, asked)
+            from_outside = case.from_ == OUTSIDE
+            workload = self._target(case) if from_outside else self._mesh.workload(case.from_)
+            owner, proxy = workload.name, workload.proxy
+            mode = Direction.INBOUND if from_outside else Direction.OUTBOUND
+        proxy_call = ProxyCall(call.method, call.url, tuple(_headers(case).items()), proxy, owner, mode)
+        return ask(self._mesh, self._documents, proxy_call)
 
     def _target(self, case: Case) -> Workload:
         """The destination of a call from outside that does not use a gateway."""
@@ -368,7 +368,7 @@ def _judge_answers(expect: Expect, answers: Sequence[Answer]) -> Iterator[Mismat
         yield from judge_shares("servedBy", served.shares, names, expect.within)
 
 
-def _story(answers: Sequence[Answer]) -> str:
+def _describe(answers: Sequence[Answer]) -> str:
     if not answers:
         return ""
     if len(answers) == 1:

@@ -250,24 +250,24 @@ ANSWER: Final = frozenset({"status", "body", "headers", "trailers", "delay", "ha
 """Fields of an answer. A mapping with one of them is an answer in the place of a service."""
 
 
-def written_out(document: Plain) -> Plain:
+def expand(document: Plain) -> Plain:
     """Expand a whole document."""
-    made = dict(document)
-    _apply(made, "config", _listed)
-    _apply(made, "services", lambda services: _each(services, _service))
-    _apply(made, "names", lambda names: _each(names, _listed))
-    _apply(made, "gateways", lambda gateways: _each(gateways, lambda gateway: {} if gateway is None else gateway))
-    _apply(made, "cases", lambda cases: [_case(each) for each in cases] if isinstance(cases, list) else cases)
-    return made
+    expanded = dict(document)
+    _apply(expanded, "config", _listed)
+    _apply(expanded, "services", lambda services: _each(services, _service))
+    _apply(expanded, "names", lambda names: _each(names, _listed))
+    _apply(expanded, "gateways", lambda gateways: _each(gateways, lambda gateway: {} if gateway is None else gateway))
+    _apply(expanded, "cases", lambda cases: [_case(each) for each in cases] if isinstance(cases, list) else cases)
+    return expanded
 
 
 def _case(case: Any) -> Any:
     if not isinstance(case, dict):
         return case
-    made = dict(case)
-    _apply(made, "given", lambda given: _each(given, _service))
-    _apply(made, "expect", _expect)
-    return made
+    expanded = dict(case)
+    _apply(expanded, "given", lambda given: _each(given, _service))
+    _apply(expanded, "expect", _expect)
+    return expanded
 
 
 def _service(service: Any) -> Any:
@@ -276,10 +276,10 @@ def _service(service: Any) -> Any:
         return {}
     if not isinstance(service, dict) or service.keys() & ANSWER:
         return {"answers": _script(service)}
-    made = dict(service)
-    _apply(made, "answers", _script)
-    _apply(made, "versions", lambda versions: _each(versions, _script))
-    return made
+    expanded = dict(service)
+    _apply(expanded, "answers", _script)
+    _apply(expanded, "versions", lambda versions: _each(versions, _script))
+    return expanded
 
 
 def _script(script: Any) -> Any:
@@ -299,19 +299,19 @@ def _respond(answer: Any) -> Any:
 def _expect(expect: Any) -> Any:
     if not isinstance(expect, dict):
         return expect
-    made = dict(expect)
+    expanded = dict(expect)
     for name in LISTS:
-        _apply(made, name, _listed)
+        _apply(expanded, name, _listed)
     for name in WORDS:
-        _apply(made, name, _words)
+        _apply(expanded, name, _words)
     for name in FIELDS:
-        _apply(made, name, lambda fields: _each(fields, _words))
-    _apply(made, "status", _one_of)
-    _apply(made, "servedBy", _one_of)
-    _apply(made, "took", lambda took: {"exactly": took} if not isinstance(took, dict) else took)
-    _apply(made, "route", lambda route: {"resource": route} if isinstance(route, str) else route)
-    _apply(made, "retries", _retries)
-    return made
+        _apply(expanded, name, lambda fields: _each(fields, _words))
+    _apply(expanded, "status", _one_of)
+    _apply(expanded, "servedBy", _one_of)
+    _apply(expanded, "took", lambda took: {"exactly": took} if not isinstance(took, dict) else took)
+    _apply(expanded, "route", lambda route: {"resource": route} if isinstance(route, str) else route)
+    _apply(expanded, "retries", _retries)
+    return expanded
 
 
 def _one_of(value: Any) -> Any:
@@ -319,18 +319,18 @@ def _one_of(value: Any) -> Any:
         return {"anyOf": _listed(value)}
     if not value.keys() <= {"anyOf", "shares"}:
         value = {"shares": value}
-    made = dict(value)
-    _apply(made, "shares", lambda shares: _each(shares, _percent))
-    return made
+    expanded = dict(value)
+    _apply(expanded, "shares", lambda shares: _each(shares, _percent))
+    return expanded
 
 
 def _retries(value: Any) -> Any:
     if isinstance(value, int) and not isinstance(value, bool):
         return {"attempts": value}
     if isinstance(value, dict):
-        made = dict(value)
-        _apply(made, "retryOn", lambda on: on.split(",") if isinstance(on, str) else on)
-        return made
+        expanded = dict(value)
+        _apply(expanded, "retryOn", lambda on: on.split(",") if isinstance(on, str) else on)
+        return expanded
     return value
 
 
@@ -355,6 +355,6 @@ def _each(value: Any, change: Callable[[Any], Any]) -> Any:
     return {key: change(each) for key, each in value.items()} if isinstance(value, dict) else value
 
 
-def _apply(made: Plain, name: str, change: Callable[[Any], Any]) -> None:
-    if made.get(name) is not None:
-        made[name] = change(made[name])
+def _apply(expanded: Plain, name: str, change: Callable[[Any], Any]) -> None:
+    if expanded.get(name) is not None:
+        expanded[name] = change(expanded[name])

@@ -121,7 +121,7 @@ async def test_a_program_gets_its_identity(
                 path = tmp_path / "run" / "agent.sock"
                 assert await fetch(network, path, nursery, timers) == "spiffe://cluster.local/ns/default/sa/payments"
                 client = HttpClient(partial(connect_plain, network), timers)
-                await look(client, world.estate.named["admin"])
+                await look(client, world.resources.named["admin"])
                 client.close()
             life.cancel_scope.cancel()
         assert not path.exists()

@@ -60,7 +60,7 @@ async def test_an_event_that_changes_nothing_costs_nothing(mesh: Mesh, analyses:
     await mesh.settled()
     # Proxies are told before anything is analysed.
     await mesh.sleep(1)
-    publisher = mesh.control.office.publisher
+    publisher = mesh.control.components.publisher
     before = (publisher.mesh, publisher.statistics(), len(analyses), mesh.control.program.documents)
     for text in (ROUTE, ROUTE.replace("spec:", "spec:  # a comment")):
         mesh.put(text, "route.yaml")
@@ -74,7 +74,7 @@ async def test_a_line_that_moves_changes_what_is_said_and_not_what_is_done(mesh:
     mesh.put(ROUTE, "route.yaml")
     await mesh.settled()
     await mesh.sleep(1)
-    publisher = mesh.control.office.publisher
+    publisher = mesh.control.components.publisher
     before = publisher.generation
     (finding,) = [each for each in mesh.control.findings if each.code == "IST0101"]
     count = len(analyses)
@@ -107,10 +107,10 @@ async def test_a_proxy_that_comes_is_one_change(mesh: Mesh) -> None:
         "apiVersion: v1\nkind: Service\nmetadata: {name: reviews}\n"
         "spec: {selector: {app: reviews}, ports: [{name: http, port: 9080}]}"
     )
-    before = mesh.control.office.publisher.generation
+    before = mesh.control.components.publisher.generation
     await mesh.service("reviews")
     await mesh.sleep(5)
-    assert mesh.control.office.publisher.generation == before + 1
+    assert mesh.control.components.publisher.generation == before + 1
     assert [str(each) for each in mesh.control.program.documents if each.kind == "Service"] == [
         "Service default/reviews"
     ]
@@ -153,7 +153,7 @@ async def test_the_console_says_how_every_source_is(mesh: Mesh, monkeypatch: pyt
 def test_before_an_analysis_nobody_is_told_that_all_is_well(tmp_path: Path) -> None:
     program = control_program.ControlPlane(control_program.ControlSettings(store=tmp_path))
     with pytest.raises(Refusal, match="not been analyzed yet") as raised:
-        program._tell_findings()
+        program._analyzed_findings()
     assert (raised.value.status, raised.value.retry_after) == (503, 1)
 
 
@@ -177,12 +177,12 @@ async def test_a_store_that_cannot_be_read_from_the_start_is_waited_for(
     assert await ask_console(mesh, "/ready", 503) == (
         b"the store has not been read yet: files: nobody listens at 127.0.0.1:2379\n"
     )
-    assert mesh.control.office.publisher.generation == 0
+    assert mesh.control.components.publisher.generation == 0
     # Operators hear why, too, and at once.
     began = trio.current_time()
     with pytest.raises(Refusal, match="nobody listens"):
-        mesh.control.program._tell_findings()
-    changes = mesh.control.office.api.questions.changes
+        mesh.control.program._analyzed_findings()
+    changes = mesh.control.components.api.questions.changes
     assert changes is not None
     with pytest.raises(Refusal, match="nobody listens"):
         await changes.changing.wait_ready()

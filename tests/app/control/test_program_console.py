@@ -7,7 +7,7 @@ from typing import TypeVar
 import pytest
 
 from meshd.app.control.explain import Explainer
-from meshd.app.control.program import control_api_handlers
+from meshd.app.control.program import console_handlers
 from meshd.config.model.codes import CODES
 from meshd.control.ca.issuer import Refusal
 from tests.analysis.describe.test_service import HOST, MESH
@@ -22,7 +22,7 @@ async def at_once(function: Callable[[], T], /) -> T:
 
 async def test_a_service() -> None:
     found = documents(MESH)
-    ask = control_api_handlers(lambda: Explainer(lambda: found, at_once))["/debug/service"]
+    ask = console_handlers(lambda: Explainer(lambda: found, at_once))["/debug/service"]
     said = json.loads(await ask({"host": HOST, "namespace": "default"}))
     assert said["ports"] == [{"number": 9080, "name": "http", "protocol": "HTTP", "target": "9080"}]
     assert said["routes"][0]["to"] == [{"cluster": f"outbound|9080|v2|{HOST}", "percent": 100.0}]
@@ -37,6 +37,6 @@ async def test_how_findings_are_mended() -> None:
     def nobody() -> Explainer:
         raise AssertionError("advice needs no configuration")
 
-    said = json.loads(await control_api_handlers(nobody)["/debug/advice"]({}))
+    said = json.loads(await console_handlers(nobody)["/debug/advice"]({}))
     assert said["IST0101"]["name"] == CODES["IST0101"].name
     assert all(each["meaning"] for each in said.values())

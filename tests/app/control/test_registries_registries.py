@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from meshd.app.control.registries import parse, sources_of
-from meshd.app.control.settings import ControlSettings, RegistryAt
+from meshd.app.control.settings import ControlSettings, RegistryUrl
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.errors import ConfigError, StartError
 from meshd.net.memory import MemoryNetwork
@@ -27,7 +27,7 @@ def cluster(directory: Path, name: str) -> str:
 
 
 def test_a_registry_is_a_url() -> None:
-    assert parse("kubernetes://") == RegistryAt("kubernetes")
+    assert parse("kubernetes://") == RegistryUrl("kubernetes")
     assert str(parse("kubernetes:///etc/kubeconfig")) == "kubernetes:///etc/kubeconfig"
     for text in ("kubernetes", "eureka://host", "/etc/kubeconfig", ""):
         with pytest.raises(ConfigError, match=r"is not a registry: expected a URL that begins with .*kubernetes://"):

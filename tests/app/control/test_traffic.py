@@ -90,11 +90,11 @@ async def test_proxies_report_the_kinds_of_their_calls_from_the_first_one_on(mes
     for number in range(3):
         await mesh.call("page", "GET", f"http://reviews/reviews/{number}?secret=1")
     await mesh.sleep(60)
-    (found,) = mesh.control.office.calls.record.since()
+    (found,) = mesh.control.components.calls.record.since()
     assert (found.kind.path, found.kind.method, found.kind.status, found.count) == ("/reviews/*", "GET", 200, 3)
     assert found.kind.caller.endswith("/ns/default/sa/page")
     assert found.kind.service == "reviews.default.svc.cluster.local"
-    assert all(node.counts_calls for node in mesh.control.office.nodes)
+    assert all(node.counts_calls for node in mesh.control.components.nodes)
 
 
 @pytest.mark.parametrize(
@@ -113,5 +113,5 @@ def test_the_changed_mesh_uses_the_results_of_the_present_one(text: str, failing
     world = MeshConfiguration(found, model.Mesh.of(found, kept))
     asked = TrafficRequest(files=(SentText("new.yaml", text),))
     fresh = evaluate(CALLS, (), asked, world, clock=float)
-    assert evaluate(CALLS, (), asked, world, clock=float, kept=kept.copy()) == fresh
+    assert evaluate(CALLS, (), asked, world, clock=float, cache=kept.copy()) == fresh
     assert read(TrafficResponse, fresh).failing == failing

@@ -234,7 +234,7 @@ def check_graph(prometheus: Prometheus) -> None:
         *((f"reviews-v{n}", "ratings", "ratings-v1") for n in (2, 3)),
     }
     outside = 'istio_requests_total{reporter="source", source_workload_namespace!="default", source_workload!="unknown"'
-    door = prometheus.by(
+    gateway_address = prometheus.by(
         f'sum(rate({outside}, destination_service_namespace="default"}}{WINDOW})) by ({GRAPH})', "source_workload"
     )
-    assert door.keys() == {("istio-ingressgateway",)}
+    assert gateway_address.keys() == {("istio-ingressgateway",)}

@@ -81,5 +81,5 @@ async def test_two_demos_choose_different_ports() -> None:
             first = one.take(400, world.rng)
             second = other.take(400, world.rng)
             assert not set(first) & set(second)
-            door = one.door(Listening(Address("127.0.0.1", first[0])))
-            assert door.port != first[0], "it is taken, and was not asked for"
+            gateway_address = one.gateway_address(Listening(Address("127.0.0.1", first[0])))
+            assert gateway_address.port != first[0], "it is taken, and was not asked for"

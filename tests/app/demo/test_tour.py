@@ -128,8 +128,8 @@ async def test_all_is_seen(tmp_path: Path, autojump_clock: trio.testing.MockCloc
     play = Play(plan(tmp_path), least_privilege=least_privilege)
     code, said = await toured(play)
     assert code == 0, said
-    stops = Tour(play.plan, play, play).stops()  # type: ignore[arg-type]
-    assert len([line for line in said if line.startswith("ok    ")]) == len(stops) + 1
+    steps = Tour(play.plan, play, play).steps()  # type: ignore[arg-type]
+    assert len([line for line in said if line.startswith("ok    ")]) == len(steps) + 1
     assert said[-1].startswith("All steps passed")
     assert list(play.plan.store.iterdir()) == [], "what was put into the store is taken out again"
 

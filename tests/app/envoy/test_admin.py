@@ -38,15 +38,15 @@ class Envoy:
 async def test_who_is_out_and_who_is_back(autojump_clock: MockClock) -> None:
     envoy, told = Envoy(), list[tuple[str, str, Ejection | None]]()
     ejecting = EjectionReporter(cast("EnvoyAdmin", envoy), lambda *each: told.append(each))
-    await ejecting.look(SNAPSHOT)
+    await ejecting.poll(SNAPSHOT)
     assert (told, envoy.pages) == ([], 0)
     envoy.out = True
     for _ in range(2):
-        await ejecting.look(SNAPSHOT)
+        await ejecting.poll(SNAPSHOT)
         ((cluster, host, ejection),) = told
         assert (cluster, host) == (NAME, "10.0.0.1:80")
         assert ejection is not None
         assert (ejection.row, ejection.why) == (ConsecutiveErrors.GATEWAY, "2 gateway errors in a row")
     envoy.out = False
-    await ejecting.look(SNAPSHOT)
+    await ejecting.poll(SNAPSHOT)
     assert told[1:] == [(NAME, "10.0.0.1:80", None)]

@@ -65,14 +65,14 @@ async def test_requests_are_counted_once(autojump_clock: object) -> None:
     reviews = ("reviews-v1", "spiffe://cluster.local/ns/default/sa/reviews")
     envoy.count(3, 1)
     for _ in range(2):
-        await counting.look()
+        await counting.poll()
         assert totals(registry) == {(*reviews, "200", "-"): 3}
     envoy.count(5, 2)
-    await counting.look()
+    await counting.poll()
     times = next(each for each in registry.families if each.name == "istio_request_duration_milliseconds")
     (child,) = times.children.values()
     assert (child.counts[:3], child.total) == ((2, 3, 0), 10)
     counting.begin()
     envoy.count(1, 1, 503, "UF,URX")
-    await counting.look()
+    await counting.poll()
     assert totals(registry) == {(*reviews, "200", "-"): 5, (*reviews, "503", "UF,URX"): 1}, "another Envoy begins anew"

@@ -19,7 +19,7 @@ class Envoy:
     """Asks as one does, and refuses what has a name that it does not like."""
 
     def __init__(self) -> None:
-        self.desk = XdsServer()
+        self.xds = XdsServer()
         self.has: list[tuple[str, list[str]]] = []
         """What it has taken, in order."""
 
@@ -29,7 +29,7 @@ class Envoy:
     async def follow(self, key: Key) -> None:
         version = ""
         while True:
-            found = await self.desk.news(key, version)
+            found = await self.xds.next_version(key, version)
             names = [each["name"] for each in json.loads(found.body)["resources"]]
             await trio.sleep(0.01)
             if "bad" not in names:
@@ -55,19 +55,19 @@ async def test_new_clusters_come_first_and_old_ones_go_last(autojump_clock: Mock
     async with trio.open_nursery() as nursery:
         for key in (CLUSTERS, LISTENERS, ("routes", "r")):
             nursery.start_soon(envoy.follow, key)
-        assert await keeper.change(envoy.desk, told, wanted(0, ["a", "b"], "l1", "to-a"))
+        assert await keeper.change(envoy.xds, told, wanted(0, ["a", "b"], "l1", "to-a"))
         envoy.has.clear()
-        assert await keeper.change(envoy.desk, told, wanted(1, ["b", "c"], "l1", "to-c"))
+        assert await keeper.change(envoy.xds, told, wanted(1, ["b", "c"], "l1", "to-c"))
         await trio.sleep(1)
         assert envoy.has == [("clusters", ["a", "b", "c"]), ("routes", ["to-c"]), ("clusters", ["b", "c"])]
 
         envoy.has.clear()
-        assert not await keeper.change(envoy.desk, told, wanted(2, ["d"], "bad", "to-d"))
+        assert not await keeper.change(envoy.xds, told, wanted(2, ["d"], "bad", "to-d"))
         await trio.sleep(1)
         assert refused["listeners"] == "it gives no reason"
         assert ("clusters", ["b", "c", "d"]) in envoy.has
         assert ("clusters", ["d"]) not in envoy.has, "what it has kept may lead to the others"
-        assert await keeper.change(envoy.desk, told, wanted(3, ["d"], "l2", "to-d"))
+        assert await keeper.change(envoy.xds, told, wanted(3, ["d"], "l2", "to-d"))
         await trio.sleep(1)
         assert refused["listeners"] == ""
         assert envoy.has[-1] == ("clusters", ["d"])

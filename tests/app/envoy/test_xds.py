@@ -25,8 +25,8 @@ HERE = Address("10.0.0.1", 80)
 class Asker:
     """As Envoy asks."""
 
-    def __init__(self, desk: XdsServer, client: HttpClient) -> None:
-        self.desk = desk
+    def __init__(self, xds: XdsServer, client: HttpClient) -> None:
+        self.xds = xds
         self._client = client
 
     async def ask(self, version: str = "", kind: str = "clusters", name: str = "") -> tuple[int, str]:
@@ -45,18 +45,18 @@ def saying(text: str) -> Resource:
 
 @pytest.fixture
 async def asker() -> AsyncIterator[Asker]:
-    timers, network, desk = Timers(), MemoryNetwork(), XdsServer()
+    timers, network, xds = Timers(), MemoryNetwork(), XdsServer()
     listener = network.listen(HERE)
     client = HttpClient(partial(connect_plain, network), timers)
 
     async def accept(nursery: trio.Nursery) -> None:
         while True:
-            nursery.start_soon(partial(serve_connection, await listener.accept(), desk.handle, timers=timers))
+            nursery.start_soon(partial(serve_connection, await listener.accept(), xds.handle, timers=timers))
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(timers.run)
         nursery.start_soon(accept, nursery)
-        yield Asker(desk, client)
+        yield Asker(xds, client)
         nursery.cancel_scope.cancel()
 
 
@@ -71,37 +71,37 @@ async def test_news_come_when_there_are_any(asker: Asker, autojump_clock: MockCl
         nursery.start_soon(ask, "")
         await trio.sleep(5)
         assert heard == []
-        asker.desk.show({CLUSTERS: one})
+        asker.xds.show({CLUSTERS: one})
     assert heard == [(200, one.version)]
     async with trio.open_nursery() as nursery:
         nursery.start_soon(ask, one.version)
-        assert await asker.desk.wait_heard(CLUSTERS), "its next question says what it has taken"
-        asker.desk.show({CLUSTERS: two})
+        assert await asker.xds.wait_acknowledged(CLUSTERS), "its next question says what it has taken"
+        asker.xds.show({CLUSTERS: two})
     assert heard[1:] == [(200, two.version)]
     assert await asker.ask(two.version) == (304, ""), "nobody waits for ever"
 
 
 async def test_what_is_refused_is_said_again_ever_more_seldom(asker: Asker, autojump_clock: MockClock) -> None:
     bad, good = saying("bad"), saying("good")
-    asker.desk.show({CLUSTERS: bad})
+    asker.xds.show({CLUSTERS: bad})
     times = []
     for _ in range(6):
         assert await asker.ask() == (200, bad.version)
         times.append(trio.current_time())
-    assert not await asker.desk.wait_heard(CLUSTERS)
+    assert not await asker.xds.wait_acknowledged(CLUSTERS)
     pauses = [after - before for before, after in pairwise(times)]
     assert pauses == pytest.approx([0.0, 0.1, 0.2, 0.4, 0.8], abs=0.01)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(asker.ask)
         await trio.sleep(0.01)
-        asker.desk.show({CLUSTERS: good})
+        asker.xds.show({CLUSTERS: good})
         began = trio.current_time()
     assert trio.current_time() - began < 0.01, "something better is said at once"
 
 
 async def test_resources_are_asked_for_by_name(asker: Asker, autojump_clock: MockClock) -> None:
     a, b = saying("a"), saying("b")
-    asker.desk.show({("routes", "a"): a, ("routes", "b"): b})
+    asker.xds.show({("routes", "a"): a, ("routes", "b"): b})
     assert await asker.ask(kind="routes", name="b") == (200, b.version)
-    asker.desk.keep_only({("routes", "a"): a})
+    asker.xds.keep_only({("routes", "a"): a})
     assert await asker.ask(kind="routes", name="b") == (304, "")

@@ -69,7 +69,7 @@ async def test_only_what_is_new_is_told(autojump_clock: MockClock) -> None:
         envoy.want("a", "b", "c", "nobody")
         assert names(await envoy.hear()) == ["c"]
         shown |= [endpoint("b", 2)]
-        endpoints.look()
+        endpoints.wake()
         assert names(await envoy.hear()) == ["b"]
         endpoints.repeat(["a"])
         assert names(await envoy.hear()) == ["a"], "a cluster that was made anew"

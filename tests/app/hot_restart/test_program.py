@@ -210,7 +210,7 @@ async def test_a_process_that_gives_nothing(tmp_path: Path) -> None:
         assert found is not None
         async with open_dependencies() as world:
             with pytest.raises(StartError, match="process 7 did not hand over"):
-                await found.take(world.estate)
+                await found.take(world.resources)
         found.channel.close()
 
 
@@ -218,7 +218,7 @@ async def test_a_place_that_cannot_be_had(tmp_path: Path, caplog: pytest.LogCapt
     caplog.set_level("INFO")
     (tmp_path / "file").write_text("")
     async with open_dependencies() as world:
-        await hot_restart_program.Handover(WHO, world.estate).run(tmp_path / "file")
+        await hot_restart_program.Handover(WHO, world.resources).run(tmp_path / "file")
     assert "no successor can take over from this process" in caplog.text
 
 

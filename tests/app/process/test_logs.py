@@ -64,7 +64,7 @@ def test_every_line_has_the_version_of_the_configuration() -> None:
     logs.set_up(Logging(format="json"), stream, always={"worker": 1})
     log = logging.getLogger("meshd.test")
     log.info("before there is any")
-    logs.tell_configuration("3f2a9c1b7e4d8812aa")
+    logs.set_config_version("3f2a9c1b7e4d8812aa")
     log.info("configuration applied", extra={"version": "3f2a9c1b7e4d8812aa"})
     before, after = map(json.loads, stream.getvalue().splitlines())
     assert ("configuration" in before, before["worker"]) == (False, 1)

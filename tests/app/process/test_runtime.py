@@ -48,14 +48,14 @@ async def test_a_port_of_our_own_choice_is_where_the_predecessor_had_it() -> Non
     async with open_dependencies() as world:
         first = world.network.listen(Address("127.0.0.1", 0))
         before = first.address
-        world.estate.receive([BoundSocket(each.address, each.sock.dup()) for each in world.estate.sockets])
-        world.estate.addresses = {"admin": before}
+        world.resources.receive([BoundSocket(each.address, each.sock.dup()) for each in world.resources.sockets])
+        world.resources.addresses = {"admin": before}
         for listening in (Listening.default("127.0.0.1", 1), Listening(Address("127.0.0.1", 0), asked=True)):
             found = listen(world, listening, "admin")
             assert found is not None
             found.close()
             assert (found.address == before) is (listening.address == Address("127.0.0.1", 1)), "handed over once"
-        assert world.estate.named["admin"] == found.address
+        assert world.resources.named["admin"] == found.address
         first.close()
 
 

@@ -18,7 +18,7 @@ import trio
 import trio.testing
 
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
-from meshd.app.process.systemd import Notifier, Service, activated, receive, tell_unclaimed
+from meshd.app.process.systemd import Notifier, Service, activated, log_unclaimed, receive
 from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.net.handover import TransferableResources
@@ -185,19 +185,19 @@ async def test_a_service_says_how_it_stands(listener: socket.socket, autojump_cl
 
 
 def test_a_socket_that_fits_no_listener_is_told(caplog: pytest.LogCaptureFixture) -> None:
-    estate = TransferableResources()
+    resources = TransferableResources()
     with socket.create_server(("127.0.0.1", 0)) as admin, socket.create_server(("127.0.0.1", 0)) as other:
         environ, first = given(admin, other, names="admin:helth")
-        receive(estate, environ, first=first)
-    taken = estate.take(estate.assigned["admin"])
+        receive(resources, environ, first=first)
+    taken = resources.take(resources.assigned["admin"])
     assert taken is not None
     taken.close()
-    estate.named = {"admin": estate.assigned["admin"], "health": Address("", 15021)}
-    tell_unclaimed(estate)
-    estate.close()
+    resources.named = {"admin": resources.assigned["admin"], "health": Address("", 15021)}
+    log_unclaimed(resources)
+    resources.close()
     [warning] = [each.getMessage() for each in caplog.records if each.levelname == "WARNING"]
-    assert warning.startswith(f"systemd's socket {estate.assigned['helth']} (helth) matches no listener")
-    port = estate.assigned["admin"].port
+    assert warning.startswith(f"systemd's socket {resources.assigned['helth']} (helth) matches no listener")
+    port = resources.assigned["admin"].port
     assert warning.endswith(
         f"set in its unit ListenStream= with the port of a listener ({port}) or FileDescriptorName=admin or FileDescriptorName=health"
     )

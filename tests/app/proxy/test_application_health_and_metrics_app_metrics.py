@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from meshd.app.process.runtime import ProcessDependencies
-from meshd.app.proxy.health import PAGE, pages, parse
+from meshd.app.proxy.health import METRICS_PATH, pages, parse
 from meshd.errors import ConfigError
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
@@ -34,7 +34,7 @@ async def test_whoever_scrapes_a_pod_gets_both(nursery: trio.Nursery) -> None:
     sidecar.script(answer(200, b"istio_requests_total 1\n"), answer(200, b"istio_requests_total 2\n"))
     application.script(answer(200, b"orders_total 7"), answer(500, b"no"))
     assert await ask() == b"istio_requests_total 1\norders_total 7\n"
-    assert [sidecar.requests[0].target, application.requests[0].target] == [PAGE.encode(), b"/own?all=1"]
+    assert [sidecar.requests[0].target, application.requests[0].target] == [METRICS_PATH.encode(), b"/own?all=1"]
     assert await ask() == b"istio_requests_total 2\n# the metrics at port 8080 are missing: status 500\n"
 
 

@@ -12,7 +12,7 @@ import trio.lowlevel
 from trio.testing import MockClock
 
 from meshd.app.process.runtime import ProcessDependencies
-from meshd.app.proxy.health import CONNECT, Application
+from meshd.app.proxy.health import CONNECT_INTERVAL, Application
 from meshd.net.address import Address
 from meshd.net.memory import MemoryMachine, MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
@@ -48,7 +48,7 @@ class Rig:
         await self.nursery.start(self.app.run, self.world.network, APP)
 
     def apply(self, probe: Probe | None) -> None:
-        self.subject.look_again()
+        self.subject.config_changed()
         self.snapshot = Snapshot(probe=probe)
 
 
@@ -82,10 +82,10 @@ async def test_an_application_by_its_name(rig: Rig, autojump_clock: MockClock, h
     rig.subject = Application(Address(host, APP.port))
     await rig.start_app()
     rig.begin()
-    await trio.sleep(CONNECT / 2)
+    await trio.sleep(CONNECT_INTERVAL / 2)
     assert (rig.told, rig.app.connections) == ([(0, True, "")], connections)
     rig.app.stop()
-    await trio.sleep(CONNECT)
+    await trio.sleep(CONNECT_INTERVAL)
     assert rig.told[-1][2] == f"no application listens at {host}:9080"
 
 
@@ -104,7 +104,7 @@ async def test_an_application_at_the_other_loopback_address(
 async def test_where_nobody_can_tell_it_is_asked_now_and_then(rig: Rig, autojump_clock: MockClock) -> None:
     await rig.start_app()
     rig.begin()
-    await trio.sleep(10 * CONNECT - 1)
+    await trio.sleep(10 * CONNECT_INTERVAL - 1)
     assert rig.app.connections == 10
     assert rig.told == [(0, True, "")]
 

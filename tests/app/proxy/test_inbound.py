@@ -49,7 +49,7 @@ async def test_by_default_the_port_is_open_only_on_loopback() -> None:
     world = memory_world()
     port = reserve_inbound_port(DEFAULT, world)
     assert (port.address, bound(port)) == (EVERYWHERE, [LOCAL])
-    assert world.estate.named["inbound"] == EVERYWHERE
+    assert world.resources.named["inbound"] == EVERYWHERE
 
 
 @pytest.mark.parametrize(
@@ -76,7 +76,7 @@ async def test_a_taken_port_gives_way() -> None:
 async def test_a_port_offset_does_not_open_the_port() -> None:
     world, settings = memory_world(), attrs.evolve(DEFAULT, inbound=DEFAULT.inbound.with_offset(1000))
     # A previous process had no offset.
-    world.estate.addresses = {"inbound": EVERYWHERE}
+    world.resources.addresses = {"inbound": EVERYWHERE}
     port = reserve_inbound_port(settings, world)
     assert (port.address, bound(port)) == (Address("", 16006), [Address("127.0.0.1", 16006)])
 
@@ -110,8 +110,8 @@ async def test_an_envoy_opens_the_port_itself() -> None:
 async def test_a_socket_of_systemd_is_used_on_loopback_first(world: ProcessDependencies) -> None:
     with socket.create_server(("", 0), family=socket.AF_INET6, dualstack_ipv6=True) as sock:
         address = Address("", sock.getsockname()[1])
-        world.estate.receive([BoundSocket(address, sock.dup(), lasting=True)])
-        world.estate.assigned = {"inbound": address}
+        world.resources.receive([BoundSocket(address, sock.dup(), lasting=True)])
+        world.resources.assigned = {"inbound": address}
         port = reserve_inbound_port(DEFAULT, world)
         assert (port.address, port.taken_over) == (address, False)
         # The plain proxy uses the same socket, and closes connections from other machines.
@@ -128,8 +128,8 @@ async def test_the_port_of_the_previous_process(world: ProcessDependencies) -> N
         family = socket.AF_INET if host else socket.AF_INET6
         with socket.create_server((host, 0), family=family, dualstack_ipv6=not host) as sock:
             number = sock.getsockname()[1]
-            world.estate.receive([BoundSocket(Address(host, number), sock.dup())])
-            world.estate.addresses = {"inbound": Address("", number)}
+            world.resources.receive([BoundSocket(Address(host, number), sock.dup())])
+            world.resources.addresses = {"inbound": Address("", number)}
             port = reserve_inbound_port(DEFAULT, world)
             assert (port.address, port.taken_over) == (Address("", number), taken_over)
             assert bound(port) == [Address(host, number)]
@@ -170,12 +170,12 @@ async def test_a_takeover_does_not_close_an_open_port_without_notice(
 ) -> None:
     with socket.create_server(("", 0), family=socket.AF_INET6, dualstack_ipv6=True) as sock:
         address = Address("", sock.getsockname()[1])
-        world.estate.receive([BoundSocket(address, sock.dup())])
-        world.estate.addresses = {"inbound": address}
+        world.resources.receive([BoundSocket(address, sock.dup())])
+        world.resources.addresses = {"inbound": address}
         settings = attrs.evolve(DEFAULT, outbound=Listening(Address("127.0.0.1", 0)))
         with pytest.raises(StartError, match=r"--takeover: .* add --plain"):
             joining_feed(settings, world)
-        for used in world.estate.sockets:
+        for used in world.resources.sockets:
             used.sock.close()
 
 

@@ -52,7 +52,7 @@ class FakeSidecar:
 def parent() -> Callable[[str], tuple[ApplicationRunner, FakeSidecar]]:
     def make(code: str) -> tuple[ApplicationRunner, FakeSidecar]:
         sidecar: Any = FakeSidecar()
-        return ApplicationRunner(sidecar, (sys.executable, "-c", code), 30.0, os.environ, news=0.0), sidecar
+        return ApplicationRunner(sidecar, (sys.executable, "-c", code), 30.0, os.environ, propagation_time=0.0), sidecar
 
     return make
 

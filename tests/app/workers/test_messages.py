@@ -6,7 +6,7 @@ import pytest
 
 from meshd.app.limits import GATEWAY, SIDECAR
 from meshd.app.workers import messages
-from meshd.app.workers.messages import Order, Word, encode, read_order, read_word
+from meshd.app.workers.messages import Order, Report, encode, read_order, read_report
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.storage import SecretMaterial
 from meshd.errors import ConfigError
@@ -40,7 +40,7 @@ def test_orders(order: Order) -> None:
 
 
 @pytest.mark.parametrize(
-    "word",
+    "report",
     [
         messages.Done(3, "no certificate", "é"),
         messages.Page(1),
@@ -49,8 +49,8 @@ def test_orders(order: Order) -> None:
         messages.Drained(),
     ],
 )
-def test_words(word: Word) -> None:
-    assert read_word(encode(word)) == (word, b"")
+def test_words(report: Report) -> None:
+    assert read_report(encode(report)) == (report, b"")
 
 
 @pytest.mark.parametrize(
@@ -58,7 +58,7 @@ def test_words(word: Word) -> None:
 )
 def test_a_worker_says_only_what_workers_say(data: bytes) -> None:
     with pytest.raises(ConfigError):
-        read_word(data)
+        read_report(data)
 
 
 def test_keys_are_in_no_representation() -> None:

@@ -33,8 +33,8 @@ async def test_a_worker_tells_what_it_remembers() -> None:
         await boss.confirm(1)
         await boss.get()
         await boss.say(messages.AdminRequest(1, recorder_path({"status": "200"})))
-        word, told = await boss.hear()
-        assert word == messages.Page(1)
+        report, told = await boss.hear()
+        assert report == messages.Page(1)
         (record,) = json.loads(told)["requests"]
         assert (record["status"], record["version"]) == (200, "v1")
         await boss.say(messages.AdminRequest(2, recorder_path({"status": "503"})))

@@ -19,7 +19,7 @@ from meshd.app.limits import GATEWAY
 from meshd.app.process.runtime import open_dependencies
 from meshd.app.workers import messages
 from meshd.app.workers.limits import Place, SharedCounts, make_memory
-from meshd.app.workers.messages import Order, Start, Word, encode, read_word
+from meshd.app.workers.messages import Order, Report, Start, encode, read_report
 from meshd.app.workers.program import Worker
 from meshd.errors import ConnectionLost
 from meshd.net.address import Address
@@ -50,23 +50,23 @@ class Boss:
     registry: Registry = attrs.field(factory=Registry)
     totals: Totals = attrs.field(default=attrs.Factory(lambda self: Totals(self.registry), takes_self=True))
 
-    async def say(self, order: Order, behind: bytes = b"", *descriptors: int) -> None:
-        await self.channel.send(encode(order, behind), descriptors)
+    async def say(self, order: Order, payload: bytes = b"", *descriptors: int) -> None:
+        await self.channel.send(encode(order, payload), descriptors)
 
-    async def hear(self) -> tuple[Word, bytes]:
+    async def hear(self) -> tuple[Report, bytes]:
         """The next word that is neither a line nor a count."""
         with trio.fail_after(PATIENCE):
             while True:
                 message = await self.channel.receive()
                 assert message is not None
-                word, behind = read_word(message.data)
-                if isinstance(word, messages.Lines):
-                    self.lines += behind
-                elif isinstance(word, messages.Counts):
-                    if behind:
-                        self.totals.add(0, behind)
+                report, payload = read_report(message.data)
+                if isinstance(report, messages.Lines):
+                    self.lines += payload
+                elif isinstance(report, messages.Counts):
+                    if payload:
+                        self.totals.add(0, payload)
                 else:
-                    return word, behind
+                    return report, payload
 
     @property
     def counted(self) -> float:
@@ -86,10 +86,10 @@ class Boss:
 
     async def confirm(self, serial: int) -> messages.Done:
         await self.say(messages.Confirm(serial))
-        word, _ = await self.hear()
-        assert isinstance(word, messages.Done)
-        assert word.serial == serial
-        return word
+        report, _ = await self.hear()
+        assert isinstance(report, messages.Done)
+        assert report.serial == serial
+        return report
 
     async def get(self) -> str:
         """By a connection of its own; the status line and the last line."""
@@ -161,8 +161,8 @@ async def test_it_reports_counts_lines_and_pages(boss: Boss) -> None:
     await boss.configure(gateway(route(forward("backend")), clusters=[limited], endpoints={"backend": ["10.0.0.1:80"]}))
     await boss.confirm(1)
     await boss.say(messages.AdminRequest(1, "/clusters"))
-    word, page = await boss.hear()
-    assert word == messages.Page(1)
+    report, page = await boss.hear()
+    assert report == messages.Page(1)
     assert b"backend::10.0.0.1:80::rq_total::0\n" in page
     await boss.say(messages.AdminRequest(2, "/listeners", json=True))
     _, page = await boss.hear()
@@ -192,16 +192,16 @@ async def test_hosts_that_fail_are_left_alone_by_all_workers(boss: Boss) -> None
     await boss.configure(gateway(route(forward("a")), clusters=clusters, endpoints=endpoints))
     await boss.confirm(1)
     assert (await boss.get()).startswith("HTTP/1.1 503")
-    word, _ = await boss.hear()
-    assert isinstance(word, messages.Ejected)
-    assert (word.cluster, word.host, word.row, word.length) == ("a", nobody, ConsecutiveErrors.SERVER, 1)
-    assert 20 < word.seconds <= 40
+    report, _ = await boss.hear()
+    assert isinstance(report, messages.Ejected)
+    assert (report.cluster, report.host, report.row, report.length) == ("a", nobody, ConsecutiveErrors.SERVER, 1)
+    assert 20 < report.seconds <= 40
     # The other way round; nobody is told of what others have found.
     await boss.say(messages.Eject("b", "10.0.0.1:80", ConsecutiveErrors.GATEWAY))
     await boss.say(messages.Eject("gone", "10.0.0.1:80", ConsecutiveErrors.GATEWAY))
     await boss.say(messages.AdminRequest(1, "/clusters"))
-    word, page = await boss.hear()
-    assert word == messages.Page(1)
+    report, page = await boss.hear()
+    assert report == messages.Page(1)
     assert b"b::10.0.0.1:80::health_flags::/failed_outlier_check\n" in page
     await boss.configure(answering("none of them any more", "2"))
     assert {(await boss.hear())[0] for _ in "ab"} == {

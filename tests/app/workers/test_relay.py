@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.app.workers.messages import LeaseRequest, LeaseResponse, encode, read_order, read_word
+from meshd.app.workers.messages import LeaseRequest, LeaseResponse, encode, read_order, read_report
 from meshd.app.workers.relay import RateLimitRelay, SupervisorPool
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.policy.limits.leases.ledger import LeaseStore, LeaseStoreError, NoLeaseStore
@@ -34,13 +34,13 @@ def connected(pool: LeaseStore, nursery: trio.Nursery) -> SupervisorPool:
     def answer(lent: LeaseResponse) -> None:
         order, _ = read_order(encode(lent))
         assert isinstance(order, LeaseResponse)
-        worker.hear(order)
+        worker.handle(order)
 
     async def say(question: LeaseRequest) -> None:
-        word, _ = read_word(encode(question))
-        assert isinstance(word, LeaseRequest)
+        report, _ = read_report(encode(question))
+        assert isinstance(report, LeaseRequest)
         await trio.lowlevel.checkpoint()
-        lending.hear(word, answer)
+        lending.handle(report, answer)
 
     worker = SupervisorPool(say)
     return worker

@@ -21,7 +21,7 @@ ANY = Address("127.0.0.1", 0)
 @pytest.fixture
 async def network() -> AsyncIterator[SharedNetwork]:
     async with open_dependencies() as world:
-        shared = SharedNetwork(world.estate, 3)
+        shared = SharedNetwork(world.resources, 3)
         yield shared
         for listener in shared.listeners:
             listener.close()
@@ -72,7 +72,7 @@ async def test_two_supervisors_do_not_share(network: SharedNetwork) -> None:
     listener = network.listen(ANY)
     async with open_dependencies() as world:
         with pytest.raises(OSError, match="in use"):
-            SharedNetwork(world.estate, 3).listen(listener.address)
+            SharedNetwork(world.resources, 3).listen(listener.address)
     assert network.listeners == (listener,)
 
 

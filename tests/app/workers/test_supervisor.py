@@ -43,7 +43,7 @@ async def world() -> AsyncIterator[ProcessDependencies]:
 def crew_of(
     world: ProcessDependencies, *command: str, count: int = 2, on_ejection: Any = ignore_ejection
 ) -> WorkerSupervisor:
-    network = SharedNetwork(world.estate, count or 1)
+    network = SharedNetwork(world.resources, count or 1)
     fittings = EngineDependencies(
         identity=NoIdentity(),
         secrets={},
@@ -122,12 +122,12 @@ async def test_what_a_worker_is_told_first(world: ProcessDependencies) -> None:
 async def test_what_one_worker_finds_of_a_host_the_others_are_told(world: ProcessDependencies) -> None:
     heard: list[tuple[str, str, str]] = []
     crew = crew_of(world, on_ejection=lambda *said: heard.append((*said[:2], said[2].why if said[2] else "")))
-    crew.hear(Place(0, 2), messages.Ejected("a", "10.0.0.1:80", ConsecutiveErrors.SERVER, 5, 30.0), b"")
-    assert [member._orders for member in crew._members] == [
+    crew.handle(Place(0, 2), messages.Ejected("a", "10.0.0.1:80", ConsecutiveErrors.SERVER, 5, 30.0), b"")
+    assert [member._orders for member in crew._workers] == [
         [],
         [messages.Eject("a", "10.0.0.1:80", ConsecutiveErrors.SERVER)],
     ]
-    crew.hear(Place(1, 2), messages.EjectionEnded("a", "10.0.0.1:80"), b"")
+    crew.handle(Place(1, 2), messages.EjectionEnded("a", "10.0.0.1:80"), b"")
     assert heard == [("a", "10.0.0.1:80", "5 errors in a row"), ("a", "10.0.0.1:80", "")], "and who tells of it"
 
 
@@ -135,4 +135,4 @@ async def test_a_crew_is_ready_when_all_serve(world: ProcessDependencies) -> Non
     crew = crew_of(world)
     assert crew.ready.reason == "no configuration yet"
     with pytest.raises(ConfigError, match="unexpected message Drained"):
-        crew.hear(Place(0, 2), messages.Drained(), b"")
+        crew.handle(Place(0, 2), messages.Drained(), b"")

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from meshd.app.control.replication import LIMITS
-from meshd.app.control.stores import EtcdAt, services_of
+from meshd.app.control.stores import EtcdSettings, services_of
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
 from meshd.certs.tls.clients import client_context
 from meshd.control.replicas.agreement import SharedStateUnavailable
@@ -27,7 +27,7 @@ pytestmark = [pytest.mark.slow, needs_etcd]
 
 def client_of(world: ProcessDependencies, *servers: Etcd, login: tuple[str, str] | None = None) -> EtcdClient:
     outside = client_context(world)
-    at = EtcdAt(tuple(Address("127.0.0.1", server.port) for server in servers))
+    at = EtcdSettings(tuple(Address("127.0.0.1", server.port) for server in servers))
     return EtcdClient([attrs.evolve(each, limits=LIMITS) for each in services_of(at)], login, outside)
 
 

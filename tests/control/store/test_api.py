@@ -58,7 +58,7 @@ class Shop:
 
     async def ask(self, question: str, asked: object = None, operator: Operator = ANNA) -> Any:
         """The answer's JSON."""
-        changes = self.mesh.control.office.api.questions.changes
+        changes = self.mesh.control.components.api.questions.changes
         assert changes is not None
         body = b"" if asked is None else write(asked)
         return json.loads((await changes.answer(changes.asked[question], body, operator)).body)
@@ -211,8 +211,8 @@ async def test_a_proxy_that_does_not_run_it_is_named(mesh: Mesh, open_shop: Open
 async def test_a_killed_proxy_does_not_run_it(mesh: Mesh, open_shop: Open) -> None:
     shop = await open_shop(mesh)
     assert (await shop.ask("wait", WaitRequest("", 10)))["done"]
-    node, *_ = mesh.control.office.nodes
-    mesh.control.office.nodes.broke_off(node)
+    node, *_ = mesh.control.components.nodes
+    mesh.control.components.nodes.broke_off(node)
     (found,) = (await shop.ask("wait", WaitRequest()))["waiting"]
     assert (found["name"], found["status"]) == (f"{node.key.name}.default", "UNKNOWN")
     assert "its connection to the control plane ended" in found["reason"]

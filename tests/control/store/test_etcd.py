@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import trio
 
-from meshd.app.control.stores import EtcdAt, services_of
+from meshd.app.control.stores import EtcdSettings, services_of
 from meshd.app.process.runtime import open_dependencies
 from meshd.certs.tls.clients import client_context
 from meshd.config.documents.source import SourceSet
@@ -71,7 +71,7 @@ class Plane:
 
 @asynccontextmanager
 async def planes(*servers: Etcd, count: int = 2, mark: Path | None = None, **access: Any) -> AsyncIterator[list[Plane]]:
-    at = EtcdAt(tuple(Address("127.0.0.1", server.port) for server in servers), **access)
+    at = EtcdSettings(tuple(Address("127.0.0.1", server.port) for server in servers), **access)
     async with open_dependencies() as world, trio.open_nursery() as nursery:
         outside = client_context(world)
 

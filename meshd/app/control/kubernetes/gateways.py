@@ -74,17 +74,17 @@ class StatusWriterInput:
     namespace: str = NAMESPACE
     revision: str = "default"
     # The whole mutable state: the last checked resources and faults.
-    _judged: tuple[Document, ...] = attrs.field(default=(), init=False)
+    _documents: tuple[Document, ...] = attrs.field(default=(), init=False)
     _faults: Mapping[GatewayName, DeploymentFault] = attrs.field(default=NO_FAULTS, init=False)
     _nodes_changed: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     async def judge(self) -> tuple[Status, ...]:
         """See ``StatusWriter``."""
-        self._judged, self._nodes_changed = self.documents(), self.nodes.changed
-        self._faults = self._present_faults()
+        self._documents, self._nodes_changed = self.documents(), self.nodes.changed
+        self._faults = self._current_faults()
         mesh = self.mesh()
         ours = any(
-            each.kind == "GatewayClass" and each.resource.controllerName == OWN_CONTROLLER for each in self._judged
+            each.kind == "GatewayClass" and each.resource.controllerName == OWN_CONTROLLER for each in self._documents
         )
         if mesh is None:
             return ()
@@ -92,28 +92,28 @@ class StatusWriterInput:
         if ours:
             proxies = tuple(node.scope for node in self.nodes)
             known = GatewayDeployments(self.faults is not None, faults=self._faults)
-            found += await self.work(partial(_judge, self._judged, mesh, proxies, known))
-        if any(each.kind == "Ingress" for each in self._judged):
+            found += await self.work(partial(_gateway_statuses, self._documents, mesh, proxies, known))
+        if any(each.kind == "Ingress" for each in self._documents):
             found += await self.work(
-                partial(ingress_statuses, self._judged, mesh.config, self.namespace, self.revision)
+                partial(ingress_statuses, self._documents, mesh.config, self.namespace, self.revision)
             )
         return found
 
     async def changed(self) -> None:
         """See ``StatusWriter``."""
         while (
-            self.documents() is self._judged
+            self.documents() is self._documents
             and not self._nodes_changed.is_set()
-            and self._present_faults() is self._faults
+            and self._current_faults() is self._faults
         ):
             with trio.move_on_after(CHECK_INTERVAL):
                 await self._nodes_changed.wait()
 
-    def _present_faults(self) -> Mapping[GatewayName, DeploymentFault]:
+    def _current_faults(self) -> Mapping[GatewayName, DeploymentFault]:
         return NO_FAULTS if self.faults is None else self.faults()
 
 
-def _judge(
+def _gateway_statuses(
     documents: tuple[Document, ...], mesh: Mesh, proxies: tuple[ProxyAttributes, ...], known: GatewayDeployments
 ) -> tuple[ResourceStatus, ...]:
     services = [each for each in documents if each.kind == "Service"]
@@ -174,33 +174,33 @@ class DeploymentPlanInput:
 
 async def serve_gateway_api(
     settings: ControlSettings,
-    office: Components,
+    components: Components,
     documents: Callable[[], tuple[Document, ...]],
-    world: ProcessDependencies,
+    deps: ProcessDependencies,
 ) -> None:
     """Write statuses to the cluster of ``--store kubernetes://``, and start proxies for its Gateways, until cancelled."""
-    server = server_of(str(settings.store).removeprefix(SCHEME), world)
+    server = server_of(str(settings.store).removeprefix(SCHEME), deps)
     namespace = _namespace(ACCOUNT) or NAMESPACE
-    name = f"{world.hostname}_{secrets.token_hex(8)}"
-    election = Election(server, namespace, LEASE, name, world.wall_clock, world.rng)
-    watched = StatusWriterInput(
+    name = f"{deps.hostname}_{secrets.token_hex(8)}"
+    election = Election(server, namespace, LEASE, name, deps.wall_clock, deps.rng)
+    status_input = StatusWriterInput(
         documents,
-        lambda: office.publisher.mesh,
-        office.nodes,
-        world.work,
+        lambda: components.publisher.mesh,
+        components.nodes,
+        deps.work,
         namespace=namespace,
         revision=settings.revision,
     )
     async with trio.open_nursery() as gateway_api_nursery:
-        sidecar = partial(proxy_settings, settings, office)
+        sidecar = partial(proxy_settings, settings, components)
         if settings.deploy_gateways and sidecar() is not None:
-            planned = DeploymentPlanInput(documents, sidecar, world.work)
-            deployer = GatewayDeployer(server, election, planned.plan, planned.changed, world.rng)
-            watched.faults = lambda: deployer.faults
+            plan_input = DeploymentPlanInput(documents, sidecar, deps.work)
+            deployer = GatewayDeployer(server, election, plan_input.plan, plan_input.changed, deps.rng)
+            status_input.faults = lambda: deployer.faults
             gateway_api_nursery.start_soon(deployer.run)
-            gateway_api_nursery.start_soon(GatewayClassCreator(server, planned.has_class).run)
+            gateway_api_nursery.start_soon(GatewayClassCreator(server, plan_input.has_class).run)
         gateway_api_nursery.start_soon(
-            StatusWriter(server, election, watched.judge, watched.changed, world.wall_clock).run
+            StatusWriter(server, election, status_input.judge, status_input.changed, deps.wall_clock).run
         )
 
 

@@ -45,7 +45,7 @@ class SourceMetrics:
     @classmethod
     def of(cls, registry: Registry, supervisor: Supervisor) -> SourceMetrics:
         """Start with the current sources."""
-        made = cls(
+        metrics = cls(
             supervisor,
             registry.gauge(
                 "meshd_control_source_objects", "Number of valid resources in the last update of a source.", ("source",)
@@ -54,8 +54,8 @@ class SourceMetrics:
             registry.counter("meshd_control_source_failures_total", "Number of failures of a source.", ("source",)),
         )
         for name in supervisor.status:
-            made.follow(name)
-        return made
+            metrics.follow(name)
+        return metrics
 
     def follow(self, name: str) -> None:
         """Add a source."""
@@ -74,19 +74,19 @@ class SourceMetrics:
 
 logger = logging.getLogger(__name__)
 
-LEAD_ELSEWHERE: Final = frozenset({"Secret", "Service", "Gateway", "ConfigMap"})
+SOURCE_KINDS: Final = frozenset({"Secret", "Service", "Gateway", "ConfigMap"})
 """Kinds that may name a cluster, or a gateway whose name must be resolved."""
 
 
-def _leads_elsewhere(old: Document, new: Document) -> bool:
+def _may_change_sources(old: Document, new: Document) -> bool:
     """Whether a changed resource may change the sources.
 
     Most resources stay the same when a store is read again.
     """
-    return not LEAD_ELSEWHERE.isdisjoint((old.kind, new.kind)) and old != new
+    return not SOURCE_KINDS.isdisjoint((old.kind, new.kind)) and old != new
 
 
-def _of_clusters(sources: Mapping[str, tuple[str | None, bool]]) -> set[str]:
+def _listed_clusters(sources: Mapping[str, tuple[str | None, bool]]) -> set[str]:
     return {name for name, (_, listed) in sources.items() if listed}
 
 
@@ -120,34 +120,34 @@ class RemoteClusters:
     """The source whose Secrets are used."""
     # The whole mutable state: the joined clusters, and the supervisor of their sources.
     _joined: dict[str, RemoteCluster] = attrs.field(factory=dict, init=False)
-    _heard: dict[str, tuple[Document, ...]] = attrs.field(factory=dict, init=False)
+    _documents: dict[str, tuple[Document, ...]] = attrs.field(factory=dict, init=False)
     """The last resources of each source."""
     _listed: dict[str, tuple[str | None, bool]] = attrs.field(factory=dict, init=False)
     """``cluster`` and ``listed`` of the last set of each source."""
     _merged: dict[str, tuple[str | None, bool]] = attrs.field(factory=dict, init=False)
     """The same for the sets that are in force."""
-    _office: tuple[SourceMerger, Supervisor, SourceMetrics] | None = attrs.field(default=None, init=False)
+    _sources: tuple[SourceMerger, Supervisor, SourceMetrics] | None = attrs.field(default=None, init=False)
 
-    def serve(self, store: str, ingest: SourceMerger, supervisor: Supervisor, metrics: SourceMetrics) -> None:
+    def serve(self, store: str, merger: SourceMerger, supervisor: Supervisor, metrics: SourceMetrics) -> None:
         """Set the supervisor of sources, and the store."""
         self.store = store
-        self._office = ingest, supervisor, metrics
+        self._sources = merger, supervisor, metrics
 
     def accept(self, incoming: SourceSet) -> None:
         """Handle the new resources of a source. At a start, the control plane waits for the sources that they add."""
-        assert self._office is not None
-        ingest, supervisor, _ = self._office
-        ingest.accept(incoming)
+        assert self._sources is not None
+        merger, supervisor, _ = self._sources
+        merger.accept(incoming)
         self._listed[incoming.name] = incoming.cluster, incoming.listed
         if incoming.name == self.names.name:
             return
-        documents = ingest.in_force(incoming.name)
-        news = replaced(self._heard.get(incoming.name, ()), documents)
-        self._heard[incoming.name] = documents
-        if news is not None and not any(_leads_elsewhere(*pair) for pair in news):
+        documents = merger.in_force(incoming.name)
+        changes = replaced(self._documents.get(incoming.name, ()), documents)
+        self._documents[incoming.name] = documents
+        if changes is not None and not any(_may_change_sources(*pair) for pair in changes):
             return
         if incoming.name == self.store:
-            self._adopt(documents)
+            self._update_clusters(documents)
         named = self.names.heed(incoming.name, documents)
         if named and self.names.name not in supervisor.status:
             self._add(self.names)
@@ -155,13 +155,13 @@ class RemoteClusters:
     def note_merge(self) -> bool:
         """Record that the last sets of all sources are in force. Return whether this may change ``listed``."""
         before, self._merged = self._merged, dict(self._listed)
-        return _of_clusters(before) != _of_clusters(self._merged)
+        return _listed_clusters(before) != _listed_clusters(self._merged)
 
     def listed(self) -> ListedClusters:
         """The clusters whose present Pods and Services are in force."""
-        assert self._office is not None
+        assert self._sources is not None
         names, complete = set(), True
-        for name, status in self._office[1].status.items():
+        for name, status in self._sources[1].status.items():
             # A source that has not responded yet may be a cluster.
             cluster, listed = self._merged.get(name, ("", False))
             if cluster is None:
@@ -173,45 +173,45 @@ class RemoteClusters:
         return ListedClusters(frozenset(names), complete)
 
     def _add(self, source: Source) -> None:
-        assert self._office is not None
-        ingest, supervisor, metrics = self._office
-        ingest.expect(source.name)
+        assert self._sources is not None
+        merger, supervisor, metrics = self._sources
+        merger.expect(source.name)
         supervisor.add(source)
         metrics.follow(source.name)
 
     def _remove(self, name: str) -> None:
-        assert self._office is not None
-        ingest, supervisor, metrics = self._office
+        assert self._sources is not None
+        merger, supervisor, metrics = self._sources
         supervisor.remove(name)
         metrics.forget(name)
-        ingest.leave(name)
+        merger.leave(name)
         self.names.heed(name, ())
-        self._heard.pop(name, None)
+        self._documents.pop(name, None)
         self._listed.pop(name, None)
 
-    def _adopt(self, documents: Iterable[Document]) -> None:
+    def _update_clusters(self, documents: Iterable[Document]) -> None:
         """Handle the new resources of the store."""
-        assert self._office is not None
+        assert self._sources is not None
         before = self._joined
         self._joined = {each.name: each for each in remote_clusters(documents, self.home)}
         for name in before.keys() - self._joined.keys():
             self._remove(source_name(name))
             logger.info("a cluster has left the mesh", extra={"cluster": name})
         for name, cluster in self._joined.items():
-            said = {"cluster": name, "by": cluster.secret}
+            extra = {"cluster": name, "by": cluster.secret}
             if name not in before:
                 self._add(self.make(name, partial(self._access, name)))
-                logger.info("a cluster has joined the mesh", extra=said)
+                logger.info("a cluster has joined the mesh", extra=extra)
             elif cluster.kubeconfig != before[name].kubeconfig:
-                self._office[1].restart(source_name(name))
-                logger.info("the access to a cluster has changed", extra=said)
+                self._sources[1].restart(source_name(name))
+                logger.info("the access to a cluster has changed", extra=extra)
 
     @property
     def accesses(self) -> Mapping[str, Callable[[], KubeAccess]]:
         """The current address of each API server, by the cluster's name."""
         return {name: partial(self._access, name) for name in self._joined}
 
-    def unknown(self, finding: Finding) -> bool:
+    def is_relevant(self, finding: Finding) -> bool:
         """Whether to keep a finding.
 
         No resource defines the name of the own cluster, but MeshNetworks may contain it.
@@ -225,13 +225,13 @@ class RemoteClusters:
 
 
 def remote_clusters_of(
-    home: str, outside: ClientContext, service: Callable[[KubeAccess], Service], directory: Path, work: Work
+    home: str, context: ClientContext, service: Callable[[KubeAccess], Service], directory: Path, work: Work
 ) -> RemoteClusters:
     """The remote clusters of a control plane.
 
     Args:
         home: See ``RemoteClusters``.
-        outside: What a client needs.
+        context: What a client needs.
         service: Creates the client for an API server.
         directory: A private directory for the last resources of each cluster.
         work: Runs blocking functions.
@@ -245,13 +245,13 @@ def remote_clusters_of(
         file = directory / f"{hashlib.sha256(name.encode()).hexdigest()[:16]}.json"
         return KubernetesSource(
             lambda: service(access()),
-            outside,
+            context,
             name=source_name(name),
             watched=JOINED,
             rank=SHARED,
             mark=name,
             cluster=name,
-            memory=ClusterObjectCache(file, outside.wall_clock, work),
+            memory=ClusterObjectCache(file, context.wall_clock, work),
         )
 
-    return RemoteClusters(home, make, GatewayNames(outside.resolver))
+    return RemoteClusters(home, make, GatewayNames(context.resolver))

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from meshd.app.control.kubernetes.remotes import RemoteClusters, remote_clusters_of
-from meshd.app.control.settings import ControlSettings, RegistryAt
+from meshd.app.control.settings import ControlSettings, RegistryUrl
 from meshd.app.kubeconfig import KubeAccess, api_server, read_kubeconfig
 from meshd.app.mesh_config import with_settings_of
 from meshd.app.process.runtime import ProcessDependencies
@@ -46,9 +46,9 @@ def is_kubernetes(store: Path) -> bool:
 
 
 def store_of(
-    settings: ControlSettings, history: History, noting: RecordingMemory, world: ProcessDependencies
+    settings: ControlSettings, history: History, memory: RecordingMemory, deps: ProcessDependencies
 ) -> ClusterStore:
-    """The source for the settings' store. ``history`` and ``noting`` remember the content of its resources.
+    """The source for the settings' store. ``history`` and ``memory`` remember the content of its resources.
 
     Raises:
         StartError: the API server is unknown, or its description is not valid.
@@ -59,14 +59,14 @@ def store_of(
     from meshd.control.store.kubernetes.writer import ClusterStore
 
     service = _service(str(settings.store).removeprefix(SCHEME), "--store kubernetes://")
-    outside = _outside(world)
+    context = _outside(deps)
     source = KubernetesSource(
-        service, outside, lambda store: with_settings_of(store, settings.mesh), last_good=noting, work=world.work
+        service, context, lambda store: with_settings_of(store, settings.mesh), last_good=memory, work=deps.work
     )
-    return ClusterStore(source, lambda: ApiServer(service, outside), history, noting)
+    return ClusterStore(source, lambda: ApiServer(service, context), history, memory)
 
 
-def registry_of(at: RegistryAt, settings: ControlSettings, world: ProcessDependencies) -> Source | None:
+def registry_of(at: RegistryUrl, settings: ControlSettings, deps: ProcessDependencies) -> Source | None:
     """The services of a cluster, as a source; None when the cluster is the store, which has them already.
 
     Raises:
@@ -83,13 +83,13 @@ def registry_of(at: RegistryAt, settings: ControlSettings, world: ProcessDepende
     # The pod names of another cluster contain the name of the cluster, the same on every control plane.
     first = at.place == cluster_of(settings)
     mark = "" if first else hashlib.sha256(service().url.encode()).hexdigest()[:6]
-    cluster = "" if first else _called(at, settings) or mark
+    cluster = "" if first else _cluster_name(at, settings) or mark
     return KubernetesSource(
-        service, _outside(world), name=str(at), watched=SERVICES, rank=SHARED, mark=mark, cluster=cluster
+        service, _outside(deps), name=str(at), watched=SERVICES, rank=SHARED, mark=mark, cluster=cluster
     )
 
 
-def _called(at: RegistryAt, settings: ControlSettings) -> str:
+def _cluster_name(at: RegistryUrl, settings: ControlSettings) -> str:
     """The name of the cluster in a registry's kubeconfig, "" when another one has the same name."""
     names = {}
     for place in _places(settings):
@@ -100,18 +100,18 @@ def _called(at: RegistryAt, settings: ControlSettings) -> str:
     return "" if own in {home_of(settings), *names.values()} else own
 
 
-def server_of(named: str, world: ProcessDependencies) -> ApiServer:
+def server_of(named: str, deps: ProcessDependencies) -> ApiServer:
     """The client for the API server of a URL that was valid at the start. The caller closes it."""
     from meshd.control.sources.kubernetes.client import ApiServer
 
-    return ApiServer(partial(read_service, named, os.environ), _outside(world))
+    return ApiServer(partial(read_service, named, os.environ), _outside(deps))
 
 
-def server_at(access: Callable[[], KubeAccess], world: ProcessDependencies) -> ApiServer:
+def server_at(access: Callable[[], KubeAccess], deps: ProcessDependencies) -> ApiServer:
     """The client for the API server of a cluster that has joined. The caller closes it."""
     from meshd.control.sources.kubernetes.client import ApiServer
 
-    return ApiServer(lambda: api_server(access(), LIMITS), _outside(world))
+    return ApiServer(lambda: api_server(access(), LIMITS), _outside(deps))
 
 
 def _places(settings: ControlSettings) -> tuple[str, ...]:
@@ -131,14 +131,14 @@ def home_of(settings: ControlSettings) -> str:
     return settings.cluster or (UNNAMED if cluster_of(settings) is not None else "")
 
 
-def joined_of(settings: ControlSettings, state: Path, world: ProcessDependencies) -> RemoteClusters:
+def open_remote_clusters(settings: ControlSettings, state: Path, deps: ProcessDependencies) -> RemoteClusters:
     """The clusters that Secrets of the store give access to. ``state``: the control plane's directory."""
     service = partial(api_server, limits=LIMITS)
-    return remote_clusters_of(home_of(settings), _outside(world), service, state / "clusters", world.work)
+    return remote_clusters_of(home_of(settings), _outside(deps), service, state / "clusters", deps.work)
 
 
 def reviewer_of(
-    settings: ControlSettings, world: ProcessDependencies, joined: RemoteClusters | None = None
+    settings: ControlSettings, deps: ProcessDependencies, joined: RemoteClusters | None = None
 ) -> Review | None:
     """The reviewer of service account tokens: it asks the clusters of the store, of registries and of Secrets.
 
@@ -150,7 +150,7 @@ def reviewer_of(
     from meshd.app.control.kubernetes.tokens import AccountReviewer
 
     clusters = tuple(partial(find_access, place, os.environ) for place in places)
-    return AccountReviewer(lambda: (*clusters, *(joined.accesses.values() if joined else ())), _outside(world))
+    return AccountReviewer(lambda: (*clusters, *(joined.accesses.values() if joined else ())), _outside(deps))
 
 
 def _service(named: str, flag: str) -> Callable[[], Service]:
@@ -162,8 +162,8 @@ def _service(named: str, flag: str) -> Callable[[], Service]:
     return service
 
 
-def _outside(world: ProcessDependencies) -> ClientContext:
-    return client_context(world)
+def _outside(deps: ProcessDependencies) -> ClientContext:
+    return client_context(deps)
 
 
 def find_access(named: str, environ: Mapping[str, str], account: Path = ACCOUNT) -> KubeAccess:
@@ -172,20 +172,20 @@ def find_access(named: str, environ: Mapping[str, str], account: Path = ACCOUNT)
     Raises:
         ConfigError: neither exists, or it is not valid.
     """
-    said = named or environ.get("KUBECONFIG", "")
+    given = named or environ.get("KUBECONFIG", "")
     usual = Path(environ.get("HOME", "/")) / ".kube" / "config"
-    if not said and not usual.exists() and environ.get("KUBERNETES_SERVICE_HOST"):
+    if not given and not usual.exists() and environ.get("KUBERNETES_SERVICE_HOST"):
         host, port = environ["KUBERNETES_SERVICE_HOST"], environ.get("KUBERNETES_SERVICE_PORT", "443")
         return KubeAccess(
             f"https://{f'[{host}]' if ':' in host else host}:{port}", account / "ca.crt", token=account / "token"
         )
-    if not named and os.pathsep in said:
+    if not named and os.pathsep in given:
         raise ConfigError("KUBECONFIG has several files: give the one to use, as in kubernetes:///etc/kubeconfig")
-    path = Path(said) if said else usual
+    path = Path(given) if given else usual
     try:
         return read_kubeconfig(path.read_text("utf-8", "replace"), path.absolute().parent)
     except OSError as error:
-        hint = "" if said else "; give a kubeconfig, as in kubernetes:///etc/kubeconfig"
+        hint = "" if given else "; give a kubeconfig, as in kubernetes:///etc/kubeconfig"
         raise ConfigError(f"{path} cannot be read: {error.strerror}{hint}") from error
     except ConfigError as error:
         raise ConfigError(f"{path}: {error}") from error

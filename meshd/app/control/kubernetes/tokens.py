@@ -41,7 +41,7 @@ class _User:
     username: str = ""
     extra: dict[str, tuple[str, ...]] = attrs.field(factory=dict)
 
-    def said(self, name: str) -> str:
+    def field(self, name: str) -> str:
         """The only value of an extra field, "" when there is none."""
         found = self.extra.get(name, ())
         return found[0] if len(found) == 1 else ""
@@ -75,7 +75,7 @@ class _Reviews:
     """A cluster that reviews tokens. ``access``: its current address."""
 
     access: Callable[[], KubeAccess]
-    world: ClientContext
+    context: ClientContext
 
     async def read(self, token: str) -> tuple[str, str, _User]:
         """The namespace and name of a token's service account, and its extra fields.
@@ -84,12 +84,12 @@ class _Reviews:
             IdentityError: the token is not valid here.
             Refusal: Kubernetes does not respond now.
         """
-        asked = {
+        review = {
             "apiVersion": "authentication.k8s.io/v1",
             "kind": "TokenReview",
             "spec": {"token": token, "audiences": [AUDIENCE]},
         }
-        status = (await self.ask(_Review, REVIEWS, json.dumps(asked).encode())).status
+        status = (await self.ask(_Review, REVIEWS, json.dumps(review).encode())).status
         if not status.authenticated or AUDIENCE not in status.audiences:
             why = f": {status.error[:200]}" if status.error else ""
             raise IdentityError(f"Kubernetes rejects this token for the audience {AUDIENCE!r}{why}")
@@ -100,7 +100,7 @@ class _Reviews:
     async def ask(self, kind: type[T], path: str, body: bytes | None = None) -> T:
         """Send a request with a new client, because the files may have been renewed since the last one."""
         try:
-            client = ServiceClient(api_server(self.access(), LIMITS), self.world)
+            client = ServiceClient(api_server(self.access(), LIMITS), self.context)
             try:
                 return await client.ask(kind, path, body=body, repeatable=True)
             finally:
@@ -120,7 +120,7 @@ class TokenReviewer:
 
     access: KubeAccess
     accounts: frozenset[str]
-    world: ClientContext
+    context: ClientContext
 
     async def __call__(self, token: str) -> KubernetesNode:
         """The node of the token's pod.
@@ -129,16 +129,16 @@ class TokenReviewer:
             IdentityError: the token is not valid here.
             Refusal: Kubernetes does not respond now.
         """
-        reviews = _Reviews(lambda: self.access, self.world)
+        reviews = _Reviews(lambda: self.access, self.context)
         namespace, account, user = await reviews.read(token)
         if f"{namespace}/{account}" not in self.accounts:
             raise IdentityError(
                 f"{user.username[:200]} is not the agents' service account (meshd control --node-account)"
             )
-        pod = user.said(POD)
+        pod = user.field(POD)
         if not is_name(pod):
             raise IdentityError("the token does not belong to a pod: use one that is projected into the agent's pod")
-        node = user.said(NODE)
+        node = user.field(NODE)
         if not node:
             node = (await reviews.ask(_Pod, f"api/v1/namespaces/{namespace}/pods/{pod}")).spec.node
         return KubernetesNode(node, f"{namespace}/{pod}")
@@ -152,7 +152,7 @@ class AccountReviewer:
     """
 
     clusters: Callable[[], tuple[Callable[[], KubeAccess], ...]]
-    world: ClientContext
+    context: ClientContext
 
     async def __call__(self, token: str) -> ServiceAccount:
         """The service account of a token.
@@ -164,11 +164,11 @@ class AccountReviewer:
         unknown: IdentityError | Refusal | None = None
         for access in self.clusters():
             try:
-                namespace, name, user = await _Reviews(access, self.world).read(token)
+                namespace, name, user = await _Reviews(access, self.context).read(token)
             except (IdentityError, Refusal) as error:
                 unknown = unknown if isinstance(unknown, Refusal) else error
                 continue
             if name:
-                return ServiceAccount(namespace, name, user.said(POD))
+                return ServiceAccount(namespace, name, user.field(POD))
             unknown = IdentityError(f"{user.username[:200]} is not a service account")
         raise unknown or IdentityError("there is no cluster that can review tokens")

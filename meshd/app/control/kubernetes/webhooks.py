@@ -41,54 +41,56 @@ A cluster with its own control plane has ``meshd``, which belongs to that one.
 
 async def serve_webhooks(
     settings: ControlSettings,
-    world: ProcessDependencies,
-    office: Components,
+    deps: ProcessDependencies,
+    components: Components,
     listener: Listener,
-    joined: RemoteClusters,
+    remotes: RemoteClusters,
     *,
     documents: Callable[[], tuple[Document, ...]],
 ) -> None:
     """Serve until cancelled, with a certificate for the Service's name.
 
-    ``joined``: other clusters that may call the webhooks. ``documents``: the current resources.
+    ``remotes``: other clusters that may call the webhooks. ``documents``: the current resources.
     """
-    authority = office.authority
-    at = settings.webhook_service
-    names = (at.host, f"{at.host}.cluster.local", "localhost")
-    identity = ControlIdentity(authority, world.wall_clock, world.rng, names)
+    authority = components.authority
+    service = settings.webhook_service
+    names = (service.host, f"{service.host}.cluster.local", "localhost")
+    identity = ControlIdentity(authority, deps.wall_clock, deps.rng, names)
     identity.renew()
     # The cluster gets the present roots, and would refuse a certificate of a root that was removed.
-    office.on_trust.append(identity.renew)
+    components.on_trust.append(identity.renew)
 
-    secure = make_tls_handshaker(TlsContexts(identity, wall_clock=world.wall_clock), settings.trust_domain)
+    secure = make_tls_handshaker(TlsContexts(identity, wall_clock=deps.wall_clock), settings.trust_domain)
     webhooks = Webhooks(
-        partial(proxy_settings, settings, office), world.work, lambda: Controllers.of(documents(), settings.revision)
+        partial(proxy_settings, settings, components), deps.work, lambda: Controllers.of(documents(), settings.revision)
     )
-    api = ApiListener(webhooks.handle, world.timers, secure=secure)
+    api = ApiListener(webhooks.handle, deps.timers, secure=secure)
     async with trio.open_nursery() as webhook_nursery:
         webhook_nursery.start_soon(identity.run)
         webhook_nursery.start_soon(api.serve, listener)
         place = cluster_of(settings)
         if place is not None:
-            server = server_of(place, world)
+            server = server_of(place, deps)
             bundles = WebhookCaBundleUpdater(
-                server, CONFIGURATION, lambda: authority.bundle.pem, UninjectedPods(server, at.namespace)
+                server, CONFIGURATION, lambda: authority.bundle.pem, UninjectedPods(server, service.namespace)
             )
-            office.parts.health.webhooks = bundles.problem
+            components.api_context.health.webhooks = bundles.problem
             webhook_nursery.start_soon(bundles.run)
-        webhook_nursery.start_soon(_keep_elsewhere, joined, world, lambda: authority.bundle.pem, at.namespace)
+        webhook_nursery.start_soon(
+            _update_remote_webhooks, remotes, deps, lambda: authority.bundle.pem, service.namespace
+        )
 
 
-def proxy_settings(settings: ControlSettings, office: Components) -> Sidecar | None:
+def proxy_settings(settings: ControlSettings, components: Components) -> Sidecar | None:
     """The settings of all proxies in pods; None if the control plane knows no image for them."""
     if not settings.proxy_image:
         return None
-    mesh = office.publisher.mesh
+    mesh = components.publisher.mesh
     config = mesh.config if mesh is not None else MeshConfig()
     return Sidecar(
         settings.proxy_image,
         f"https://{settings.webhook_service.host}:15012",
-        office.authority.pin,
+        components.authority.pin,
         revision=settings.revision,
         metadata=config.defaultConfig.proxyMetadata,
         merges_metrics=config.enablePrometheusMerge,
@@ -98,17 +100,17 @@ def proxy_settings(settings: ControlSettings, office: Components) -> Sidecar | N
     )
 
 
-async def _keep_elsewhere(
-    joined: RemoteClusters, world: ProcessDependencies, roots: Callable[[], str], namespace: str
+async def _update_remote_webhooks(
+    remotes: RemoteClusters, deps: ProcessDependencies, roots: Callable[[], str], namespace: str
 ) -> None:
     """The webhook configurations in clusters without their own control plane."""
     known: dict[str, WebhookCaBundleUpdater] = {}
     while True:
-        for name in known.keys() - joined.accesses.keys():
+        for name in known.keys() - remotes.accesses.keys():
             known.pop(name).server.close()
-        for name, access in joined.accesses.items():
+        for name, access in remotes.accesses.items():
             if name not in known:
-                server = server_at(access, world)
+                server = server_at(access, deps)
                 known[name] = WebhookCaBundleUpdater(
                     server, REMOTE, roots, UninjectedPods(server, namespace), asked_for=False
                 )

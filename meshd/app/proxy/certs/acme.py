@@ -64,17 +64,17 @@ class AcmeMetrics:
 
 
 def create_certificates(
-    settings: AcmeSettings, state: Path, world: ProcessDependencies, registry: Callable[[], Registry]
+    settings: AcmeSettings, state: Path, deps: ProcessDependencies, registry: Callable[[], Registry]
 ) -> AutomaticCertificates:
     """Create the automatic certificates of a process.
 
     Args:
         settings: The authority and the account.
         state: The state directory of the process.
-        world: The process.
+        deps: The process.
         registry: Returns its metrics, which exist after the start.
     """
-    context = client_context(world)
+    context = client_context(deps)
     authority = Authority(settings.directory, context, Trust(roots=settings.roots), f"meshd/{__version__}")
     external = ExternalAccount(settings.external_id, settings.external_key) if settings.external_id else None
     files = StateFiles(state, settings.directory)
@@ -163,11 +163,11 @@ def _page(certificates: AutomaticCertificates) -> Page:
 
 
 def create_additions(
-    settings: GatewaySettings, state: Path, world: ProcessDependencies, proxy: Proxy
+    settings: GatewaySettings, state: Path, deps: ProcessDependencies, proxy: Proxy
 ) -> SnapshotCertificates:
     """Create the automatic certificates of a gateway, and its page for `meshd cert list`."""
     assert settings.acme is not None
-    certificates = create_certificates(settings.acme, state, world, proxy.registry)
+    certificates = create_certificates(settings.acme, state, deps, proxy.registry)
     proxy.pages = {**proxy.pages, CERTIFICATES_PAGE: Action(lambda _: _page(certificates))}
     additions = SnapshotCertificates(certificates, proxy.apply, proxy.wait_settled, with_envoy=bool(settings.envoy))
     certificates.publish = additions.publish

@@ -25,7 +25,7 @@ from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.root import FILE_CERTIFICATE, Snapshot
 from meshd.proxy.tls.abc import TlsSide
 
-AGAIN = 10.0
+REFRESH_INTERVAL = 10.0
 """Seconds after which the files are examined again. Polls may be more frequent."""
 
 
@@ -45,7 +45,7 @@ class FileCertificateReport:
         if snapshot is not self._of or now >= self._until:
             found = file_certificates(snapshot, self._tls)
             self._headers = ((CERTIFICATES_HEADER, write(found)),) if found.rows else ()
-            self._of, self._until = snapshot, now + AGAIN
+            self._of, self._until = snapshot, now + REFRESH_INTERVAL
         return self._headers
 
 

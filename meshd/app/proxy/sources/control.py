@@ -78,7 +78,7 @@ class ControlFeed:
     _certificates: FileCertificateReport | None = attrs.field(default=None, init=False)
     _counts: tuple[tuple[bytes, bytes], ...] = attrs.field(default=(), init=False)
     """Tells the control plane that this proxy can report the kinds of its calls."""
-    _kinds: CallKindSender | None = attrs.field(default=None, init=False)
+    _call_sender: CallKindSender | None = attrs.field(default=None, init=False)
     """Sends the kinds of calls, if the control plane wants them."""
 
     @property
@@ -100,7 +100,7 @@ class ControlFeed:
         """See ``Feed``."""
         await self.agent.run()
 
-    def speak_for(self, proxy: Proxy) -> None:
+    def attach(self, proxy: Proxy) -> None:
         """Connect the proxy with the control plane.
 
         The control plane gets its reports, requests and counts, and the proxy gets the bans.
@@ -192,22 +192,22 @@ class ControlFeed:
         from meshd.proxy.agent.call_sender import CallKindSender
 
         proxy.count_calls(read(ComparedNames, names, lenient=True))
-        self._kinds = self._kinds or CallKindSender(proxy.kinds_of_calls)
-        return self._kinds
+        self._call_sender = self._call_sender or CallKindSender(proxy.kinds_of_calls)
+        return self._call_sender
 
     def _calls(self, reporter: ServiceGraphReporter) -> Iterator[tuple[Told, ...]]:
         """The new calls. Those to unknown services get their hosts."""
-        for told in reporter.look():
+        for calls in reporter.look():
             engine = self._engine()
-            if engine is None or not any(_has_no_service(seen) for seen, _ in told):
-                yield told
+            if engine is None or not any(_has_no_service(seen) for seen, _ in calls):
+                yield calls
                 continue
             if self._hosts is None:
                 # Most proxies call only services of the mesh.
                 from meshd.telemetry.graph.hosts import UnknownHosts
 
                 self._hosts = UnknownHosts(engine.world.recorder)
-            yield self._hosts.name(told)
+            yield self._hosts.name(calls)
 
     def waiting_for(self) -> str:
         """See ``Feed``."""
@@ -249,7 +249,7 @@ class Place:
 def make(
     access: ControlAccess,
     place: Place,
-    world: ProcessDependencies,
+    deps: ProcessDependencies,
     apply: Apply,
     settled: Settled,
     *,
@@ -264,12 +264,12 @@ def make(
         # Only on machines that have joined.
         from meshd.app.proxy.identity import seed_proxy_identity
 
-        seed_proxy_identity(access, place.state, world.wall_clock())
+        seed_proxy_identity(access, place.state, deps.wall_clock())
     elif not access.token and has_joined(os.environ):
         from meshd.app.proxy.identity import seed_for_control_flag
 
         workload = Workload(place.namespace, place.service_account)
-        seed_for_control_flag(access, workload, place.state, world.wall_clock(), os.environ)
+        seed_for_control_flag(access, workload, place.state, deps.wall_clock(), os.environ)
     control, *others = access.addresses
     config = AgentConfig(
         control=control,
@@ -284,21 +284,21 @@ def make(
         ca_hash=access.ca_hash,
         state_dir=place.state,
     )
-    key_maker = world.key_maker or ChildKeyMaker()
-    outside = AgentWorld(
-        world.network,
-        world.resolver,
-        world.rng,
+    key_maker = deps.key_maker or ChildKeyMaker()
+    agent_deps = AgentWorld(
+        deps.network,
+        deps.resolver,
+        deps.rng,
         key_maker,
-        world.wall_clock,
-        world.estate,
+        deps.wall_clock,
+        deps.resources,
         lender,
         # The control plane of this user may start later than this proxy.
         partial(find_local_token, access, os.environ),
         # Without an address in its flags, a sidecar follows the address of its machine.
         own_address=find_route(access)[0].source if place.registration.anywhere else None,
     )
-    return ControlFeed(Agent(config, outside, apply, settled))
+    return ControlFeed(Agent(config, agent_deps, apply, settled))
 
 
 def own_address(access: ControlAccess) -> str:

@@ -61,11 +61,11 @@ def without_identity(snapshot: Snapshot) -> Snapshot:
 
 
 def _without(listener: Listener) -> Listener:
-    kept = tuple(chain for chain in listener.chains if not _shows_own(chain))
+    kept = tuple(chain for chain in listener.chains if not _needs_identity(chain))
     return attrs.evolve(listener, chains=kept) if len(kept) < len(listener.chains) else listener
 
 
-def _shows_own(chain: FilterChain) -> bool:
+def _needs_identity(chain: FilterChain) -> bool:
     return chain.tls is not None and chain.tls.certificate == WORKLOAD
 
 
@@ -87,24 +87,24 @@ class StaticFeed:
     wall_clock: Callable[[], float]
     secrets: MeshSecrets
     mesh_files: MeshFiles = MeshFiles()
-    borrower: NodeAgentIdentity | None = None
+    agent_identity: NodeAgentIdentity | None = None
     """Gets the identity of the proxy; None: it has none, and does not support mutual TLS."""
     state: Path | None = None
     """The directory for the usage of quotas, so that it survives the process; None: nowhere."""
     automatic_certificates: bool = False
     """Whether servers need no certificate, because this process orders it."""
     identity: IdentitySource = attrs.field(init=False)
-    _bank: SharedQuotas = attrs.field(init=False)
+    _quotas: SharedQuotas = attrs.field(init=False)
     _findings: FindingLog = attrs.field(factory=FindingLog, init=False)
-    _begun: dict[str, EffectiveSourceSet] = attrs.field(factory=dict, init=False)
-    _kept: IncrementalCache = attrs.field(factory=IncrementalCache, init=False)
-    _memo: ResultCache = attrs.field(factory=ResultCache, init=False)
+    _initial: dict[str, EffectiveSourceSet] = attrs.field(factory=dict, init=False)
+    _model_cache: IncrementalCache = attrs.field(factory=IncrementalCache, init=False)
+    _compile_cache: ResultCache = attrs.field(factory=ResultCache, init=False)
     _version: str = attrs.field(default="", init=False)
     _running: Merged = attrs.field(factory=Merged, init=False)
     _analysed: tuple[Finding, ...] = attrs.field(default=(), init=False)
     _missed: tuple[str, ...] = attrs.field(default=(), init=False)
     _files: FileSource | None = attrs.field(default=None, init=False)
-    _ingest: SourceMerger | None = attrs.field(default=None, init=False)
+    _merger: SourceMerger | None = attrs.field(default=None, init=False)
     _supervisor: Supervisor | None = attrs.field(default=None, init=False)
     _found: tuple[Finding, ...] = attrs.field(default=(), init=False)
     _refused: str = attrs.field(default="", init=False)
@@ -112,19 +112,19 @@ class StaticFeed:
 
     @identity.default
     def _find_identity(self) -> IdentitySource:
-        return self.borrower.identity if self.borrower is not None else NoIdentity()
+        return self.agent_identity.identity if self.agent_identity is not None else NoIdentity()
 
-    @_bank.default
-    def _open_bank(self) -> SharedQuotas:
+    @_quotas.default
+    def _open_quotas(self) -> SharedQuotas:
         return SharedQuotas(self.state / QUOTAS if self.state is not None else None, self.wall_clock)
 
-    def speak_for(self, proxy: Proxy) -> StaticFeed:
+    def attach(self, proxy: Proxy) -> StaticFeed:
         """Show the problems of the files at the proxy's page ``/findings``, for `meshd check`. Returns this feed."""
         proxy.pages = {**proxy.pages, "/findings": Action(self._page)}
-        proxy.on_trouble = self._hear_trouble
+        proxy.on_trouble = self._on_trouble
         return self
 
-    def _hear_trouble(self, resource: str, part: str, problem: str) -> None:
+    def _on_trouble(self, resource: str, part: str, problem: str) -> None:
         self._troubles.pop((resource, part), "")
         if problem:
             self._troubles[resource, part] = problem
@@ -144,33 +144,33 @@ class StaticFeed:
             StartError: a resource is not valid (exit code 65), or the result cannot run.
         """
         found = self._store(lambda: math.inf).read()
-        self._begun = {found.name: apply_source_set({}, found)}
-        merged = combine(self._begun.values())
+        self._initial = {found.name: apply_source_set({}, found)}
+        merged = combine(self._initial.values())
         documents, findings = merged.documents, merged.findings
         errors = [finding for finding in findings if finding.level is Level.ERROR]
-        self._findings.tell(findings)
+        self._findings.update(findings)
         if errors:
             raise StartError(
                 f"{len(errors)} error{'s' if len(errors) > 1 else ''} in the configuration", exit_code=UNUSABLE
             )
         if not documents:
             raise StartError(f"no configuration in {', '.join(self.paths)}", exit_code=UNUSABLE)
-        self._use(Merged(documents, findings), Change.CONTENT)
+        self._update(Merged(documents, findings), Change.CONTENT)
 
     async def run(self) -> None:
         """Watch the files. An invalid change is logged and has no effect."""
-        ingest = self._ingest = SourceMerger(self._changed, known=self._running, settled=self._begun)
+        merger = self._merger = SourceMerger(self._changed, known=self._running, settled=self._initial)
         self._files = FileSource(self._store(self.wall_clock), lambda: make_watcher(self.paths))
         # Only this proxy reads the files, so the pauses between attempts need no random part.
-        supervisor = Supervisor((self._files,), ingest.accept, wall_clock=self.wall_clock, rng=Random(0))
+        supervisor = Supervisor((self._files,), merger.accept, wall_clock=self.wall_clock, rng=Random(0))
         self._supervisor = supervisor
         # The supervisor handles errors of the files. Every other crash is a bug and ends the process.
         async with trio.open_nursery() as feed_nursery:
-            feed_nursery.start_soon(ingest.run)
+            feed_nursery.start_soon(merger.run)
             feed_nursery.start_soon(supervisor.run)
-            feed_nursery.start_soon(self._bank.run)
-            if self.borrower is not None:
-                feed_nursery.start_soon(self.borrower.run, self._use_identity)
+            feed_nursery.start_soon(self._quotas.run)
+            if self.agent_identity is not None:
+                feed_nursery.start_soon(self.agent_identity.run, self._use_identity)
 
     def _use_identity(self) -> None:
         """The proxy has got an identity.
@@ -189,22 +189,22 @@ class StaticFeed:
 
     def _changed(self, merged: Merged, change: Change) -> None:
         try:
-            self._use(merged, change)
+            self._update(merged, change)
         except ConfigError as error:
-            if self._ingest is not None:
-                self._ingest.forget()
+            if self._merger is not None:
+                self._merger.forget()
             self._refused = f"the new configuration cannot run; the old one continues: {error}"
             logger.error("%s", self._refused)  # noqa: TRY400 - no bug
 
-    def _use(self, merged: Merged, change: Change) -> None:
+    def _update(self, merged: Merged, change: Change) -> None:
         if change:
             self._analysed = analyze(merged.documents)
         self._found, self._refused = (*merged.findings, *self._analysed), ""
-        self._findings.tell(self._found)
+        self._findings.update(self._found)
         if change is not Change.CONTENT:
             return
-        before, mesh = self.secrets.mesh, Mesh.of(merged.documents, self._kept)
-        snapshot = compile_snapshot(mesh, self.scope, self._memo)
+        before, mesh = self.secrets.mesh, Mesh.of(merged.documents, self._model_cache)
+        snapshot = compile_snapshot(mesh, self.scope, self._compile_cache)
         # A snapshot is prepared with its secrets. If it is rejected, the old secrets must return.
         self.secrets.mesh = mesh
         if snapshot.version != self._version:
@@ -215,9 +215,9 @@ class StaticFeed:
                 raise
             self._version = snapshot.version
         self._running = merged
-        self._tell_missed(policies_in_other_namespaces(mesh, self.scope))
+        self._log_other_namespaces(policies_in_other_namespaces(mesh, self.scope))
 
-    def _tell_missed(self, missed: tuple[str, ...]) -> None:
+    def _log_other_namespaces(self, missed: tuple[str, ...]) -> None:
         """Log policies in the files that are not for this proxy, because the operator may expect their protection."""
         if missed and missed != self._missed:
             more = f" and {len(missed) - MOST_MISSED} more" if len(missed) > MOST_MISSED else ""
@@ -246,4 +246,4 @@ class StaticFeed:
 
     async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:
         """See ``Feed``: this proxy counts alone."""
-        return await self._bank.ask(allowance, asks)
+        return await self._quotas.ask(allowance, asks)

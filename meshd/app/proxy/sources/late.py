@@ -16,10 +16,12 @@ from meshd.protocol.snapshot.limits import Allowance, Ask, Lease
 
 logger = logging.getLogger(__name__)
 
-LOOK = 1.0
+SEARCH_INTERVAL = 1.0
 """Seconds between two checks for a control plane. Each one reads a small file."""
 
-NOBODY_YET = "you have no running control plane on this machine yet; start one, or use another one with --control URL"
+NO_CONTROL_PLANE = (
+    "you have no running control plane on this machine yet; start one, or use another one with --control URL"
+)
 
 
 @attrs.define(eq=False)
@@ -35,9 +37,9 @@ class JoiningFeed:
     """Searches for a control plane; None: there is none."""
     plain: PlainFeed | None
     """The snapshot until then; None: no traffic."""
-    patience: float = math.inf
+    timeout: float = math.inf
     """Seconds until it gives up."""
-    in_vain: StartError = attrs.field(factory=lambda: StartError(NOBODY_YET))
+    timeout_error: StartError = attrs.field(factory=lambda: StartError(NO_CONTROL_PLANE))
     """The error message for this case."""
     _joined: Feed | None = attrs.field(default=None, init=False)
 
@@ -72,18 +74,18 @@ class JoiningFeed:
         Raises:
             StartError: there was no control plane in time.
         """
-        end = trio.current_time() + self.patience
-        told = ""
+        end = trio.current_time() + self.timeout
+        logged = ""
         while self._joined is None:
             if trio.current_time() >= end:
-                raise self.in_vain
-            await trio.sleep(LOOK)
+                raise self.timeout_error
+            await trio.sleep(SEARCH_INTERVAL)
             try:
                 self._joined = self.find()
             except (ConfigError, StartError) as error:
-                if str(error) != told:
+                if str(error) != logged:
                     logger.warning("this proxy cannot join the mesh", extra={"error": str(error)})
-                told = str(error)
+                logged = str(error)
         self._joined.begin()
         await self._joined.run()
 
@@ -91,7 +93,7 @@ class JoiningFeed:
         """See ``Feed``."""
         if self._joined is not None:
             return self._joined.waiting_for()
-        return NOBODY_YET if self.plain is None else ""
+        return NO_CONTROL_PLANE if self.plain is None else ""
 
     def reload(self) -> None:
         """See ``Feed``."""
@@ -111,7 +113,7 @@ class JoiningFeed:
     async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:
         """See ``Feed``."""
         if self._joined is None:
-            raise ConfigError(NOBODY_YET)
+            raise ConfigError(NO_CONTROL_PLANE)
         return await self._joined.ask(allowance, asks)
 
 

@@ -264,4 +264,4 @@ def test_the_own_cluster_may_be_named_in_networks() -> None:
     found = [each for each in analyze(documents(text)) if each.code == "IST0126"]
     clusters = RemoteClusters("east", make=lambda *_: pytest.fail("nobody joins"), names=GatewayNames(StaticResolver()))
     assert [each.message.split()[0] for each in found] == ['"east"', '"mars"']
-    assert [each.message.split()[0] for each in filter(clusters.unknown, found)] == ['"mars"']
+    assert [each.message.split()[0] for each in filter(clusters.is_relevant, found)] == ['"mars"']

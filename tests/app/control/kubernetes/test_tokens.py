@@ -56,9 +56,9 @@ async def cluster(nursery: trio.Nursery, tmp_path: Path) -> Cluster:
     nursery.start_soon(timers.run)
     await nursery.start(server.run, network, Address("10.0.0.1", 6443))
     (tmp_path / "token").write_text("ours\n")
-    world = ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
+    context = ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
     access = KubeAccess("http://10.0.0.1:6443", token=tmp_path / "token")
-    return Cluster(server, TokenReviewer(access, frozenset({"meshd-system/agent"}), world))
+    return Cluster(server, TokenReviewer(access, frozenset({"meshd-system/agent"}), context))
 
 
 async def test_a_token_names_its_node(cluster: Cluster) -> None:
@@ -95,7 +95,7 @@ async def test_other_tokens_are_good_for_nothing(cluster: Cluster, changes: dict
 
 
 async def test_accounts_are_those_of_any_cluster(cluster: Cluster) -> None:
-    reviewer = AccountReviewer(lambda: (lambda: cluster.reviewer.access,) * 2, cluster.reviewer.world)
+    reviewer = AccountReviewer(lambda: (lambda: cluster.reviewer.access,) * 2, cluster.reviewer.context)
     cluster.says({"status": {**GOOD, "authenticated": False}}, {"status": GOOD})
     assert await reviewer("projected") == ServiceAccount("meshd-system", "agent", "agent-x")
     cluster.says({"status": {**GOOD, "user": {"username": "administrator"}}}, {"status": {**GOOD, "audiences": []}})

@@ -10,7 +10,7 @@ from trio.testing import MockClock
 
 from meshd.app.pem import read_pem
 from meshd.app.proxy.certs.files import WithFiles
-from meshd.app.proxy.certs.report import AGAIN, FileCertificateReport
+from meshd.app.proxy.certs.report import REFRESH_INTERVAL, FileCertificateReport
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.protocol.messages.certs import CERTIFICATES_HEADER, MOST_CHAINS, FileCertificates
 from meshd.protocol.messages.proxy import read
@@ -64,7 +64,7 @@ async def test_each_certificate_is_reported_once_with_its_problem(tmp_path: Path
 
     assert report.headers(given) is report.headers(given), "polls may be frequent"
     put(tmp_path, "bad", two.chain_pem, two.key_pem)
-    await trio.sleep(AGAIN)
+    await trio.sleep(REFRESH_INTERVAL)
     assert {each.name: each.problem for each in report_of(report.headers(given)).rows}[bad] == ""
 
 

@@ -30,7 +30,9 @@ spec: {}
 
 async def problems(mesh: Mesh, identity: str = "") -> list[Line]:
     await mesh.sleep(2)
-    return [line for line in (await mesh.control.office.parts.health.answer(identity)).lines if line.state != "ok"]
+    return [
+        line for line in (await mesh.control.components.api_context.health.answer(identity)).lines if line.state != "ok"
+    ]
 
 
 async def expect(mesh: Mesh, state: str, cause: str, cure: str, identity: str = "") -> None:
@@ -161,7 +163,7 @@ async def test_a_full_disk(
 async def test_certificates_are_not_renewed_without_an_audit_log(autojump_clock: trio.testing.MockClock) -> None:
     async with open_mesh(certificate_ttl=600) as mesh:
         await mesh.service("page")
-        audit, path = mesh.control.office.audit, mesh.control.state / "audit.log"
+        audit, path = mesh.control.components.audit, mesh.control.state / "audit.log"
         path.unlink()
         path.symlink_to("/dev/full")
         audit.reopen()
@@ -169,7 +171,7 @@ async def test_certificates_are_not_renewed_without_an_audit_log(autojump_clock:
         own, proxies = await problems(mesh)
         assert "audit.log cannot be written: No space left" in own.details[0]
         assert (proxies.text, "page" in proxies.details[0]) == ("some proxies cannot renew their certificates", True)
-        covered = (await mesh.control.office.parts.health.answer("")).covered
+        covered = (await mesh.control.components.api_context.health.answer("")).covered
         assert [each.message for each in mesh.control.findings if each.code == "MD0105"] == list(covered)
         path.unlink()
         audit.reopen()
