@@ -46,18 +46,15 @@ from meshd.certs.x509.ca_keys import (
     load_key,
     make_root,
     path_above,
-    public_der,
     request_pin,
     to_pem,
     usage,
 )
 from meshd.certs.x509.crl import Revocations, list_blocks, read_lists
-from meshd.certs.x509.crypto import facts_of, load_certificates
+from meshd.certs.x509.crypto import facts_of, load_certificates, spki
 from meshd.certs.x509.parser import CertificateFacts
 from meshd.certs.x509.roots import TrustBundle
 from meshd.errors import IdentityError
-
-# The certificate authority. It signs the names that the control plane has decided, not the names in a request.
 
 __all__ = [
     "BACKDATE",
@@ -128,22 +125,22 @@ class CertificateAuthority:
             earlier: Former signing roots (PEM). Their revocation lists are also valid.
 
         Raises:
-            IdentityError: the key does not belong to the certificate, the certificate
-                does not belong to a CA, or the chain contains no root.
+            IdentityError: the key does not belong to the certificate, the certificate does not belong to a CA, or the
+                chain contains no root.
         """
         self._wall_clock = wall_clock
         self._lifetimes = lifetimes or Lifetimes()
         self._key = load_key(material.key_pem)
-        self._certificate, above = load_certificate(material, public_der(self._key))
-        roots, between = path_above(self._certificate, above)
-        self._intermediates = between
+        self._certificate, chain = load_certificate(material, spki(self._key))
+        roots, intermediates = path_above(self._certificate, chain)
+        self._intermediates = intermediates
         self._roots = roots[:1]
         self._earlier = load_certificates(earlier) if earlier else []
         self.bundle = TrustBundle.of(trust_domain, *[to_pem(root) for root in roots])
         """The root above this CA."""
         self.facts = facts_of(self._certificate)
-        self._least_end = self._check_times([self._certificate, *between, *roots[:1]])
-        sent = [] if self.facts.self_signed else [self._certificate, *between]
+        self._not_after = self._check_times([self._certificate, *intermediates, *roots[:1]])
+        sent = [] if self.facts.self_signed else [self._certificate, *intermediates]
         self._sent = "".join(to_pem(each) for each in sent)
         self._issuer_id = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id(self._certificate))
 
@@ -168,7 +165,7 @@ class CertificateAuthority:
         """
         signers = [self._certificate, *self._intermediates, *self._roots]
         for block in list_blocks(pem):
-            name = _signed_list(block, [*signers, *self._earlier])
+            name = _unknown_signer(block, [*signers, *self._earlier])
             if name:
                 raise IdentityError(f"the revocation list of {name!r} is signed neither by this CA nor by one above it")
         # The CA's own chain must not be revoked, because all new certificates depend on it.
@@ -188,7 +185,7 @@ class CertificateAuthority:
     @property
     def not_after(self) -> float:
         """When the first CA certificate that the issued ones depend on expires."""
-        return self._least_end
+        return self._not_after
 
     def issue(self, csr_pem: str, subject: Subject, ttl: float = 0.0) -> Issued:
         """Issue a certificate for the public key in a request.
@@ -201,10 +198,10 @@ class CertificateAuthority:
         Raises:
             IdentityError: the request is rejected. The message contains the reason.
         """
-        asked = check_request(csr_pem, subject.spiffe_id)
+        request = check_request(csr_pem, subject.spiffe_id)
         now = self._wall_clock()
-        life = min(self._lifetimes.most, max(self._lifetimes.least, ttl or self._lifetimes.default))
-        end = min(now + life, self._least_end)
+        lifetime = min(self._lifetimes.most, max(self._lifetimes.least, ttl or self._lifetimes.default))
+        end = min(now + lifetime, self._not_after)
         if end <= now:
             raise IdentityError("the CA's own certificate has expired: give the control plane a new one")
         serial, begins, ends = x509.random_serial_number(), int(now - backdate(end - now)), int(end)
@@ -212,25 +209,25 @@ class CertificateAuthority:
             x509.CertificateBuilder()
             .subject_name(x509.Name([]))
             .issuer_name(self._certificate.subject)
-            .public_key(asked.public)
+            .public_key(request.public)
             .serial_number(serial)
             .not_valid_before(at_second(begins))
             .not_valid_after(at_second(ends))
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .add_extension(usage(signs=False, encipher=isinstance(asked.public, rsa.RSAPublicKey)), critical=True)
+            .add_extension(usage(signs=False, encipher=isinstance(request.public, rsa.RSAPublicKey)), critical=True)
             .add_extension(_PURPOSES, critical=False)
             .add_extension(self._issuer_id, critical=False)
             .add_extension(_names(subject), critical=True)
-            .add_extension(x509.SubjectKeyIdentifier(asked.key_id), critical=False)
+            .add_extension(x509.SubjectKeyIdentifier(request.key_id), critical=False)
             .sign(self._key, hash_for(self._key))
         )
         facts = CertificateFacts(
-            subject.spiffe_id, float(begins), float(ends), f"{serial:x}", asked.pin, is_ca=False, self_signed=False
+            subject.spiffe_id, float(begins), float(ends), f"{serial:x}", request.pin, is_ca=False, self_signed=False
         )
         return Issued(to_pem(leaf) + self._sent, facts)
 
 
-def _signed_list(pem: str, signers: list[x509.Certificate]) -> str:
+def _unknown_signer(pem: str, signers: list[x509.Certificate]) -> str:
     """Return the name of a revocation list's issuer if none of these certificates has signed it; otherwise ""."""
     try:
         found = x509.load_pem_x509_crl(pem.encode("ascii"))
@@ -255,8 +252,6 @@ def _names(subject: Subject) -> x509.SubjectAlternativeName:
     )
 
 
-# Tests with a handshake whether the peers of a mesh would accept a certificate. Control plane only.
-
 _MOST_FLIGHTS = 8
 """TLS 1.3 needs three."""
 
@@ -275,7 +270,7 @@ def verify_mtls_handshake(identity: Identity, wall_clock: Callable[[], float]) -
     waiting = [client, server]
     try:
         for _ in range(_MOST_FLIGHTS):
-            waiting = [side for side in waiting if not _shakes_hands(side)]
+            waiting = [side for side in waiting if not _step_handshake(side)]
     except ssl.SSLCertVerificationError as error:
         raise IdentityError(f"TLS rejects its certificates: {error.verify_message}") from error
     except ssl.SSLError as error:
@@ -287,7 +282,7 @@ def verify_mtls_handshake(identity: Identity, wall_clock: Callable[[], float]) -
         verify_spiffe(ids=(identity.spiffe_id,))(side)
 
 
-def _shakes_hands(side: ssl.SSLObject) -> bool:
+def _step_handshake(side: ssl.SSLObject) -> bool:
     try:
         side.do_handshake()
     except ssl.SSLWantReadError:

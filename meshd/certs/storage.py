@@ -111,9 +111,7 @@ class Keystore:
 
     def save_identity(self, identity: Identity) -> None:
         """Store an identity: key, chain and roots in one file, so that they always match."""
-        # Leave out empty values, because an older release does not know every field.
-        plain = attrs.asdict(identity, filter=lambda field, value: value or field.default is attrs.NOTHING)
-        self._save(IDENTITY, json.dumps(plain).encode())
+        self._save(IDENTITY, json.dumps(_fields_of(identity)).encode())
 
     def joined_with(self, trust_bundle: str) -> bool:
         """Return whether the identity was issued with this trust bundle.
@@ -161,7 +159,7 @@ class Keystore:
         path = self._parts / digest
         if not _DIGEST.fullmatch(digest):
             return
-        with self._noting(digest):
+        with self._recording_failure(digest):
             if path.exists() and path.stat().st_size == len(data):
                 return
             descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
@@ -171,7 +169,7 @@ class Keystore:
     def prune_parts(self, keep: Iterable[str]) -> None:
         """Delete all other parts."""
         kept = set(keep)
-        with self._noting("parts"):
+        with self._recording_failure("parts"):
             for entry in list(os.scandir(self._parts)):
                 if entry.name not in kept:
                     with contextlib.suppress(FileNotFoundError):
@@ -179,7 +177,7 @@ class Keystore:
 
     def remove_parts(self, digests: Iterable[str]) -> None:
         """Delete these parts."""
-        with self._noting("parts"):
+        with self._recording_failure("parts"):
             for digest in digests:
                 files.remove(self._parts / digest)
 
@@ -189,12 +187,7 @@ class Keystore:
 
     def save_secrets(self, secrets: Mapping[str, SecretMaterial]) -> None:
         """Store exactly these gateway certificates."""
-        # Leave out empty values, because an older release does not know every field.
-        plain = [
-            attrs.asdict(each, filter=lambda field, value: value or field.default is attrs.NOTHING)
-            for each in secrets.values()
-        ]
-        self._save("secrets.json", json.dumps(plain).encode())
+        self._save("secrets.json", json.dumps([_fields_of(each) for each in secrets.values()]).encode())
 
     def _load(self, name: str, limit: int, read: Callable[[bytes], T]) -> T | None:
         path = self._directory / name
@@ -208,11 +201,11 @@ class Keystore:
         return None
 
     def _save(self, name: str, data: bytes) -> None:
-        with self._noting(name):
+        with self._recording_failure(name):
             files.write(self._directory / name, data)
 
     @contextlib.contextmanager
-    def _noting(self, name: str) -> Iterator[None]:
+    def _recording_failure(self, name: str) -> Iterator[None]:
         try:
             yield
         except OSError as error:
@@ -228,6 +221,11 @@ class Keystore:
         else:
             # A small part may succeed although a larger one failed. These files are written last.
             self.problem = "" if name.endswith(".json") else self.problem
+
+
+def _fields_of(stored: Identity | SecretMaterial) -> dict[str, Any]:
+    # Leave out empty values, because an older release does not know every field.
+    return attrs.asdict(stored, filter=lambda field, value: value or field.default is attrs.NOTHING)
 
 
 def _digest(text: str) -> str:

@@ -9,6 +9,8 @@ import attrs
 
 from meshd.errors import ConfigError
 
+EVERYWHERE = ("", "::", "0.0.0.0")  # noqa: S104 - to recognise them
+"""The hosts with which a listener uses all interfaces."""
 _OCTET = r"(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
 _IPV4 = re.compile(rf"(?:{_OCTET}\.){{3}}{_OCTET}")
 
@@ -64,7 +66,7 @@ def is_ip_literal(host: str) -> bool:
 
 def is_everywhere(host: str) -> bool:
     """Whether a listener at this host uses all interfaces."""
-    return host in ("", "::", "0.0.0.0")  # noqa: S104 - to recognise it
+    return host in EVERYWHERE
 
 
 def is_loopback(host: str) -> bool:

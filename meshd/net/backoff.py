@@ -10,8 +10,6 @@ from collections import OrderedDict
 
 import attrs
 
-# Computes the time before the next attempt.
-
 SECONDS = 1.0
 
 
@@ -37,15 +35,11 @@ class Backoff:
         Args:
             failures: The number of consecutive failures, at least 1.
             draw: A random number in [0, 1].
-            at_least: The time that the server requested (Retry-After). A random part is added, so that not all
-                clients return
-                at once.
+            at_least: The time that the server requested (Retry-After). A random part is added, so that not all clients
+                return at once.
         """
         whole = min(self.most, self.first * 2.0 ** min(failures - 1, 30))
         return max(whole * (0.5 + 0.5 * draw), at_least * (1 + 0.2 * draw))
-
-
-# Rate limits with a token bucket for each key.
 
 
 @attrs.frozen

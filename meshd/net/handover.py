@@ -22,9 +22,7 @@ import attrs
 import trio
 
 from meshd.errors import ConnectionLost
-from meshd.net.address import Address, is_everywhere, is_loopback
-
-# Passes sockets from one process to another, so that a listening address stays open during a restart.
+from meshd.net.address import EVERYWHERE, Address, is_everywhere, is_loopback
 
 KIB = 1024
 MIB = 1024 * KIB
@@ -96,7 +94,7 @@ class Channel:
             while whole:
                 whole = whole[await self._sock.send(whole) :]
         except OSError as error:
-            raise ConnectionLost(_why(error)) from error
+            raise ConnectionLost(_describe(error)) from error
 
     async def receive(self) -> Message | None:
         """The next message; None when the other side has closed.
@@ -117,8 +115,8 @@ class Channel:
             raise ConnectionLost(
                 "not all file descriptors arrived, because this process has too many open files (raise `ulimit -n`)"
             )
-        mine, self._descriptors = self._descriptors[:count], self._descriptors[count:]
-        return Message(data, tuple(mine))
+        descriptors, self._descriptors = self._descriptors[:count], self._descriptors[count:]
+        return Message(data, tuple(descriptors))
 
     async def _exactly(self, size: int) -> bytes:
         """Read exactly this number of bytes; b"" at the end of the stream."""
@@ -128,7 +126,7 @@ class Channel:
             try:
                 piece, extra, _, _ = await self._sock.recvmsg(min(size - len(data), 256 * KIB), room, _CLOSE_ON_EXEC)
             except OSError as error:
-                raise ConnectionLost(_why(error)) from error
+                raise ConnectionLost(_describe(error)) from error
             for level, kind, content in extra:
                 if (level, kind) == (socket.SOL_SOCKET, socket.SCM_RIGHTS):
                     self._keep(content)
@@ -140,9 +138,9 @@ class Channel:
         return data
 
     def _keep(self, content: bytes) -> None:
-        came = array.array("i")
-        came.frombytes(content[: len(content) - len(content) % came.itemsize])
-        for descriptor in came:
+        received = array.array("i")
+        received.frombytes(content[: len(content) - len(content) % received.itemsize])
+        for descriptor in received:
             os.set_inheritable(descriptor, False)  # noqa: FBT003 - that is its form
             self._descriptors.append(descriptor)
 
@@ -186,29 +184,24 @@ async def receive_sockets(channel: Channel) -> tuple[BoundSocket, ...]:
     message = await channel.receive()
     if message is None:
         raise ConnectionLost("the other process sent no sockets")
-    left = list(message.descriptors)
+    unused = list(message.descriptors)
     found: list[BoundSocket] = []
     try:
-        said = [(Address(str(host), int(port)), bool(lasting)) for host, port, lasting in json.loads(message.data)]
-        for (address, lasting), descriptor in zip(said, message.descriptors, strict=True):
+        addresses = [(Address(str(host), int(port)), bool(lasting)) for host, port, lasting in json.loads(message.data)]
+        for (address, lasting), descriptor in zip(addresses, message.descriptors, strict=True):
             found.append(BoundSocket(address, socket.socket(fileno=descriptor), lasting))
-            left.remove(descriptor)
+            unused.remove(descriptor)
     except (ValueError, TypeError, RecursionError, OSError) as error:
         for bound in found:
             bound.sock.close()
-        for descriptor in left:
+        for descriptor in unused:
             os.close(descriptor)
         raise ConnectionLost("the other process sent a message without valid sockets and addresses") from error
     return tuple(found)
 
 
-def _why(error: OSError) -> str:
+def _describe(error: OSError) -> str:
     return (error.strerror or str(error)).lower()
-
-
-# Sockets and lock files that a process passes to its successor in a hot restart.
-
-_EVERYWHERE = ("", "::", "0.0.0.0")  # noqa: S104 - to find them
 
 
 @attrs.frozen(eq=False)
@@ -218,7 +211,7 @@ class _Used:
 
 
 class TransferableResources:
-    """The sockets and locks of a process. Created and closed by ``modes``.
+    """The sockets and locks of a process. Created and closed by ``app/process``.
 
     Attributes:
         addresses: The addresses of the predecessor, by flag (``admin``).
@@ -233,18 +226,18 @@ class TransferableResources:
         self.assigned: Mapping[str, Address] = {}
         self.named: dict[str, Address] = {}
         self.opening: trio.Event | None = None
-        self._given: list[BoundSocket] = []
+        self._received: list[BoundSocket] = []
         """Received sockets that no code has requested yet. Several may have one address (SO_REUSEPORT)."""
-        self._fitting: list[BoundSocket] = []
+        self._requested: list[BoundSocket] = []
         """Lasting sockets that some code has requested at least once."""
         self._used: list[_Used] = []
-        self._given_locks: dict[str, int] = {}
+        self._received_locks: dict[str, int] = {}
         self._locks: dict[str, int] = {}
 
     def receive(self, sockets: Iterable[BoundSocket], locks: Mapping[str, int] | None = None) -> None:
         """Add sockets, and descriptors of lock files by path, from another process."""
-        self._given += sockets
-        self._given_locks |= locks or {}
+        self._received += sockets
+        self._received_locks |= locks or {}
 
     def take(self, address: Address, kind: socket.SocketKind = socket.SOCK_STREAM) -> socket.socket | None:
         """The socket for an address, which the caller then owns. None when none was received."""
@@ -253,14 +246,14 @@ class TransferableResources:
             return None
         if bound.lasting:
             # The sender keeps the socket bound, so it may be needed again when a later configuration has the address.
-            self._fitting.append(bound)
+            self._requested.append(bound)
             return bound.sock.dup()
-        self._given.remove(bound)
+        self._received.remove(bound)
         return bound.sock
 
     def _find(self, address: Address, kind: socket.SocketKind) -> BoundSocket | None:
-        given = [each for each in self._given if each.address.port == address.port and each.sock.type == kind]
-        hosts = (address.host, *_EVERYWHERE) if is_everywhere(address.host) else (address.host,)
+        given = [each for each in self._received if each.address.port == address.port and each.sock.type == kind]
+        hosts = (address.host, *EVERYWHERE) if is_everywhere(address.host) else (address.host,)
         for host in hosts:
             for bound in given:
                 if bound.address.host == host:
@@ -285,17 +278,19 @@ class TransferableResources:
     @property
     def unclaimed(self) -> tuple[BoundSocket, ...]:
         """Lasting sockets without a listener. Connections to them would wait without end."""
-        return tuple(each for each in self._given if each.lasting and all(each is not known for known in self._fitting))
+        return tuple(
+            each for each in self._received if each.lasting and all(each is not known for known in self._requested)
+        )
 
     @property
     def sockets(self) -> tuple[BoundSocket, ...]:
         """The sockets for the successor: those in use, and those for a later configuration."""
         used = (each.bound for each in self._used if each.bound.sock.fileno() >= 0)
-        return (*used, *(bound for bound in self._given if bound.lasting))
+        return (*used, *(bound for bound in self._received if bound.lasting))
 
     def take_lock(self, path: str) -> int | None:
         """The descriptor of a lock file from the predecessor, with its lock (flock(2)). None when not received."""
-        return self._given_locks.pop(path, None)
+        return self._received_locks.pop(path, None)
 
     def hold_lock(self, path: str, descriptor: int) -> None:
         """Register a lock. The caller holds it until it closes the descriptor."""
@@ -318,16 +313,16 @@ class TransferableResources:
 
     def forget(self) -> None:
         """Close the received sockets that no code has requested: addresses that only the predecessor used."""
-        for bound in self._given:
+        for bound in self._received:
             if not bound.lasting:
                 bound.sock.close()
-        self._given = [bound for bound in self._given if bound.lasting]
-        while self._given_locks:
-            os.close(self._given_locks.popitem()[1])
+        self._received = [bound for bound in self._received if bound.lasting]
+        while self._received_locks:
+            os.close(self._received_locks.popitem()[1])
 
     def close(self) -> None:
         """Close everything that is not in use. Idempotent."""
         self.forget()
-        while self._given:
+        while self._received:
             with contextlib.suppress(OSError):
-                self._given.pop().sock.close()
+                self._received.pop().sock.close()

@@ -23,8 +23,6 @@ from typing import Final
 
 from meshd.net.address import Address, is_loopback
 
-# Finds the original destination of a connection that the kernel's rules redirected (Linux).
-
 SO_ORIGINAL_DST = 80
 """Also ``IP6T_SO_ORIGINAL_DST``."""
 _SOL_IP = 0
@@ -68,8 +66,6 @@ def decode(raw: bytes) -> Address | None:
     return None
 
 
-# Checks whether the machine of a peer still acknowledges data, by the state of the kernel (Linux).
-
 REPEATED: Final = 6
 """Number of repetitions without an answer. Each wait is twice as long as the previous one, so this takes at least 12
 seconds."""
@@ -94,8 +90,6 @@ def is_unacknowledged(sock: socket.socket) -> bool:
     # answers the probes. Without a route, for example after this machine got a new address, only the probes are counted.
     return info[_BACKOFF] >= REPEATED and (any(info[_UNACKNOWLEDGED]) or info[_PROBES] >= REPEATED)
 
-
-# Checks whether any program listens at an address of this machine, without connecting to it.
 
 SOCK_DIAG = 4
 """The netlink family ``NETLINK_SOCK_DIAG``."""
@@ -125,12 +119,12 @@ def listens(address: Address) -> bool:
             # The kernel answers immediately.
             kernel.setblocking(False)  # noqa: FBT003
             if wanted.version == 4:
-                kernel.send(_question(socket.AF_INET, address.port))
+                kernel.send(_diag_request(socket.AF_INET, address.port))
                 if any(bound[:4] in (bytes(4), wanted.packed) for bound, _ in _bound(kernel)):
                     return True
                 # An IPv6 socket may also accept IPv4.
                 wanted = ipaddress.IPv6Address(b"\xff\xff".rjust(12, b"\0") + wanted.packed)
-            kernel.send(_question(socket.AF_INET6, address.port))
+            kernel.send(_diag_request(socket.AF_INET6, address.port))
             mapped = wanted.ipv4_mapped is not None
             return any(
                 bound == wanted.packed or (bound == bytes(16) and not (only_ipv6 and mapped))
@@ -140,7 +134,7 @@ def listens(address: Address) -> bool:
         return False
 
 
-def _question(family: int, port: int) -> bytes:
+def _diag_request(family: int, port: int) -> bytes:
     """``struct inet_diag_req_v2`` for all addresses of this port."""
     wanted = struct.pack("=BBBBI", family, socket.IPPROTO_TCP, 0, 0, LISTENING)
     wanted += struct.pack("!HH", port, 0) + bytes(36) + b"\xff" * 8
@@ -175,8 +169,6 @@ def _aligned(length: int) -> int:
     return (length + 3) & ~3
 
 
-# Finds the addresses of this machine in the kernel's tables.
-
 _ADDRESS_OF = 0x8915
 """``SIOCGIFADDR`` (Linux, ``netdevice(7)``)."""
 _ROUTES = Path("/proc/net/route")
@@ -199,12 +191,12 @@ def own_addresses() -> tuple[str, ...]:
     import fcntl
 
     found: list[str] = []
-    outward = ""
+    default_interface = ""
     with suppress(OSError):
-        outward = default_route_interface(_ROUTES.read_text())
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asking:
-        for name in sorted((name for _, name in socket.if_nameindex()), key=lambda name: name != outward):
+        default_interface = default_route_interface(_ROUTES.read_text())
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        for name in sorted((name for _, name in socket.if_nameindex()), key=lambda name: name != default_interface):
             with suppress(OSError):  # the interface has no address
-                answer = fcntl.ioctl(asking, _ADDRESS_OF, struct.pack("256s", name.encode()[:15]))
+                answer = fcntl.ioctl(sock, _ADDRESS_OF, struct.pack("256s", name.encode()[:15]))
                 found.append(socket.inet_ntoa(answer[20:24]))
     return tuple(address for address in found if not is_loopback(address))

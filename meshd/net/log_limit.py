@@ -27,7 +27,7 @@ _NOTHING: Mapping[str, object] = {}
 
 @attrs.define
 class _Count:
-    told: int = 0
+    logged: int = 0
     left_out: int = 0
 
 
@@ -59,8 +59,7 @@ class LogLimit:
             level: As for ``Logger.log``.
             message: The event, always with the same text.
             kind: Fields that distinguish kinds of the event, each with its own count: a listener, or one of a few
-                reasons.
-                Never a value that a client can choose.
+                reasons. Never a value that a client can choose.
             extra: All other fields.
             error: A bug, which is logged with its traceback. Bugs in different places are different kinds.
 
@@ -70,19 +69,19 @@ class LogLimit:
         if not logger.isEnabledFor(level):
             return False
         if not logger.isEnabledFor(logging.DEBUG):
-            key = (logger, message, *kind.values(), *_place(error))
+            key = (logger, message, *kind.values(), *_error_location(error))
             count = self._counts.get(key)
             if count is None:
                 count = self._counts[key] = _Count()
-                self._timers.after(self._period, partial(self._tell_rest, key, level, dict(kind)))
-            if count.told >= self._first:
+                self._timers.after(self._period, partial(self._log_summary, key, level, dict(kind)))
+            if count.logged >= self._first:
                 count.left_out += 1
                 return False
-            count.told += 1
+            count.logged += 1
         logger.log(level, message, exc_info=error, extra={**kind, **extra})
         return True
 
-    def _tell_rest(self, key: tuple[object, ...], level: int, kind: dict[str, object]) -> None:
+    def _log_summary(self, key: tuple[object, ...], level: int, kind: dict[str, object]) -> None:
         count = self._counts.pop(key)
         if count.left_out:
             logger, message = key[:2]
@@ -93,7 +92,7 @@ class LogLimit:
             )
 
 
-def _place(error: BaseException | None) -> tuple[object, ...]:
+def _error_location(error: BaseException | None) -> tuple[object, ...]:
     """The place of a bug: the type of the exception, and the innermost line of code."""
     if error is None:
         return ()

@@ -25,9 +25,7 @@ import trio
 
 from meshd.errors import ConnectionLost
 from meshd.net.abc import TlsInfo
-from meshd.net.address import Address, is_ip_literal
-
-# Two connected ends in one process, with a simulated wire that a test can disturb.
+from meshd.net.address import Address, is_ip_literal, is_loopback
 
 KIB = 1024
 WINDOW = 64 * KIB
@@ -164,15 +162,12 @@ class MemoryConnection:
 
     @property
     def truncated(self) -> bool:
-        """See ``Connection.truncated``."""
         return False
 
     def original_destination(self) -> Address | None:
-        """See ``Redirected.original_destination``."""
         return self.wire.captured_from
 
     async def receive(self) -> bytes:
-        """See ``Connection.receive``."""
         if self._receiving:
             raise trio.BusyResourceError("another task is receiving from this connection")
         while (data := self.receive_nowait()) is None:
@@ -189,7 +184,6 @@ class MemoryConnection:
         return data
 
     def receive_nowait(self) -> bytes | None:
-        """See ``Connection.receive_nowait``."""
         if self._error is not None:
             raise self._error
         if self._pushed:
@@ -200,15 +194,12 @@ class MemoryConnection:
         return self._incoming.take(self.wire.chunk, trio.current_time())
 
     def send_nowait(self, data: bytes) -> int:  # noqa: ARG002 - only `send` can do it here
-        """See ``Connection.send_nowait``."""
         return 0
 
     def holds(self, size: int) -> bool:  # noqa: ARG002 - as ``send_nowait``
-        """See ``Connection.holds``."""
         return False
 
     async def send(self, data: bytes) -> None:
-        """See ``Connection.send``."""
         if self._sending:
             raise trio.BusyResourceError("another task is sending on this connection")
         rest = memoryview(data)
@@ -241,7 +232,6 @@ class MemoryConnection:
             raise ConnectionLost(BROKEN)
 
     async def send_eof(self) -> None:
-        """See ``Connection.send_eof``."""
         if self._sending:
             raise trio.BusyResourceError("another task is sending on this connection")
         if self._error is not None:
@@ -249,7 +239,6 @@ class MemoryConnection:
         self._end_stream()
 
     def unread(self, data: bytes) -> None:
-        """See ``Connection.unread``."""
         self._pushed = data + self._pushed
 
     def forsaken(self) -> bool:
@@ -339,19 +328,6 @@ def memory_pair(*, window: int = WINDOW) -> tuple[MemoryConnection, MemoryConnec
     return wire.client, wire.server
 
 
-# A network inside one process, for tests with virtual time. It uses no sockets and no threads.
-
-__all__ = [
-    "MemoryConnection",
-    "MemoryListener",
-    "MemoryMachine",
-    "MemoryNetwork",
-    "StaticResolver",
-    "Wire",
-    "memory_pair",
-]
-
-
 class MemoryListener:
     """A listening address (``Listener``). Created by ``listen``; the caller closes it."""
 
@@ -366,7 +342,6 @@ class MemoryListener:
         self._connectors = trio.lowlevel.ParkingLot()
 
     async def accept(self) -> MemoryConnection:
-        """See ``Listener.accept``."""
         await trio.lowlevel.checkpoint()
         while not self._closed and not self._backlog:
             await self._acceptors.park()
@@ -420,7 +395,6 @@ class MemoryNetwork:
 
     @property
     def wires(self) -> tuple[Wire, ...]:
-        """See the class."""
         self._wires = [wire for wire in self._wires if not wire.closed]
         return tuple(self._wires)
 
@@ -430,7 +404,6 @@ class MemoryNetwork:
         return MemoryMachine(self, host)
 
     async def connect(self, address: Address, *, source: str = "") -> MemoryConnection:
-        """See ``Network.connect``."""
         return await self._connect("", address, source)
 
     def listen(self, address: Address, *, backlog: int = 1024) -> MemoryListener:
@@ -442,11 +415,11 @@ class MemoryNetwork:
         if address.host in self.silent:
             await trio.sleep_forever()
         host, port = address.host, address.port
-        target = machine if _is_loopback(host) else host if host in self._machines else ""
+        target = machine if is_loopback(host) else host if host in self._machines else ""
         listener = self._listeners.get((target, host, port)) or self._listeners.get((target, "", port))
         if listener is None:
             raise ConnectionLost("connection refused")
-        local_host = source or (LOOPBACK if _is_loopback(host) or not machine else machine)
+        local_host = source or (LOOPBACK if is_loopback(host) or not machine else machine)
         wire = Wire((Address(local_host, self._free_port(machine)), address), window=self._window)
         if self.on_wire is not None:
             self.on_wire(wire)
@@ -457,7 +430,7 @@ class MemoryNetwork:
         return wire.client
 
     def _listen(self, machine: str, address: Address, backlog: int) -> MemoryListener:
-        host = LOOPBACK if _is_loopback(address.host) else address.host
+        host = LOOPBACK if is_loopback(address.host) else address.host
         port = address.port or self._free_port(machine)
         for at, bound, taken in self._listeners:
             if at == machine and taken == port and bound == host:
@@ -492,7 +465,7 @@ class MemoryMachine:
 
     def listen(self, address: Address, *, backlog: int = 1024) -> MemoryListener:
         """See ``Network.listen``. Only this machine can reach its loopback."""
-        if address.host not in ("", self.host) and not _is_loopback(address.host):
+        if address.host not in ("", self.host) and not is_loopback(address.host):
             raise OSError(errno.EADDRNOTAVAIL, os.strerror(errno.EADDRNOTAVAIL))
         return self.network._listen(self.host, address, backlog)
 
@@ -509,7 +482,6 @@ class StaticResolver:
         self.names: dict[str, Sequence[str]] = dict(names or {})
 
     async def resolve(self, host: str) -> tuple[str, ...]:
-        """See ``Resolver.resolve``."""
         if is_ip_literal(host):
             return (host,)
         await trio.lowlevel.checkpoint()
@@ -517,7 +489,3 @@ class StaticResolver:
         if not addresses:
             raise ConnectionLost(f"no address known for {host!r}")
         return addresses
-
-
-def _is_loopback(host: str) -> bool:
-    return host.startswith("127.") or host in ("::1", "localhost")

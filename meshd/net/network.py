@@ -26,8 +26,6 @@ from meshd.net.handover import BoundSocket, TransferableResources
 from meshd.net.poller import Poller, make_poller
 from meshd.net.tcp import SocketConnection, describe
 
-# Listening sockets: binding, and an accept loop that continues after a lack of resources.
-
 SECONDS = 1.0
 
 OVERLOAD_WAIT = 0.1 * SECONDS
@@ -38,7 +36,7 @@ ACCEPTS_PER_WAKE = 16
 """Number of connections that are accepted before other tasks run."""
 
 _OVERLOADED = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS})
-_DEAD_ALREADY = frozenset(
+_CONNECTION_ENDED = frozenset(
     getattr(errno, name)
     for name in (
         # accept(2), "Error handling", and POSIX.
@@ -89,27 +87,26 @@ class SocketListener(Generic[C]):
         self._opening = opening
         self._only_local = only_local
         self._waiting: trio.CancelScope | None = None
-        self._in_a_row = 0
+        self._consecutive = 0
         self._last_overload = -OVERLOAD_QUIET
 
     async def accept(self) -> C:
-        """See ``Listener.accept``."""
         if self._opening is not None:
             await self._wait_opening(self._opening)
         while True:
-            if self._in_a_row >= ACCEPTS_PER_WAKE:
-                self._in_a_row = 0
+            if self._consecutive >= ACCEPTS_PER_WAKE:
+                self._consecutive = 0
                 await trio.lowlevel.checkpoint()
             try:
                 sock, peer = self._sock.accept()
             except BlockingIOError:
-                self._in_a_row = 0
+                self._consecutive = 0
                 await trio.lowlevel.wait_readable(self._sock)
                 continue
             except OSError as error:
-                await self._survive(error)
+                await self._handle_error(error)
                 continue
-            self._in_a_row += 1
+            self._consecutive += 1
             try:
                 if self._only_local and not is_loopback(to_address(sock.getsockname()).host):
                     sock.close()
@@ -128,12 +125,12 @@ class SocketListener(Generic[C]):
         # There is no checkpoint here. If the listener was closed in the meantime, ``accept`` notices it below.
         self._opening = self._waiting = None
 
-    async def _survive(self, error: OSError) -> None:
+    async def _handle_error(self, error: OSError) -> None:
         """Wait, skip the error, or raise it."""
         if self._sock.fileno() < 0:
             raise trio.ClosedResourceError("this listener was closed") from None
-        if error.errno in _DEAD_ALREADY:
-            self._in_a_row += 1
+        if error.errno in _CONNECTION_ENDED:
+            self._consecutive += 1
             return
         if error.errno not in _OVERLOADED:
             raise error
@@ -150,7 +147,6 @@ class SocketListener(Generic[C]):
         await trio.sleep(OVERLOAD_WAIT)
 
     def close(self) -> None:
-        """See ``Listener.close``."""
         if self._sock.fileno() >= 0:
             trio.lowlevel.notify_closing(self._sock)
             self._sock.close()
@@ -178,9 +174,9 @@ def open_overlapping_listener(address: Address, backlog: int, others: Iterable[s
     try:
         for sock in given:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        made = open_listener(address, backlog, reuse_port=True)
-        made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 0)
-        return made
+        listener = open_listener(address, backlog, reuse_port=True)
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 0)
+        return listener
     finally:
         for sock, value in zip(given, before, strict=True):
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, value)
@@ -232,8 +228,6 @@ def _bind(
         raise
     return sock
 
-
-# The network of the kernel: connecting and listening (``Network``). The connections are in ``net/tcp.py``.
 
 _BIND_ADDRESS_NO_PORT = 24
 """``IP_BIND_ADDRESS_NO_PORT`` (linux/in.h)."""
@@ -298,7 +292,6 @@ class SocketNetwork:
         self._accept_overloads = 0
 
     async def connect(self, address: Address, *, source: str = "") -> SocketConnection:
-        """See ``Network.connect``."""
         await trio.lowlevel.checkpoint()
         try:
             sock = await self._connect(address, source)
@@ -359,16 +352,16 @@ class SocketNetwork:
         try:
             return open_listener(address, backlog, reuse_port=self._options.reuse_port)
         except OSError as error:
-            beside = [
+            overlapping = [
                 each.sock
                 for each in self._estate.sockets
                 if each.address.port == address.port
                 and each.sock.type == socket.SOCK_STREAM
                 and is_everywhere(each.address.host) != is_everywhere(address.host)
             ]
-            if error.errno != errno.EADDRINUSE or not beside:
+            if error.errno != errno.EADDRINUSE or not overlapping:
                 raise
-        return open_overlapping_listener(address, backlog, beside)
+        return open_overlapping_listener(address, backlog, overlapping)
 
     def _note_overload(self) -> None:
         self._accept_overloads += 1

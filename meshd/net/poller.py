@@ -75,8 +75,6 @@ class DelayedSends(trio.abc.Instrument):
             self.empty()
 
 
-# Reports to connections when their sockets are ready. One task serves all sockets.
-
 READABLE: Final = 0x001
 URGENT: Final = 0x002
 WRITABLE: Final = 0x004
@@ -106,7 +104,7 @@ class Poller(Protocol):
     """Ends connections that wait too long while they close. ``run`` also runs these timers."""
 
     @property
-    def outbox(self) -> DelayedSends | None:
+    def delayed_sends(self) -> DelayedSends | None:
         """Delays small messages until the end of a round of tasks; None when this is not possible."""
         ...
 
@@ -127,15 +125,15 @@ class Poller(Protocol):
         ...
 
 
-class _AfterLooking(trio.abc.Instrument):
+class _AfterIoWait(trio.abc.Instrument):
     """Calls a function each time Trio has checked for I/O."""
 
-    def __init__(self, tell: Callable[[], None]) -> None:
-        self._tell = tell
+    def __init__(self, callback: Callable[[], None]) -> None:
+        self._dispatch = callback
 
     def after_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - how Trio calls it
         """Called by Trio."""
-        self._tell()
+        self._dispatch()
 
 
 class EdgePoller:
@@ -144,22 +142,20 @@ class EdgePoller:
     edge_triggered = True
 
     def __init__(self) -> None:
-        self.outbox: DelayedSends | None = DelayedSends()
+        self.delayed_sends: DelayedSends | None = DelayedSends()
         self.timers = Timers()
         # The whole mutable state: the epoll, the functions by file descriptor, and whether events were reported since
         # ``run`` began to wait.
-        self._told = False
+        self._dispatched = False
         self._epoll = select.epoll()
         self._wakes: dict[int, Wake] = {}
 
     def register(self, sock: socket.socket, wake: Wake) -> None:
-        """See ``Poller.register``."""
         fd = sock.fileno()
         self._epoll.register(fd, EVERYTHING)
         self._wakes[fd] = wake
 
     def unregister(self, sock: socket.socket) -> None:
-        """See ``Poller.unregister``."""
         fd = sock.fileno()
         if self._wakes.pop(fd, None) is not None and not self._epoll.closed:
             # Closing the socket is not enough: a child process between fork and exec may still have the file, and it
@@ -170,11 +166,10 @@ class EdgePoller:
         """Does nothing, because edge-triggered events need no new registration."""
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """See ``Poller.run``."""
         task_status.started()
-        assert self.outbox is not None
-        self.outbox.start()
-        instrument = _AfterLooking(self._tell)
+        assert self.delayed_sends is not None
+        self.delayed_sends.start()
+        instrument = _AfterIoWait(self._dispatch)
         trio.lowlevel.add_instrument(instrument)
         try:
             async with trio.open_nursery() as nursery:
@@ -183,20 +178,20 @@ class EdgePoller:
         finally:
             with contextlib.suppress(KeyError):
                 trio.lowlevel.remove_instrument(instrument)
-            self.outbox.stop()
+            self.delayed_sends.stop()
             self._epoll.close()
 
     async def _watch(self) -> None:
         while True:
             await trio.lowlevel.wait_readable(self._epoll.fileno())
-            if not self._told:
+            if not self._dispatched:
                 # Trio has removed the instrument after an error.
-                self._tell()
-            self._told = False
+                self._dispatch()
+            self._dispatched = False
 
-    def _tell(self) -> None:
+    def _dispatch(self) -> None:
         """Wake all connections with events."""
-        self._told = True
+        self._dispatched = True
         wakes = self._wakes
         for ready, flags in self._epoll.poll(0, EVENTS_PER_POLL):
             wake = wakes.get(ready)
@@ -212,7 +207,7 @@ class LevelPoller:
     """
 
     edge_triggered = False
-    outbox: DelayedSends | None = None
+    delayed_sends: DelayedSends | None = None
     """Always None. Held messages need an event when the socket becomes writable, and here each wait is requested
     separately."""
 
@@ -226,17 +221,14 @@ class LevelPoller:
         self._pending: list[tuple[socket.socket, int]] = []
 
     def register(self, sock: socket.socket, wake: Wake) -> None:
-        """See ``Poller.register``."""
         self._wakes[sock] = wake
         self.rearm(sock, READABLE)
 
     def unregister(self, sock: socket.socket) -> None:
-        """See ``Poller.unregister``."""
         if self._wakes.pop(sock, None) is not None:
             trio.lowlevel.notify_closing(sock)
 
     def rearm(self, sock: socket.socket, flags: int) -> None:
-        """See ``Poller.rearm``."""
         if self._nursery is None:
             self._pending.append((sock, flags))
         elif (sock, flags) not in self._watched:
@@ -244,7 +236,6 @@ class LevelPoller:
             self._nursery.start_soon(self._watch, sock, flags)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """See ``Poller.run``."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             for sock, flags in self._pending:
@@ -269,7 +260,7 @@ class LevelPoller:
             flags, error = flags | HUNG_UP, failed
         finally:
             self._watched.discard((sock, flags & (READABLE | WRITABLE)))
-        self._tell(sock, flags, error)
+        self._dispatch(sock, flags, error)
 
     async def _wait_readable(self, sock: socket.socket) -> int:
         """The state of a readable socket. Checks for data or the end without reading."""
@@ -282,7 +273,7 @@ class LevelPoller:
             return READABLE | PEER_ENDED if ended else READABLE
         return READABLE
 
-    def _tell(self, sock: socket.socket, flags: int, error: OSError | None = None) -> None:
+    def _dispatch(self, sock: socket.socket, flags: int, error: OSError | None = None) -> None:
         wake = self._wakes.get(sock)
         if wake is not None:
             wake(flags, error)

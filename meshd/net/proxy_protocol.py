@@ -63,21 +63,21 @@ def parse(data: bytes, most: int = MAX_HEADER) -> ProxyProtocolHeader | None:
         return _parse_v2(data, most) if len(data) >= FIXED_V2 else None
     if b"PROXY ".startswith(data[:6]):
         return _parse_v1(data)
-    raise _broken("the client sent no header")
+    raise _protocol_error("the client sent no header")
 
 
 def _parse_v1(data: bytes) -> ProxyProtocolHeader | None:
     end = data.find(b"\r\n", 0, LONGEST_V1)
     if end < 0:
         if len(data) >= LONGEST_V1:
-            raise _broken("the line is too long")
+            raise _protocol_error("the line is too long")
         return None
     line = data[: end + 2]
     if _UNKNOWN.fullmatch(line):
         return ProxyProtocolHeader(len(line))
     match = _LINE.fullmatch(line)
     if match is None:
-        raise _broken("the line is invalid")
+        raise _protocol_error("the line is invalid")
     version = 4 if match[1] == b"TCP4" else 6
     source, destination = (_address(match[at].decode(), int(match[at + 2]), version) for at in (2, 3))
     return ProxyProtocolHeader(len(line), source, destination)
@@ -87,13 +87,13 @@ def _address(text: str, port: int, version: int) -> Address:
     try:
         address = ipaddress.ip_address(text)
     except ValueError:
-        raise _broken("the IP address is invalid") from None
+        raise _protocol_error("the IP address is invalid") from None
     if address.version != version or port > 65535:
-        raise _broken("the IP address has the wrong family, or the port is invalid")
-    return Address(_written(address), port)
+        raise _protocol_error("the IP address has the wrong family, or the port is invalid")
+    return Address(_normalized(address), port)
 
 
-def _written(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> str:
+def _normalized(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> str:
     """The address as policies use it. An IPv4 address in IPv6 form becomes an IPv4 address."""
     return str(getattr(address, "ipv4_mapped", None) or address)
 
@@ -102,21 +102,21 @@ def _parse_v2(data: bytes, most: int) -> ProxyProtocolHeader | None:
     version, command, family = data[12] >> 4, data[12] & 0x0F, data[13]
     length = int.from_bytes(data[14:16], "big")
     if version != 2 or command not in (_LOCAL, _PROXY):
-        raise _broken("the version or the command is unknown")
+        raise _protocol_error("the version or the command is unknown")
     size = FIXED_V2 + length
     if size > most:
-        raise _broken("the header is too long")
+        raise _protocol_error("the header is too long")
     if len(data) < size:
         return None
     width = _STREAM.get(family)
     if command == _LOCAL or family == 0:
         return ProxyProtocolHeader(size)
     if width is None:
-        raise _broken("the connection is not TCP")
+        raise _protocol_error("the connection is not TCP")
     if length < 2 * width + 4:
-        raise _broken("the header is too short")
+        raise _protocol_error("the header is too short")
     at = FIXED_V2
-    hosts = [_written(ipaddress.ip_address(data[at + index * width :][:width])) for index in range(2)]
+    hosts = [_normalized(ipaddress.ip_address(data[at + index * width :][:width])) for index in range(2)]
     ports = [int.from_bytes(data[at + 2 * width + 2 * index :][:2], "big") for index in range(2)]
     return ProxyProtocolHeader(size, Address(hosts[0], ports[0]), Address(hosts[1], ports[1]))
 
@@ -134,11 +134,11 @@ async def read_header(connection: Connection, most: int = MAX_HEADER) -> ProxyPr
         if not more:
             raise ConnectionLost("the connection ended before its PROXY protocol header")
         data += more
-        told = parse(data, most)
-        if told is not None:
-            if len(data) > told.size:
-                connection.unread(data[told.size :])
-            return told
+        header = parse(data, most)
+        if header is not None:
+            if len(data) > header.size:
+                connection.unread(data[header.size :])
+            return header
 
 
 def render(version: str, source: Address, destination: Address) -> bytes:
@@ -165,5 +165,5 @@ def render(version: str, source: Address, destination: Address) -> bytes:
     return SIGNATURE + b"\x21" + kind + len(body).to_bytes(2, "big") + body
 
 
-def _broken(what: str) -> ProtocolError:
+def _protocol_error(what: str) -> ProtocolError:
     return ProtocolError(f"PROXY protocol: {what}", detail="proxy_protocol")

@@ -43,30 +43,30 @@ class SendBuffer:
 
     Args:
         sock: A connected, non-blocking socket.
-        poller: The poller of the connection; it calls ``go_on``.
-        whole: The connection.
+        poller: The poller of the connection; it calls ``on_writable``.
+        connection: The connection.
     """
 
     __slots__ = (
+        "_connection",
+        "_delayed_sends",
         "_ended",
         "_error",
         "_held",
-        "_outbox",
         "_poller",
         "_rest",
         "_send",
         "_sock",
-        "_whole",
         "_writer",
         "writable",
     )
 
-    def __init__(self, sock: socket.socket, poller: Poller, whole: SendingConnection) -> None:
+    def __init__(self, sock: socket.socket, poller: Poller, connection: SendingConnection) -> None:
         self._sock = sock
         self._send = sock.send
         self._poller = poller
-        self._outbox = poller.outbox
-        self._whole: SendingConnection | None = whole
+        self._delayed_sends = poller.delayed_sends
+        self._connection: SendingConnection | None = connection
         self._held = b""
         self._rest: memoryview | None = None
         self._writer: Task | None = None
@@ -84,25 +84,23 @@ class SendBuffer:
         """See ``Connection.send_nowait``. Accepted data may be held until the current round of tasks is over."""
         # When it is writable, no other task is sending, and there is no rest of held data.
         if self.writable:
-            outbox, held = self._outbox, self._held
-            if outbox is not None and outbox.open and len(held) + len(data) <= HELD:
+            delayed_sends, held = self._delayed_sends, self._held
+            if delayed_sends is not None and delayed_sends.open and len(held) + len(data) <= HELD:
                 if held:
                     self._held = held + data
                 elif data:
                     self._held = data
-                    outbox.add(self._release)
+                    delayed_sends.add(self._release)
                 return len(data)
-        self._refuse_second()
+        self._check_no_writer()
         return self._send_now(data)
 
     def holds(self, size: int) -> bool:
-        """See ``Connection.holds``."""
-        outbox = self._outbox
-        return self.writable and outbox is not None and outbox.open and len(self._held) + size <= HELD
+        delayed_sends = self._delayed_sends
+        return self.writable and delayed_sends is not None and delayed_sends.open and len(self._held) + size <= HELD
 
     async def send(self, data: bytes) -> None:
-        """See ``Connection.send``."""
-        self._refuse_second()
+        self._check_no_writer()
         sent = self._send_now(data)
         if sent < len(data):
             await self._send_rest(memoryview(data)[sent:])
@@ -119,7 +117,6 @@ class SendBuffer:
                 raise self._explain(error) from error
 
     async def send_eof(self) -> None:
-        """See ``Connection.send_eof``."""
         if self._ended and self._error is None:
             return
         await self._send_held()
@@ -128,9 +125,9 @@ class SendBuffer:
         except OSError as error:
             raise self._explain(error) from error
         self._ended = True
-        self._outbox = None
+        self._delayed_sends = None
 
-    def _refuse_second(self) -> None:
+    def _check_no_writer(self) -> None:
         if self._writer is not None:
             raise trio.BusyResourceError("another task is sending on this connection")
 
@@ -147,7 +144,7 @@ class SendBuffer:
             raise self._explain(error) from error
 
     async def _send_held(self) -> None:
-        self._refuse_second()
+        self._check_no_writer()
         if self._held:
             self._release()
         if self._rest is not None:
@@ -195,14 +192,14 @@ class SendBuffer:
             sent = 0
         except OSError as error:
             # The next operation raises this error.
-            if self._whole is not None:
-                self._whole.lose(error)
+            if self._connection is not None:
+                self._connection.lose(error)
             return
         if sent < len(data):
             self._rest = memoryview(data)[sent:]
             self.writable = False
 
-    def go_on(self) -> None:
+    def on_writable(self) -> None:
         """There is room again, or the connection has ended."""
         self.writable = True
         if self._rest is not None:
@@ -225,14 +222,14 @@ class SendBuffer:
         """The socket is closed. Later operations fail and raise this error."""
         self._error = error
         # No more data may be held. Without these references, the connection needs no garbage collection.
-        self._outbox = self._whole = self._rest = None
+        self._delayed_sends = self._connection = self._rest = None
         self._held = b""
         self.writable = True
         self.wake()
 
     def _explain(self, error: OSError) -> Exception:
-        if self._whole is None:
+        if self._connection is None:
             return self._error or error
         if self._ended and error.errno == errno.EPIPE:
             return trio.ClosedResourceError("the sending direction of this connection has already ended")
-        return self._whole.explain(error)
+        return self._connection.explain(error)

@@ -21,8 +21,6 @@ import attrs
 
 from meshd.net.abc import Connection
 
-# Detects the protocol of a connection by its first bytes: TLS, HTTP/1, HTTP/2 or unknown.
-
 KIB = 1024
 
 MAX_HELLO = 16 * KIB
@@ -278,8 +276,6 @@ class _Reader:
         """The bytes of a vector, after its length of ``size`` bytes."""
         return self.take(self.number(size))
 
-
-# Reads the first bytes of a connection to detect its protocol, and then puts them back.
 
 MAX_BYTES = 64 * KIB
 """Maximum bytes, as for Envoy's ``http_inspector`` and ``tls_inspector``."""

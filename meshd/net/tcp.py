@@ -44,12 +44,10 @@ from trio.lowlevel import Abort, Task, current_task
 from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection, TlsInfo
 from meshd.net.address import Address
-from meshd.net.linux import original_destination
+from meshd.net.linux import is_unacknowledged, original_destination
 from meshd.net.parking import GO_ON, Parking, reschedule
 from meshd.net.poller import FAILED, HUNG_UP, PEER_ENDED, READABLE, URGENT, WRITABLE, Poller
 from meshd.net.send_buffer import SendBuffer
-
-# TCP connections of the kernel with Trio. This code runs for every request and is optimised by measurements.
 
 KIB: Final = 1024
 SECONDS: Final = 1.0
@@ -124,11 +122,9 @@ class SocketConnection:
 
     @property
     def truncated(self) -> bool:
-        """See ``Connection.truncated``."""
         return False
 
     async def receive(self) -> bytes:
-        """See ``Connection.receive``."""
         while True:
             if self._readable or self._pushed:
                 if self._full_reads >= FULL_READS:
@@ -144,7 +140,6 @@ class SocketConnection:
             await self._parking
 
     def receive_nowait(self) -> bytes | None:
-        """See ``Connection.receive_nowait``."""
         if self._pushed:
             pushed, self._pushed = self._pushed, b""
             return pushed
@@ -191,31 +186,24 @@ class SocketConnection:
         return size
 
     def splice_from(self, pipe: int, most: int) -> Coroutine[Any, Any, int]:
-        """See ``SendBuffer.splice_from``."""
         return self._outgoing.splice_from(pipe, most)
 
     def send_nowait(self, data: bytes) -> int:
-        """See ``Connection.send_nowait``."""
         return self._outgoing.send_nowait(data)
 
     def holds(self, size: int) -> bool:
-        """See ``Connection.holds``."""
         return self._outgoing.holds(size)
 
     def send(self, data: bytes) -> Coroutine[Any, Any, None]:
-        """See ``Connection.send``."""
         return self._outgoing.send(data)
 
     def send_eof(self) -> Coroutine[Any, Any, None]:
-        """See ``Connection.send_eof``."""
         return self._outgoing.send_eof()
 
     def unread(self, data: bytes) -> None:
-        """See ``Connection.unread``."""
         self._pushed = data + self._pushed
 
     def original_destination(self) -> Address | None:
-        """See ``Redirected.original_destination``."""
         return None if self._error is not None else original_destination(self._sock, self.local)
 
     def keep_alive(self, after: int, interval: int, probes: int) -> None:
@@ -238,10 +226,6 @@ class SocketConnection:
                 self._sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), min(value, most))
 
     def forsaken(self) -> bool:
-        """See ``Acknowledged``."""
-        # Loaded here because only connections with a long wait need it.
-        from meshd.net.linux import is_unacknowledged
-
         return self._error is None and is_unacknowledged(self._sock)
 
     def gone(self) -> bool:
@@ -335,7 +319,7 @@ class SocketConnection:
                 callback()
         # While the socket is writable, no task waits for it.
         if not self._outgoing.writable and flags & _CAN_WRITE:
-            self._outgoing.go_on()
+            self._outgoing.on_writable()
 
     def _abort_receive(self, _: object) -> Abort:
         self._reader = None
@@ -369,8 +353,6 @@ def describe(error: OSError) -> str:
     """The message of the system in lower case, such as ``connection refused``."""
     return (error.strerror or str(error)).lower()
 
-
-# Forwards the data of one connection to another inside the kernel, where this is possible.
 
 MIB: Final = 1024 * 1024
 
@@ -456,17 +438,13 @@ def _make() -> Pipe | None:
 class Source(Protocol):
     """The source of a transfer."""
 
-    def splice_into(self, pipe: int, most: int) -> int | None:
-        """See ``SocketConnection.splice_into``."""
-        ...
+    def splice_into(self, pipe: int, most: int) -> int | None: ...
 
 
 class Sink(Protocol):
     """The destination of a transfer."""
 
-    async def splice_from(self, pipe: int, most: int) -> int:
-        """See ``SocketConnection.splice_from``."""
-        ...
+    async def splice_from(self, pipe: int, most: int) -> int: ...
 
 
 async def relay_until_end(source: Connection, sink: Connection, pipes: Pipes, moved: Callable[[int], None]) -> None:
@@ -476,8 +454,7 @@ async def relay_until_end(source: Connection, sink: Connection, pipes: Pipes, mo
         source: No other code may read it.
         sink: No other code may write to it.
         pipes: The pipes for the transfer.
-        moved: Called with the number of received bytes before they are sent; then with 0 each time a slow ``sink``
-            has
+        moved: Called with the number of received bytes before they are sent; then with 0 each time a slow ``sink`` has
             accepted more.
 
     Raises:

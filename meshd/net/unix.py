@@ -13,7 +13,7 @@ import trio
 from meshd.errors import ConfigError, ConnectionLost
 from meshd.net.address import Address
 from meshd.net.network import SocketNetwork
-from meshd.net.tcp import SocketConnection
+from meshd.net.tcp import SocketConnection, describe
 
 
 async def connect_unix(network: SocketNetwork, path: str) -> SocketConnection:
@@ -30,7 +30,7 @@ async def connect_unix(network: SocketNetwork, path: str) -> SocketConnection:
         sock.connect(path)
     except OSError as error:
         sock.close()
-        raise ConnectionLost((error.strerror or str(error)).lower()) from error
+        raise ConnectionLost(describe(error)) from error
     return network.hold(sock, Address(path, 0))
 
 
@@ -50,12 +50,12 @@ def listen_unix(path: Path, *, mode: int, backlog: int = 128) -> socket.socket:
     before = os.umask(0o777 & ~mode)
     try:
         sock.settimeout(0)
-        _make_room(path)
+        _remove_stale_socket(path)
         sock.bind(str(path))
         sock.listen(backlog)
     except OSError as error:
         sock.close()
-        raise ConfigError(f"cannot listen here: {_mend(error)}", origin=str(path)) from error
+        raise ConfigError(f"cannot listen here: {_explain(error)}", origin=str(path)) from error
     except BaseException:
         sock.close()
         raise
@@ -64,7 +64,7 @@ def listen_unix(path: Path, *, mode: int, backlog: int = 128) -> socket.socket:
     return sock
 
 
-def _make_room(path: Path) -> None:
+def _remove_stale_socket(path: Path) -> None:
     """Remove a socket without a listening program."""
     try:
         if not stat.S_ISSOCK(path.lstat().st_mode):
@@ -82,9 +82,9 @@ def _make_room(path: Path) -> None:
             pass
 
 
-def _mend(error: OSError) -> str:
+def _explain(error: OSError) -> str:
     if error.errno == errno.EADDRINUSE:
         return "another program listens here already: stop it, or use another path"
     if error.errno == errno.ENOENT:
         return "its directory does not exist"
-    return (error.strerror or str(error)).lower()
+    return describe(error)

@@ -176,11 +176,11 @@ async def test_after_its_end_nothing_can_be_sent() -> None:
 
 
 async def test_nobody_waits_behind_many() -> None:
-    outbox = DelayedSends()
+    delayed_sends = DelayedSends()
     gone: list[int] = []
     for number in range(MOST_HELD):
         assert not gone
-        outbox.add(lambda number=number: gone.append(number))  # type: ignore[misc]
+        delayed_sends.add(lambda number=number: gone.append(number))  # type: ignore[misc]
     assert gone == list(range(MOST_HELD))
 
 

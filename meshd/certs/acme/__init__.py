@@ -8,6 +8,5 @@ Only processes with ``--acme`` load this package, because the library for signat
 - ``renewer.py`` runs the orders and renewals of all hosts.
 - ``snapshot.py`` adds the certificates, the responses to challenges and the redirect to a gateway's snapshot.
 
-``app/proxy/certs/acme.py`` uses these parts in a gateway, and
-``app/control/acme.py`` in a control plane.
+``app/proxy/certs/acme.py`` uses these parts in a gateway, and ``app/control/acme.py`` in a control plane.
 """

@@ -64,9 +64,7 @@ def check_issued(host: str, chain_pem: str, key_pem: str, now: float, draw: floa
         facts, covered = facts_of(leaf), leaf_of(chain_pem).covers(host)
     except (IdentityError, ValueError) as error:
         raise AcmeError(INVALID, f"the authority sent no readable certificate: {error}") from error
-    if spki(leaf) != _read_key(key_pem).public_key().public_bytes(
-        serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
-    ):
+    if spki(leaf) != spki(_read_key(key_pem)):
         raise AcmeError(INVALID, "the certificate of the authority has another key than the request")
     if not covered:
         raise AcmeError(INVALID, f"the certificate of the authority is not valid for {host}")

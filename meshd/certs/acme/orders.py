@@ -49,12 +49,12 @@ MOST_NONCES: Final = 5
 MOST_SENDS: Final = 3
 """How often a request is sent if its responses are lost. After that, the order continues with the next attempt."""
 SEND_AGAIN: Final = 1 * SECONDS
-MOST_KEPT: Final = 16
+MOST_UNUSED_NONCES: Final = 16
 """The maximum number of unused nonces. They expire, so more are useless."""
-FIRST_LOOK: Final = 0.25 * SECONDS
-LONGEST_LOOK: Final = 5 * SECONDS
+FIRST_POLL: Final = 0.25 * SECONDS
+LONGEST_POLL: Final = 5 * SECONDS
 """The pauses between two requests for a state, if the authority names no other. They double."""
-PATIENCE: Final = 5 * MINUTES
+STEP_TIMEOUT: Final = 5 * MINUTES
 """The time for a validation, and for the signature of a certificate. After it, the order continues with the next
 attempt."""
 MOST_WAITING: Final = 1 * MINUTES
@@ -79,14 +79,14 @@ class Authority:
 
     Args:
         url: The URL of the directory.
-        world: The network, the clock and the random numbers.
+        context: The network, the clock and the random numbers.
         trust: The root certificates for the connections to the authority.
         agent: The name and version of this program (RFC 8555, section 6.1, requires it).
     """
 
-    def __init__(self, url: str, world: ClientContext, trust: Trust, agent: str) -> None:
+    def __init__(self, url: str, context: ClientContext, trust: Trust, agent: str) -> None:
         self.url = url
-        self._world = world
+        self._context = context
         self._trust = trust
         self._agent = agent
         # The whole mutable state: the clients by origin, the directory, and the unused nonces.
@@ -117,7 +117,7 @@ class Authority:
     async def get(self, url: str) -> tuple[bytes, float]:
         """Read a public resource. Returns its content, and the seconds that the authority asks to wait."""
         response = await self._send("GET", url)
-        return response.body, retry_after(response.headers, self._world.wall_clock())
+        return response.body, retry_after(response.headers, self._context.wall_clock())
 
     async def post(
         self, key: AccountKey, url: str, payload: Mapping[str, Any] | None, *, account: str = ""
@@ -150,7 +150,7 @@ class Authority:
         nonce = self._nonces.pop() if self._nonces else await self._new_nonce()
         body = key.sign(url, nonce, payload, account)
         response = await self._send("POST", url, body)
-        if len(self._nonces) < MOST_KEPT and (fresh := _header(response, b"replay-nonce")):
+        if len(self._nonces) < MOST_UNUSED_NONCES and (fresh := _header(response, b"replay-nonce")):
             self._nonces.append(fresh)
         return response
 
@@ -192,12 +192,12 @@ class Authority:
             limits=LIMITS,
             temporary=frozenset(),
         )
-        return ServiceClient(service, self._world)
+        return ServiceClient(service, self._context)
 
-    def pause(self, response: ClientResponse, looks: int) -> float:
+    def pause(self, response: ClientResponse, polls: int) -> float:
         """Return the seconds until the next request for a state."""
-        asked = retry_after(response.headers, self._world.wall_clock())
-        return min(asked, MOST_WAITING) or min(FIRST_LOOK * 2.0**looks, LONGEST_LOOK)
+        requested = retry_after(response.headers, self._context.wall_clock())
+        return min(requested, MOST_WAITING) or min(FIRST_POLL * 2.0**polls, LONGEST_POLL)
 
 
 def _header(response: ClientResponse, name: bytes) -> str:
@@ -356,35 +356,35 @@ class OrderRequests:
 
     async def _prove(self, url: str) -> None:
         """Prove the control over a host of the order."""
-        found = messages.read_authorization((await self._post(url, None)).body)
-        if found.status == VALID:
+        authorization = messages.read_authorization((await self._post(url, None)).body)
+        if authorization.status == VALID:
             return
-        if found.status != PENDING:
-            raise found.error
-        if found.host != self.host:
-            raise AcmeError(INVALID, f"the authority asks for a proof for another host: {found.host}")
-        challenge = self._choose(found)
+        if authorization.status != PENDING:
+            raise authorization.error
+        if authorization.host != self.host:
+            raise AcmeError(INVALID, f"the authority asks for a proof for another host: {authorization.host}")
+        challenge = self._choose(authorization)
         proof = self.account.key.authorize(challenge.token)
         await self.publish(Proof(challenge.kind, challenge.token, proof))
         if challenge.status == PENDING:
             await self._start(url, challenge)
-        pause, looks, error = FIRST_LOOK, 0, None
-        with trio.move_on_after(PATIENCE):
+        pause, polls, error = FIRST_POLL, 0, None
+        with trio.move_on_after(STEP_TIMEOUT):
             while True:
                 await trio.sleep(pause)
                 response = await self._post(url, None)
-                found = messages.read_authorization(response.body)
-                if found.status == VALID:
+                authorization = messages.read_authorization(response.body)
+                if authorization.status == VALID:
                     return
-                current = found.challenge(challenge.kind)
+                current = authorization.challenge(challenge.kind)
                 error = current.error if current is not None else None
-                if found.status != PENDING or (current is not None and current.failed):
-                    raise error or found.error
-                looks += 1
-                pause = self.authority.pause(response, looks)
+                if authorization.status != PENDING or (current is not None and current.failed):
+                    raise error or authorization.error
+                polls += 1
+                pause = self.authority.pause(response, polls)
         detail = f"the authority did not finish the validation of {self.host}"
         # Without a response, the result of the validation is unknown.
-        raise error or AcmeError(UNREACHABLE, detail, validation=looks > 0)
+        raise error or AcmeError(UNREACHABLE, detail, validation=polls > 0)
 
     async def _start(self, url: str, challenge: Challenge) -> None:
         """Ask the authority to validate the host. ``url`` is that of the authorization."""
@@ -395,9 +395,9 @@ class OrderRequests:
                 if error.retry_after or error.kind == RATE_LIMITED:
                     raise
                 await trio.sleep(SEND_AGAIN)
-                found = messages.read_authorization((await self._post(url, None)).body)
-                current = found.challenge(challenge.kind)
-                if found.status != PENDING or current != challenge or (current.failed and not challenge.failed):
+                authorization = messages.read_authorization((await self._post(url, None)).body)
+                current = authorization.challenge(challenge.kind)
+                if authorization.status != PENDING or current != challenge or (current.failed and not challenge.failed):
                     return
                 if not error.lost:
                     raise
@@ -406,10 +406,10 @@ class OrderRequests:
         # step-ca responds only after the validation, which takes too long if a firewall drops the connection.
         raise AcmeError(UNREACHABLE, f"the authority did not respond to the challenge for {self.host}", validation=True)
 
-    def _choose(self, found: Authorization) -> Challenge:
+    def _choose(self, authorization: Authorization) -> Challenge:
         # A challenge that is already in progress must continue, because the authority accepts no other one.
-        started = next((each for each in found.challenges if each.status == PROCESSING), None)
-        offered = [each for kind in self.kinds if (each := found.challenge(kind)) is not None]
+        started = next((each for each in authorization.challenges if each.status == PROCESSING), None)
+        offered = [each for kind in self.kinds if (each := authorization.challenge(kind)) is not None]
         chosen = started or min(offered, key=lambda each: each.failed, default=None)
         if chosen is None:
             raise AcmeError(
@@ -421,15 +421,15 @@ class OrderRequests:
         """Wait until an order has none of these states any more."""
         order: Order | None = None
         status = 0
-        with trio.move_on_after(PATIENCE):
-            looks = 0
+        with trio.move_on_after(STEP_TIMEOUT):
+            polls = 0
             while True:
                 response = await self._post(url, None)
                 order, status = messages.read_order(response.body), response.status
                 if order.status not in states:
                     return order
-                await trio.sleep(self.authority.pause(response, looks))
-                looks += 1
+                await trio.sleep(self.authority.pause(response, polls))
+                polls += 1
         state = order.status if order is not None else PENDING
-        detail = f"the order for {self.host} stayed {state} for {PATIENCE / MINUTES:g} minutes"
+        detail = f"the order for {self.host} stayed {state} for {STEP_TIMEOUT / MINUTES:g} minutes"
         raise AcmeError(UNREACHABLE, detail, status=status)

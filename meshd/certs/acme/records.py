@@ -91,7 +91,7 @@ class CertificateRecord:
     proof: Proof | None = None
     """The current challenge. It is stored, so that other control planes and a restarted process also answer it."""
 
-    def rest(self, now: float) -> float:
+    def remaining(self, now: float) -> float:
         """The seconds until the certificate ends; infinite without one."""
         return self.certificate.not_after - now if self.certificate is not None else math.inf
 
@@ -134,7 +134,7 @@ def with_failure(
     """Return the record after a failed attempt. ``draw`` is a random number in [0, 1] for the pause."""
     last = record.failure or Failure(0, now, now, "", "")
     count, outages = last.count + 1, last.outages + error.outage
-    pause = pause_after(error, outages if error.outage else count - outages, draw, record.rest(now))
+    pause = pause_after(error, outages if error.outage else count - outages, draw, record.remaining(now))
     failure = Failure(count, now, now + pause, error.kind, error.detail, challenge or last.challenge, outages)
     order = _continued(record.order, error)
     # The authority may still validate the host of an open order.

@@ -36,7 +36,7 @@ from meshd.certs.acme.records import (
     due,
     with_failure,
 )
-from meshd.certs.acme.schedule import next_question, pause_after, recommended_time
+from meshd.certs.acme.schedule import next_query_delay, pause_after, recommended_time
 from meshd.certs.acme.snapshot import SnapshotAdditions, problem_of_host
 from meshd.certs.acme.storage import StateFiles
 from meshd.certs.spiffe.svid import utc_text
@@ -100,7 +100,7 @@ class AutomaticCertificates:
         authority: Sends the requests.
         files: The state directory.
         customer: The operator.
-        world: The clock and the random numbers.
+        context: The clock and the random numbers.
         make_metrics: Creates the metrics when they are first needed.
     """
 
@@ -109,13 +109,13 @@ class AutomaticCertificates:
         authority: Authority,
         files: StateFiles,
         customer: Customer,
-        world: ClientContext,
+        context: ClientContext,
         make_metrics: Callable[[], CertificateMetrics],
     ) -> None:
         self._authority = authority
         self._files = files
         self._customer = customer
-        self._world = world
+        self._context = context
         self._make_metrics = make_metrics
         self.kinds: tuple[str, ...] = (TLS_ALPN, HTTP)
         """The types of challenges that are possible with the current configuration."""
@@ -136,7 +136,7 @@ class AutomaticCertificates:
         self._refusals = 0
         self._refused_at = 0.0
         self._registering = trio.Lock()
-        self._places = trio.CapacityLimiter(PARALLEL)
+        self._limiter = trio.CapacityLimiter(PARALLEL)
         self._woken = trio.Event()
 
     @cached_property
@@ -157,7 +157,7 @@ class AutomaticCertificates:
         if known.keys() != self._records.keys():
             self._metrics.clear_expiry()
             for record in self._records.values():
-                self._count(record)
+                self._export_expiry(record)
             self._woken.set()
 
     def _read(self, host: str) -> CertificateRecord:
@@ -194,7 +194,7 @@ class AutomaticCertificates:
         """The certificate for a challenge. It stays the same until the next challenge of the host."""
         known = self._credentials.get(host)
         if known is None or known[0] != proof:
-            found = create_challenge_certificate(host, proof.key_authorization, self._world.wall_clock())
+            found = create_challenge_certificate(host, proof.key_authorization, self._context.wall_clock())
             known = self._credentials[host] = (proof, found)
         return known[1]
 
@@ -252,7 +252,7 @@ class AutomaticCertificates:
                         await self._follow()
                         continue
                     self._save_again()
-                    now = self._world.wall_clock()
+                    now = self._context.wall_clock()
                     wait = SAVE_AGAIN if self._unsaved else LONGEST_SLEEP
                     if self.turn is not None:
                         wait = min(wait, self.turn.interval)
@@ -280,40 +280,40 @@ class AutomaticCertificates:
                 continue
             if stored != self._records[host]:
                 self._records[host], changed = stored, True
-                self._count(stored)
+                self._export_expiry(stored)
         if changed:
             await self.publish()
         await trio.sleep(FOLLOW)
 
     async def _step(self, host: str, task: Task) -> None:
         try:
-            async with self._places:
+            async with self._limiter:
                 record = self._records.get(host)
                 if record is None:
                     # The host was removed from the configuration.
                     return
-                await (self._ask(record) if task is Task.ASK else self._order(record))
+                await (self._fetch_renewal_time(record) if task is Task.ASK else self._order(record))
         finally:
             self._busy.discard(host)
             self._woken.set()
 
     async def _order(self, record: CertificateRecord) -> None:
-        host, now = record.host, self._world.wall_clock
+        host, now = record.host, self._context.wall_clock
         used: list[str] = []
 
-        def present() -> CertificateRecord:
+        def current_record() -> CertificateRecord:
             # The host may be removed from the configuration during the order.
             return self._records.get(host, record)
 
         async def publish(proof: Proof) -> None:
             used.append(proof.kind)
-            self._change(attrs.evolve(present(), proof=proof))
+            self._update(attrs.evolve(current_record(), proof=proof))
             await self.publish()
             if self.turn is not None:
                 await trio.sleep(self.turn.spreading)
 
         def keep(begun: BegunOrder) -> None:
-            self._change(attrs.evolve(present(), order=begun))
+            self._update(attrs.evolve(current_record(), order=begun))
 
         old = record.certificate
         try:
@@ -324,7 +324,7 @@ class AutomaticCertificates:
             logger.info("ordering a certificate", extra={"host": host, "authority": self._authority.url})
             requests = OrderRequests(self._authority, account, host, self._preferred(record), publish, keep)
             chain, key = await requests.obtain(record.order, old.renewal_id if old is not None else "")
-            certificate = check_issued(host, chain, key, now(), self._world.rng.random())
+            certificate = check_issued(host, chain, key, now(), self._context.rng.random())
             if certificate.renewal_id and recommends:
                 certificate = attrs.evolve(certificate, ask_at=now())
         except AcmeError as error:
@@ -343,7 +343,7 @@ class AutomaticCertificates:
         self._metrics.count_order("issued")
         if host not in self._records:
             return
-        self._change(CertificateRecord(host, certificate))
+        self._update(CertificateRecord(host, certificate))
         logger.info(
             "received a certificate",
             extra={"host": host, "expires": utc_text(certificate.not_after), "renewal": utc_text(certificate.renew_at)},
@@ -356,10 +356,10 @@ class AutomaticCertificates:
             return
         # The directory may name other URLs after an error of the authority.
         self._authority.forget()
-        record = with_failure(record, error, self._world.wall_clock(), self._world.rng.random(), challenge)
-        self._change(record)
+        record = with_failure(record, error, self._context.wall_clock(), self._context.rng.random(), challenge)
+        self._update(record)
         assert record.failure is not None
-        rest = record.certificate
+        certificate = record.certificate
         logger.warning(
             "no new certificate for %s: %s%s",
             host,
@@ -367,7 +367,7 @@ class AutomaticCertificates:
             f"; {error.cause}" if error.cause else "",
             extra={
                 "next_attempt": utc_text(record.failure.next_at),
-                **({"old_certificate_expires": utc_text(rest.not_after)} if rest is not None else {}),
+                **({"old_certificate_expires": utc_text(certificate.not_after)} if certificate is not None else {}),
             },
         )
 
@@ -381,7 +381,7 @@ class AutomaticCertificates:
                 except ConfigError as error:
                     logger.warning("the stored account is not used: %s", error)
             old = account
-            if account is not None and self._doubtful(account, record):
+            if account is not None and self._needs_check(account, record):
                 account = await checked_account(self._authority, account, self._customer.external)
                 if account is None:
                     logger.warning("the authority no longer accepts the account, so a new one is created")
@@ -399,7 +399,7 @@ class AutomaticCertificates:
             self._account = account
             return account
 
-    def _doubtful(self, account: Account, record: CertificateRecord) -> bool:
+    def _needs_check(self, account: Account, record: CertificateRecord) -> bool:
         """Whether the account may be the cause of the last failure, or its replacement has begun."""
         if record.failure is not None and record.failure.kind in {NO_ACCOUNT, UNAUTHORIZED, SERVER_ERROR}:
             return True
@@ -410,7 +410,7 @@ class AutomaticCertificates:
         """Create an account. After a failure, the orders of all hosts get the same error until the next attempt."""
         now, customer = trio.current_time(), self._customer
         if self._refusal is not None:
-            pause = pause_after(self._refusal, self._refusals, 0.0, record.rest(self._world.wall_clock()))
+            pause = pause_after(self._refusal, self._refusals, 0.0, record.remaining(self._context.wall_clock()))
             # A bit less than the shortest pause of an order, so that the order of a single host is not delayed.
             if now < self._refused_at + 0.9 * pause:
                 raise self._refusal
@@ -423,8 +423,8 @@ class AutomaticCertificates:
         try:
             account = await register(self._authority, key, customer.contact, customer.external)
         except AcmeError as error:
-            alike = self._refusal is not None and self._refusal.outage == error.outage
-            self._refusal, self._refused_at, self._refusals = error, now, self._refusals + 1 if alike else 1
+            same_kind = self._refusal is not None and self._refusal.outage == error.outage
+            self._refusal, self._refused_at, self._refusals = error, now, self._refusals + 1 if same_kind else 1
             if error.kind == UNAUTHORIZED:
                 # The key may belong to a deactivated account.
                 self._files.write_key(AccountKey.create())
@@ -432,7 +432,7 @@ class AutomaticCertificates:
         self._refusal = None
         return account
 
-    async def _ask(self, record: CertificateRecord) -> None:
+    async def _fetch_renewal_time(self, record: CertificateRecord) -> None:
         """Ask for the recommended time of the renewal (RFC 9773)."""
         certificate = record.certificate
         assert certificate is not None
@@ -442,7 +442,7 @@ class AutomaticCertificates:
             if url:
                 body, after = await self._authority.get(f"{url.rstrip('/')}/{certificate.renewal_id}")
                 window = read_renewal_window(body)
-                planned = recommended_time(window, certificate.lifetime, planned, self._world.rng.random())
+                planned = recommended_time(window, certificate.lifetime, planned, self._context.rng.random())
                 if planned < certificate.renew_at:
                     logger.info(
                         "the authority recommends an earlier renewal",
@@ -450,19 +450,19 @@ class AutomaticCertificates:
                     )
         except AcmeError as error:
             logger.info("the recommended time of the renewal is unknown: %s", error, extra={"host": record.host})
-        again = self._world.wall_clock() + next_question(after)
+        again = self._context.wall_clock() + next_query_delay(after)
         if record.host in self._records:
             certificate = attrs.evolve(certificate, renew_at=planned, ask_at=again)
-            self._change(attrs.evolve(record, certificate=certificate))
+            self._update(attrs.evolve(record, certificate=certificate))
 
     # Records.
 
-    def _change(self, record: CertificateRecord) -> None:
+    def _update(self, record: CertificateRecord) -> None:
         """Use a new record, and store it."""
         if record.host not in self._records:
             return
         self._records[record.host] = record
-        self._count(record)
+        self._export_expiry(record)
         try:
             self._files.write(record)
         except AcmeError as error:
@@ -475,11 +475,11 @@ class AutomaticCertificates:
     def _save_again(self) -> None:
         for host in tuple(self._unsaved):
             if host in self._records:
-                self._change(self._records[host])
+                self._update(self._records[host])
             else:
                 self._unsaved.discard(host)
 
-    def _count(self, record: CertificateRecord) -> None:
+    def _export_expiry(self, record: CertificateRecord) -> None:
         found = record.certificate
         self._metrics.set_expiry(record.host, found.not_after if found is not None else 0)
 

@@ -88,7 +88,7 @@ def recommended_time(window: RenewalWindow, lifetime: Lifetime, planned: float, 
     return max(min(chosen, latest), lifetime.not_before + min(YOUNGEST, length * YOUNGEST_FRACTION))
 
 
-def pause_after(error: AcmeError, failures: int, draw: float, rest: float = math.inf) -> float:
+def pause_after(error: AcmeError, failures: int, draw: float, remaining: float = math.inf) -> float:
     """Return the seconds until the next attempt.
 
     A pause takes at most half of the time to the end of the certificate. After the end, the pauses grow again.
@@ -97,7 +97,7 @@ def pause_after(error: AcmeError, failures: int, draw: float, rest: float = math
         error: The reason of the last failure.
         failures: The number of such failures (outages, or refusals) since the last success, at least 1.
         draw: A random number in [0, 1].
-        rest: The seconds until the present certificate ends; negative after its end.
+        remaining: The seconds until the present certificate ends; negative after its end.
     """
     steps = NOT_REACHED if error.outage else REFUSED
     limited = error.kind == RATE_LIMITED
@@ -105,13 +105,13 @@ def pause_after(error: AcmeError, failures: int, draw: float, rest: float = math
     pause = max(steps[min(failures, len(steps)) - 1], asked or (LIMITED if limited else 0.0))
     shortest = SHORTEST
     if error.validation or limited:
-        shortest = SHORTEST_VALIDATING if rest > 0 else AFTER_START
+        shortest = SHORTEST_VALIDATING if remaining > 0 else AFTER_START
     # The random part only makes a pause longer, so that no request comes before the requested time.
-    pause = min(pause * (1 + 0.2 * draw), max(abs(rest) / 2, shortest))
+    pause = min(pause * (1 + 0.2 * draw), max(abs(remaining) / 2, shortest))
     # An authority knows the end of a rate limit, but only estimates the end of an outage.
-    return max(pause, asked) if limited or not 0 < rest <= asked else pause
+    return max(pause, asked) if limited or not 0 < remaining <= asked else pause
 
 
-def next_question(retry_after: float) -> float:
+def next_query_delay(retry_after: float) -> float:
     """Return the seconds until the next request for the recommended time."""
     return min(max(retry_after or ASK_AGAIN, LEAST_ASKING), MOST_ASKING)

@@ -60,7 +60,7 @@ class SnapshotAdditions:
 
 def hosts_without_certificate(snapshot: Snapshot) -> tuple[str, ...]:
     """The hosts of all servers whose ``tls`` names no certificate; ``*`` for a server that has all hosts."""
-    chains = (chain for listener in snapshot.listeners for chain in listener.chains if _lacks(chain))
+    chains = (chain for listener in snapshot.listeners for chain in listener.chains if _lacks_certificate(chain))
     return tuple(sorted({host for chain in chains for host in chain.match.server_names or ("*",)}))
 
 
@@ -98,8 +98,8 @@ def with_additions(snapshot: Snapshot, additions: SnapshotAdditions) -> Snapshot
     refs = (each for each in snapshot.secrets if each.name != NONE)
     secrets = sorted((*refs, *(SecretRef(*each) for each in names.items())), key=lambda each: each.name)
     # The version only has to be different for different content.
-    said = repr((snapshot.version, additions.redirect, sorted(names.items()), additions.http_challenges))
-    version = hashlib.sha256(said.encode()).hexdigest()
+    content = repr((snapshot.version, additions.redirect, sorted(names.items()), additions.http_challenges))
+    version = hashlib.sha256(content.encode()).hexdigest()
     return attrs.evolve(snapshot, listeners=listeners, secrets=tuple(secrets), version=version)
 
 
@@ -108,7 +108,7 @@ def serves_plain_http(snapshot: Snapshot) -> bool:
     return any(_is_plain(chain) for listener in snapshot.listeners for chain in listener.chains)
 
 
-def _lacks(chain: FilterChain) -> bool:
+def _lacks_certificate(chain: FilterChain) -> bool:
     return chain.tls is not None and chain.tls.certificate == NONE
 
 
@@ -119,7 +119,7 @@ def _is_plain(chain: FilterChain) -> bool:
 def _with_chains(listener: Listener, additions: SnapshotAdditions) -> Listener:
     chains: list[FilterChain] = []
     for chain in listener.chains:
-        if _lacks(chain):
+        if _lacks_certificate(chain):
             chains += _chains_of_hosts(chain, additions.tls_challenges)
         elif _is_plain(chain) and additions.http_challenges:
             chains.append(_with_responses(chain, additions.http_challenges))
@@ -161,7 +161,7 @@ def _with_responses(chain: FilterChain, challenges: Sequence[tuple[str, str]]) -
 
 def _with_redirect(snapshot: Snapshot, secure: Listener, *, opens_port: bool) -> Snapshot:
     """Redirect the hosts that have no server on port 80. Without a listener for this port, add one."""
-    served = [chain for chain in secure.chains if _lacks(chain) and chain.http is not None]
+    served = [chain for chain in secure.chains if _lacks_certificate(chain) and chain.http is not None]
     hosts = sorted({host for chain in served for host in chain.match.server_names if not problem_of_host(host)})
     listener = next((each for each in snapshot.listeners if PLAIN_PORT in {each.port, *each.server_ports}), None)
     chain = next(iter(served if listener is None else filter(_is_plain, listener.chains)), None)

@@ -126,11 +126,9 @@ def _curve(data: dict[str, Any]) -> dict[str, Verify]:
 
 
 def _edwards(data: dict[str, Any]) -> dict[str, Verify]:
-    return (
-        {"EdDSA": Ed25519PublicKey.from_public_bytes(from_base64url(data["x"])).verify}
-        if data["crv"] == "Ed25519"
-        else {}
-    )
+    if data["crv"] != "Ed25519":
+        return {}
+    return {"EdDSA": Ed25519PublicKey.from_public_bytes(from_base64url(data["x"])).verify}
 
 
 _KINDS: Final[Mapping[str, Callable[[dict[str, Any]], dict[str, Verify]]]] = {

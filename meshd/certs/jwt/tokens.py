@@ -110,7 +110,7 @@ _DEEPEST: Final = 100
 def _members(text: bytes, part: str) -> dict[str, Any]:
     decoded = _decode(text, part)
     try:
-        found = json.loads(decoded.decode(), object_pairs_hook=_once, parse_constant=_no_number)
+        found = json.loads(decoded.decode(), object_pairs_hook=unique_members, parse_constant=_no_number)
         if b"\\u" in decoded:
             # A single surrogate is not valid text, and no message could contain it.
             json.dumps(found, ensure_ascii=False).encode()
@@ -131,7 +131,8 @@ def _is_too_deep(members: dict[str, Any]) -> bool:
     return bool(level)
 
 
-def _once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def unique_members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """A hook of ``json.loads`` that refuses repeated members, whose meaning would depend on the parser."""
     found = dict(pairs)
     if len(found) != len(pairs):
         raise ValueError("a member occurs twice")

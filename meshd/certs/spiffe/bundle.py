@@ -14,6 +14,7 @@ import attrs
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
+from meshd.certs.jwt.tokens import unique_members
 from meshd.certs.x509.crypto import is_ca, load_der
 from meshd.certs.x509.roots import der, split_pem
 from meshd.errors import IdentityError
@@ -57,7 +58,7 @@ def read_bundle(source: bytes) -> SpiffeBundle:
     if len(source) > MOST:
         raise IdentityError(f"the SPIFFE bundle has {len(source)} bytes; the limit is {MOST}")
     try:
-        plain: Any = json.loads(source, object_pairs_hook=_without_doubles)
+        plain: Any = json.loads(source, object_pairs_hook=unique_members)
     except (ValueError, RecursionError) as error:
         raise IdentityError(f"the data is not a SPIFFE bundle: {error}") from error
     keys = plain.get("keys") if isinstance(plain, dict) else None
@@ -81,14 +82,6 @@ def read_bundle(source: bytes) -> SpiffeBundle:
 def _plain(key: Mapping[str, Any]) -> dict[str, Any]:
     """Return the key without ``use``. Its value is special to SPIFFE, so other programs would ignore the key."""
     return {name: value for name, value in key.items() if name != "use"}
-
-
-def _without_doubles(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """Reject duplicate members. Otherwise the result would depend on the parser (section 6.3)."""
-    found = dict(pairs)
-    if len(found) != len(pairs):
-        raise ValueError("a member occurs twice")
-    return found
 
 
 def _root(key: Mapping[str, Any]) -> str:
@@ -143,5 +136,4 @@ def _key(certificate: bytes) -> dict[str, Any]:
 
 def _number(value: int, size: int = 0) -> str:
     """Encode a number as in RFC 7518: base64url without padding, coordinates with full length (section 6.2.1.2)."""
-    data = value.to_bytes(size or (value.bit_length() + 7) // 8)
-    return to_base64url(data)
+    return to_base64url(value.to_bytes(size or (value.bit_length() + 7) // 8))

@@ -140,5 +140,5 @@ def judge_peers(own_roots: str, foreign: str, banned: str, before: Judge | None)
 
 def identities_of(tls: ssl.SSLObject) -> list[str]:
     """Return the URI names of a peer's verified certificate."""
-    shown: tuple[tuple[str, str], ...] = (tls.getpeercert() or {}).get("subjectAltName", ())  # type: ignore[assignment]
-    return [value for kind, value in shown if kind == "URI"]
+    alt_names: tuple[tuple[str, str], ...] = (tls.getpeercert() or {}).get("subjectAltName", ())  # type: ignore[assignment]
+    return [value for kind, value in alt_names if kind == "URI"]

@@ -90,12 +90,12 @@ def peer_spiffe_id(certificate: Mapping[str, Any] | None) -> SpiffeId:
     """Return the identity in a verified certificate.
 
     Args:
-        certificate: The result of ``ssl.SSLObject.getpeercert()``; empty if the
-            peer sent no certificate, or it was not verified.
+        certificate: The result of ``ssl.SSLObject.getpeercert()``; empty if the peer sent no certificate, or it was not
+            verified.
 
     Raises:
-        IdentityError: there is no certificate, it has no URI name or several (X509-SVID,
-            section 2), or the name is not the SPIFFE ID of a workload.
+        IdentityError: there is no certificate, it has no URI name or several (X509-SVID, section 2), or the name is not
+            the SPIFFE ID of a workload.
     """
     if not certificate:
         raise IdentityError("the peer sent no verified certificate")

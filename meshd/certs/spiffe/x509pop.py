@@ -69,9 +69,9 @@ def verify(chain_pem: str, roots_pem: str, challenge: str, signature: str, now: 
     Raises:
         IdentityError: the proof is invalid.
     """
-    leaf, *between = load_certificates(chain_pem)
-    if len(between) >= MAX_CHAIN:
-        raise IdentityError(f"the chain has {len(between) + 1} certificates; the limit is {MAX_CHAIN}")
+    leaf, *intermediates = load_certificates(chain_pem)
+    if len(intermediates) >= MAX_CHAIN:
+        raise IdentityError(f"the chain has {len(intermediates) + 1} certificates; the limit is {MAX_CHAIN}")
     # Machine certificates may be for servers, for clients or for neither. Only their authority must be valid.
     authority = ExtensionPolicy.permit_all().require_present(x509.BasicConstraints, Criticality.AGNOSTIC, None)
     verifier = (
@@ -82,7 +82,7 @@ def verify(chain_pem: str, roots_pem: str, challenge: str, signature: str, now: 
         .build_client_verifier()
     )
     try:
-        chain = verifier.verify(leaf, between).chain
+        chain = verifier.verify(leaf, intermediates).chain
     except (VerificationError, ValueError) as error:
         raise IdentityError(f"the machine's certificate is not trusted here: {error}") from error
     if not all(map(is_ca, chain[1:])):

@@ -5,17 +5,15 @@ replaces the identity, the next caller gets new contexts. Connections with the o
 
 The kinds:
 
-- *mesh server* and *mesh client*: the workload's own certificate, the mesh's
-  bundle, client certificates. Host names are not checked. Instead, a function of
-  ``certs/tls/peers.py`` checks the SPIFFE ID after the handshake; without it, every
-  member of the mesh would be accepted. No resumption, because it would skip this check.
+- *mesh server* and *mesh client*: the workload's own certificate, the mesh's bundle, client certificates. Host names
+  are not checked. Instead, a function of ``certs/tls/peers.py`` checks the SPIFFE ID after the handshake; without it,
+  every member of the mesh would be accepted. No resumption, because it would skip this check.
 - *gateway server*: a certificate of the operator (``certs/tls/servers.py``).
 - *web client*: for servers outside the mesh, by host name.
 
 The given wall clock determines whether a certificate is valid, not OpenSSL, which only knows the machine's clock: a
 mesh on virtual time has its own clock. (With the system's roots OpenSSL decides, because these do not belong to a
-mesh.) The check is part of the context (``net/tls/context.py``), so that no caller can
-forget it.
+mesh.) The check is part of the context (``net/tls/context.py``), so that no caller can forget it.
 
 A private key reaches OpenSSL through memory (``memfd``), never through a disk.
 """
@@ -24,7 +22,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
 import ssl
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
@@ -34,7 +31,7 @@ import attrs
 
 from meshd.certs.spiffe.svid import Identity, IdentitySource
 from meshd.certs.tls.peers import judge_times
-from meshd.certs.x509.parser import fault_of_leaf, fault_of_roots, leaf_first, read_certificate
+from meshd.certs.x509.parser import PEM_CERTIFICATE, fault_of_leaf, fault_of_roots, leaf_first, read_certificate
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.tls.context import VerifyingSslContext
 
@@ -46,9 +43,7 @@ MAX_KEPT = 256
 """The number of cached contexts for credentials and host names. Beyond it, the oldest is removed and built again when
 necessary."""
 
-_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
-
-_NO_CHECK_TIME = 0x200000
+NO_CHECK_TIME = 0x200000
 """X509_V_FLAG_NO_CHECK_TIME. The module ``ssl`` has no name for it."""
 
 _VERSIONS = {
@@ -86,8 +81,7 @@ class TlsContexts:
     """Returns the context for each use. Created by the process, and used at every handshake.
 
     Args:
-        source: The workload's identity, which the agent replaces. It may be empty if no
-            mesh context is needed.
+        source: The workload's identity, which the agent replaces. It may be empty if no mesh context is needed.
         wall_clock: Seconds since the epoch.
     """
 
@@ -322,7 +316,7 @@ def load_roots(context: VerifyingSslContext, pem: str, wall_clock: Callable[[], 
     # Trust every given authority itself, even if another one has signed it: as in Envoy, Go and Python's own contexts.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if wall_clock is not None:
-        context.verify_flags |= _NO_CHECK_TIME
+        context.verify_flags |= NO_CHECK_TIME
         context.judge = judge_times(wall_clock)
 
 
@@ -331,7 +325,7 @@ def _without_expired(pem: str, now: float) -> str:
 
     Without a time check, OpenSSL might choose the expired one of two roots with the same key.
     """
-    blocks = _CERTIFICATE.findall(pem)
+    blocks = [match[0] for match in PEM_CERTIFICATE.finditer(pem)]
     try:
         current = [block for block in blocks if read_certificate(ssl.PEM_cert_to_DER_cert(block)).not_after > now]
     except IdentityError as error:

@@ -20,17 +20,25 @@ from meshd.certs.spiffe.federation import read_banned, read_federated_roots
 from meshd.certs.spiffe.id import SCHEME, SpiffeId
 from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.x509.crl import Revocations, read_lists
-from meshd.certs.x509.crypto import MAX_CHAIN, facts_of, is_ca, issued_by, load_certificates, load_der
-from meshd.certs.x509.inspection import PURPOSES, extension, key_text, span
+from meshd.certs.x509.crypto import (
+    MAX_CHAIN,
+    alt_names,
+    extension,
+    facts_of,
+    is_ca,
+    issued_by,
+    load_certificates,
+    load_der,
+)
+from meshd.certs.x509.inspection import PURPOSES, key_text, span
 from meshd.errors import IdentityError
 from meshd.net.address import is_ip_literal
-
-# Explains why a certificate would be rejected, and how to fix it.
 
 LEAST_RSA = 2048
 MOST_NAMES = 3
 """The number of trusted roots in one message. An operating system has about a hundred."""
 CLOCKS = "renew it. If it is new, compare the clock of this machine with the authority's"
+SAME_BUNDLE = "the two belong to different meshes: let both join the same mesh, or trust the other mesh's roots, too"
 
 
 @attrs.frozen
@@ -108,16 +116,16 @@ def path_of(
     path = [chain[0]]
     while True:
         root = next((each for each in roots if each == path[-1] or issued_by(path[-1], each)), None)
-        above = next((each for each in chain[1:] if each not in path and issued_by(path[-1], each)), None)
-        if root is not None or above is None or len(path) >= MAX_CHAIN:
+        issuer = next((each for each in chain[1:] if each not in path and issued_by(path[-1], each)), None)
+        if root is not None or issuer is None or len(path) >= MAX_CHAIN:
             return path, root
-        path.append(above)
+        path.append(issuer)
 
 
 def _of_times(path: Sequence[x509.Certificate], now: float) -> Iterator[Fault]:
     for at, each in enumerate(path):
         begin, end = each.not_valid_before_utc.timestamp(), each.not_valid_after_utc.timestamp()
-        whose = "it" if at == 0 else f"the authority {_named(each)} above it"
+        whose = "it" if at == 0 else f"the authority {_quoted_name(each)} above it"
         if now > end:
             yield Fault("expired", f"{whose} expired {span(now - end)} ago, at {utc_text(end)}", CLOCKS)
         elif now < begin:
@@ -131,7 +139,7 @@ def _of_times(path: Sequence[x509.Certificate], now: float) -> Iterator[Fault]:
 
 def _of_strength(path: Sequence[x509.Certificate]) -> Iterator[Fault]:
     for at, each in enumerate(path):
-        whose = "its" if at == 0 else f"the authority {_named(each)}'s"
+        whose = "its" if at == 0 else f"the authority {_quoted_name(each)}'s"
         try:
             key, signed = each.public_key(), each.signature_hash_algorithm
         except (ValueError, UnsupportedAlgorithm):
@@ -155,7 +163,7 @@ def _of_strength(path: Sequence[x509.Certificate]) -> Iterator[Fault]:
 def _of_signer(top: x509.Certificate, expected: ExpectedCertificate) -> Fault:
     """Return why no root has signed the last certificate of the chain."""
     issuer = top.issuer.rfc4514_string() or "(no name)"
-    names = sorted(_named(each) for each in expected.roots)
+    names = sorted(_quoted_name(each) for each in expected.roots)
     more = [f"{len(names) - MOST_NAMES} more"] if len(names) > MOST_NAMES else []
     trusted = " or ".join([*names[:MOST_NAMES], *more]) or "nobody"
     if any(each.subject == top.issuer for each in expected.roots):
@@ -166,21 +174,19 @@ def _of_signer(top: x509.Certificate, expected: ExpectedCertificate) -> Fault:
         )
     if top.issuer == top.subject and issued_by(top, top):
         what = "it is self-signed" if not is_ca(top) else f"it was signed below the root {issuer!r}"
-        return Fault(
-            "other-root", f"{what}, which is not trusted here (the trusted roots are {trusted})", _same_bundle()
-        )
-    seen = next((each for each in expected.known if issued_by(top, each.certificate)), None)
-    if seen is not None and path_of([seen.certificate], expected.roots)[1] is not None:
+        return Fault("other-root", f"{what}, which is not trusted here (the trusted roots are {trusted})", SAME_BUNDLE)
+    known = next((each for each in expected.known if issued_by(top, each.certificate)), None)
+    if known is not None and path_of([known.certificate], expected.roots)[1] is not None:
         return Fault(
             "missing-intermediate",
             f"the certificate of the intermediate authority {issuer!r}, which signed it, is missing in the chain",
             "add that certificate after the first one in the certificate file of the server",
         )
-    if seen is not None:
+    if known is not None:
         return Fault(
             "other-root",
-            f"it was signed by {issuer!r}, the authority of {seen.where}; the trusted roots here are {trusted}",
-            _same_bundle(),
+            f"it was signed by {issuer!r}, the authority of {known.where}; the trusted roots here are {trusted}",
+            SAME_BUNDLE,
         )
     return Fault(
         "unknown-signer",
@@ -188,12 +194,8 @@ def _of_signer(top: x509.Certificate, expected: ExpectedCertificate) -> Fault:
         "of the chain",
         "if that is an intermediate authority, add its certificate after the first one in the certificate file "
         "of the server; "
-        f"otherwise {_same_bundle()}",
+        f"otherwise {SAME_BUNDLE}",
     )
-
-
-def _same_bundle() -> str:
-    return "the two belong to different meshes: let both join the same mesh, or trust the other mesh's roots, too"
 
 
 def _of_authorities(path: Sequence[x509.Certificate]) -> Iterator[Fault]:
@@ -201,25 +203,25 @@ def _of_authorities(path: Sequence[x509.Certificate]) -> Iterator[Fault]:
         if not is_ca(each):
             yield Fault(
                 "no-authority",
-                f"it was signed by {_named(each)}, which is not an authority",
+                f"it was signed by {_quoted_name(each)}, which is not an authority",
                 "let an authority (CA:TRUE) sign it",
             )
 
 
 def _of_identity(leaf: x509.Certificate, expected: ExpectedCertificate) -> Iterator[Fault]:
-    names = extension(leaf, x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
+    names = alt_names(leaf)
     uris = names.get_values_for_type(x509.UniformResourceIdentifier)
-    anew = "get a certificate from the mesh's control plane (`meshd token create`), not from a web authority"
+    hint = "get a certificate from the mesh's control plane (`meshd token create`), not from a web authority"
     if not uris:
         hosts = names.get_values_for_type(x509.DNSName)
         web = f"; it belongs to a web server, {hosts[0]}" if hosts else ""
-        yield Fault("no-identity", f"it has no URI name, so it proves no identity in a mesh{web}", anew)
+        yield Fault("no-identity", f"it has no URI name, so it proves no identity in a mesh{web}", hint)
         return
     if len(uris) > 1:
         yield Fault(
             "several-identities",
             f"it has {len(uris)} URI names ({', '.join(uris)}), but an identity has exactly one",
-            anew,
+            hint,
         )
         return
     try:
@@ -228,7 +230,7 @@ def _of_identity(leaf: x509.Certificate, expected: ExpectedCertificate) -> Itera
         yield Fault("no-spiffe-id", str(error), "use an ID of the form spiffe://cluster.local/ns/default/sa/reviews")
         return
     if not identity.path:
-        yield Fault("no-identity", f"it names the trust domain {identity}, not a workload", anew)
+        yield Fault("no-identity", f"it names the trust domain {identity}, not a workload", hint)
     elif expected.spiffe_id and expected.spiffe_id != str(identity):
         yield Fault(
             "other-identity",
@@ -246,7 +248,7 @@ def _of_identity(leaf: x509.Certificate, expected: ExpectedCertificate) -> Itera
 
 
 def _of_host(leaf: x509.Certificate, host: str) -> Iterator[Fault]:
-    names = extension(leaf, x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
+    names = alt_names(leaf)
     shown = [each.lower() for each in names.get_values_for_type(x509.DNSName)]
     shown += [str(each) for each in names.get_values_for_type(x509.IPAddress)]
     wanted = host.lower().removesuffix(".")
@@ -298,7 +300,7 @@ def _of_lists(path: Sequence[x509.Certificate], expected: ExpectedCertificate) -
 
 
 def _of_bans(leaf: x509.Certificate, banned: str) -> Iterator[Fault]:
-    names = extension(leaf, x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
+    names = alt_names(leaf)
     uris = names.get_values_for_type(x509.UniformResourceIdentifier)
     try:
         read_banned(banned).check(uris, leaf.public_bytes(serialization.Encoding.DER))
@@ -310,12 +312,10 @@ def _of_bans(leaf: x509.Certificate, banned: str) -> Iterator[Fault]:
         )
 
 
-def _named(certificate: x509.Certificate) -> str:
+def _quoted_name(certificate: x509.Certificate) -> str:
     name = certificate.subject.rfc4514_string()
     return repr(name) if name else f"({facts_of(certificate).pin[:19]})"
 
-
-# Explains at which step a TLS handshake failed, and why, from an ``Attempt`` and the two certificates.
 
 CONNECTION, TLS, SERVER, CLIENT, PROTOCOL = "connection", "TLS", "its certificate", "our certificate", "protocol"
 
@@ -425,7 +425,7 @@ def diagnose(
     """
     steps: list[Step] = []
     faults: list[Fault] = []
-    for name, text, found in _judged(attempt, expected, ours, alpn):
+    for name, text, found in _steps(attempt, expected, ours, alpn):
         steps.append(Step(name, not found, found[0].message if found else text))
         faults += found
     reached = {step.name for step in steps}
@@ -433,7 +433,7 @@ def diagnose(
     return Diagnosis((*steps, *rest), tuple(faults))
 
 
-def _judged(
+def _steps(
     attempt: Attempt, expected: ExpectedCertificate, ours: tuple[x509.Certificate, ...], alpn: tuple[str, ...]
 ) -> Iterator[tuple[str, str, tuple[Fault, ...]]]:
     """Yield each reached step: its name, its result, and its faults."""
@@ -454,7 +454,7 @@ def _judged(
     leaf = facts_of(shown[0])
     yield SERVER, leaf.spiffe_id or shown[0].subject.rfc4514_string(), faults_of(shown, expected)
     ended = _of_client(attempt, expected, ours, shown[0])
-    yield CLIENT, _standing(attempt, ours), (ended,) if ended else ()
+    yield CLIENT, _client_status(attempt, ours), (ended,) if ended else ()
     if not ended:
         text = attempt.alpn or (
             "none: the server has chosen none of the offered protocols" if alpn else "no protocol was offered"
@@ -516,13 +516,13 @@ def _of_client(
         expected, spiffe_id="", host="", purpose="client", trust_domains=(domain,) if domain else (), known=()
     )
     own = faults_of(ours, rules) if ours else ()
-    told = _of_alert(attempt.alert) if attempt.alert is not None else None
-    if own and (told is None or told.code not in {"other-root", "no-certificate", "alpn", "sni"}):
+    alert_fault = _of_alert(attempt.alert) if attempt.alert is not None else None
+    if own and (alert_fault is None or alert_fault.code not in {"other-root", "no-certificate", "alpn", "sni"}):
         return Fault(own[0].code, f"the server rejects our certificate: {own[0].message}", own[0].mend)
-    if told is not None and told.code == "other-root":
+    if alert_fault is not None and alert_fault.code == "other-root":
         issuer = ours[-1].issuer.rfc4514_string() if ours else ""
-        return Fault(told.code, f"{told.message}, {issuer!r}", told.mend)
-    return told or Fault(
+        return Fault(alert_fault.code, f"{alert_fault.message}, {issuer!r}", alert_fault.mend)
+    return alert_fault or Fault(
         "refused",
         "the server closed the connection after it had received our certificate",
         "find the reason in the server's log. The server may have another trust domain, or our certificate may "
@@ -530,7 +530,7 @@ def _of_client(
     )
 
 
-def _standing(attempt: Attempt, ours: tuple[x509.Certificate, ...]) -> str:
+def _client_status(attempt: Attempt, ours: tuple[x509.Certificate, ...]) -> str:
     if not attempt.asked:
         return "not requested"
     return f"{facts_of(ours[0]).spiffe_id} is accepted" if ours else "requested, but optional"

@@ -69,8 +69,8 @@ def verify_names(names: Collection[str], *, optional: bool = False) -> Verify:
             if optional:
                 return ""
             raise IdentityError("the peer sent no verified certificate")
-        shown: tuple[tuple[str, str], ...] = certificate.get("subjectAltName", ())  # type: ignore[assignment]
-        if wanted and not any(_carries(kind, value, wanted) for kind, value in shown):
+        alt_names: tuple[tuple[str, str], ...] = certificate.get("subjectAltName", ())  # type: ignore[assignment]
+        if wanted and not any(_matches(kind, value, wanted) for kind, value in alt_names):
             raise IdentityError(f"the peer's certificate has none of the names {_listed(wanted)}")
         return ""
 
@@ -85,8 +85,8 @@ def verify_under(pattern: str) -> Verify:
     end = pattern.lower().rstrip(".").removeprefix("*")
 
     def verify(tls: ssl.SSLObject) -> str:
-        shown: tuple[tuple[str, str], ...] = (tls.getpeercert() or {}).get("subjectAltName", ())  # type: ignore[assignment]
-        if not any(kind == "DNS" and name.lower().endswith(end) for kind, name in shown):
+        alt_names: tuple[tuple[str, str], ...] = (tls.getpeercert() or {}).get("subjectAltName", ())  # type: ignore[assignment]
+        if not any(kind == "DNS" and name.lower().endswith(end) for kind, name in alt_names):
             raise IdentityError(f"the peer's certificate has no name that matches {pattern}")
         return ""
 
@@ -156,7 +156,7 @@ def _check_leaf(der: bytes) -> None:
         raise IdentityError("the peer's certificate must not be used for digital signatures")
 
 
-def _carries(kind: str, shown: str, wanted: frozenset[str]) -> bool:
+def _matches(kind: str, shown: str, wanted: frozenset[str]) -> bool:
     if kind == "IP Address":
         # Python returns IPv6 addresses in an unusual form. Compare the octets (RFC 9525, section 6.4).
         octets = _octets(shown)

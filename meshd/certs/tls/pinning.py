@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import base64
 import hashlib
-import re
 from collections.abc import Collection, Sequence
 from functools import lru_cache
 
 import attrs
 
 from meshd.certs.tls.contexts import Credential
-from meshd.certs.x509.parser import SEQUENCE, expect, items, leaf_first
+from meshd.certs.x509.parser import PEM_CERTIFICATE, SEQUENCE, encode_item, expect, items, leaf_first
 from meshd.errors import IdentityError
 
-_BLOCK = re.compile(r"-----BEGIN CERTIFICATE-----(.+?)-----END CERTIFICATE-----", re.DOTALL)
 _VERSION, _EXTENSIONS, _DNS_NAME = 0xA0, 0xA3, 0x82
 _SUBJECT_ALT_NAME = bytes([0x55, 0x1D, 0x11])  # 2.5.29.17
 
@@ -50,7 +48,7 @@ def read_leaf(der: bytes) -> Leaf:
         hosts = tuple(name for tag, value in fields if tag == _EXTENSIONS for name in _hosts(value))
     except (IndexError, ValueError) as error:
         raise IdentityError("a certificate cannot be read") from error
-    return Leaf(hosts, algorithm, hashlib.sha256(_encoded(*key)).hexdigest())
+    return Leaf(hosts, algorithm, hashlib.sha256(encode_item(*key)).hexdigest())
 
 
 def _hosts(extensions: bytes) -> list[str]:
@@ -60,15 +58,6 @@ def _hosts(extensions: bytes) -> list[str]:
             names = items(items(parts[-1][1])[0][1])
             return [value.decode("ascii").lower() for tag, value in names if tag == _DNS_NAME]
     return []
-
-
-def _encoded(tag: int, content: bytes) -> bytes:
-    """Return an item in its original encoding."""
-    size = len(content)
-    if size < 0x80:
-        return bytes((tag, size)) + content
-    length = size.to_bytes((size.bit_length() + 7) // 8)
-    return bytes((tag, 0x80 | len(length))) + length + content
 
 
 def for_name(credentials: Sequence[Credential], name: str) -> tuple[Credential, ...]:
@@ -97,7 +86,7 @@ def leaf_of(chain_pem: str) -> Leaf:
         IdentityError: it cannot be read.
     """
     try:
-        block = _BLOCK.search(leaf_first(chain_pem))
+        block = PEM_CERTIFICATE.search(leaf_first(chain_pem))
         return read_leaf(base64.b64decode("".join(block[1].split())) if block else b"")
     except ValueError as error:
         raise IdentityError("a certificate cannot be read") from error

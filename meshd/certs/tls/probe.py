@@ -65,11 +65,11 @@ async def attempt(
         tls, incoming, outgoing = _client(recorder, server_name, alpn, credential)
         found = Attempt()
         with trio.move_on_after(TIMEOUT):
-            found = await _shake_hands(connection, tls, incoming, outgoing)
+            found = await _handshake(connection, tls, incoming, outgoing)
         if found.finished:
             with trio.move_on_after(patience):
                 found = attrs.evolve(found, closed=await _is_refused(connection, tls, incoming))
-        return attrs.evolve(found, asked=recorder.asked, alert=recorder.alert, chain=_shown(tls))
+        return attrs.evolve(found, asked=recorder.asked, alert=recorder.alert, chain=_peer_chain(tls))
     finally:
         connection.close()
 
@@ -92,7 +92,7 @@ def _client(
     return context.wrap_bio(incoming, outgoing, server_hostname=server_name or None), incoming, outgoing
 
 
-async def _shake_hands(
+async def _handshake(
     connection: Connection, tls: ssl.SSLObject, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO
 ) -> Attempt:
     received = 0
@@ -145,7 +145,7 @@ def _alpn(tls: ssl.SSLObject) -> str:
     return tls.selected_alpn_protocol() or ""
 
 
-def _shown(tls: ssl.SSLObject) -> tuple[bytes, ...]:
+def _peer_chain(tls: ssl.SSLObject) -> tuple[bytes, ...]:
     """Return the server's certificates as it sent them."""
     if hasattr(tls, "get_unverified_chain"):  # Python 3.13
         return tuple(tls.get_unverified_chain())

@@ -22,8 +22,7 @@ from cryptography.x509.oid import NameOID
 
 from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.tls.diagnosis import path_of
-from meshd.certs.x509.crypto import is_ca, load_certificates, spki
-from meshd.certs.x509.inspection import extension
+from meshd.certs.x509.crypto import extension, is_ca, load_certificates, spki
 from meshd.errors import IdentityError
 
 DAY: Final = 86400.0
@@ -108,11 +107,11 @@ def problems_of_certificate(served: ServedCertificate, now: float | None) -> tup
         now: Seconds since the epoch. With None, the times are not checked.
     """
     try:
-        lifetimes, lasting = _examine(served)
+        lifetimes, permanent = _examine(served)
     except IdentityError as error:
         return (CertificateProblem(CertificateFault.UNREADABLE, str(error), "replace it with a PEM certificate"),)
     found = [problem for each in lifetimes if now is not None for problem in each.problems(now)]
-    return tuple(sorted((*found, *lasting), key=lambda each: list(CertificateFault).index(each.fault)))
+    return tuple(sorted((*found, *permanent), key=lambda each: list(CertificateFault).index(each.fault)))
 
 
 @lru_cache(maxsize=256)
@@ -203,14 +202,14 @@ def _examine(served: ServedCertificate) -> tuple[tuple[_Lifetime, ...], tuple[Ce
     chain = _chain(served.chain)
     lifetimes = [_Lifetime.of(chain[0], "it", renewed=served.renewed)]
     # Clients use their own copy of a root.
-    above = (each for each in chain[1:] if each.subject != each.issuer)
-    lifetimes += [_Lifetime.of(each, f"the intermediate CA {_name(each)} above it") for each in above]
-    lasting = (
+    intermediates = (each for each in chain[1:] if each.subject != each.issuer)
+    lifetimes += [_Lifetime.of(each, f"the intermediate CA {_name(each)} above it") for each in intermediates]
+    permanent = (
         *_of_key(chain[0], served.key),
         *_of_hosts(_names(chain[0]), served),
         *_of_chain(chain, served.known),
     )
-    return tuple(lifetimes), lasting
+    return tuple(lifetimes), permanent
 
 
 def _of_key(leaf: x509.Certificate, pem: str) -> Iterator[CertificateProblem]:
@@ -218,7 +217,7 @@ def _of_key(leaf: x509.Certificate, pem: str) -> Iterator[CertificateProblem]:
         return
     fix = "use the key with which the certificate was requested, or request a new certificate"
     try:
-        public = _public_half(pem)
+        public = _public_key(pem)
     except IdentityError as error:
         yield CertificateProblem(CertificateFault.OTHER_KEY, str(error), fix)
         return
@@ -226,14 +225,14 @@ def _of_key(leaf: x509.Certificate, pem: str) -> Iterator[CertificateProblem]:
         yield CertificateProblem(CertificateFault.OTHER_KEY, "its private key belongs to another certificate", fix)
 
 
-def _public_half(pem: str) -> bytes:
+def _public_key(pem: str) -> bytes:
     try:
         key = serialization.load_pem_private_key(pem.encode("ascii", "replace"), None)
     except TypeError as error:
         raise IdentityError("its private key is encrypted, and gateways have no passphrase") from error
     except (ValueError, UnsupportedAlgorithm) as error:
         raise IdentityError("its private key cannot be read") from error
-    return key.public_key().public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+    return spki(key)
 
 
 def _names(leaf: x509.Certificate) -> tuple[str, ...]:
@@ -313,8 +312,8 @@ def _load_or_none(pem: str) -> tuple[x509.Certificate, ...]:
 
 def _names_another_issuer(certificate: x509.Certificate) -> bool:
     """Whether a certificate says that another authority signed its issuer (RFC 5280, section 4.2.1.1)."""
-    above = extension(certificate, x509.AuthorityKeyIdentifier)
-    names = above.authority_cert_issuer if above is not None else None
+    issuer_id = extension(certificate, x509.AuthorityKeyIdentifier)
+    names = issuer_id.authority_cert_issuer if issuer_id is not None else None
     return any(isinstance(each, x509.DirectoryName) and each.value != certificate.issuer for each in names or ())
 
 

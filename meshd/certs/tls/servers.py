@@ -57,7 +57,7 @@ def gateway_server(
         if client_roots_pem or anyone:
             context.verify_mode = ssl.CERT_REQUIRED if require_client_certificate else ssl.CERT_OPTIONAL
             forbid_resumption(context, server=True)
-        return _judging(context, contexts, revocations_pem, anyone=anyone)
+        return _with_checks(context, contexts, revocations_pem, anyone=anyone)
 
     if anyone:
         return build()
@@ -82,12 +82,12 @@ def mesh_server(
 
     def build() -> ssl.SSLContext:
         context = mesh_context(identity, settings, server=True, mode=mode, wall_clock=contexts.wall_clock)
-        return _judging(context, contexts, revocations_pem, anyone=anyone)
+        return _with_checks(context, contexts, revocations_pem, anyone=anyone)
 
     return build() if anyone else contexts.kept(("mesh server", identity, mode, revocations_pem, settings), build)
 
 
-def _judging(
+def _with_checks(
     context: VerifyingSslContext, contexts: TlsContexts, revocations_pem: str, *, anyone: bool
 ) -> VerifyingSslContext:
     before = context.judge

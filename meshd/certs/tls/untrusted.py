@@ -18,14 +18,12 @@ import base64
 import ssl
 from typing import Any, Final
 
-from meshd.certs.tls.contexts import secret_file
+from meshd.certs.tls.contexts import NO_CHECK_TIME, secret_file
 from meshd.certs.tls.peers import verified_chain
 
 _HANDSHAKE: Final = 22
 _CERTIFICATE: Final = 11
 """The content type of a record, and the message with the certificates (RFC 8446, section 4.4.2)."""
-_NO_CHECK_TIME: Final = 0x200000
-"""X509_V_FLAG_NO_CHECK_TIME. The module ``ssl`` has no name for it."""
 _NO_COMPRESSED_CERTIFICATES: Final = 1 << 33
 """SSL_OP_NO_RX_CERTIFICATE_COMPRESSION of OpenSSL 3.2. A compressed certificate (RFC 8879) could not be read here."""
 _AS_CLIENT: Final = bytes.fromhex("300c300a06082b06010505070302")
@@ -35,17 +33,17 @@ _AS_CLIENT: Final = bytes.fromhex("300c300a06082b06010505070302")
 def trust_anyone(context: ssl.SSLContext) -> None:
     """Accept any certificate of the next client. ``context`` must verify clients, and is used for one handshake."""
 
-    def look(_tls: object, direction: str, *record: Any) -> None:
+    def on_message(_tls: object, direction: str, *record: Any) -> None:
         version, content, message, data = record
         if direction == "read" and (content, message) == (_HANDSHAKE, _CERTIFICATE):
-            shown = _first(data, skip_context=version == ssl.TLSVersion.TLSv1_3)
-            if shown:
-                _add(context, shown)
+            certificate = _first(data, skip_context=version == ssl.TLSVersion.TLSv1_3)
+            if certificate:
+                _add(context, certificate)
 
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | _NO_CHECK_TIME
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | NO_CHECK_TIME
     context.options |= _NO_COMPRESSED_CERTIFICATES
     inner: Any = context
-    inner._msg_callback = look
+    inner._msg_callback = on_message
 
 
 def _first(message: bytes, *, skip_context: bool) -> bytes:

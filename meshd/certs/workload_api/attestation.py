@@ -37,8 +37,6 @@ from meshd.net.grpc.wire import CallFailed, Code
 from meshd.net.log_limit import LogLimit
 from meshd.protocol.messages.node import Entry
 
-# Identifies the process at the other end of a Unix socket, with /proc.
-
 PROC = Path("/proc")
 MAX_TEXT = 64 * 1024
 """The number of bytes that are read from a file of /proc. A process may have 65,536 groups, which need more: such a
@@ -84,7 +82,7 @@ class Peer:
         pid, uid, gid = _CREDENTIALS.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))
         if pid <= 0:
             raise IdentityError("the calling process is not visible: it is in another PID namespace than the agent")
-        pidfd = _hold(sock, pid)
+        pidfd = _open_pidfd(sock, pid)
         try:
             return cls(pid, uid, gid, pidfd=pidfd, proc=proc)
         except IdentityError:
@@ -190,7 +188,7 @@ def _fields(status: str) -> dict[str, list[str]]:
     return {name: value.split() for name, _, value in lines}
 
 
-def _hold(sock: socket.socket, pid: int) -> int:
+def _open_pidfd(sock: socket.socket, pid: int) -> int:
     """Return a descriptor of the process, -1 if the system does not support them.
 
     Raises:
@@ -218,8 +216,6 @@ def _close(descriptor: int) -> None:
     if descriptor >= 0:
         os.close(descriptor)
 
-
-# The SHA-256 hashes of programs. Reading a file may take a second.
 
 MIB = 1024 * 1024
 SECONDS = 1.0
@@ -275,9 +271,6 @@ class Programs:
 def _version(descriptor: int) -> Version:
     found = os.fstat(descriptor)
     return found.st_dev, found.st_ino, found.st_size, found.st_ctime_ns
-
-
-# Finds the identities that a connected process may have. It reads files and user databases, so it blocks.
 
 
 @attrs.frozen
@@ -338,11 +331,9 @@ def _group(gid: int) -> str | None:
         return None
 
 
-# Identifies the caller of each method call.
-
 log = logging.getLogger(__name__)
 
-PATIENCE = 30 * SECONDS
+TIMEOUT = 30 * SECONDS
 """The time limit for identifying a caller. The program's file may be on a slow disk."""
 AT_ONCE = 8
 """The number of callers that are identified at the same time. A file system that does not respond blocks one of
@@ -358,11 +349,11 @@ Work = Callable[[Callable[[], Recognized]], Awaitable[Recognized]]
 class AttestedCaller(Protocol):
     """The process at the other end of a connection."""
 
-    async def recognize(self, held: KeyringSnapshot, before: Recognized | None = None) -> Recognized:
+    async def recognize(self, snapshot: KeyringSnapshot, before: Recognized | None = None) -> Recognized:
         """Return the caller's entries, at least one.
 
         Args:
-            held: The present data.
+            snapshot: The present data.
             before: The result at the beginning of the same call, if there is one.
 
         Raises:
@@ -381,11 +372,11 @@ def in_threads() -> Work:
     return work
 
 
-def check_told(held: KeyringSnapshot) -> None:
+def check_ready(snapshot: KeyringSnapshot) -> None:
     """Raise ``CallFailed`` while the agent does not have the identities of its machine."""
-    if not held.trust_domain:
+    if not snapshot.trust_domain:
         raise CallFailed(Code.UNAVAILABLE, "the agent has not joined its mesh yet")
-    if not held.told:
+    if not snapshot.told:
         raise CallFailed(
             Code.UNAVAILABLE, "the agent has not received the identities of this machine from the control plane yet"
         )
@@ -397,9 +388,8 @@ class UnknownCaller:
 
     why: str
 
-    async def recognize(self, held: KeyringSnapshot, before: Recognized | None = None) -> Recognized:
-        """See ``AttestedCaller``. Always fails."""
-        del held, before
+    async def recognize(self, snapshot: KeyringSnapshot, before: Recognized | None = None) -> Recognized:
+        del snapshot, before
         raise CallFailed(Code.UNAVAILABLE, f"workload attestation failed: {self.why}")
 
 
@@ -412,35 +402,35 @@ class Process:
     work: Work
     log_limit: LogLimit
 
-    async def recognize(self, held: KeyringSnapshot, before: Recognized | None = None) -> Recognized:
-        """See ``AttestedCaller``."""
-        check_told(held)
+    async def recognize(self, snapshot: KeyringSnapshot, before: Recognized | None = None) -> Recognized:
+        check_ready(snapshot)
         known = before.caller if before is not None else None
         try:
-            with trio.fail_after(PATIENCE):
-                found = await self.work(lambda: self.recognition.recognize(self.peer, held.entries, known))
+            with trio.fail_after(TIMEOUT):
+                found = await self.work(lambda: self.recognition.recognize(self.peer, snapshot.entries, known))
         except (IdentityError, trio.TooSlowError) as error:
-            why = str(error) or f"the identification took longer than {PATIENCE:.0f} s"
-            self._tell("a caller cannot be identified", {"pid": self.peer.pid, "why": why})
+            why = str(error) or f"the identification took longer than {TIMEOUT:.0f} s"
+            self._warn("a caller cannot be identified", {"pid": self.peer.pid, "why": why})
             raise CallFailed(Code.UNAVAILABLE, f"workload attestation failed: {why}") from error
         if not found.entries:
-            self._tell(
+            self._warn(
                 "no WorkloadIdentity for this machine matches a calling program, so it has no identity",
-                _said(found.caller),
+                _selector_fields(found.caller),
             )
             raise CallFailed(Code.PERMISSION_DENIED, NO_IDENTITY)
         return found
 
-    def _tell(self, message: str, extra: dict[str, object]) -> None:
+    def _warn(self, message: str, extra: dict[str, object]) -> None:
         self.log_limit.log(log, logging.WARNING, message, extra=extra)
 
 
-def _said(caller: Caller | None) -> dict[str, object]:
+def _selector_fields(caller: Caller | None) -> dict[str, object]:
     """Return the properties of a caller in the words of selectors, to help operators find the difference."""
     assert caller is not None
     found = attrs.asdict(caller, filter=lambda _, value: value not in (None, "", frozenset()))
     # In selectors, this name means the group's name.
-    words = {"groups": "gids", "group_names": "groups"}
+    renamed = {"groups": "gids", "group_names": "groups"}
     return {
-        words.get(name, name): sorted(value) if isinstance(value, frozenset) else value for name, value in found.items()
+        renamed.get(name, name): sorted(value) if isinstance(value, frozenset) else value
+        for name, value in found.items()
     }

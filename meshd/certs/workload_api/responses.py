@@ -20,8 +20,6 @@ from meshd.certs.workload_api.identities import Entry, JwtIdentity, KeyringSnaps
 from meshd.certs.workload_api.messages import SECRETS, WORKLOAD
 from meshd.certs.x509.roots import TrustBundle, der, split_pem
 
-# Builds the Workload API's responses, from a keyring and the entries of a caller.
-
 _BLOCK = re.compile(r"-----BEGIN [A-Z0-9 ]+-----(.+?)-----END", re.DOTALL)
 
 
@@ -33,10 +31,12 @@ class Issued:
     identity: Identity
 
 
-def issued(held: KeyringSnapshot, entries: Sequence[Entry]) -> tuple[Issued, ...]:
+def issued(snapshot: KeyringSnapshot, entries: Sequence[Entry]) -> tuple[Issued, ...]:
     """Return the caller's entries that have a certificate; the first is the default."""
     return tuple(
-        Issued(entry, held.identities[entry.name]) for entry in with_own_hints(entries) if entry.name in held.identities
+        Issued(entry, snapshot.identities[entry.name])
+        for entry in with_own_hints(entries)
+        if entry.name in snapshot.identities
     )
 
 
@@ -55,10 +55,10 @@ def with_own_hints(entries: Iterable[Entry]) -> list[Entry]:
     return found
 
 
-def x509_svids(held: KeyringSnapshot, found: Sequence[Issued]) -> bytes:
+def x509_svids(snapshot: KeyringSnapshot, found: Sequence[Issued]) -> bytes:
     """Return an ``X509SVIDResponse``."""
-    own = held.bundles.get(held.trust_domain)
-    answer = WORKLOAD.X509SVIDResponse(crl=_lists(held))
+    own = snapshot.bundles.get(snapshot.trust_domain)
+    answer = WORKLOAD.X509SVIDResponse(crl=_lists(snapshot))
     for each in found:
         identity = each.identity
         answer.svids.add(
@@ -68,26 +68,26 @@ def x509_svids(held: KeyringSnapshot, found: Sequence[Issued]) -> bytes:
             bundle=_ders(own.roots if own is not None else split_pem(identity.bundle_pem)),
             hint=each.entry.hint,
         )
-    for name, bundle in held.bundles.items():
-        if name != held.trust_domain:
+    for name, bundle in snapshot.bundles.items():
+        if name != snapshot.trust_domain:
             answer.federated_bundles[SCHEME + name] = _ders(bundle.roots)
-    return _written(answer)
+    return _serialize(answer)
 
 
-def x509_bundles(held: KeyringSnapshot, _: Sequence[Issued]) -> bytes:
+def x509_bundles(snapshot: KeyringSnapshot, _: Sequence[Issued]) -> bytes:
     """Return an ``X509BundlesResponse``."""
-    answer = WORKLOAD.X509BundlesResponse(crl=_lists(held))
-    for name, bundle in held.bundles.items():
+    answer = WORKLOAD.X509BundlesResponse(crl=_lists(snapshot))
+    for name, bundle in snapshot.bundles.items():
         answer.bundles[SCHEME + name] = _ders(bundle.roots)
-    return _written(answer)
+    return _serialize(answer)
 
 
-def jwt_bundles(held: KeyringSnapshot, _: Sequence[Issued]) -> bytes:
+def jwt_bundles(snapshot: KeyringSnapshot, _: Sequence[Issued]) -> bytes:
     """Return a ``JWTBundlesResponse``."""
     answer = WORKLOAD.JWTBundlesResponse()
-    for name, keys in held.jwks.items():
+    for name, keys in snapshot.jwks.items():
         answer.bundles[SCHEME + name] = keys.encode()
-    return _written(answer)
+    return _serialize(answer)
 
 
 def jwt_svids(tokens: Iterable[tuple[Entry, JwtIdentity]]) -> bytes:
@@ -95,12 +95,12 @@ def jwt_svids(tokens: Iterable[tuple[Entry, JwtIdentity]]) -> bytes:
     answer = WORKLOAD.JWTSVIDResponse()
     for entry, token in tokens:
         answer.svids.add(spiffe_id=token.spiffe_id, svid=token.token, hint=entry.hint)
-    return _written(answer)
+    return _serialize(answer)
 
 
-def _lists(held: KeyringSnapshot) -> list[bytes]:
+def _lists(snapshot: KeyringSnapshot) -> list[bytes]:
     """Return the revocation lists of all trust domains. Clients find the right one by its issuer."""
-    return [each for bundle in held.bundles.values() for each in _blocks(bundle.revocations)]
+    return [each for bundle in snapshot.bundles.values() for each in _blocks(bundle.revocations)]
 
 
 def _blocks(pem: str) -> list[bytes]:
@@ -111,12 +111,10 @@ def _ders(certificates: Iterable[str]) -> bytes:
     return b"".join(map(der, certificates))
 
 
-def _written(answer: Any) -> bytes:
+def _serialize(answer: Any) -> bytes:
     """Serialize a response deterministically, because the order of maps is not defined."""
     return bytes(answer.SerializeToString(deterministic=True))
 
-
-# The secrets for Envoy, by the names that it requests.
 
 DEFAULT, ROOTS, ALL_ROOTS = "default", "ROOTCA", "ALL"
 
@@ -143,38 +141,38 @@ class SecretRequest:
 def parse_discovery_request(request: Any) -> SecretRequest:
     """Return the content of a ``DiscoveryRequest``."""
     # The operator [] would add the field.
-    said = request.node.metadata.fields.get(PLAIN)
-    plain = said is not None and (said.bool_value or said.string_value.lower() in ("true", "t", "1"))
+    value = request.node.metadata.fields.get(PLAIN)
+    plain = value is not None and (value.bool_value or value.string_value.lower() in ("true", "t", "1"))
     return SecretRequest(tuple(sorted({name for name in request.resource_names if name})), plain)
 
 
-def secrets_for(wish: SecretRequest, held: KeyringSnapshot, found: Sequence[Issued]) -> Found:
+def secrets_for(requested: SecretRequest, snapshot: KeyringSnapshot, found: Sequence[Issued]) -> Found:
     """Return the requested secrets that the caller may have. Some of the requested names may be missing."""
     certificates = {each.identity.spiffe_id: each for each in reversed(found)}
-    roots: dict[str, Sequence[str]] = {SCHEME + name: (name,) for name in held.bundles}
-    names = wish.names or (*certificates, *roots)
+    roots: dict[str, Sequence[str]] = {SCHEME + name: (name,) for name in snapshot.bundles}
+    names = requested.names or (*certificates, *roots)
     if found:
         certificates.setdefault(DEFAULT, found[0])
-    roots[ROOTS] = (held.trust_domain,)
-    if not wish.plain_roots:
+    roots[ROOTS] = (snapshot.trust_domain,)
+    if not requested.plain_roots:
         # Without the validator, any authority could issue certificates for any trust domain.
-        roots[ALL_ROOTS] = sorted(held.bundles)
+        roots[ALL_ROOTS] = sorted(snapshot.bundles)
     secrets: dict[str, bytes] = {}
     for name in names:
         if name in certificates:
             secrets[name] = _certificate(name, certificates[name])
-        elif name in roots and all(each in held.bundles for each in roots[name]):
-            secrets[name] = _roots(name, [held.bundles[each] for each in roots[name]], plain=wish.plain_roots)
+        elif name in roots and all(each in snapshot.bundles for each in roots[name]):
+            secrets[name] = _roots(name, [snapshot.bundles[each] for each in roots[name]], plain=requested.plain_roots)
     return secrets
 
 
-def refused(wish: SecretRequest, found: Found, entries: Iterable[Entry]) -> list[str]:
+def refused(requested: SecretRequest, found: Found, entries: Iterable[Entry]) -> list[str]:
     """Return the requested names that the caller will never get.
 
     They do not include certificates that will arrive later.
     """
-    coming = {DEFAULT, ROOTS, *(entry.spiffe_id for entry in entries)}
-    return [name for name in wish.names if name not in found and name not in coming]
+    expected = {DEFAULT, ROOTS, *(entry.spiffe_id for entry in entries)}
+    return [name for name in requested.names if name not in found and name not in expected]
 
 
 def answer(found: Found, *, version: str = "", nonce: str = "") -> bytes:

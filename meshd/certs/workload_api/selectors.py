@@ -8,8 +8,6 @@ import attrs
 
 from meshd.protocol.messages.node import Entry, Selectors
 
-# The properties of a calling process.
-
 
 @attrs.frozen
 class Caller:
@@ -31,9 +29,6 @@ class Caller:
     """The hash of its program, hexadecimal."""
 
 
-# Compares a caller with the selectors of the entries.
-
-
 def entries_for(caller: Caller, entries: Iterable[Entry]) -> tuple[Entry, ...]:
     """Return the entries that match a caller, in their order."""
     return tuple(entry for entry in entries if fulfils(caller, entry.selectors))
@@ -41,12 +36,14 @@ def entries_for(caller: Caller, entries: Iterable[Entry]) -> tuple[Entry, ...]:
 
 def fulfils(caller: Caller, wanted: Selectors) -> bool:
     """Whether a caller matches the selectors. Unknown properties match nothing."""
-    return bool(wanted) and _is(caller, wanted) and (not wanted.sha256 or caller.sha256 in wanted.sha256)
+    return (
+        bool(wanted) and _matches_without_hash(caller, wanted) and (not wanted.sha256 or caller.sha256 in wanted.sha256)
+    )
 
 
 def asks_for_hash(caller: Caller, entries: Iterable[Entry]) -> bool:
     """Whether the result depends on the hash of the caller's program."""
-    return any(entry.selectors.sha256 and _is(caller, entry.selectors) for entry in entries)
+    return any(entry.selectors.sha256 and _matches_without_hash(caller, entry.selectors) for entry in entries)
 
 
 def asks_for_names(entries: Iterable[Entry]) -> bool:
@@ -54,7 +51,7 @@ def asks_for_names(entries: Iterable[Entry]) -> bool:
     return any(entry.selectors.users or entry.selectors.groups for entry in entries)
 
 
-def _is(caller: Caller, wanted: Selectors) -> bool:
+def _matches_without_hash(caller: Caller, wanted: Selectors) -> bool:
     """Compare everything except the hash."""
     groups = (caller.groups or frozenset()) | {caller.gid}
     return (

@@ -112,7 +112,7 @@ def open_socket(network: SocketNetwork, path: Path, *, mode: int = EVERYBODY) ->
 
 
 class WorkloadApiServer:
-    """Serves the Workload API and SDS. Created by the agent's mode."""
+    """Serves the Workload API and SDS. Created by the node agent."""
 
     def __init__(
         self,
@@ -177,19 +177,19 @@ class WorkloadApiServer:
     async def _serve_one(self, arrival: Arrival) -> None:
         try:
             peer = arrival.peer
-            guest: AttestedCaller = (
+            caller: AttestedCaller = (
                 UnknownCaller(arrival.why)
                 if peer is None
                 else Process(peer, self._recognition, self._work, self._log_limit)
             )
-            await self.serve_guest(arrival.connection, guest, arrival.uid)
+            await self.serve_guest(arrival.connection, caller, arrival.uid)
         finally:
             self._open[arrival.uid] -= 1
             arrival.close()
 
-    async def serve_guest(self, connection: Connection, guest: AttestedCaller, uid: int = -1) -> None:
+    async def serve_guest(self, connection: Connection, caller: AttestedCaller, uid: int = -1) -> None:
         """Serve one connection to its end."""
-        methods = {path: method for service in self._services for path, method in service.methods(guest).items()}
+        methods = {path: method for service in self._services for path, method in service.methods(caller).items()}
         server = GrpcServer(methods, most=self._limits.max_message, on_bug=self._on_bug)
 
         async def handle(stream: ServerStream) -> None:

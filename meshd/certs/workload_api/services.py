@@ -24,7 +24,7 @@ from google.protobuf.message import DecodeError
 
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.workload_api import responses
-from meshd.certs.workload_api.attestation import NO_IDENTITY, AttestedCaller, check_told
+from meshd.certs.workload_api.attestation import NO_IDENTITY, AttestedCaller, check_ready
 from meshd.certs.workload_api.identities import Entry, JwtIdentity, Keyring, KeyringSnapshot, TokenUnavailable
 from meshd.certs.workload_api.messages import SECRETS, WORKLOAD
 from meshd.certs.workload_api.responses import (
@@ -43,8 +43,6 @@ from meshd.net.grpc.calls import Method, ServerCall
 from meshd.net.grpc.wire import CallFailed, Code
 from meshd.net.log_limit import LogLimit
 
-# The methods of the SPIFFE Workload API.
-
 SECONDS = 1.0
 FIRST_CERTIFICATE = 20 * SECONDS
 """How long a caller waits for the first certificate of its entry."""
@@ -60,41 +58,43 @@ class WorkloadApi:
     keyring: Keyring
     wall_clock: Callable[[], float]
 
-    def methods(self, guest: AttestedCaller) -> dict[str, Method]:
+    def methods(self, caller: AttestedCaller) -> dict[str, Method]:
         """Return the methods for one caller."""
         streams: dict[str, Make] = {
             "FetchX509SVID": responses.x509_svids,
             "FetchX509Bundles": responses.x509_bundles,
             "FetchJWTBundles": responses.jwt_bundles,
         }
-        found: dict[str, Method] = {name: partial(self._stream, guest, make) for name, make in streams.items()}
-        found["FetchJWTSVID"] = partial(self._fetch_jwt, guest)
+        found: dict[str, Method] = {name: partial(self._stream, caller, make) for name, make in streams.items()}
+        found["FetchJWTSVID"] = partial(self._fetch_jwt, caller)
         # Every caller may use this method, because the keys are public.
         found["ValidateJWTSVID"] = self._validate_jwt
-        return {f"/SpiffeWorkloadAPI/{name}": partial(_on_purpose, method) for name, method in found.items()}
+        return {
+            f"/SpiffeWorkloadAPI/{name}": partial(_require_security_header, method) for name, method in found.items()
+        }
 
-    async def _stream(self, guest: AttestedCaller, make: Make, call: ServerCall) -> None:
+    async def _stream(self, caller: AttestedCaller, make: Make, call: ServerCall) -> None:
         """Send the present data, and send it again after every change, until cancelled."""
-        held, last = self.keyring.held, b""
-        seen = await guest.recognize(held)
+        snapshot, last = self.keyring.held, b""
+        recognized = await caller.recognize(snapshot)
         while True:
-            found = issued(held, seen.entries)
-            if found and (message := make(held, found)) != last:
+            found = issued(snapshot, recognized.entries)
+            if found and (message := make(snapshot, found)) != last:
                 await call.send(message)
                 last = message
             # Do not report an expired certificate as removed: the caller sees its expiry itself.
             with trio.move_on_after(float("inf") if last else FIRST_CERTIFICATE) as scope:
-                before, held = held, await self.keyring.wait_change(held)
+                before, snapshot = snapshot, await self.keyring.wait_change(snapshot)
             if scope.cancelled_caught:
                 raise CallFailed(
                     Code.UNAVAILABLE,
                     "the agent has not received the certificate from the control plane yet; see the agent's log "
                     "for the reason",
                 )
-            if held.entries is not before.entries:
-                seen = await guest.recognize(held, seen)
+            if snapshot.entries is not before.entries:
+                recognized = await caller.recognize(snapshot, recognized)
 
-    async def _fetch_jwt(self, guest: AttestedCaller, call: ServerCall) -> None:
+    async def _fetch_jwt(self, caller: AttestedCaller, call: ServerCall) -> None:
         request = await read_message(call, WORKLOAD.JWTSVIDRequest) or WORKLOAD.JWTSVIDRequest()
         audiences = tuple(dict.fromkeys(request.audience))
         if not audiences or not all(audiences):
@@ -108,7 +108,7 @@ class WorkloadApi:
                 SpiffeId.parse(request.spiffe_id)
             except IdentityError as error:
                 raise CallFailed(Code.INVALID_ARGUMENT, f"invalid requested SPIFFE ID: {error}") from error
-        entries = with_own_hints((await guest.recognize(self.keyring.held)).entries)
+        entries = with_own_hints((await caller.recognize(self.keyring.held)).entries)
         wanted = [each for each in entries if request.spiffe_id in ("", each.spiffe_id)]
         if not wanted:
             raise CallFailed(Code.PERMISSION_DENIED, NO_IDENTITY)
@@ -128,21 +128,23 @@ class WorkloadApi:
         for name in ("audience", "svid"):
             if not getattr(request, name):
                 raise CallFailed(Code.INVALID_ARGUMENT, f"{name} must be specified")
-        held = self.keyring.held
-        check_told(held)
+        snapshot = self.keyring.held
+        check_ready(snapshot)
         # Only few callers use it, and it loads the cryptographic functions.
         from meshd.certs.workload_api.validation import check_svid
 
         try:
-            proven = check_svid(request.svid, request.audience, held.jwks, own=held.trust_domain, now=self.wall_clock())
+            svid = check_svid(
+                request.svid, request.audience, snapshot.jwks, own=snapshot.trust_domain, now=self.wall_clock()
+            )
         except IdentityError as error:
             raise CallFailed(Code.INVALID_ARGUMENT, str(error)) from error
-        answer = WORKLOAD.ValidateJWTSVIDResponse(spiffe_id=proven.spiffe_id)
-        answer.claims.update(proven.claims)
-        await call.send(answer.SerializeToString())
+        response = WORKLOAD.ValidateJWTSVIDResponse(spiffe_id=svid.spiffe_id)
+        response.claims.update(svid.claims)
+        await call.send(response.SerializeToString())
 
 
-async def _on_purpose(method: Method, call: ServerCall) -> None:
+async def _require_security_header(method: Method, call: ServerCall) -> None:
     """Reject requests without the security header. It proves that a program sent the request on purpose."""
     if call.request.headers.get_all(b"workload.spiffe.io") != [b"true"]:
         raise CallFailed(Code.INVALID_ARGUMENT, "security header missing from request")
@@ -164,19 +166,17 @@ async def read_message(call: ServerCall, kind: Any) -> Any:
         raise CallFailed(Code.INVALID_ARGUMENT, "the message cannot be read") from error
 
 
-# Envoy's secret discovery service (SDS): a stream with Envoy's certificate, its roots, and each renewal.
-
 log = logging.getLogger(__name__)
 
 SERVICE = "/envoy.service.secret.v3.SecretDiscoveryService"
 
 
 @attrs.define(eq=False)
-class Conversation:
+class SdsStream:
     """The mutable state of a stream."""
 
     held: KeyringSnapshot
-    wish: SecretRequest | None = None
+    requested: SecretRequest | None = None
     """The secrets that Envoy requests; None: no request yet."""
     sent: int = 0
     """The number of responses, which is also the number of the last one."""
@@ -185,18 +185,18 @@ class Conversation:
     ended: bool = False
     failure: MeshdError | None = None
     """Why the messages of Envoy cannot be read any more."""
-    news: trio.Event = attrs.field(factory=trio.Event)
+    changed: trio.Event = attrs.field(factory=trio.Event)
 
-    def hear(self, request: Any) -> str:
+    def handle(self, request: Any) -> str:
         """Handle a message of Envoy. Return why it has rejected the last response, "" if it has not."""
         if self.sent and request.response_nonce != str(self.sent):
             return ""
-        wish = parse_discovery_request(request)
-        if self.wish is not None and not request.HasField("node"):
+        requested = parse_discovery_request(request)
+        if self.requested is not None and not request.HasField("node"):
             # Envoy sends its node information only once.
-            wish = attrs.evolve(wish, plain_roots=self.wish.plain_roots)
-        if wish != self.wish:
-            self.wish, self.last = wish, None
+            requested = attrs.evolve(requested, plain_roots=self.requested.plain_roots)
+        if requested != self.requested:
+            self.requested, self.last = requested, None
         if request.HasField("error_detail"):
             return str(request.error_detail.message) or "Envoy gives no reason"
         return ""
@@ -209,77 +209,79 @@ class SecretDiscovery:
     keyring: Keyring
     log_limit: LogLimit
 
-    def methods(self, guest: AttestedCaller) -> dict[str, Method]:
+    def methods(self, caller: AttestedCaller) -> dict[str, Method]:
         """Return the methods for one caller."""
         return {
-            f"{SERVICE}/StreamSecrets": partial(self._stream, guest),
-            f"{SERVICE}/FetchSecrets": partial(self._fetch, guest),
+            f"{SERVICE}/StreamSecrets": partial(self._stream, caller),
+            f"{SERVICE}/FetchSecrets": partial(self._fetch, caller),
         }
 
-    async def _fetch(self, guest: AttestedCaller, call: ServerCall) -> None:
-        wish = parse_discovery_request(await read_message(call, SECRETS.DiscoveryRequest) or SECRETS.DiscoveryRequest())
-        held = self.keyring.held
-        found = _find(wish, held, (await guest.recognize(held)).entries)
+    async def _fetch(self, caller: AttestedCaller, call: ServerCall) -> None:
+        requested = parse_discovery_request(
+            await read_message(call, SECRETS.DiscoveryRequest) or SECRETS.DiscoveryRequest()
+        )
+        snapshot = self.keyring.held
+        found = _find(requested, snapshot, (await caller.recognize(snapshot)).entries)
         if not found:
             # Envoy rejects a response without the secret.
             raise CallFailed(Code.UNAVAILABLE, "the requested certificates and roots are not available yet")
         await call.send(answer(found))
 
-    async def _stream(self, guest: AttestedCaller, call: ServerCall) -> None:
-        conversation = Conversation(self.keyring.held)
+    async def _stream(self, caller: AttestedCaller, call: ServerCall) -> None:
+        stream = SdsStream(self.keyring.held)
         # Tasks that receive events for this one, and end with it.
         async with trio.open_nursery() as listeners:
-            listeners.start_soon(self._watch, conversation)
-            listeners.start_soon(self._listen, call, conversation)
+            listeners.start_soon(self._watch, stream)
+            listeners.start_soon(self._listen, call, stream)
             try:
-                await self._answer(guest, call, conversation)
+                await self._answer(caller, call, stream)
             except MeshdError as error:
                 # Handle the error here, because the nursery would wrap it in a group.
-                conversation.failure = error
+                stream.failure = error
             listeners.cancel_scope.cancel()
-        if conversation.failure is not None:
-            raise conversation.failure
+        if stream.failure is not None:
+            raise stream.failure
 
-    async def _answer(self, guest: AttestedCaller, call: ServerCall, conversation: Conversation) -> None:
-        before = conversation.held
-        seen = await guest.recognize(before)
-        while not conversation.ended:
-            conversation.news = trio.Event()
-            held = conversation.held
-            if held.entries is not before.entries:
-                seen = await guest.recognize(held, seen)
-            before = held
-            if conversation.wish is not None:
-                found = _find(conversation.wish, held, seen.entries)
-                if found and found != conversation.last:
-                    conversation.sent += 1
-                    conversation.last = found
-                    number = str(conversation.sent)
+    async def _answer(self, caller: AttestedCaller, call: ServerCall, stream: SdsStream) -> None:
+        before = stream.held
+        recognized = await caller.recognize(before)
+        while not stream.ended:
+            stream.changed = trio.Event()
+            snapshot = stream.held
+            if snapshot.entries is not before.entries:
+                recognized = await caller.recognize(snapshot, recognized)
+            before = snapshot
+            if stream.requested is not None:
+                found = _find(stream.requested, snapshot, recognized.entries)
+                if found and found != stream.last:
+                    stream.sent += 1
+                    stream.last = found
+                    number = str(stream.sent)
                     await call.send(answer(found, version=number, nonce=number))
-            await conversation.news.wait()
+            await stream.changed.wait()
 
-    async def _watch(self, conversation: Conversation) -> None:
+    async def _watch(self, stream: SdsStream) -> None:
         while True:
-            conversation.held = await self.keyring.wait_change(conversation.held)
-            conversation.news.set()
+            stream.held = await self.keyring.wait_change(stream.held)
+            stream.changed.set()
 
-    async def _listen(self, call: ServerCall, conversation: Conversation) -> None:
+    async def _listen(self, call: ServerCall, stream: SdsStream) -> None:
         try:
             while (request := await read_message(call, SECRETS.DiscoveryRequest)) is not None:
-                if why := conversation.hear(request):
+                if why := stream.handle(request):
                     extra = {"names": ",".join(request.resource_names), "error": why}
                     self.log_limit.log(
                         log, logging.WARNING, "an Envoy has rejected its certificates or roots", extra=extra
                     )
-                conversation.news.set()
+                stream.changed.set()
         except MeshdError as error:
-            conversation.failure = error
-        conversation.ended = True
-        conversation.news.set()
+            stream.failure = error
+        stream.ended = True
+        stream.changed.set()
 
 
-def _find(wish: SecretRequest, held: KeyringSnapshot, entries: Sequence[Entry]) -> Found:
-    found = secrets_for(wish, held, issued(held, entries))
-    if names := refused(wish, found, entries):
+def _find(requested: SecretRequest, snapshot: KeyringSnapshot, entries: Sequence[Entry]) -> Found:
+    found = secrets_for(requested, snapshot, issued(snapshot, entries))
+    if names := refused(requested, found, entries):
         raise CallFailed(Code.INVALID_ARGUMENT, f"workload is not authorized for the requested identities {names}")
     return found

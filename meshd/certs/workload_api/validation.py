@@ -44,15 +44,17 @@ def check_svid(token: str, audience: str, keys: Mapping[str, str], *, own: str, 
         IdentityError: the token is invalid. The message contains the reason.
     """
     try:
-        found = read_token(token.encode("ascii", "replace"))
-        claims = dict(found.claims)
-        if found.algorithm[:2] not in _KINDS:
-            raise IdentityError(f"the signature algorithm {found.algorithm} is not allowed for a JWT-SVID")
+        parsed = read_token(token.encode("ascii", "replace"))
+        claims = dict(parsed.claims)
+        if parsed.algorithm[:2] not in _KINDS:
+            raise IdentityError(f"the signature algorithm {parsed.algorithm} is not allowed for a JWT-SVID")
         if "exp" not in claims:
             raise IdentityError("token missing exp claim")
         subject = SpiffeId.parse(claims.get("sub", ""))
-        key = _find(keys.get(subject.trust_domain), found.key, subject.trust_domain)
-        if found.algorithm not in key.algorithms or not key.verifies(found.algorithm, found.signature, found.signed):
+        key = _find(keys.get(subject.trust_domain), parsed.key, subject.trust_domain)
+        if parsed.algorithm not in key.algorithms or not key.verifies(
+            parsed.algorithm, parsed.signature, parsed.signed
+        ):
             raise IdentityError("the token's signature does not match its key")
         check_time(claims, now)
     except BadToken as error:

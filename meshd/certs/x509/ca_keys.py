@@ -22,8 +22,6 @@ from cryptography.x509.oid import NameOID
 from meshd.certs.x509.crypto import facts_of, is_ca, key_to_pem, load_certificates, pin_of, spki, verify_path
 from meshd.errors import IdentityError
 
-# Checks certificate requests. Control plane only.
-
 KIB = 1024
 MAX_CSR = 16 * KIB
 """A P-256 request has 0.5 KiB, an RSA-8192 one 3 KiB."""
@@ -58,12 +56,12 @@ def check_request(csr_pem: str, spiffe_id: str) -> CheckedRequest:
     Raises:
         IdentityError: the reason, in one line.
     """
-    asked = _read(_bounded(csr_pem))
-    if asked.ca:
+    request = _read(_bounded(csr_pem))
+    if request.ca:
         raise IdentityError("the certificate request is for a CA certificate, which is not allowed")
-    if asked.uris and asked.uris != (spiffe_id,):
+    if request.uris and request.uris != (spiffe_id,):
         raise IdentityError(f"the certificate request is for another identity than its sender's, which is {spiffe_id}")
-    return asked
+    return request
 
 
 def request_pin(csr_pem: str) -> str:
@@ -101,18 +99,18 @@ def _read(csr_pem: str) -> CheckedRequest:
     try:
         request = x509.load_pem_x509_csr(csr_pem.encode("ascii"))
         public = request.public_key()
-        sound = request.is_signature_valid
+        valid = request.is_signature_valid
         weak = isinstance(request.signature_hash_algorithm, hashes.SHA1 | hashes.MD5)
-        ca, uris = _wishes(request)
+        ca, uris = _requested(request)
     except (ValueError, UnsupportedAlgorithm, x509.DuplicateExtension) as error:
         raise IdentityError(_UNREADABLE) from error
     key = check_key(public)
-    if not sound or weak:
+    if not valid or weak:
         raise IdentityError("the signature of the certificate request does not match its key")
     return CheckedRequest(key, pin_of(spki(request)), ca, tuple(uris))
 
 
-def _wishes(request: x509.CertificateSigningRequest) -> tuple[bool, list[str]]:
+def _requested(request: x509.CertificateSigningRequest) -> tuple[bool, list[str]]:
     """Return whether the request is for a CA certificate, and the requested URIs."""
     ca, uris = False, []
     for extension in request.extensions:
@@ -125,8 +123,6 @@ def _wishes(request: x509.CertificateSigningRequest) -> tuple[bool, list[str]]:
             uris += value.get_values_for_type(x509.UniformResourceIdentifier)
     return ca, uris
 
-
-# The files of a CA: its certificate, its key, and the certificates above it. Control plane only.
 
 MINUTES = 60.0
 DAYS = 24 * 60 * MINUTES
@@ -152,9 +148,9 @@ class CaMaterial:
     """Intermediates above it, and roots, in any order; empty if it is itself a root."""
 
 
-def backdate(life: float) -> float:
+def backdate(lifetime: float) -> float:
     """Return how many seconds before now a certificate becomes valid."""
-    return min(MOST_BACKDATE, max(BACKDATE, life * BACKDATE_SHARE))
+    return min(MOST_BACKDATE, max(BACKDATE, lifetime * BACKDATE_SHARE))
 
 
 def make_root(trust_domain: str, now: float, *, lifetime: float = ROOT_LIFETIME) -> CaMaterial:
@@ -234,7 +230,7 @@ def load_certificate(material: CaMaterial, public: bytes) -> tuple[x509.Certific
         IdentityError: there is none that may sign.
     """
     given = load_certificates(material.certificate_pem)
-    above = given + (load_certificates(material.chain_pem) if material.chain_pem.strip() else [])
+    others = given + (load_certificates(material.chain_pem) if material.chain_pem.strip() else [])
     certificate = next((item for item in given if spki(item) == public), None)
     if certificate is None:
         raise IdentityError(
@@ -244,7 +240,7 @@ def load_certificate(material: CaMaterial, public: bytes) -> tuple[x509.Certific
         raise IdentityError(
             "the CA's certificate must not sign other certificates, because it lacks CA:TRUE or keyCertSign"
         )
-    return certificate, [item for item in above if item != certificate]
+    return certificate, [item for item in others if item != certificate]
 
 
 def path_above(
@@ -276,11 +272,6 @@ def path_above(
             f"{at.issuer.rfc4514_string()!r}, whose certificate is missing or does not belong to a CA"
         ) from error
     return [root, *[item for item in roots if item != root]], chain
-
-
-def public_der(key: CertificateIssuerPrivateKeyTypes) -> bytes:
-    """Return the public key in the encoding of certificates."""
-    return key.public_key().public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
 
 
 def key_id(certificate: x509.Certificate) -> x509.SubjectKeyIdentifier:

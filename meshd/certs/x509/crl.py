@@ -79,10 +79,10 @@ class Revocations:
                 which = "certificate" if at == 0 else "the certificate of an authority above it"
                 raise IdentityError(f"the peer's certificate is refused: {which} has been revoked")
             if self.strict:
-                _must_tell(known, now)
+                _require_current(known, now)
 
 
-def _must_tell(lists: Sequence[RevocationList], now: float) -> None:
+def _require_current(lists: Sequence[RevocationList], now: float) -> None:
     if not lists:
         raise IdentityError(
             "the peer's certificate is refused: there is no revocation list of the authority that signed it. "

@@ -1,8 +1,8 @@
 """Keys, requests and chains with ``cryptography``: for the control plane, tests and the child process for keys.
 
-A sidecar never imports this module, because the library needs 9 MB. Instead it runs ``python -m
-meshd.certs.x509.crypto`` for a short time (``certs/x509/keygen.py``). This process reads
-requests from stdin and writes responses to stdout, one line of JSON each.
+A sidecar never imports this module, because the library needs 9 MB. Instead it runs
+``python -m meshd.certs.x509.crypto`` for a short time (``certs/x509/keygen.py``). This process reads requests from
+stdin and writes responses to stdout, one line of JSON each.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ import signal
 import sys
 import warnings
 from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import attrs
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
+from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes, PrivateKeyTypes
 
 from meshd.certs.x509.parser import CertificateFacts, KeyAndRequest
 from meshd.certs.x509.roots import split_pem
@@ -31,10 +31,12 @@ if TYPE_CHECKING:
     # The child process runs this module and must not wait for the import of trio.
     from meshd.certs.x509.keygen import Keys
 
+T = TypeVar("T", bound=x509.ExtensionType)
+
 MAX_CHAIN = 8
 """The highest number of certificates in a chain, including the leaf (x509pop of SPIRE: 4 intermediates; plug-in CAs add
 some)."""
-MAX_QUESTION = 1024 * 1024
+MAX_REQUEST = 1024 * 1024
 
 
 def make_key_and_request() -> KeyAndRequest:
@@ -93,11 +95,22 @@ def pin_of(public_der: bytes) -> str:
     return "sha256:" + hashlib.sha256(public_der).hexdigest()
 
 
-def spki(certificate: x509.Certificate | x509.CertificateSigningRequest) -> bytes:
-    """Return the DER SubjectPublicKeyInfo of a certificate or request."""
-    return certificate.public_key().public_bytes(
-        serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
-    )
+def spki(owner: x509.Certificate | x509.CertificateSigningRequest | PrivateKeyTypes) -> bytes:
+    """Return the DER SubjectPublicKeyInfo of a certificate, a request or a private key."""
+    return owner.public_key().public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+
+
+def extension(certificate: x509.Certificate, kind: type[T]) -> T | None:
+    """Return the value of an extension, None if it is missing or unreadable."""
+    try:
+        return certificate.extensions.get_extension_for_class(kind).value
+    except (x509.ExtensionNotFound, x509.DuplicateExtension, ValueError):
+        return None
+
+
+def alt_names(certificate: x509.Certificate) -> x509.SubjectAlternativeName:
+    """Return the subject alternative names, which are empty if they are missing or unreadable."""
+    return extension(certificate, x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
 
 
 def facts_of(certificate: x509.Certificate) -> CertificateFacts:
@@ -156,9 +169,8 @@ def accept(key_pem: str, chain_pem: str, bundle_pem: str) -> CertificateFacts:
         key = serialization.load_pem_private_key(key_pem.encode("ascii"), None)
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
         raise IdentityError("the private key cannot be read") from error
-    ours = key.public_key().public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
     leaf = chain[0]
-    if spki(leaf) != ours:
+    if spki(leaf) != spki(key):
         raise IdentityError("the certificate does not belong to the key in the request")
     if is_ca(leaf):
         raise IdentityError("the certificate belongs to a CA, not to a workload")
@@ -212,26 +224,22 @@ class LocalKeyMaker:
 
     @contextlib.asynccontextmanager
     async def session(self) -> AsyncIterator[Keys]:
-        """See ``KeyMaker.session``."""
         yield self
 
     async def make(self) -> KeyAndRequest:
-        """See ``Keys.make``."""
         return make_key_and_request()
 
     async def describe(self, pem: str) -> tuple[CertificateFacts, ...]:
-        """See ``Keys.describe``."""
         return describe(pem)
 
     async def accept(self, key_pem: str, chain_pem: str, bundle_pem: str) -> CertificateFacts:
-        """See ``Keys.accept``."""
         return accept(key_pem, chain_pem, bundle_pem)
 
 
-def answer(question: dict[str, Any]) -> dict[str, Any]:
+def answer(request: dict[str, Any]) -> dict[str, Any]:
     """Respond to one request of the parent process."""
     try:
-        match question:
+        match request:
             case {"do": "make"}:
                 return attrs.asdict(make_key_and_request())
             case {"do": "describe", "pem": str(pem)}:
@@ -247,12 +255,12 @@ def main() -> int:
     """Respond to requests until the input ends."""
     # Some tools send it to all processes of a service, so that they open their log files again. This one has none.
     signal.signal(signal.SIGUSR1, lambda _number, _frame: None)
-    while line := sys.stdin.buffer.readline(MAX_QUESTION):
+    while line := sys.stdin.buffer.readline(MAX_REQUEST):
         try:
-            question = json.loads(line)
+            request = json.loads(line)
         except ValueError:
-            question = {}
-        reply = answer(question if isinstance(question, dict) else {})
+            request = {}
+        reply = answer(request if isinstance(request, dict) else {})
         sys.stdout.write(json.dumps(reply) + "\n")
         sys.stdout.flush()
     return 0

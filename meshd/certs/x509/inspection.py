@@ -13,7 +13,7 @@ import json
 import re
 import warnings
 from collections.abc import Iterator, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import attrs
 from cryptography import x509
@@ -23,14 +23,10 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import pkcs7
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from meshd.certs.x509.crypto import facts_of, load_der
+from meshd.certs.x509.crypto import alt_names, extension, facts_of, load_der, spki
 from meshd.certs.x509.parser import INTEGER, SEQUENCE, items
 from meshd.errors import IdentityError
 from meshd.text import NotText, read_text
-
-# Describes certificates for users and programs.
-
-T = TypeVar("T", bound=x509.ExtensionType)
 
 PURPOSES: Final = {
     ExtendedKeyUsageOID.SERVER_AUTH: "server",
@@ -79,7 +75,7 @@ class Description:
 def describe_one(certificate: x509.Certificate) -> Description:
     """Describe a certificate. Unreadable extensions are left out."""
     facts = facts_of(certificate)
-    names = extension(certificate, x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
+    names = alt_names(certificate)
     usage = extension(certificate, x509.KeyUsage)
     purposes = extension(certificate, x509.ExtendedKeyUsage) or ()
     return Description(
@@ -101,14 +97,6 @@ def describe_one(certificate: x509.Certificate) -> Description:
         fingerprint=certificate.fingerprint(hashes.SHA256()).hex(),
         pin=facts.pin,
     )
-
-
-def extension(certificate: x509.Certificate, kind: type[T]) -> T | None:
-    """Return the value of an extension, None if it is missing or unreadable."""
-    try:
-        return certificate.extensions.get_extension_for_class(kind).value
-    except (x509.ExtensionNotFound, x509.DuplicateExtension, ValueError):
-        return None
 
 
 def key_text(certificate: x509.Certificate) -> str:
@@ -141,23 +129,26 @@ def span(seconds: float) -> str:
     return "a moment"
 
 
-def lines(found: Description, now: float) -> Iterator[tuple[str, str]]:
+def lines(description: Description, now: float) -> Iterator[tuple[str, str]]:
     """Yield the lines for users: a label, and its text."""
-    yield "valid", f"{_time(found.not_before)} to {_time(found.not_after)} ({_standing(found, now)})"
-    yield "key", f"{found.key}, signed with {found.signature}"
-    others = [each for each in (*found.uris, *found.dns, *found.ips) if each != found.name]
+    yield (
+        "valid",
+        f"{_time(description.not_before)} to {_time(description.not_after)} ({_validity_text(description, now)})",
+    )
+    yield "key", f"{description.key}, signed with {description.signature}"
+    others = [each for each in (*description.uris, *description.dns, *description.ips) if each != description.name]
     if others:
         yield "also for", ", ".join(others)
-    if found.authority:
+    if description.authority:
         yield "use", "authority: it signs certificates"
     else:
-        yield "use", ", ".join(found.purposes) or "any"
-    yield "signed by", "itself" if found.self_signed else found.issuer or "(no name)"
-    yield "serial", found.serial
-    yield "key's hash", found.pin
+        yield "use", ", ".join(description.purposes) or "any"
+    yield "signed by", "itself" if description.self_signed else description.issuer or "(no name)"
+    yield "serial", description.serial
+    yield "key's hash", description.pin
 
 
-def _standing(found: Description, now: float) -> str:
+def _validity_text(found: Description, now: float) -> str:
     if now > found.not_after:
         return f"expired {span(now - found.not_after)} ago"
     if now < found.not_before:
@@ -168,8 +159,6 @@ def _standing(found: Description, now: float) -> str:
 def _time(seconds: float) -> str:
     return datetime.datetime.fromtimestamp(seconds, datetime.UTC).strftime("%Y-%m-%d %H:%M:%SZ")
 
-
-# Reads certificates from files in various formats: PEM with additional text, DER, and others.
 
 MOST: Final = 1024 * 1024
 """The highest number of bytes in a file. All trusted roots of an operating system have a quarter of it."""
@@ -233,8 +222,8 @@ def _of_text(text: str) -> CertificateFileContents:
     if text.lstrip().startswith("{"):
         return _of_json(text)
     notes = []
-    if _BEGIN not in text and _BEGIN in (mended := _DASHES.sub("-----", text)):
-        text = mended
+    if _BEGIN not in text and _BEGIN in (repaired := _DASHES.sub("-----", text)):
+        text = repaired
         notes.append("a word processor has replaced the hyphens around BEGIN and END: write five hyphens")
     if _BEGIN in text and "\\n" in text:
         text = text.replace("\\r", "").replace("\\n", "\n")
@@ -252,15 +241,15 @@ def _of_blocks(blocks: list[re.Match[str]], notes: list[str]) -> CertificateFile
     keys: list[bytes] = []
     for label, body in (match.groups() for match in blocks):
         if label.endswith("PRIVATE KEY"):
-            keys += _public_half(f"{_BEGIN}{label}-----{body}-----END {label}-----\n", notes)
+            keys += _public_keys(f"{_BEGIN}{label}-----{body}-----END {label}-----\n", notes)
         elif label in _CERTIFICATES or label == "PKCS7":
             found += _of_der(_decoded(body, len(found) + 1)).certificates
     if not found:
-        raise IdentityError(_instead([match[1] for match in blocks]))
+        raise IdentityError(_wrong_content([match[1] for match in blocks]))
     return CertificateFileContents(tuple(found), tuple(keys), tuple(notes))
 
 
-def _instead(labels: list[str]) -> str:
+def _wrong_content(labels: list[str]) -> str:
     if any(label.endswith("PRIVATE KEY") for label in labels):
         return "it is only a private key, which you must keep secret: use the certificate for this key"
     return next((_OTHERS[each] for each in labels if each in _OTHERS), f"it only contains {labels[0]}")
@@ -275,7 +264,7 @@ def _decoded(body: str, number: int) -> bytes:
         ) from error
 
 
-def _public_half(pem: str, notes: list[str]) -> list[bytes]:
+def _public_keys(pem: str, notes: list[str]) -> list[bytes]:
     try:
         key = serialization.load_pem_private_key(pem.encode("ascii", "replace"), None)
     except TypeError:
@@ -287,7 +276,7 @@ def _public_half(pem: str, notes: list[str]) -> list[bytes]:
     except (ValueError, UnsupportedAlgorithm):
         notes.append("the private key in the file cannot be read")
         return []
-    return [key.public_key().public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)]
+    return [spki(key)]
 
 
 def _without_begin(text: str) -> CertificateFileContents:
@@ -334,7 +323,7 @@ def _of_der(source: bytes) -> CertificateFileContents:
                 return CertificateFileContents(
                     tuple(load_der(each.public_bytes(serialization.Encoding.DER)) for each in found)
                 )
-        raise IdentityError(_named(source) or str(error) or "it is incomplete") from error
+        raise IdentityError(_wrong_der_type(source) or str(error) or "it is incomplete") from error
 
 
 def _length(source: bytes) -> int:
@@ -343,7 +332,7 @@ def _length(source: bytes) -> int:
     return 2 + size + (int.from_bytes(source[2 : 2 + size]) if size else source[1])
 
 
-def _named(source: bytes) -> str:
+def _wrong_der_type(source: bytes) -> str:
     """Return the real type of a DER file without a certificate, "" if it is unknown."""
     try:
         first = items(items(source)[0][1])[0]
@@ -354,4 +343,4 @@ def _named(source: bytes) -> str:
             "it is a PKCS#12 file (.p12, .pfx) with a password: extract the certificate with "
             "`openssl pkcs12 -in FILE -nokeys -out cert.pem`"
         )
-    return _instead(["PRIVATE KEY"]) if first in ((INTEGER, b"\x00"), (INTEGER, b"\x01")) else ""
+    return _wrong_content(["PRIVATE KEY"]) if first in ((INTEGER, b"\x00"), (INTEGER, b"\x01")) else ""

@@ -28,11 +28,11 @@ from meshd.errors import IdentityError
 SECONDS = 1.0
 CHILD_DEADLINE = 30 * SECONDS
 """A child needs 0.2 s, or more on a machine without free memory."""
-CHILD_FAREWELL = 2 * SECONDS
+EXIT_TIMEOUT = 2 * SECONDS
 """The time for a child to end after its last request. Then it is killed."""
-CHILD_DEATH = 10 * SECONDS
+KILL_TIMEOUT = 10 * SECONDS
 """The time for a killed child to disappear, which may be late on a busy machine."""
-MAX_ANSWER = 1024 * 1024
+MAX_REPLY = 1024 * 1024
 
 
 class Keys(Protocol):
@@ -97,21 +97,18 @@ class KeyChild:
         self._process: trio.Process | None = None
 
     async def make(self) -> KeyAndRequest:
-        """See ``Keys.make``."""
-        reply = await self._ask({"do": "make"})
+        reply = await self._request({"do": "make"})
         key, csr = reply.get("key_pem"), reply.get("csr_pem")
         if not isinstance(key, str) or not isinstance(csr, str):
             raise IdentityError("the child process for keys returned no key")
         return KeyAndRequest(key, csr)
 
     async def describe(self, pem: str) -> tuple[CertificateFacts, ...]:
-        """See ``Keys.describe``."""
-        return _facts(await self._ask({"do": "describe", "pem": pem}))
+        return _facts(await self._request({"do": "describe", "pem": pem}))
 
     async def accept(self, key_pem: str, chain_pem: str, bundle_pem: str) -> CertificateFacts:
-        """See ``Keys.accept``."""
-        question = {"do": "accept", "key": key_pem, "chain": chain_pem, "bundle": bundle_pem}
-        facts = _facts(await self._ask(question))
+        request = {"do": "accept", "key": key_pem, "chain": chain_pem, "bundle": bundle_pem}
+        facts = _facts(await self._request(request))
         if len(facts) != 1:
             raise IdentityError("the child process for keys returned no valid response")
         return facts[0]
@@ -125,8 +122,8 @@ class KeyChild:
         if process is None:
             return
         assert process.stdin is not None
-        with trio.CancelScope(shield=True, deadline=trio.current_time() + CHILD_FAREWELL + CHILD_DEATH):
-            with trio.move_on_after(CHILD_FAREWELL):
+        with trio.CancelScope(shield=True, deadline=trio.current_time() + EXIT_TIMEOUT + KILL_TIMEOUT):
+            with trio.move_on_after(EXIT_TIMEOUT):
                 await process.stdin.aclose()
                 await process.wait()
             if process.returncode is None:
@@ -137,21 +134,21 @@ class KeyChild:
                 await stream.aclose()
         self._process = None
 
-    async def _ask(self, question: dict[str, str]) -> dict[str, Any]:
+    async def _request(self, request: dict[str, str]) -> dict[str, Any]:
         try:
             with trio.fail_after(CHILD_DEADLINE):
                 process = await self._started()
                 assert process.stdin is not None
-                await process.stdin.send_all(json.dumps(question).encode() + b"\n")
+                await process.stdin.send_all(json.dumps(request).encode() + b"\n")
                 line = await self._read_line(process)
         except trio.TooSlowError as error:
             raise IdentityError(f"the child process for keys did not respond within {CHILD_DEADLINE:.0f} s") from error
         except trio.BrokenResourceError as error:
-            raise IdentityError(f"the child process for keys has ended: {await self._last_words()}") from error
+            raise IdentityError(f"the child process for keys has ended: {await self._last_error_line()}") from error
         except OSError as error:
             raise IdentityError(f"the child process for keys cannot be started: {error.strerror}") from error
         if not line:
-            raise IdentityError(f"the child process for keys has ended: {await self._last_words()}")
+            raise IdentityError(f"the child process for keys has ended: {await self._last_error_line()}")
         return _reply(line)
 
     async def _started(self) -> trio.Process:
@@ -173,19 +170,19 @@ class KeyChild:
             line += piece
             if line.endswith(b"\n"):
                 return line
-            if len(line) > MAX_ANSWER:
+            if len(line) > MAX_REPLY:
                 break
         return b""
 
-    async def _last_words(self) -> str:
+    async def _last_error_line(self) -> str:
         process = self._process
         if process is None or process.stderr is None:
             return "no message"
-        words = b""
-        with trio.move_on_after(CHILD_FAREWELL):
-            while len(words) < MAX_ANSWER and (piece := await process.stderr.receive_some()):
-                words += piece
-        return words.decode("utf-8", "replace").strip().rpartition("\n")[2][:200] or "no message"
+        output = b""
+        with trio.move_on_after(EXIT_TIMEOUT):
+            while len(output) < MAX_REPLY and (piece := await process.stderr.receive_some()):
+                output += piece
+        return output.decode("utf-8", "replace").strip().rpartition("\n")[2][:200] or "no message"
 
 
 def _reply(line: bytes) -> dict[str, Any]:

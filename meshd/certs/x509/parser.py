@@ -19,8 +19,6 @@ import attrs
 from meshd.certs.spiffe.svid import utc_text
 from meshd.errors import IdentityError
 
-# Reads the fields of a certificate that Python's ``ssl`` does not provide, from its DER form.
-
 SEQUENCE, INTEGER = 0x30, 0x02
 BOOLEAN, BIT_STRING, OID, OCTETS = 0x01, 0x03, 0x06, 0x04
 UTC_TIME, GENERALIZED_TIME = 0x17, 0x18
@@ -111,6 +109,15 @@ def items(data: bytes) -> list[tuple[int, bytes]]:
     return found
 
 
+def encode_item(tag: int, content: bytes) -> bytes:
+    """Return one of ``items`` in its DER encoding."""
+    size = len(content)
+    if size < 0x80:
+        return bytes((tag, size)) + content
+    length = size.to_bytes((size.bit_length() + 7) // 8)
+    return bytes((tag, 0x80 | len(length))) + length + content
+
+
 def expect(item: tuple[int, bytes], tag: int) -> bytes:
     """Return the content of an item, which must have this tag; otherwise raise ValueError."""
     if item[0] != tag:
@@ -132,9 +139,7 @@ def read_time(tag: int, value: bytes) -> float:
     return datetime(year, month, day, hour, minute, second, tzinfo=UTC).timestamp()
 
 
-# Reads certificate chains from PEM texts in any order, and explains why one cannot be used.
-
-_BLOCK = re.compile(r"-----BEGIN CERTIFICATE-----(.+?)-----END CERTIFICATE-----", re.DOTALL)
+PEM_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----(.+?)-----END CERTIFICATE-----", re.DOTALL)
 
 
 def certificates_of(pem: str) -> list[tuple[str, CertificateFields]]:
@@ -144,7 +149,10 @@ def certificates_of(pem: str) -> list[tuple[str, CertificateFields]]:
         IdentityError: one cannot be read.
         ValueError: its base64 text cannot be decoded.
     """
-    return [(each[0], read_certificate(base64.b64decode("".join(each[1].split())))) for each in _BLOCK.finditer(pem)]
+    return [
+        (each[0], read_certificate(base64.b64decode("".join(each[1].split()))))
+        for each in PEM_CERTIFICATE.finditer(pem)
+    ]
 
 
 def leaf_first(pem: str) -> str:
@@ -206,9 +214,6 @@ def _out_of_time(fields: CertificateFields, now: float) -> str:
     if now < fields.not_before:
         return f"is not valid before {utc_text(fields.not_before)}: check the clocks of the machines"
     return ""
-
-
-# The facts about a certificate, for modules that must not load a cryptographic library.
 
 
 @attrs.frozen

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 Ip = ipaddress.IPv4Address | ipaddress.IPv6Address
 
-NEVER: tuple[tuple[str, str], ...] = (
+BLOCKED: tuple[tuple[str, str], ...] = (
     ("169.254.0.0/16", "link-local; most clouds serve the credentials of the machine there"),
     ("fe80::/10", "link-local; DNS names should not have such addresses"),
     ("100.100.100.200/32", "the metadata service of Alibaba Cloud"),
@@ -27,7 +27,7 @@ NEVER: tuple[tuple[str, str], ...] = (
 )
 """Each network with a description of its service."""
 
-HOLDING_IPV4: tuple[tuple[str, int], ...] = (
+EMBEDDING_IPV4: tuple[tuple[str, int], ...] = (
     ("::ffff:0:0/96", 0),  # IPv4-mapped: the form that a socket for both families shows (RFC 4291, section 2.5.5.2)
     ("::/96", 0),  # IPv4-compatible (RFC 4291, section 2.5.5.1)
     ("::ffff:0:0:0/96", 0),  # IPv4-translated (RFC 7915)
@@ -37,8 +37,8 @@ HOLDING_IPV4: tuple[tuple[str, int], ...] = (
 )
 """IPv6 networks whose addresses contain an IPv4 address, and the number of bits after it."""
 
-_NEVER = tuple((ipaddress.ip_network(network), reason) for network, reason in NEVER)
-_HOLDING_IPV4 = tuple((ipaddress.IPv6Network(network), behind) for network, behind in HOLDING_IPV4)
+_BLOCKED = tuple((ipaddress.ip_network(network), reason) for network, reason in BLOCKED)
+_EMBEDDING_IPV4 = tuple((ipaddress.IPv6Network(network), shift) for network, shift in EMBEDDING_IPV4)
 
 
 def blocked_address_reason(literal: str) -> str:
@@ -52,7 +52,7 @@ def blocked_address_reason(literal: str) -> str:
     except ValueError:
         return "not an IP address; only IP addresses are allowed here"
     for form in _forms(address):
-        for network, reason in _NEVER:
+        for network, reason in _BLOCKED:
             if form in network:
                 return reason
     return ""
@@ -62,6 +62,6 @@ def _forms(address: Ip) -> Iterator[Ip]:
     """The address itself, and the IPv4 address that it contains."""
     yield address
     if isinstance(address, ipaddress.IPv6Address):
-        for network, behind in _HOLDING_IPV4:
+        for network, shift in _EMBEDDING_IPV4:
             if address in network:
-                yield ipaddress.IPv4Address(int(address) >> behind & 0xFFFFFFFF)
+                yield ipaddress.IPv4Address(int(address) >> shift & 0xFFFFFFFF)

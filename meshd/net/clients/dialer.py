@@ -49,7 +49,7 @@ class Dialer:
 
         Raises:
             NotConnected: no address responds.
-            NeverAsked: meshd does not connect to these addresses.
+            AddressBlocked: meshd does not connect to these addresses.
             IdentityError: the server has another identity than expected.
             ProtocolError: the server does not support TLS.
             TlsAlert: the server refuses the TLS handshake.

@@ -30,10 +30,10 @@ TOKEN_ERRORS: Final = ("invalid auth token", "revision of auth store is old", "u
 """The errors after which a new token helps. The first has the status 401, the others have 400."""
 LOGINS: Final = 3
 """The maximum number of logins for one request. Users may change between a login and the request."""
-OPEN: Final = "authentication is not enabled"
-ELSEWHERE: Final = ("no leader", "not supported for learner")
+AUTH_DISABLED: Final = "authentication is not enabled"
+LOCAL_ERRORS: Final = ("no leader", "not supported for learner")
 """Errors of one server that others do not have."""
-MENDING: Final = {
+HINTS: Final = {
     "user name is empty": "it requires a login: set ETCDCTL_USER and ETCDCTL_PASSWORD",
     "CommonName of client": (
         "its JSON API refuses client certificates with a common name (CN): use one without a common name, and log in "
@@ -73,10 +73,10 @@ class Compare:
 
     def to_json(self) -> dict[str, str]:
         """The condition in the JSON format of etcd."""
-        about = {"key": _encoded(self.key), "result": self.result}
+        condition = {"key": _encoded(self.key), "result": self.result}
         if self.value is not None:
-            return {**about, "target": "VALUE", "value": b64encode(self.value).decode()}
-        return {**about, "target": "MOD", "mod_revision": str(self.revision)}
+            return {**condition, "target": "VALUE", "value": b64encode(self.value).decode()}
+        return {**condition, "target": "MOD", "mod_revision": str(self.revision)}
 
 
 @attrs.frozen
@@ -100,9 +100,9 @@ class WatchBatch:
 class _Changed(Exception):
     """Ends a response that would continue. Only this module raises and catches it."""
 
-    def __init__(self, news: WatchBatch) -> None:
+    def __init__(self, batch: WatchBatch) -> None:
         super().__init__()
-        self.news = news
+        self.batch = batch
 
 
 class EtcdClient:
@@ -111,16 +111,16 @@ class EtcdClient:
     Args:
         services: The servers; each URL ends in ``/v3/``.
         login: Name and password; None if the cluster needs none.
-        world: The dependencies of a client.
+        context: The dependencies of a client.
     """
 
-    def __init__(self, services: Sequence[Service], login: tuple[str, str] | None, world: ClientContext) -> None:
-        self._clients = [StreamingServiceClient(service, world) for service in services]
+    def __init__(self, services: Sequence[Service], login: tuple[str, str] | None, context: ClientContext) -> None:
+        self._clients = [StreamingServiceClient(service, context) for service in services]
         self._login = login
         # The whole mutable state: the current server, the token of this client, and whether etcd needs no login.
-        self._at = 0
+        self._current = 0
         self._token = ""
-        self._open = login is None
+        self._auth_disabled = login is None
 
     def close(self) -> None:
         """Close idle connections."""
@@ -133,19 +133,19 @@ class EtcdClient:
         Raises:
             ServiceError: no server responds.
         """
-        answer = await self._post("kv/range", {"key": _encoded(key)})
-        found = answer.get("kvs") or ()
-        return (_item(found[0]) if found else None), int(answer["header"]["revision"])
+        response = await self._post("kv/range", {"key": _encoded(key)})
+        found = response.get("kvs") or ()
+        return (_item(found[0]) if found else None), int(response["header"]["revision"])
 
     async def get_all(self, prefix: str, after: int = 0) -> dict[str, Item]:
         """All keys with this prefix, without the prefix; only those that changed after a revision. Raises as ``get``."""
         found: dict[str, Item] = {}
         start = prefix
         while True:
-            asked = {"key": _encoded(start), "range_end": _encoded(_end(prefix)), "limit": str(PAGE)}
+            request = {"key": _encoded(start), "range_end": _encoded(_end(prefix)), "limit": str(PAGE)}
             if after:
-                asked["min_mod_revision"] = str(after + 1)
-            page = await self._post("kv/range", asked)
+                request["min_mod_revision"] = str(after + 1)
+            page = await self._post("kv/range", request)
             for each in page.get("kvs") or ():
                 start = b64decode(each["key"]).decode("utf-8", "replace")
                 found[start.removeprefix(prefix)] = _item(each)
@@ -155,11 +155,11 @@ class EtcdClient:
 
     async def get_some(self, keys: Sequence[str]) -> tuple[dict[str, Item], int]:
         """The existing ones of these keys, which are 128 at most, and the revision of the store. Raises as ``get``."""
-        asked = {"success": [{"request_range": {"key": _encoded(key)}} for key in keys]}
-        answer = await self._post("kv/txn", asked)
-        found = (each.get("response_range", {}).get("kvs") for each in answer.get("responses") or ())
+        request = {"success": [{"request_range": {"key": _encoded(key)}} for key in keys]}
+        response = await self._post("kv/txn", request)
+        found = (each.get("response_range", {}).get("kvs") for each in response.get("responses") or ())
         items = {key: _item(items[0]) for key, items in zip(keys, found, strict=True) if items}
-        return items, int(answer["header"]["revision"])
+        return items, int(response["header"]["revision"])
 
     async def remove(self, start: str, end: str) -> None:
         """Remove the keys from ``start`` up to ``end``, exclusive. Raises as ``get``."""
@@ -174,8 +174,8 @@ class EtcdClient:
 
     async def keep_alive(self, lease: str) -> bool:
         """Renew a lease; return False if it has expired. Raises as ``get``."""
-        answer = await self._post("lease/keepalive", {"ID": lease})
-        return int((answer.get("result") or {}).get("TTL", 0)) > 0
+        response = await self._post("lease/keepalive", {"ID": lease})
+        return int((response.get("result") or {}).get("TTL", 0)) > 0
 
     async def change(
         self,
@@ -201,7 +201,7 @@ class EtcdClient:
         Raises:
             ServiceError: no server responds.
         """
-        asked = {
+        request = {
             "compare": [each.to_json() for each in compares],
             "success": [
                 *(
@@ -217,8 +217,8 @@ class EtcdClient:
                 *({"request_delete_range": {"key": _encoded(key)}} for key in deletes),
             ],
         }
-        answer = await self._post("kv/txn", asked)
-        return int(answer["header"]["revision"]) if answer.get("succeeded") else None
+        response = await self._post("kv/txn", request)
+        return int(response["header"]["revision"]) if response.get("succeeded") else None
 
     async def wait_change(self, key: str, revision: int) -> None:
         """Wait until a key changes after a revision of the store.
@@ -239,81 +239,83 @@ class EtcdClient:
         """
         return await self._watch({"key": _encoded(prefix), "range_end": _encoded(_end(prefix))}, revision)
 
-    async def _watch(self, what: Mapping[str, str], revision: int) -> WatchBatch:
-        body = json.dumps({"create_request": {**what, "start_revision": str(revision + 1)}}).encode()
+    async def _watch(self, key_range: Mapping[str, str], revision: int) -> WatchBatch:
+        body = json.dumps({"create_request": {**key_range, "start_revision": str(revision + 1)}}).encode()
 
         async def follow(client: StreamingServiceClient, headers: tuple[tuple[str, str], ...]) -> WatchBatch:
             def take(line: bytes) -> None:
-                if (news := _news(_read(client, line), revision)) is not None:
-                    raise _Changed(news)
+                if (batch := _watch_batch(_read(client, line), revision)) is not None:
+                    raise _Changed(batch)
 
             with trio.move_on_after(WATCH):
                 try:
                     await client.follow("watch", take, lasts=2 * WATCH, body=body, headers=(*headers, *HAS_LEADER))
                 except _Changed as changed:
-                    return changed.news
+                    return changed.batch
                 return WatchBatch(None, revision)
             return WatchBatch((), revision)
 
-        return await self._ask(follow)
+        return await self._with_failover(follow)
 
-    async def _post(self, path: str, asked: object) -> dict[str, Any]:
-        body = json.dumps(asked).encode()
+    async def _post(self, path: str, request: object) -> dict[str, Any]:
+        body = json.dumps(request).encode()
 
         async def post(client: StreamingServiceClient, headers: tuple[tuple[str, str], ...]) -> dict[str, Any]:
             # Every request that changes something has a condition for the old value, so it can be repeated.
             return _read(client, (await client.request("POST", path, headers=headers, body=body, repeatable=True)).body)
 
-        return await self._ask(post)
+        return await self._with_failover(post)
 
-    async def _ask(self, ask: Callable[[StreamingServiceClient, tuple[tuple[str, str], ...]], Awaitable[T]]) -> T:
+    async def _with_failover(
+        self, send: Callable[[StreamingServiceClient, tuple[tuple[str, str], ...]], Awaitable[T]]
+    ) -> T:
         """Try one server, then the others. If the token is not valid any more, log in and try again."""
-        silent = logins = 0
+        failures = logins = 0
         while True:
-            client = self._clients[self._at]
+            client = self._clients[self._current]
             try:
-                if self._login is not None and not (self._token or self._open):
+                if self._login is not None and not (self._token or self._auth_disabled):
                     logins += 1
                     self._token = await self._authenticate(client, self._login)
-                return await ask(client, (("authorization", self._token),) if self._token else ())
+                return await send(client, (("authorization", self._token),) if self._token else ())
             except ServiceError as error:
-                if self._login is not None and logins < LOGINS and _says(error, *TOKEN_ERRORS):
-                    self._token, self._open = "", False
+                if self._login is not None and logins < LOGINS and _mentions(error, *TOKEN_ERRORS):
+                    self._token, self._auth_disabled = "", False
                     continue
-                silent += 1
-                elsewhere = error.temporary or error.status >= 500 or _says(error, *ELSEWHERE)
-                if not elsewhere or silent >= len(self._clients):
+                failures += 1
+                try_next = error.temporary or error.status >= 500 or _mentions(error, *LOCAL_ERRORS)
+                if not try_next or failures >= len(self._clients):
                     raise _explain(client, error) from error
-                self._at = (self._at + 1) % len(self._clients)
+                self._current = (self._current + 1) % len(self._clients)
 
     async def _authenticate(self, client: StreamingServiceClient, login: tuple[str, str]) -> str:
         """Return a new token; "" if authentication is disabled."""
         body = json.dumps({"name": login[0], "password": login[1]}).encode()
         try:
-            answer = await client.request("POST", "auth/authenticate", body=body, repeatable=True)
+            response = await client.request("POST", "auth/authenticate", body=body, repeatable=True)
         except ServiceError as error:
-            if not _says(error, OPEN):
+            if not _mentions(error, AUTH_DISABLED):
                 raise
-            self._open = True
+            self._auth_disabled = True
             return ""
-        return str(_read(client, answer.body).get("token", ""))
+        return str(_read(client, response.body).get("token", ""))
 
 
-def _says(error: ServiceError, *texts: str) -> bool:
+def _mentions(error: ServiceError, *texts: str) -> bool:
     return any(text in str(error) for text in texts)
 
 
 def _explain(client: StreamingServiceClient, error: ServiceError) -> ServiceError:
     """Return the error with its fix, if it is known."""
-    mend = next((mend for text, mend in MENDING.items() if _says(error, text)), "")
-    if not mend:
+    hint = next((hint for text, hint in HINTS.items() if _mentions(error, text)), "")
+    if not hint:
         return error
-    return ServiceError(client.name, "refuses the requests", hint=mend, status=error.status, body=error.body)
+    return ServiceError(client.name, "refuses the requests", hint=hint, status=error.status, body=error.body)
 
 
-def _news(said: Mapping[str, Any], revision: int) -> WatchBatch | None:
+def _watch_batch(message: Mapping[str, Any], revision: int) -> WatchBatch | None:
     """Return the content of a watch's message; None if it has none."""
-    result = said.get("result") or {}
+    result = message.get("result") or {}
     if events := tuple(map(_event, result.get("events") or ())):
         return WatchBatch(events, events[-1].revision)
     # etcd has deleted the old revisions (compaction). The caller must read the current values.

@@ -2,11 +2,10 @@
 
 ``StreamingServiceClient`` can also read a response that continues, line by line.
 
-Theory of operation. A client belongs to one ``Service``, so it cannot use its connections, certificates and
-credentials for another one. The client in ``net/http/client.py`` keeps the connections. ``ServiceClient``
-adds the protection that external services need: the ``Dialer`` with its forbidden addresses, a limit for connections,
-retries with pauses, and one deadline for all of it. ``service.py`` decides about responses
-and failures.
+Theory of operation. A client belongs to one ``Service``, so it cannot use its connections, certificates and credentials
+for another one. The client in ``net/http/client.py`` keeps the connections. ``ServiceClient`` adds the protection that
+external services need: the ``Dialer`` with its forbidden addresses, a limit for connections, retries with pauses, and
+one deadline for all of it. ``service.py`` decides about responses and failures.
 
 The client does not accept compressed responses, so it never decompresses data.
 """
@@ -72,15 +71,15 @@ class Call:
 class ServiceClient:
     """Sends requests to one service. The creator of a client closes it."""
 
-    def __init__(self, service: Service, world: ClientContext) -> None:
+    def __init__(self, service: Service, context: ClientContext) -> None:
         limits = service.limits
         self._service = service
-        self._world = world
-        self._dialler = Dialer(world.network, world.resolver, limits.connect)
-        self._tls = world.tls(service.trust, ALPN, world.wall_clock)
+        self._context = context
+        self._dialer = Dialer(context.network, context.resolver, limits.connect)
+        self._tls = context.tls(service.trust, ALPN, context.wall_clock)
         # The whole mutable state: the kept connections, and the limit for connections in use.
-        self._http = HttpClient(self._connect, world.timers)
-        self._places = trio.CapacityLimiter(limits.connections)
+        self._http = HttpClient(self._connect, context.timers)
+        self._limiter = trio.CapacityLimiter(limits.connections)
 
     @property
     def name(self) -> str:
@@ -149,39 +148,39 @@ class ServiceClient:
         """
         service = self._service
         may_repeat = method in REPEATABLE if repeatable is None else repeatable
-        own = (("accept-encoding", "identity"), *service.headers, *headers)
-        with trio.move_on_after(service.limits.total) as whole:
-            return await self._persist(Call(method, path, body, own, may_repeat), whole.deadline)
+        all_headers = (("accept-encoding", "identity"), *service.headers, *headers)
+        with trio.move_on_after(service.limits.total) as scope:
+            return await self._retry(Call(method, path, body, all_headers, may_repeat), scope.deadline)
         raise ServiceError(service.name, f"did not respond: timeout after {service.limits.total:g} s", temporary=True)
 
-    async def _persist(self, call: Call, deadline: float) -> ClientResponse:
+    async def _retry(self, call: Call, deadline: float) -> ClientResponse:
         limits = self._service.limits
         tries = 0
         while True:
             tries += 1
             try:
-                async with self._places:
-                    return await self._follow(call)
+                async with self._limiter:
+                    return await self._follow_redirects(call)
             except ServiceError as error:
-                again = error.temporary and (call.repeatable or error.unsent)
-                again = again and (tries < limits.tries or error.retry_after > 0)
-                pause = limits.pauses.after(tries, self._world.rng.random(), at_least=error.retry_after)
+                retry = error.temporary and (call.repeatable or error.unsent)
+                retry = retry and (tries < limits.tries or error.retry_after > 0)
+                pause = limits.pauses.after(tries, self._context.rng.random(), at_least=error.retry_after)
                 # If the next attempt would be too late, the caller gets the error now.
-                if not again or trio.current_time() + pause >= deadline:
+                if not retry or trio.current_time() + pause >= deadline:
                     raise
             await trio.sleep(pause)
 
-    async def _follow(self, call: Call) -> ClientResponse:
+    async def _follow_redirects(self, call: Call) -> ClientResponse:
         service = self._service
         url = f"{service.url.rstrip('/')}/{call.path.lstrip('/')}" if call.path else service.url
         for _ in range(MOST_REDIRECTS + 1):
-            response = await self._once(call, url)
+            response = await self._send_once(call, url)
             if response.status not in REDIRECTS:
-                return check_response(service, response, self._world.wall_clock())
+                return check_response(service, response, self._context.wall_clock())
             url = next_url(service, call.method, url, response)
         raise ServiceError(service.name, f"sent more than {MOST_REDIRECTS} redirects", status=response.status)
 
-    async def _once(self, call: Call, url: str) -> ClientResponse:
+    async def _send_once(self, call: Call, url: str) -> ClientResponse:
         limits = self._service.limits
         try:
             return await self._http.request(
@@ -192,7 +191,7 @@ class ServiceClient:
 
     async def _connect(self, origin: Origin) -> Connection:
         scheme, host, port = origin
-        return await self._dialler.connect(host, port, self._tls() if scheme == "https" else None)
+        return await self._dialer.connect(host, port, self._tls() if scheme == "https" else None)
 
 
 class StreamingServiceClient(ServiceClient):
@@ -230,20 +229,22 @@ class StreamingServiceClient(ServiceClient):
         service = self._service
         url = f"{service.url.rstrip('/')}/{path.lstrip('/')}"
         method = "GET" if body is None else "POST"
-        whole = (("accept-encoding", "identity"), ("accept", "application/json"), *service.headers, *headers)
+        all_headers = (("accept-encoding", "identity"), ("accept", "application/json"), *service.headers, *headers)
         try:
             with trio.move_on_after(service.limits.answer) as until_head:
-                async with self._http.stream(method, url, timeout=lasts, headers=whole, body=body or b"") as response:
+                async with self._http.stream(
+                    method, url, timeout=lasts, headers=all_headers, body=body or b""
+                ) as response:
                     if response.status != 200:
-                        said = await response.read(service.limits.body)
+                        content = await response.read(service.limits.body)
                         check_response(
                             service,
-                            ClientResponse(response.status, response.headers, said, response.tls),
-                            self._world.wall_clock(),
+                            ClientResponse(response.status, response.headers, content, response.tls),
+                            self._context.wall_clock(),
                         )
                     until_head.deadline = math.inf
                     answered()
-                    await _split(response, take, service.limits.body)
+                    await _split_lines(response, take, service.limits.body)
                     return
         except ServiceError:
             raise
@@ -255,19 +256,19 @@ class StreamingServiceClient(ServiceClient):
         raise ServiceError(service.name, f"did not respond: timeout after {service.limits.answer:g} s", temporary=True)
 
 
-async def _split(response: StreamingResponse, take: Callable[[bytes], None], longest: int) -> None:
-    begun = bytearray()
+async def _split_lines(response: StreamingResponse, take: Callable[[bytes], None], longest: int) -> None:
+    partial_line = bytearray()
     while piece := await response.receive():
-        *whole, rest = piece.split(b"\n")
-        for line in whole:
-            begun += line
-            if begun:
-                take(bytes(begun))
-            begun.clear()
-        begun += rest
-        if len(begun) > longest:
+        *lines, rest = piece.split(b"\n")
+        for line in lines:
+            partial_line += line
+            if partial_line:
+                take(bytes(partial_line))
+            partial_line.clear()
+        partial_line += rest
+        if len(partial_line) > longest:
             raise ProtocolError(
                 f"the response has a line of more than {longest} bytes", status=502, detail="body_too_large"
             )
-    if begun:
-        take(bytes(begun))
+    if partial_line:
+        take(bytes(partial_line))

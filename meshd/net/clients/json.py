@@ -24,7 +24,7 @@ from meshd.errors import ConfigError
 T = TypeVar("T")
 
 
-class _Wrong(Exception):
+class _WrongType(Exception):
     """A value has the wrong type."""
 
 
@@ -40,17 +40,17 @@ def decode_json(data: bytes, kind: type[T]) -> T:
         ConfigError: the text has another structure; the path names the wrong value.
     """
     try:
-        plain = json.loads(data, parse_constant=_no_number)
+        plain = json.loads(data, parse_constant=_reject_constant)
     except (ValueError, RecursionError) as error:
         raise ConfigError("expected JSON") from error
     try:
         return _converter().structure(plain, kind)
-    except (BaseValidationError, _Wrong) as error:
+    except (BaseValidationError, _WrongType) as error:
         path, message = next(_problems(error, ""))
         raise ConfigError(message, path=path.lstrip(".")) from error
 
 
-def _no_number(name: str) -> None:
+def _reject_constant(name: str) -> None:
     raise ValueError(f"{name} is not valid JSON")
 
 
@@ -76,10 +76,10 @@ def _step(parent: BaseValidationError, error: BaseException) -> str:
     return ""
 
 
-def _only(kind: type, name: str) -> Callable[[Any, Any], Any]:
+def _exact_hook(kind: type, name: str) -> Callable[[Any, Any], Any]:
     def structure(value: Any, wanted: Any) -> Any:
         if type(value) is not kind:
-            raise _wrong(name, value)
+            raise _wrong_type(name, value)
         # A StrEnum is also a str.
         return value if wanted is kind else _member(value, wanted)
 
@@ -89,16 +89,16 @@ def _only(kind: type, name: str) -> Callable[[Any, Any], Any]:
 def _number(value: Any, _: Any) -> float:
     """JSON has only one type of number: many programs write ``1.0`` as ``1``."""
     if type(value) not in {int, float}:
-        raise _wrong("a number", value)
+        raise _wrong_type("a number", value)
     return float(value)
 
 
-def _wrong(expected: str, value: Any) -> _Wrong:
+def _wrong_type(expected: str, value: Any) -> _WrongType:
     found = {type(None): "null", bool: "true or false", str: "a string", list: "a list", dict: "an object"}
-    return _Wrong(f"expected {expected}, found {found.get(type(value), 'a number')}")
+    return _WrongType(f"expected {expected}, found {found.get(type(value), 'a number')}")
 
 
-def _from(kind: type, name: str, make: Callable[[Any, Converter], Any]) -> Callable[[Any, Converter], Any]:
+def _checked_factory(kind: type, name: str, make: Callable[[Any, Converter], Any]) -> Callable[[Any, Converter], Any]:
     """Create a factory of hooks that first check the type of the value."""
 
     def factory(wanted: Any, converter: Converter) -> Any:
@@ -106,7 +106,7 @@ def _from(kind: type, name: str, make: Callable[[Any, Converter], Any]) -> Calla
 
         def structure(value: Any, _: Any) -> Any:
             if type(value) is not kind:
-                raise _wrong(name, value)
+                raise _wrong_type(name, value)
             return inner(value, wanted)
 
         return structure
@@ -118,7 +118,7 @@ def _member(value: Any, kind: type[Enum]) -> Enum:
     for member in kind:
         if member.value == value:
             return member
-    raise _Wrong(f"expected one of {', '.join(str(member.value) for member in kind)}")
+    raise _WrongType(f"expected one of {', '.join(str(member.value) for member in kind)}")
 
 
 def _unsupported(kind: Any) -> Any:
@@ -130,16 +130,16 @@ def _unsupported(kind: Any) -> Any:
 def _converter() -> Converter:
     converter = Converter(use_alias=True)
     for kind, name in ((str, "a string"), (bool, "true or false"), (int, "a whole number")):
-        converter.register_structure_hook(kind, _only(kind, name))
+        converter.register_structure_hook(kind, _exact_hook(kind, name))
     converter.register_structure_hook(float, _number)
     factories: tuple[tuple[Callable[[Any], bool], Any], ...] = (
         (lambda kind: get_origin(kind) in {list, set, frozenset, tuple}, _unsupported),
         (
             lambda kind: get_origin(kind) is tuple and get_args(kind)[1:] == (Ellipsis,),
-            _from(list, "a list", homogenous_tuple_structure_factory),
+            _checked_factory(list, "a list", homogenous_tuple_structure_factory),
         ),
-        (lambda kind: get_origin(kind) is dict, _from(dict, "an object", mapping_structure_factory)),
-        (attrs.has, _from(dict, "an object", make_dict_structure_fn)),
+        (lambda kind: get_origin(kind) is dict, _checked_factory(dict, "an object", mapping_structure_factory)),
+        (attrs.has, _checked_factory(dict, "an object", make_dict_structure_fn)),
     )
     for predicate, factory in factories:
         converter.register_structure_hook_factory(predicate, factory)

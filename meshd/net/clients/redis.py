@@ -37,14 +37,10 @@ from meshd.net.clients.resp import (
     encode,
     log_in,
 )
-from meshd.net.clients.service import ServiceError, Trust
-
-# One connection to a Redis server. The results come in the order of the commands.
+from meshd.net.clients.service import MAX_ERROR_TEXT, ServiceError, Trust
 
 DEMOTED = re.compile(r"(?:^|[\s-])(READONLY|MASTERDOWN|NOREPLICAS|LOADING) ")
 """The errors of a server that is not the primary one any more. Before Redis 7, the errors of scripts only contain them."""
-MOST_SAID = 300
-"""The maximum number of characters from an error of Redis in an error of meshd."""
 
 
 @attrs.define(eq=False)
@@ -52,18 +48,18 @@ class RedisPipeline:
     """Commands that are sent together, and their results."""
 
     commands: tuple[Command, ...] = attrs.field(repr=False)
-    answers: list[Answer] = attrs.field(factory=list, repr=False)
+    replies: list[Answer] = attrs.field(factory=list, repr=False)
     failure: str = ""
     """The reason why there are no results."""
     done: trio.Event = attrs.field(factory=trio.Event, repr=False)
 
-    def fail(self, why: str) -> None:
+    def fail(self, reason: str) -> None:
         """End the wait without results."""
-        self.failure = why
+        self.failure = reason
         self.done.set()
 
 
-async def greet(connection: Connection, server: RedisServer, reader: AnswerReader) -> None:
+async def handshake(connection: Connection, server: RedisServer, reader: AnswerReader) -> None:
     """Log in, and check that the server is Redis.
 
     Raises:
@@ -71,17 +67,17 @@ async def greet(connection: Connection, server: RedisServer, reader: AnswerReade
         ConnectionLost: the connection has ended.
     """
     user = (server.user,) if server.user else ()
-    greeting: list[Command] = [("AUTH", *user, server.password)] if server.password else []
-    greeting += [("SELECT", server.database)] if server.database else []
-    greeting.append(("PING",))
-    await connection.send(encode(greeting))
-    answers: list[Answer] = []
-    while len(answers) < len(greeting):
-        answers += reader.feed(await _receive(connection))
-        for answer in answers:
-            if isinstance(answer, RedisErrorReply):
-                raise RedisFault(f"returned an error: {describe_error_reply(answer)}")
-    if answers[-1] != b"PONG":
+    commands: list[Command] = [("AUTH", *user, server.password)] if server.password else []
+    commands += [("SELECT", server.database)] if server.database else []
+    commands.append(("PING",))
+    await connection.send(encode(commands))
+    replies: list[Answer] = []
+    while len(replies) < len(commands):
+        replies += reader.feed(await _receive(connection))
+        for reply in replies:
+            if isinstance(reply, RedisErrorReply):
+                raise RedisFault(f"returned an error: {describe_error_reply(reply)}")
+    if replies[-1] != b"PONG":
         raise RedisFault("did not answer PING with PONG")
 
 
@@ -90,10 +86,10 @@ def describe_redis_failure(error: MeshdError) -> str:
     return str(error) if isinstance(error, RedisFault) else f"cannot be used: {error}"
 
 
-def describe_error_reply(refused: RedisErrorReply) -> str:
+def describe_error_reply(error_reply: RedisErrorReply) -> str:
     """An error of Redis, with the fix if it is known."""
-    text = "".join(each if each.isprintable() else "?" for each in refused.text[:MOST_SAID])
-    if refused.code in {"NOAUTH", "WRONGPASS", "NOPERM"}:
+    text = "".join(each if each.isprintable() else "?" for each in error_reply.text[:MAX_ERROR_TEXT])
+    if error_reply.code in {"NOAUTH", "WRONGPASS", "NOPERM"}:
         return f"{text}; check the user and the password"
     return text
 
@@ -115,9 +111,9 @@ class RedisConnection:
         # the sender, and the time of the last result.
         self._sent: deque[RedisPipeline] = deque()
         self._unsent = bytearray()
-        self._more = trio.Event()
-        self.heard = trio.current_time()
-        self.useful = False
+        self._has_unsent = trio.Event()
+        self.last_reply_at = trio.current_time()
+        self.has_replied = False
         """Whether Redis has sent any result."""
         self.demoted = ""
         """The error of a server that is not the primary one any more."""
@@ -128,10 +124,10 @@ class RedisConnection:
         """The number of commands without a result."""
         return len(self._sent)
 
-    def ask(self, question: RedisPipeline) -> None:
+    def ask(self, pipeline: RedisPipeline) -> None:
         """Send commands without waiting."""
-        self._sent.append(question)
-        data = encode(question.commands)
+        self._sent.append(pipeline)
+        data = encode(pipeline.commands)
         if not self._unsent:
             try:
                 data = data[self._connection.send_nowait(data) :]
@@ -140,7 +136,7 @@ class RedisConnection:
                 return
         if data:
             self._unsent += data
-            self._more.set()
+            self._has_unsent.set()
 
     def abort(self, error: Exception) -> None:
         """Close the connection now."""
@@ -152,45 +148,45 @@ class RedisConnection:
         Returns:
             The reason for the end; "" if no task waited for a result. Waiting tasks have already got the reason.
         """
-        why = "closed the connection"
+        reason = "closed the connection"
         async with trio.open_nursery() as nursery:
             # Expected errors do not leave these tasks; the end of one cancels the other.
             nursery.start_soon(self._send_rest)
             try:
                 while data := await self._connection.receive():
-                    self.heard = trio.current_time()
-                    for answer in self._reader.feed(data):
-                        self._answer(answer)
+                    self.last_reply_at = trio.current_time()
+                    for reply in self._reader.feed(data):
+                        self._handle_reply(reply)
             except MeshdError as error:
-                why = describe_redis_failure(error)
+                reason = describe_redis_failure(error)
             finally:
                 self.ended = True
                 self._connection.close()
                 unanswered, self._sent = self._sent, deque()
-                for question in unanswered:
-                    question.fail(why)
+                for pipeline in unanswered:
+                    pipeline.fail(reason)
                 nursery.cancel_scope.cancel()
-        return why if unanswered else ""
+        return reason if unanswered else ""
 
-    def _answer(self, answer: Answer) -> None:
+    def _handle_reply(self, reply: Answer) -> None:
         if not self._sent:
             raise RedisFault("sent a result without a command")
-        self.useful = True
-        question = self._sent[0]
-        question.answers.append(answer)
-        if isinstance(answer, RedisErrorReply) and DEMOTED.search(answer.text):
-            self.demoted = f"returned an error: {describe_error_reply(answer)}"
-        if len(question.answers) == len(question.commands):
+        self.has_replied = True
+        pipeline = self._sent[0]
+        pipeline.replies.append(reply)
+        if isinstance(reply, RedisErrorReply) and DEMOTED.search(reply.text):
+            self.demoted = f"returned an error: {describe_error_reply(reply)}"
+        if len(pipeline.replies) == len(pipeline.commands):
             self._sent.popleft()
-            question.done.set()
+            pipeline.done.set()
             if self.demoted:
                 raise RedisFault(self.demoted)
 
     async def _send_rest(self) -> None:
         """Send the bytes that the socket did not accept at once."""
         while True:
-            await self._more.wait()
-            self._more = trio.Event()
+            await self._has_unsent.wait()
+            self._has_unsent = trio.Event()
             while self._unsent:
                 data = bytes(self._unsent)
                 try:
@@ -201,17 +197,14 @@ class RedisConnection:
                 del self._unsent[: len(data)]
 
 
-# A Redis client with one connection that all tasks share.
-
 SECONDS = 1.0
 LATE = 0.005 * SECONDS
 """If this program notices a deadline so much later, the program itself is overloaded."""
 GRACE = 0.02 * SECONDS
 """A Redis server in the same network responds within a millisecond."""
+CLOSED = "is no longer used: the client is closed"
 MOST_LOGINS = 64 * 1024
 """The maximum size of a file of passwords in bytes."""
-
-RedisCommand = tuple[Word, ...]
 
 
 @attrs.frozen
@@ -220,7 +213,7 @@ class RedisLimits:
 
     connect: float = 1 * SECONDS
     """For DNS, the connection and the login. Only a near Redis server is useful, so this is short."""
-    answer: int = MOST_ANSWER
+    reply: int = MOST_ANSWER
     """The maximum size of one result in bytes."""
     waiting: int = 1000
     """The maximum number of commands that wait for a result; more are refused. Each waits for about a tenth of a second."""
@@ -245,21 +238,21 @@ class RedisClient:
     """Sends commands to one Redis server. The creator starts ``run`` and closes the client."""
 
     def __init__(
-        self, server: RedisServer, world: ClientContext, limits: RedisLimits | None = None, *, logins: str = ""
+        self, server: RedisServer, context: ClientContext, limits: RedisLimits | None = None, *, logins: str = ""
     ) -> None:
         """``logins``: a file with the passwords of this machine (``log_in``). It is read again for every connection."""
         self.server = server
         self._logins = logins
         self._limits = limits or RedisLimits()
-        self._rng = world.rng
-        self._dialler = Dialer(world.network, world.resolver, self._limits.connect)
-        self._tls = world.tls(Trust(), (), world.wall_clock)
+        self._rng = context.rng
+        self._dialer = Dialer(context.network, context.resolver, self._limits.connect)
+        self._tls = context.tls(Trust(), (), context.wall_clock)
         self.trouble = ""
         """The current problem with Redis; "" if none is known."""
         # The rest of the mutable state: the connection; the commands that wait for a connection; the event that wakes
         # ``run``; whether ``run`` was started; and whether the client is closed.
         self._connection: RedisConnection | None = None
-        self._coming: dict[RedisPipeline, None] = {}
+        self._queued: dict[RedisPipeline, None] = {}
         self._wanted = trio.Event()
         self._running = False
         self._closed = trio.Event()
@@ -269,7 +262,7 @@ class RedisClient:
         self._closed.set()
         self._wanted.set()
         if self._connection is not None:
-            self._connection.abort(RedisFault("is no longer used: the client is closed"))
+            self._connection.abort(RedisFault(CLOSED))
 
     def keep(self, start: Callable[[Callable[[], Awaitable[None]]], object]) -> None:
         """Start ``run`` with a function such as ``start_soon`` of a nursery, unless it is already started."""
@@ -290,86 +283,86 @@ class RedisClient:
 
         Cancellation: Redis may have executed the commands.
         """
-        question = self._put(commands)
+        pipeline = self._submit(commands)
         began = trio.current_time()
         try:
             with trio.move_on_after(within):
-                await question.done.wait()
+                await pipeline.done.wait()
             if trio.current_time() > began + within + LATE:
                 # This program was too busy to send the commands or to read the results.
                 with trio.move_on_after(GRACE):
-                    await question.done.wait()
+                    await pipeline.done.wait()
         finally:
-            self._coming.pop(question, None)
-        if not question.done.is_set():
-            question.failure = f"did not respond within {within:g} s"
-            self._give_up(question.failure, began)
-        if question.failure:
-            raise self._error(question.failure)
-        return tuple(question.answers)
+            self._queued.pop(pipeline, None)
+        if not pipeline.done.is_set():
+            pipeline.failure = f"did not respond within {within:g} s"
+            self._give_up(pipeline.failure, began)
+        if pipeline.failure:
+            raise self._error(pipeline.failure)
+        return tuple(pipeline.replies)
 
-    async def evaluate(self, script: Script, keys: RedisCommand, *words: Word, within: float) -> Answer:
+    async def evaluate(self, script: Script, keys: Command, *words: Word, within: float) -> Answer:
         """Run a script; ``within`` as for ``ask``.
 
         Raises:
             ServiceError: as for ``ask``, or the script failed.
         """
-        (answer,) = await self.evaluate_all(script, [(keys, words)], within=within)
-        return answer
+        (reply,) = await self.evaluate_all(script, [(keys, words)], within=within)
+        return reply
 
     async def evaluate_all(
-        self, script: Script, calls: Sequence[tuple[RedisCommand, RedisCommand]], *, within: float
+        self, script: Script, calls: Sequence[tuple[Command, Command]], *, within: float
     ) -> tuple[Answer, ...]:
         """Run a script several times, each time with other keys and arguments. Raises as ``evaluate``."""
         deadline = trio.current_time() + within
         commands = [("EVALSHA", script.digest, len(keys), *keys, *words) for keys, words in calls]
-        answers = list(await self.ask(*commands, within=within))
+        replies = list(await self.ask(*commands, within=within))
         again = [
-            at for at, answer in enumerate(answers) if isinstance(answer, RedisErrorReply) and answer.code == "NOSCRIPT"
+            at for at, reply in enumerate(replies) if isinstance(reply, RedisErrorReply) and reply.code == "NOSCRIPT"
         ]
         if again:
             # This Redis does not know the script yet, or was restarted.
             left = max(0.0, deadline - trio.current_time())
             load = ("SCRIPT", "LOAD", script.text)
             _, *late = await self.ask(load, *(commands[at] for at in again), within=left)
-            for at, answer in zip(again, late, strict=True):
-                answers[at] = answer
-        for answer in answers:
-            if isinstance(answer, RedisErrorReply):
-                raise self._error(f"returned an error: {describe_error_reply(answer)}")
-        return tuple(answers)
+            for at, reply in zip(again, late, strict=True):
+                replies[at] = reply
+        for reply in replies:
+            if isinstance(reply, RedisErrorReply):
+                raise self._error(f"returned an error: {describe_error_reply(reply)}")
+        return tuple(replies)
 
-    def _put(self, commands: tuple[Command, ...]) -> RedisPipeline:
+    def _submit(self, commands: tuple[Command, ...]) -> RedisPipeline:
         if self.trouble or self._closed.is_set():
-            raise self._error(self.trouble or "is no longer used: the client is closed")
+            raise self._error(self.trouble or CLOSED)
         connection = self._connection
-        if len(self._coming) + (connection.waiting if connection is not None else 0) >= self._limits.waiting:
+        if len(self._queued) + (connection.waiting if connection is not None else 0) >= self._limits.waiting:
             raise self._error("has too many commands without a result")
-        question = RedisPipeline(commands)
+        pipeline = RedisPipeline(commands)
         if connection is not None and not connection.ended:
-            connection.ask(question)
+            connection.ask(pipeline)
         else:
-            self._coming[question] = None
+            self._queued[pipeline] = None
             self._wanted.set()
-        return question
+        return pipeline
 
-    def _give_up(self, why: str, since: float) -> None:
+    def _give_up(self, reason: str, since: float) -> None:
         """Redis did not respond to a command in time.
 
         If there was no other result since then, all waiting tasks fail now.
         """
         connection = self._connection
         if connection is None:
-            self.trouble = self.trouble or why
-        elif connection.heard <= since:
-            self.trouble = why
-            connection.abort(RedisFault(why))
+            self.trouble = self.trouble or reason
+        elif connection.last_reply_at <= since:
+            self.trouble = reason
+            connection.abort(RedisFault(reason))
 
-    def _refuse(self, why: str) -> None:
+    def _refuse(self, reason: str) -> None:
         """End the wait of all tasks that wait for a connection."""
-        coming, self._coming = self._coming, {}
-        for question in coming:
-            question.fail(why)
+        queued, self._queued = self._queued, {}
+        for pipeline in queued:
+            pipeline.fail(reason)
 
     def _error(self, problem: str) -> ServiceError:
         return ServiceError(str(self.server), problem, temporary=True)
@@ -392,7 +385,7 @@ class RedisClient:
                         await self._closed.wait()
         finally:
             self._running = False
-            self._refuse("is no longer used: the client is closed")
+            self._refuse(CLOSED)
 
     async def _serve(self) -> bool:
         """Connect, and serve commands until the connection ends. Return whether Redis responded to any."""
@@ -406,16 +399,16 @@ class RedisClient:
         self._wanted = trio.Event()
         self._connection = connection
         if self._closed.is_set():
-            connection.abort(RedisFault("is no longer used: the client is closed"))
-        coming, self._coming = self._coming, {}
-        for question in coming:
-            connection.ask(question)
+            connection.abort(RedisFault(CLOSED))
+        queued, self._queued = self._queued, {}
+        for pipeline in queued:
+            connection.ask(pipeline)
         try:
-            why = await connection.run()
+            reason = await connection.run()
         finally:
             self._connection = None
-        if connection.demoted or (why and not connection.useful):
-            self.trouble = self.trouble or connection.demoted or why
+        if connection.demoted or (reason and not connection.has_replied):
+            self.trouble = self.trouble or connection.demoted or reason
             return False
         return True
 
@@ -433,10 +426,10 @@ class RedisClient:
         tls = self._tls() if server.tls else None
         try:
             with trio.fail_after(limits.connect):
-                connection = await self._dialler.connect(server.host, server.port, tls)
+                connection = await self._dialer.connect(server.host, server.port, tls)
                 try:
-                    reader = AnswerReader(limits.answer)
-                    await greet(connection, server, reader)
+                    reader = AnswerReader(limits.reply)
+                    await handshake(connection, server, reader)
                 except BaseException:
                     connection.close()
                     raise

@@ -16,8 +16,6 @@ import attrs
 
 from meshd.errors import ConfigError, ProtocolError
 
-# The address of a Redis server and the login for it.
-
 PORT = 6379
 MOST_DATABASES = 1 << 31
 
@@ -103,15 +101,13 @@ def _read(url: str) -> RedisServer:
     )
 
 
-# The protocol of Redis, RESP2: an encoder for commands and a decoder for results.
-
 KIB = 1024
 
 MOST_ANSWER: Final = 64 * KIB
 """The maximum size of one result in bytes. The commands of meshd return only a few numbers."""
-DEEPEST: Final = 8
+MAX_DEPTH: Final = 8
 """The maximum depth of nested arrays."""
-SMALLEST: Final = 3
+MIN_ELEMENT_SIZE: Final = 3
 """The size of the smallest element in bytes: a type and a line end."""
 
 TLS_ALERT: Final = 0x15
@@ -159,8 +155,8 @@ class AnswerReader:
         # The whole mutable state: the unread bytes, the incomplete arrays with the number of missing elements, the
         # length of the current string, and the size of the current result.
         self._unread = bytearray()
-        self._open: list[tuple[int, list[Answer]]] = []
-        self._text = -1
+        self._arrays: list[tuple[int, list[Answer]]] = []
+        self._string_length = -1
         self._size = 0
 
     def feed(self, data: bytes) -> list[Answer]:
@@ -175,8 +171,8 @@ class AnswerReader:
             piece = bytes(self._unread[:length])
             del self._unread[: length + 2]
             self._size += length + 2
-            if self._text >= 0:
-                self._text = -1
+            if self._string_length >= 0:
+                self._string_length = -1
                 self._add(piece, found)
             else:
                 self._line(piece, found)
@@ -186,15 +182,15 @@ class AnswerReader:
 
     def _length(self) -> int:
         """The length of the line or string at the beginning; -1 if it is incomplete."""
-        if self._text < 0:
+        if self._string_length < 0:
             if self._unread and self._unread[0] not in b"+-:$*":
-                raise _stranger(self._unread[0])
+                raise _not_redis(self._unread[0])
             return self._unread.find(b"\r\n")
-        if len(self._unread) < self._text + 2:
+        if len(self._unread) < self._string_length + 2:
             return -1
-        if self._unread[self._text : self._text + 2] != b"\r\n":
-            raise _broken("a string without a line end")
-        return self._text
+        if self._unread[self._string_length : self._string_length + 2] != b"\r\n":
+            raise _protocol_error("a string without a line end")
+        return self._string_length
 
     def _line(self, line: bytes, found: list[Answer]) -> None:
         kind, rest = line[:1], line[1:]
@@ -206,44 +202,44 @@ class AnswerReader:
             self._add(_number(rest), found)
         elif (size := _number(rest)) < 0:
             self._add(None, found)
-        elif size * (1 if kind == b"$" else SMALLEST) > self._most - self._size:
+        elif size * (1 if kind == b"$" else MIN_ELEMENT_SIZE) > self._most - self._size:
             raise RedisFault(f"sent a result of more than {self._most} bytes")
         elif kind == b"$":
-            self._text = size
+            self._string_length = size
         elif not size:
             self._add((), found)
-        elif len(self._open) == DEEPEST:
-            raise _broken("too many nested arrays")
+        elif len(self._arrays) == MAX_DEPTH:
+            raise _protocol_error("too many nested arrays")
         else:
-            self._open.append((size, []))
+            self._arrays.append((size, []))
 
-    def _add(self, answer: Answer, found: list[Answer]) -> None:
+    def _add(self, reply: Answer, found: list[Answer]) -> None:
         """Add a complete value to the innermost array. This can complete the array."""
-        while self._open:
-            size, items = self._open[-1]
-            items.append(answer)
+        while self._arrays:
+            size, items = self._arrays[-1]
+            items.append(reply)
             if len(items) < size:
                 return
-            self._open.pop()
-            answer = tuple(items)
-        found.append(answer)
+            self._arrays.pop()
+            reply = tuple(items)
+        found.append(reply)
         self._size = 0
 
 
 def _number(digits: bytes) -> int:
     # Integers of Redis have 64 bits.
     if len(digits) > 20 or not digits.lstrip(b"-").isdigit():
-        raise _broken("another value instead of a number")
+        raise _protocol_error("another value instead of a number")
     return int(digits)
 
 
-def _stranger(first: int) -> RedisFault:
+def _not_redis(first: int) -> RedisFault:
     if first in b"H<":
         return RedisFault("responded like a web server, not like Redis")
     if first == TLS_ALERT:
         return RedisFault("responded with TLS; write its URL with rediss://")
-    return _broken("another protocol than that of Redis")
+    return _protocol_error("another protocol than that of Redis")
 
 
-def _broken(what: str) -> RedisFault:
+def _protocol_error(what: str) -> RedisFault:
     return RedisFault(f"sent {what}")

@@ -18,7 +18,7 @@ from meshd.net.http.retry_after import retry_after
 
 SECONDS = 1.0
 MIB = 1024 * 1024
-PASSING = frozenset({408, 425, 429, 502, 503, 504})
+TEMPORARY_STATUSES = frozenset({408, 425, 429, 502, 503, 504})
 """Status codes of temporary errors."""
 
 _VALUE = re.compile(r"[\t\x20-\x7e]*")
@@ -112,7 +112,7 @@ class Service:
     headers: tuple[tuple[str, str], ...] = attrs.field(default=(), repr=False, validator=_check_headers)
     trust: Trust = Trust()
     limits: Limits = Limits()
-    temporary: frozenset[int] = PASSING
+    temporary: frozenset[int] = TEMPORARY_STATUSES
 
 
 class ServiceError(MeshdError):
@@ -153,12 +153,10 @@ class ResponseTooLargeError(ServiceError):
     """A response has more bytes than ``Limits.body``."""
 
 
-# The meaning of responses and failures of external services.
-
 REPEATABLE = frozenset({"GET", "HEAD", "OPTIONS", "PUT", "DELETE"})
 """Idempotent (RFC 9110, section 9.2.2)."""
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
-MOST_SAID = 300
+MAX_ERROR_TEXT = 300
 """The maximum number of characters from a service's response in an error."""
 
 
@@ -183,12 +181,13 @@ def check_response(service: Service, response: ClientResponse, now: float) -> Cl
         )
     if 200 <= status < 300 or status == 304:
         return response
-    words = response_error_message(response.body)
+    message = response_error_message(response.body)
     after = retry_after(response.headers, now)
+    hint = "" if message else _hint_for(status)
     raise ServiceError(
         service.name,
-        f"responded with status {status}{': ' if words else ''}{words}",
-        hint=f"it accepts the next request in {after:.0f} s" if after else _mending(status, known=bool(words)),
+        f"responded with status {status}{': ' if message else ''}{message}",
+        hint=f"it accepts the next request in {after:.0f} s" if after else hint,
         status=status,
         body=response.body,
         temporary=status in service.temporary,
@@ -196,9 +195,7 @@ def check_response(service: Service, response: ClientResponse, now: float) -> Cl
     )
 
 
-def _mending(status: int, *, known: bool) -> str:
-    if known:
-        return ""
+def _hint_for(status: int) -> str:
     if status in {401, 403}:
         return "check the credentials for this service"
     return "check the URL" if status == 404 else ""
@@ -270,7 +267,7 @@ def to_service_error(service: Service, error: MeshdError) -> ServiceError:
     )
 
 
-def response_error_message(body: bytes, most: int = MOST_SAID) -> str:
+def response_error_message(body: bytes, most: int = MAX_ERROR_TEXT) -> str:
     """The error message in a response, in one line: the JSON members that APIs use for it, or the first line."""
     text = body[: 64 * 1024].decode("utf-8", "replace").strip()
     try:
@@ -279,19 +276,19 @@ def response_error_message(body: bytes, most: int = MOST_SAID) -> str:
         return "" if text.startswith("<") else _one_line(text.partition("\n")[0], most)
     if not isinstance(data, dict):
         return ""
-    words = [_words(data.get(name)) for name in ("message", "error_description", "error", "errors")]
-    hint = _words(data.get("mend"))
-    return _one_line("; ".join(part for part in (next(filter(None, words), ""), hint) if part), most)
+    texts = [_text_of(data.get(name)) for name in ("message", "error_description", "error", "errors")]
+    hint = _text_of(data.get("mend"))
+    return _one_line("; ".join(part for part in (next(filter(None, texts), ""), hint) if part), most)
 
 
-def _words(value: Any) -> str:
+def _text_of(value: Any) -> str:
     if isinstance(value, list):
         return ", ".join(each for each in value if isinstance(each, str))
     if isinstance(value, dict):
-        return _words(value.get("message"))
+        return _text_of(value.get("message"))
     return value if isinstance(value, str) else ""
 
 
-def _one_line(text: str, most: int = MOST_SAID) -> str:
+def _one_line(text: str, most: int = MAX_ERROR_TEXT) -> str:
     shown = "".join(each if each.isprintable() else "?" for each in text[:most])
     return shown if len(text) <= most else f"{shown}..."

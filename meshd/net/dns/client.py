@@ -22,8 +22,6 @@ from meshd.net.address import is_ip_literal
 from meshd.net.dns.message import Kind, answers, declines, least_ttl
 from meshd.net.dns.message import ask as question
 
-# Reads ``/etc/resolv.conf``: the DNS servers, their timeouts, and the search domains.
-
 MOST_SERVERS = 3
 """resolv.conf(5), MAXNS: the number of servers that other programs use."""
 LOCAL = "127.0.0.1"
@@ -100,8 +98,6 @@ def parse_resolv_conf(text: str, hostname: str = "") -> ResolvConf:
     )
 
 
-# Sends queries to the DNS servers of the machine, with the order and timeouts in resolv.conf.
-
 PORT = 53
 MOST_MESSAGE = 4096
 """Maximum bytes of a response. EDNS allows as many for clients that ask for them."""
@@ -122,7 +118,7 @@ def order(resolv: ResolvConf, turn: int) -> tuple[str, ...]:
     return servers * resolv.attempts
 
 
-async def ask_in_order(sent: bytes, servers: tuple[str, ...], ask: Ask, patience: float) -> bytes:
+async def ask_in_order(sent: bytes, servers: tuple[str, ...], ask: Ask, server_timeout: float) -> bytes:
     """The first valid response. If all servers decline, the first refusal; b"" when no server responded.
 
     The caller sets the deadline.
@@ -131,21 +127,21 @@ async def ask_in_order(sent: bytes, servers: tuple[str, ...], ask: Ask, patience
     declined: dict[str, bytes] = {}
     async with trio.open_nursery() as server_nursery:
 
-        async def one(server: str, over: trio.Event) -> None:
+        async def query_server(server: str, done: trio.Event) -> None:
             message = await ask(server, sent)
             if message and not declines(message):
                 answers.append(message)
                 server_nursery.cancel_scope.cancel()
             declined.setdefault(server, message)
-            over.set()
+            done.set()
 
         for server in servers:
             # Servers that declined are not asked again. Silent ones are, because the query may have been lost.
             if server not in declined:
-                over = trio.Event()
-                server_nursery.start_soon(one, server, over)
-                with trio.move_on_after(patience):
-                    await over.wait()
+                done = trio.Event()
+                server_nursery.start_soon(query_server, server, done)
+                with trio.move_on_after(server_timeout):
+                    await done.wait()
     return next(filter(None, (*answers, *declined.values())), b"")
 
 
@@ -179,16 +175,16 @@ async def lifetime(name: str, kinds: Iterable[Kind], resolv: ResolvConf, *, port
     ask = partial(ask_by_udp, port=port)
     with trio.move_on_after(resolv.timeout):
         for full in search_list_names(name, resolv):
-            lives = []
+            ttls = []
             for kind in kinds:
                 try:
                     sent = question(full, kind, int.from_bytes(os.urandom(2), "big"))
                     found = await ask_in_order(sent, resolv.servers, ask, resolv.timeout)
-                    lives.append(least_ttl(found) if found else None)
+                    ttls.append(least_ttl(found) if found else None)
                 except ValueError:
                     # With a search domain, the name is too long; or the response is invalid.
                     continue
-            known = [each for each in lives if each is not None]
+            known = [each for each in ttls if each is not None]
             if known:
                 return float(min(known))
     return 0.0

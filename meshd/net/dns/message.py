@@ -229,11 +229,11 @@ def least_ttl(message: bytes) -> int | None:
     *_, questions, found, _, _ = HEADER.unpack_from(message)
     at = HEADER.size
     for _ in range(questions):
-        at = _behind_name(message, at) + 4
-    lives: list[int] = []
+        at = _skip_name(message, at) + 4
+    ttls: list[int] = []
     addresses = False
     for _ in range(found):
-        at = _behind_name(message, at)
+        at = _skip_name(message, at)
         if at + _RECORD.size > len(message):
             raise ValueError("the DNS response is incomplete")
         kind, _, ttl, size = _RECORD.unpack_from(message, at)
@@ -241,11 +241,11 @@ def least_ttl(message: bytes) -> int | None:
         if kind in (Kind.A, Kind.AAAA, Kind.CNAME):
             addresses = addresses or kind != Kind.CNAME
             # Negative values count as 0 (RFC 2181, section 8).
-            lives.append(ttl if ttl < 0x80000000 else 0)
-    return min(lives) if addresses else None
+            ttls.append(ttl if ttl < 0x80000000 else 0)
+    return min(ttls) if addresses else None
 
 
-def _behind_name(message: bytes, at: int) -> int:
+def _skip_name(message: bytes, at: int) -> int:
     """The index after a name. A name may end with a pointer to another one (RFC 1035, section 4.1.4)."""
     while at < len(message):
         length = message[at]

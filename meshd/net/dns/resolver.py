@@ -61,8 +61,8 @@ def system_look_up(host: str) -> tuple[str, ...]:
     first = {":" in address: address for address in reversed(addresses)}
     if len(first) < 2:
         return addresses
-    there = {ipv6 for ipv6, address in first.items() if has_route(address)}
-    return tuple(address for address in addresses if (":" in address) in there) or addresses
+    routable = {ipv6 for ipv6, address in first.items() if has_route(address)}
+    return tuple(address for address in addresses if (":" in address) in routable) or addresses
 
 
 def has_route(address: str) -> bool:
@@ -78,7 +78,7 @@ def has_route(address: str) -> bool:
 
 async def system_lifetime(name: str, addresses: tuple[str, ...]) -> float:
     """Ask the DNS servers of the machine for the TTL of a name."""
-    if name.rpartition(".")[2] == "localhost" or name in _named_here():
+    if name.rpartition(".")[2] == "localhost" or name in _hosts_file_names():
         return 0.0
     # Loaded here because only clusters with DNS names need it.
     from meshd.net.dns.client import lifetime, read_resolv_conf
@@ -88,7 +88,7 @@ async def system_lifetime(name: str, addresses: tuple[str, ...]) -> float:
     return await lifetime(name, kinds, read_resolv_conf())
 
 
-def _named_here() -> frozenset[str]:
+def _hosts_file_names() -> frozenset[str]:
     """The names in the hosts file (hosts(5)), in lower case."""
     try:
         text = HOSTS.read_text(encoding="utf-8", errors="replace")
@@ -127,15 +127,15 @@ class _Entry:
     fault: str = ""
     missing: bool = False
     """Whether the failure means that the name does not exist or has no address."""
-    asked: float = -math.inf
+    resolved_at: float = -math.inf
     """When the last query ended."""
     expires: float = -1.0
     running: trio.Event | None = None
-    ends: float = 0.0
+    ttl_ends_at: float = 0.0
     """When the TTL from the DNS server ends; 0.0 when it is unknown."""
-    measured: float = -math.inf
+    ttl_queried_at: float = -math.inf
     """When the TTL was last requested."""
-    measuring: trio.Lock = attrs.field(factory=trio.Lock)
+    ttl_lock: trio.Lock = attrs.field(factory=trio.Lock)
 
 
 class _NoAddress(OSError):
@@ -178,7 +178,6 @@ class SystemResolver:
         self._stale_answers = 0
 
     async def resolve(self, host: str) -> tuple[str, ...]:
-        """See ``Resolver.resolve``."""
         if is_ip_literal(host):
             return (host,)
         name = _checked(host)
@@ -193,13 +192,12 @@ class SystemResolver:
             await entry.running.wait()
 
     async def look_up(self, host: str) -> tuple[str, ...]:
-        """See ``NameService.look_up``."""
         if is_ip_literal(host):
             return (host,)
         name = _checked(host)
         while True:
             entry = self._entry(name)
-            if trio.current_time() - entry.asked < RECENT:
+            if trio.current_time() - entry.resolved_at < RECENT:
                 break
             if entry.running is None:
                 await self._refresh(name, entry)
@@ -212,17 +210,16 @@ class SystemResolver:
         return entry.addresses
 
     async def lifetime(self, host: str) -> float:
-        """See ``NameService.lifetime``."""
         if is_ip_literal(host):
             return 0.0
         name = _checked(host)
         entry = self._entry(name)
-        async with entry.measuring:
-            if trio.current_time() - entry.measured >= RECENT:
-                life = await self._lifetime(name, entry.addresses)
-                entry.measured = trio.current_time()
-                entry.ends = entry.measured + life if life else 0.0
-        return max(entry.ends - trio.current_time(), LEAST_LIFETIME) if entry.ends else 0.0
+        async with entry.ttl_lock:
+            if trio.current_time() - entry.ttl_queried_at >= RECENT:
+                ttl = await self._lifetime(name, entry.addresses)
+                entry.ttl_queried_at = trio.current_time()
+                entry.ttl_ends_at = entry.ttl_queried_at + ttl if ttl else 0.0
+        return max(entry.ttl_ends_at - trio.current_time(), LEAST_LIFETIME) if entry.ttl_ends_at else 0.0
 
     def _entry(self, name: str) -> _Entry:
         entry = self._entries.get(name)
@@ -244,22 +241,22 @@ class SystemResolver:
         entry.running = trio.Event()
         try:
             self._look_ups += 1
-            entry.addresses = await self._ask(name)
+            entry.addresses = await self._query(name)
             entry.fault, entry.missing = "", False
-            entry.asked = trio.current_time()
-            entry.expires = entry.asked + self._ttl
+            entry.resolved_at = trio.current_time()
+            entry.expires = entry.resolved_at + self._ttl
         except (OSError, UnicodeError) as error:
             # UnicodeError: IDNA does not allow a label of the name.
             self._failures += 1
             entry.fault = (error.strerror if isinstance(error, OSError) else "") or str(error)
             entry.missing = isinstance(error, _NoAddress) or getattr(error, "errno", None) in _NO_ADDRESS
-            entry.asked = trio.current_time()
-            entry.expires = entry.asked + min(self._ttl, FAILURE_TTL)
+            entry.resolved_at = trio.current_time()
+            entry.expires = entry.resolved_at + min(self._ttl, FAILURE_TTL)
         finally:
             entry.running.set()
             entry.running = None
 
-    async def _ask(self, name: str) -> tuple[str, ...]:
+    async def _query(self, name: str) -> tuple[str, ...]:
         with trio.move_on_after(self._timeout):
             addresses = await trio.to_thread.run_sync(
                 self._look_up, name, abandon_on_cancel=True, limiter=self._limiter

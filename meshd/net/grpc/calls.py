@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from types import TracebackType
 from typing import Self
@@ -14,8 +15,6 @@ from meshd.net.grpc.wire import MOST, CallFailed, Code, Unframer, frame, raise_f
 from meshd.net.http.abc import Body, ClientStream, ServerStream
 from meshd.net.http.handler import log_bug
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead, read_grpc_timeout, write_grpc_timeout
-
-# Reads the messages of a body one after the other.
 
 
 class Messages:
@@ -41,8 +40,6 @@ class Messages:
             self._unframer.feed(piece)
         return message
 
-
-# The client side of gRPC: one call on one stream of an HTTP/2 connection.
 
 CONTENT_TYPE = b"application/grpc"
 AGENT = b"meshd-grpc"
@@ -128,17 +125,14 @@ async def ask(call: ClientCall, message: bytes) -> bytes:
 
     Raises:
         CallFailed: the call has failed, or did not return exactly one message.
-        MeshdError: as ``Call``.
+        MeshdError: as ``ClientCall.receive``.
     """
     with call:
         await call.send(message)
-        answer = await call.receive()
-        if answer is None or await call.receive() is not None:
+        response = await call.receive()
+        if response is None or await call.receive() is not None:
             raise CallFailed(Code.INTERNAL, "the response does not have exactly one message")
-    return answer
-
-
-# The server side of gRPC: a table of methods. Each method is a coroutine that receives and sends messages.
+    return response
 
 
 class ServerCall:
@@ -213,27 +207,27 @@ class GrpcServer:
             return
         call = ServerCall(stream, self._most)
         try:
-            code, message = await self._answer(stream, call)
+            code, message = await self._run_method(stream, call)
             await call.end(code, message)
         except MeshdError as error:
             # The client has disconnected.
             stream.abort(error)
 
-    async def _answer(self, stream: ServerStream, call: ServerCall) -> tuple[Code, str]:
+    async def _run_method(self, stream: ServerStream, call: ServerCall) -> tuple[Code, str]:
         """Run the method. Returns the final status of the call."""
         path = stream.request.target.decode("latin-1")
         method = self._methods.get(path)
         if method is None:
             return Code.UNIMPLEMENTED, f"the method {path} does not exist"
-        gone: list[Exception] = []
+        aborts: list[Exception] = []
         seconds = read_grpc_timeout(stream.request.headers)
-        with trio.move_on_after(trio.CancelScope().deadline if seconds is None else seconds) as scope:
+        with trio.move_on_after(math.inf if seconds is None else seconds) as scope:
 
-            def leave(error: Exception) -> None:
-                gone.append(error)
+            def on_abort(error: Exception) -> None:
+                aborts.append(error)
                 scope.cancel()
 
-            stream.on_abort = leave
+            stream.on_abort = on_abort
             try:
                 await method(call)
             except CallFailed as error:
@@ -246,6 +240,6 @@ class GrpcServer:
             finally:
                 stream.on_abort = None
             return Code.OK, ""
-        if gone:
-            raise gone[0]
+        if aborts:
+            raise aborts[0]
         return Code.DEADLINE_EXCEEDED, "the deadline of the call has passed"

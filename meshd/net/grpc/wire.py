@@ -7,8 +7,6 @@ from enum import IntEnum
 from meshd.errors import MeshdError
 from meshd.net.http.headers import Headers, read_grpc_message, write_grpc_message
 
-# The status of a gRPC call.
-
 STATUS = b"grpc-status"
 MESSAGE = b"grpc-message"
 
@@ -95,8 +93,6 @@ def raise_for_grpc_status(status: int, *ends: Headers | None) -> None:
 
 _KNOWN = frozenset(Code)
 
-
-# The framing of gRPC messages: a byte for the compression, four bytes for the length, and the message.
 
 MIB = 1024 * 1024
 MOST = 4 * MIB

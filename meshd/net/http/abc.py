@@ -21,8 +21,6 @@ from typing import Protocol
 from meshd.net.abc import Connection
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 
-# The interface between the HTTP codecs and their users: one request and its response on one connection.
-
 
 class Body(Protocol):
     """The body of a message, without framing."""
@@ -164,8 +162,7 @@ class ClientStream(Protocol):
         Raises:
             ProtocolError: the received data is not a valid response.
             UpstreamError: the connection ended or the stream was reset before a head. ``sent`` and ``flag`` show
-                whether a
-                retry is safe.
+                whether a retry is safe.
         """
         ...
 

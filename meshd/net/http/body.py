@@ -19,8 +19,6 @@ from meshd.net.http.headers import Headers
 from meshd.net.http.limits import HttpLimits
 from meshd.net.http.validation import TOKEN, refuse_trailers
 
-# Bodies that are complete or empty, for all HTTP versions.
-
 
 class WholeBody:
     """A body that arrived completely with its head (``Body``)."""
@@ -34,11 +32,9 @@ class WholeBody:
         self.received = 0
 
     async def receive(self) -> bytes:
-        """See ``Body``."""
         return self.receive_nowait()
 
     def receive_nowait(self) -> bytes:
-        """See ``Body``."""
         if self.ended:
             return b""
         self.ended = True
@@ -80,9 +76,6 @@ def whole_body(data: bytes) -> WholeBody | NoBody:
     return WholeBody(data) if data else NO_BODY_HERE
 
 
-# Ensures that an outgoing body has the length in its head, for all HTTP versions.
-
-
 class Encoder(Protocol):
     """Adds the framing to one body."""
 
@@ -111,7 +104,6 @@ class LengthEncoder:
         self.remaining = length
 
     def encode(self, data: bytes, *, end: bool) -> bytes:
-        """See ``Encoder``."""
         self.remaining -= len(data)
         if self.remaining < 0 or (end and self.remaining):
             raise ValueError(f"the body does not have the declared length ({self.remaining:+d} bytes left)")
@@ -128,7 +120,6 @@ class LengthEncoder:
         self.remaining -= size
 
     def encode_trailers(self, trailers: Headers) -> bytes:
-        """See ``Encoder``."""
         del trailers
         return self.encode(b"", end=True)
 
@@ -139,12 +130,10 @@ class PlainEncoder:
     __slots__ = ()
 
     def encode(self, data: bytes, *, end: bool) -> bytes:
-        """See ``Encoder``."""
         del end
         return data
 
     def encode_trailers(self, trailers: Headers) -> bytes:
-        """See ``Encoder``."""
         del trailers
         return b""
 
@@ -155,17 +144,13 @@ class NoBodyEncoder:
     __slots__ = ()
 
     def encode(self, data: bytes, *, end: bool) -> bytes:
-        """See ``Encoder``."""
         del data, end
         return b""
 
     def encode_trailers(self, trailers: Headers) -> bytes:
-        """See ``Encoder``."""
         del trailers
         return b""
 
-
-# The framing of HTTP/1.1 bodies: decoders for received bodies, and the encoder for chunks.
 
 NO_BODY: Final = 0
 LENGTH: Final = 1
@@ -223,11 +208,9 @@ class UntilCloseDecoder:
         self.trailers: Headers | None = None
 
     def feed(self, data: bytes) -> bytes:
-        """See ``Decoder``."""
         return data
 
     def feed_end(self) -> None:
-        """See ``Decoder``."""
         self.ended = True
 
 
@@ -250,7 +233,6 @@ class ChunkedDecoder:
         self.trailers: Headers | None = None
 
     def feed(self, data: bytes) -> bytes:
-        """See ``Decoder``."""
         if self._held:
             data, self._held = self._held + data, b""
         pieces: list[bytes] = []
@@ -329,7 +311,6 @@ class ChunkedDecoder:
         return blank + 4
 
     def feed_end(self) -> None:
-        """See ``Decoder``."""
         if not self.ended:
             raise truncated()
 
@@ -344,13 +325,11 @@ class ChunkedEncoder:
     __slots__ = ()
 
     def encode(self, data: bytes, *, end: bool) -> bytes:
-        """See ``Encoder``."""
         if not data:
             return LAST_CHUNK if end else b""
         return b"%x\r\n%b\r\n0\r\n\r\n" % (len(data), data) if end else b"%x\r\n%b\r\n" % (len(data), data)
 
     def encode_trailers(self, trailers: Headers) -> bytes:
-        """See ``Encoder``."""
         block = trailers.render()
         refuse_trailers(block)
         return b"0\r\n" + block + b"\r\n"

@@ -203,7 +203,7 @@ class HttpClient:
     ) -> tuple[H1ClientConnection, H1ClientStream, ResponseHead]:
         while True:
             client = self._take(origin)
-            kept = client is not None
+            reused = client is not None
             if client is None:
                 client = H1ClientConnection(await self._connect(origin))
                 self._expire_later(origin, client, KEEP)
@@ -214,7 +214,7 @@ class HttpClient:
             except UpstreamError:
                 stream.finish()
                 # An idle connection may have been closed by the server, so the request is repeated on a new one.
-                if not kept or head.method not in _SAFE_TO_REPEAT:
+                if not reused or head.method not in _SAFE_TO_REPEAT:
                     raise
             except BaseException:
                 stream.finish()

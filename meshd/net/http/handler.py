@@ -62,21 +62,21 @@ class Drain:
         """Take the first step. Idempotent; it cannot be undone."""
         if not self.active:
             self.active = True
-            self._tell()
+            self._notify()
 
     def begin(self) -> None:
         """Take the second step, which includes the first. Idempotent."""
         if not self.ending:
             self.active = self.ending = True
-            self._tell()
+            self._notify()
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         for callback in list(self._watchers.values()):
             callback()
 
-    def watch(self, who: IdleConnection | Drain, callback: Callable[[], None]) -> None:
+    def watch(self, watcher: IdleConnection | Drain, callback: Callable[[], None]) -> None:
         """Call ``callback`` at each step."""
-        self._watchers[who] = callback
+        self._watchers[watcher] = callback
 
     def follow(self, other: Drain) -> None:
         """Take every step that ``other`` takes or has taken, until ``other.forget`` is called."""
@@ -92,15 +92,15 @@ class Drain:
 
     def idle(self) -> Iterator[tuple[float, Callable[[], None]]]:
         """The idle connections: when their idle timeout ends, and the function that closes them now."""
-        for who in self._watchers:
-            if isinstance(who, Drain):
-                yield from who.idle()
-            elif (until := who.idle_until()) is not None:
-                yield until, who.end_idle
+        for watcher in self._watchers:
+            if isinstance(watcher, Drain):
+                yield from watcher.idle()
+            elif (until := watcher.idle_until()) is not None:
+                yield until, watcher.end_idle
 
-    def forget(self, who: IdleConnection | Drain) -> None:
+    def forget(self, watcher: IdleConnection | Drain) -> None:
         """The connection has ended."""
-        self._watchers.pop(who, None)
+        self._watchers.pop(watcher, None)
 
     @property
     def connections(self) -> int:

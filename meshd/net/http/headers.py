@@ -28,8 +28,6 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
-# The headers of a message, stored as the received bytes.
-
 _LINE: Final = re.compile(rb"([^:\r\n]++):[ \t]*+([^\r\n]*+)\r\n")
 
 
@@ -38,8 +36,7 @@ def _line(name: bytes, value: bytes) -> bytes:
 
     Raises:
         ValueError: the name or value would create more than one line. Received values are already checked; this
-            protects
-            against values from the configuration or a filter.
+            protects against values from the configuration or a filter.
     """
     if b"\n" in value or b"\r" in value or b"\0" in value or b"\n" in name or b":" in name or not name:
         raise ValueError(f"the header {name!r} has an invalid name or value")
@@ -279,11 +276,6 @@ class Headers:
         return f"<Headers {list(self.items())!r}>"
 
 
-# Request and response heads as values, which filters and routers read and change.
-
-__all__ = ["Headers", "RequestHead", "ResponseHead"]
-
-
 class RequestHead:
     """The head of a request.
 
@@ -409,8 +401,6 @@ class ResponseHead:
         return f"<ResponseHead {self.status}>"
 
 
-# Reads and writes the gRPC headers ``grpc-timeout`` and ``grpc-message``.
-
 GRPC_TIMEOUT: Final = b"grpc-timeout"
 _FORM: Final = re.compile(rb"([0-9]{1,8})([HMSmun])")
 _SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
@@ -436,11 +426,9 @@ def write_grpc_message(text: bytes) -> bytes:
 
 
 def read_grpc_message(value: bytes) -> str:
-    """Decode a message from ``write_message``. Other text stays readable."""
+    """Decode a message from ``write_grpc_message``. Other text stays readable."""
     return unquote_to_bytes(value).decode("utf-8", "replace")
 
-
-# Adds the WebSocket key and its check, which HTTP/1.1 has and HTTP/2 does not.
 
 WEBSOCKET: Final = b"websocket"
 KEY: Final = b"sec-websocket-key"

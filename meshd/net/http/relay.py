@@ -25,8 +25,6 @@ from meshd.net.http.h1.connection import LengthBody
 from meshd.net.http.h1.server import H1ServerStream
 from meshd.net.tcp import CHUNK, Pipes, SocketConnection, transfer_available_data
 
-# Forwards data after a change of protocol, in both directions until both sides have ended.
-
 
 class Source(Protocol):
     """The part of ``Body`` that a tunnel needs."""
@@ -92,8 +90,6 @@ async def _pump(source: TunnelEndpoint, sink: TunnelEndpoint, on_progress: Calla
                 on_progress()
     await sink.send(b"", end=True)
 
-
-# Lets the kernel transfer the middle of a long body, where both connections allow it.
 
 LONG = CHUNK
 """The size of a piece after which ``splice_body`` is useful."""

@@ -46,8 +46,7 @@ async def serve_connection(
         upgrades: Offer extended CONNECT with HTTP/2 (RFC 8441), which corresponds to an upgrade in HTTP/1.1.
         drain: Ends the connection early, but after its current exchange.
         on_protocol_error: Creates (and may log) the response to an invalid request.
-        on_bug: Called with an unexpected exception of a handler. The connection then sends a 500, if it still can,
-            and
+        on_bug: Called with an unexpected exception of a handler. The connection then sends a 500, if it still can, and
             closes.
 
     Cancellation: the connection is closed immediately.

@@ -30,8 +30,6 @@ from typing import Final
 
 from meshd.errors import ConfigError, ProtocolError
 
-# Refuses ambiguous HTTP/1 heads before any parser reads them.
-
 TOKEN: Final = rb"[-!#$%&'*+.^_`|~0-9A-Za-z]"
 HOP_BY_HOP: Final = frozenset(
     (b"connection", b"keep-alive", b"proxy-connection", b"te", b"upgrade", b"transfer-encoding")
@@ -55,7 +53,7 @@ _ABSOLUTE: Final = re.compile(rb"(?i:(https?)://)([^/?#]*)([!-\"$-~]*)")
 _DIGITS: Final = re.compile(rb"[0-9]{1,%d}" % MAX_LENGTH_DIGITS)
 
 _FRAMING: Final = frozenset((b"host", b"content-length", b"transfer-encoding"))
-_SAID_BY_THE_MESH: Final = (b"x-forwarded-", b"x-envoy-", b"x-meshd-")
+_MESH_PREFIXES: Final = (b"x-forwarded-", b"x-envoy-", b"x-meshd-")
 _SENSITIVE: Final = re.compile(
     rb"host|content-length|transfer-encoding|te|trailer|expect|forwarded|via|x-forwarded-.*|x-envoy-.*|x-meshd-.*|x-real-ip"
     rb"|x-request-id|authorization|proxy-authorization|cookie|content-encoding|content-type|content-range|:.*"
@@ -106,11 +104,11 @@ def refuse_request(raw: bytes, *, accept_http_10: bool = False, underscores: boo
         raise ProtocolError(
             "the request has an Expect header that is not supported", status=417, detail="http1.expectation_failed"
         )
-    if method == b"CONNECT" and _says_body(fields):
+    if method == b"CONNECT" and _declares_body(fields):
         raise ProtocolError("the CONNECT request has a body", detail="http1.codec_error")
 
 
-def mend_response(raw: bytes) -> bytes:
+def unfold_response(raw: bytes) -> bytes:
     """Convert folded lines of a response head to single lines, and remove spaces before a colon.
 
     In requests, both are refused. In responses, a proxy must correct them (RFC 9112 sections 5.1 and 5.2).
@@ -149,7 +147,7 @@ def _refuse_response(raw: bytes) -> None:
         raise ProtocolError("the status of the response is out of range", detail="http1.codec_error")
     fields = _fields(lines[1:])
     _refuse_ambiguous_length(fields, version)
-    if (status < 200 or status == 204) and _says_body(fields):
+    if (status < 200 or status == 204) and _declares_body(fields):
         raise ProtocolError("the response has a body, but none is allowed", detail="http1.body_disallowed")
     _refuse_connection(fields)
 
@@ -199,8 +197,7 @@ def split_target(method: bytes, target: bytes, *, secure: bool = True) -> tuple[
         secure: Whether the connection has TLS; without it ``https://`` targets are refused.
 
     Returns:
-        The target in origin-form, ``*``, or b"" for CONNECT; and the authority if the target contains one (it
-        overrides
+        The target in origin-form, ``*``, or b"" for CONNECT; and the authority if the target contains one (it overrides
         Host), else None.
 
     Raises:
@@ -239,13 +236,13 @@ def keeps_underscored(name: bytes, *, allowed: bool) -> bool:
     Raises:
         ProtocolError: with status 400.
     """
-    twin = name.replace(b"_", b"-")
-    if twin in _FRAMING or not allowed:
+    dashed = name.replace(b"_", b"-")
+    if dashed in _FRAMING or not allowed:
         raise ProtocolError(
-            f"the request has the header {name.decode()}, which some servers read as {twin.decode()}",
+            f"the request has the header {name.decode()}, which some servers read as {dashed.decode()}",
             detail="unexpected_underscore",
         )
-    return not twin.startswith(_SAID_BY_THE_MESH)
+    return not dashed.startswith(_MESH_PREFIXES)
 
 
 def refuse_trailers(block: bytes) -> None:
@@ -311,7 +308,7 @@ def _fields(lines: list[bytes]) -> dict[bytes, list[bytes]]:
     return fields
 
 
-def _says_body(fields: dict[bytes, list[bytes]]) -> bool:
+def _declares_body(fields: dict[bytes, list[bytes]]) -> bool:
     return b"transfer-encoding" in fields or fields.get(b"content-length", [b"0"]) != [b"0"]
 
 
@@ -361,8 +358,6 @@ def head_too_large() -> ProtocolError:
     """The error for a head that exceeds its limit."""
     return ProtocolError("the head is too large, or has too many headers", status=431, detail="http1.headers_too_large")
 
-
-# Path normalisation: routing, policies and the forwarded request use the same form of a path.
 
 MODES: Final = ("NONE", "BASE", "MERGE_SLASHES", "DECODE_AND_MERGE_SLASHES")
 

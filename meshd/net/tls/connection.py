@@ -34,8 +34,6 @@ from meshd.net.address import Address
 from meshd.net.tls.context import VerifyingSslContext
 from meshd.net.tls.subject import render
 
-# TLS over any connection, with OpenSSL's memory BIOs.
-
 KIB: Final = 1024
 SECONDS: Final = 1.0
 
@@ -115,7 +113,6 @@ class TlsConnection:
 
     @property
     def truncated(self) -> bool:
-        """See ``Connection.truncated``."""
         return self._truncated
 
     async def receive(self) -> bytes:
@@ -132,7 +129,6 @@ class TlsConnection:
             self._feed(await self._transport.receive())
 
     def receive_nowait(self) -> bytes | None:
-        """See ``Connection.receive_nowait``."""
         while True:
             data = self._take()
             if data is not None:
@@ -169,12 +165,12 @@ class TlsConnection:
         except ssl.SSLWantReadError:
             self._unread = self._incoming.pending
             if self._outgoing.pending > MAX_UNSENT_ANSWERS:
-                raise self._break(ProtocolError("the peer sent too many TLS key updates", detail="tls_flood")) from None
+                raise self._fail(ProtocolError("the peer sent too many TLS key updates", detail="tls_flood")) from None
             return None
         except ssl.SSLZeroReturnError:
             data = b""
         except ssl.SSLError as error:
-            raise self._break(_explain(error, "a TLS record")) from error
+            raise self._fail(_explain(error, "a TLS record")) from error
         self._unread = self._incoming.pending
         if not data:
             self._ended = True
@@ -183,12 +179,12 @@ class TlsConnection:
     def _read_more(self, first: bytes) -> bytes:
         """Add further records that have already arrived, because one large piece needs fewer sends."""
         pieces, size = [first], len(first)
-        while size <= RECEIVE_CHUNK - RECORD and (data := self._read_if_sound()):
+        while size <= RECEIVE_CHUNK - RECORD and (data := self._read_record_or_none()):
             pieces.append(data)
             size += len(data)
         return b"".join(pieces)
 
-    def _read_if_sound(self) -> bytes | None:
+    def _read_record_or_none(self) -> bytes | None:
         """The next record that has already arrived.
 
         An error is stored for the next call, so that earlier data is not lost.
@@ -200,7 +196,7 @@ class TlsConnection:
         except MeshdError:
             return None
 
-    def _break(self, error: Exception) -> Exception:
+    def _fail(self, error: Exception) -> Exception:
         self._error = error
         return error
 
@@ -216,7 +212,6 @@ class TlsConnection:
         return len(data)
 
     def holds(self, size: int) -> bool:
-        """See ``Connection.holds``."""
         return self._transport.holds(size + MOST_ADDED)
 
     async def send(self, data: bytes) -> None:
@@ -243,7 +238,7 @@ class TlsConnection:
             try:
                 self._encrypt(data)
             except ssl.SSLError as error:
-                raise self._break(_explain(error, "sending")) from error
+                raise self._fail(_explain(error, "sending")) from error
 
     async def send_eof(self) -> None:
         """See ``Connection.send_eof``: sends close_notify. The transport stays open in both directions."""
@@ -256,7 +251,7 @@ class TlsConnection:
     def _close_notify(self) -> None:
         """Write close_notify into the outgoing BIO. Keep data that has already arrived."""
         kept: list[bytes] = []
-        while data := self._read_if_sound():
+        while data := self._read_record_or_none():
             kept.append(data)
         self._pushed += b"".join(kept)
         self._eof_sent = True
@@ -267,19 +262,15 @@ class TlsConnection:
         self._unread = self._incoming.pending
 
     def unread(self, data: bytes) -> None:
-        """See ``Connection.unread``."""
         self._pushed = data + self._pushed
 
     def forsaken(self) -> bool:
-        """See ``Acknowledged``."""
         return isinstance(self._transport, Acknowledged) and self._transport.forsaken()
 
     def gone(self) -> bool:
-        """See ``Acknowledged``."""
         return isinstance(self._transport, Acknowledged) and self._transport.gone()
 
     def abort(self, error: Exception) -> None:
-        """See ``Connection.abort``."""
         if not self._closed:
             self._end(error)
             self._transport.abort(error)
@@ -305,22 +296,22 @@ class TlsConnection:
         """
         try:
             if not self._closed:
-                await self._say_last_words()
+                await self._send_last_output()
         finally:
             if not self._closed:
                 self._end(trio.ClosedResourceError("this connection was closed"))
             await self._transport.aclose()
 
-    async def _say_last_words(self) -> None:
+    async def _send_last_output(self) -> None:
         if not self._eof_sent and self._error is None:
             self._close_notify()
-        words = self._outgoing.read()
+        output = self._outgoing.read()
         try:
-            if self._transport.holds(len(words)):
-                self._transport.send_nowait(words)
-            elif words:
+            if self._transport.holds(len(output)):
+                self._transport.send_nowait(output)
+            elif output:
                 with trio.move_on_after(LAST_WORDS_TIME):
-                    await self._transport.send(words)
+                    await self._transport.send(output)
         except ConnectionLost:
             # The peer has disconnected and cannot receive it.
             pass
@@ -344,16 +335,16 @@ class TlsConnection:
             except ssl.SSLWantReadError:
                 pass
             except ssl.SSLError as error:
-                raise self._break(_explain(error, "the TLS handshake")) from error
+                raise self._fail(_explain(error, "the TLS handshake")) from error
             else:
                 break
             if self._outgoing.pending:
                 await self._transport.send(self._outgoing.read())
             if received > max_bytes:
-                raise self._break(ProtocolError("the TLS handshake has too many bytes", detail="tls_handshake"))
+                raise self._fail(ProtocolError("the TLS handshake has too many bytes", detail="tls_handshake"))
             data = await self._transport.receive()
             if not data:
-                raise self._break(ConnectionLost("the peer closed the connection during the TLS handshake"))
+                raise self._fail(ConnectionLost("the peer closed the connection during the TLS handshake"))
             received += len(data)
             self._incoming.write(data)
         self._unread = self._incoming.pending
@@ -391,8 +382,6 @@ def _explain(error: ssl.SSLError, during: str) -> Exception:
         f"{during} failed: {reason}", detail="tls_handshake" if "handshake" in during else "tls_record"
     )
 
-
-# Starts TLS on a connection as server or client, and checks the peer.
 
 MAX_HANDSHAKE_BYTES: Final = 128 * KIB
 """Maximum bytes that a peer may send before the end of the handshake. OpenSSL accepts certificate lists of 100 KiB."""
@@ -465,7 +454,7 @@ async def wrap_client(
     TLS 1.3, the server may still refuse the client's certificate after the handshake. Then the first ``receive``
     raises ``TlsAlert``.
     """
-    server_hostname = _shown(server_hostname or "")
+    server_hostname = _certificate_host(server_hostname or "")
     if context.check_hostname and not server_hostname:
         # ``wrap_socket`` refuses this, but ``wrap_bio`` would silently check nothing.
         connection.close()
@@ -480,7 +469,7 @@ async def wrap_client(
     return tls
 
 
-def _shown(name: str) -> str:
+def _certificate_host(name: str) -> str:
     """A host name as in certificates: without a final dot (RFC 6066, section 3), or an address without its zone."""
     return name.partition("%")[0] if ":" in name else name.removesuffix(".")
 
@@ -508,7 +497,7 @@ def _describe(peer: ssl.SSLObject, identity: str, server_name: str, local_uri: s
     """The result of a finished handshake."""
     cipher = peer.cipher()
     verified = peer.context.verify_mode != ssl.CERT_NONE
-    shown: dict[str, Any] = (peer.getpeercert() or {}) if verified else {}
+    certificate: dict[str, Any] = (peer.getpeercert() or {}) if verified else {}
     return TlsInfo(
         version=peer.version() or "",
         cipher=cipher[0] if cipher else "",
@@ -517,7 +506,7 @@ def _describe(peer: ssl.SSLObject, identity: str, server_name: str, local_uri: s
         peer_uri=identity,
         peer_certificate=(peer.getpeercert(binary_form=True) or b"") if verified else b"",
         local_uri=local_uri,
-        peer_subject=render(shown.get("subject", ())),
-        peer_dns=tuple(name for kind, name in shown.get("subjectAltName", ()) if kind == "DNS"),
-        peer_uris=tuple(name for kind, name in shown.get("subjectAltName", ()) if kind == "URI"),
+        peer_subject=render(certificate.get("subject", ())),
+        peer_dns=tuple(name for kind, name in certificate.get("subjectAltName", ()) if kind == "DNS"),
+        peer_uris=tuple(name for kind, name in certificate.get("subjectAltName", ()) if kind == "URI"),
     )

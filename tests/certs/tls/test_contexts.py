@@ -17,7 +17,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls import contexts as contexts_module
 from meshd.certs.tls.contexts import Credential, TlsContexts, TlsSettings, mesh_context
-from meshd.certs.tls.peers import _carries, verify_names, verify_spiffe
+from meshd.certs.tls.peers import _matches, verify_names, verify_spiffe
 from meshd.certs.tls.servers import gateway_server
 from meshd.errors import ConfigError, IdentityError, MeshdError
 from meshd.net.memory import memory_pair
@@ -484,7 +484,7 @@ async def test_names_are_compared_by_what_they_mean(ca, clock, wanted, carried):
 
 def test_an_address_that_cannot_be_read_is_nobodys():
     """Python shows a broken one as ``<invalid>``."""
-    assert not _carries("IP Address", "<invalid>", frozenset({"<invalid>", "x"}))
+    assert not _matches("IP Address", "<invalid>", frozenset({"<invalid>", "x"}))
 
 
 async def test_a_server_that_signed_for_itself_can_be_pinned(clock):

@@ -53,7 +53,7 @@ async def test_a_child_that_fails(command: tuple[str, ...], why: str) -> None:
 
 async def test_a_child_that_hangs_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(keygen, "CHILD_DEADLINE", 0.05)
-    monkeypatch.setattr(keygen, "CHILD_FAREWELL", 0.05)
+    monkeypatch.setattr(keygen, "EXIT_TIMEOUT", 0.05)
     async with ChildKeyMaker((sys.executable, "-c", "import time; time.sleep(100)")).session() as keys:
         with pytest.raises(IdentityError, match="did not respond within"):
             await keys.make()
@@ -62,7 +62,7 @@ async def test_a_child_that_hangs_is_killed(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 async def test_cancelling_leaves_no_child(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(keygen, "CHILD_FAREWELL", 0.05)
+    monkeypatch.setattr(keygen, "EXIT_TIMEOUT", 0.05)
     with trio.move_on_after(0.1):
         async with ChildKeyMaker((sys.executable, "-c", "import time; time.sleep(100)")).session() as keys:
             await keys.make()

@@ -169,7 +169,7 @@ async def test_a_watch_leaves_a_server_that_has_lost_its_cluster(
         gateway.leader = False
         gateway.changed.set()
         await trio.sleep(1)
-        assert client._at == 1, "the watch continues at the other server"
+        assert client._current == 1, "the watch continues at the other server"
         assert await client.get("a") == (None, 7)
         nursery.cancel_scope.cancel()
     assert found == []

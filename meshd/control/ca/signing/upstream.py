@@ -34,7 +34,7 @@ from meshd.control.ca.signing.vault import VaultAt
 from meshd.errors import ConfigError, IdentityError, MeshdError
 from meshd.net.backoff import Backoff
 from meshd.net.clients.http import ClientContext, ServiceClient
-from meshd.net.clients.service import PASSING, Limits, Service, ServiceError, Trust
+from meshd.net.clients.service import TEMPORARY_STATUSES, Limits, Service, ServiceError, Trust
 from meshd.text import NotText, read_text
 
 # A CA above the mesh's own.
@@ -252,7 +252,7 @@ class Renewal:
 MINUTES = 60.0
 LEAST_PAUSE, MOST_PAUSE = 1 * MINUTES, 24 * 60 * MINUTES
 """The time between two renewals of a token."""
-PASSING_AT_VAULT = PASSING | {412, 500}
+PASSING_AT_VAULT = TEMPORARY_STATUSES | {412, 500}
 """After a login, a server that does not know the new token yet responds with 412 ("Vault Eventual Consistency"). During
 a change of the active server, the others respond with 500."""
 LIMITS = Limits(tries=8, pauses=Backoff(first=0.5, most=2.0))

@@ -50,8 +50,6 @@ from meshd.net.http.limits import HttpLimits, InformationalLimit
 from meshd.net.http.validation import head_too_large
 from meshd.net.tcp import SocketConnection
 
-# One exchange of an HTTP/1.1 client connection: writes the request, reads the response.
-
 # Rewrites and the configuration may change targets and authorities after the first check. The result must still be a
 # single request line and a single Host header.
 _START: Final = re.compile(rb"[-!#$%&'*+.^_`|~0-9A-Za-z]++ [!-~]++ HTTP/1\.1\r\nhost: [!-+\--~]*+\r\n")
@@ -105,7 +103,7 @@ def unanswered(cause: str, *, sent: bool) -> NoResponseError:
     return NoResponseError("connection termination", ResponseFlag.UPSTREAM_TERMINATION, cause=cause, sent=sent)
 
 
-async def send_rest(line: H1Transport, rest: bytes) -> None:
+async def send_rest(transport: H1Transport, rest: bytes) -> None:
     """Send the part of a request head and body that the connection did not accept immediately.
 
     A server may respond after it has read the head, and then close the connection. Its response is valid, although
@@ -115,32 +113,32 @@ async def send_rest(line: H1Transport, rest: bytes) -> None:
         UpstreamError: the connection ended, and the server has sent nothing.
     """
     try:
-        await line.connection.send(rest)
+        await transport.connection.send(rest)
     except ConnectionLost as error:
-        if not _has_answered(line):
+        if not _has_answered(transport):
             raise with_cause(unanswered(str(error), sent=True), error) from error
-        line.state = line.state.say_close
+        transport.state = transport.state.closing
 
 
-def _has_answered(line: H1Transport) -> bool:
-    if not line.buffer:
+def _has_answered(transport: H1Transport) -> bool:
+    if not transport.buffer:
         with contextlib.suppress(MeshdError):
-            line.buffer = line.connection.receive_nowait() or b""
-    return bool(line.buffer)
+            transport.buffer = transport.connection.receive_nowait() or b""
+    return bool(transport.buffer)
 
 
 class Heads:
     """Writes and reads the heads of one client connection. Repeated heads are not checked again.
 
     Args:
-        line: The connection.
+        transport: The connection.
         limits: The limits for responses.
     """
 
-    __slots__ = ("_authority", "_counts_lines", "_last", "_limits", "_line", "_method", "_start", "_template")
+    __slots__ = ("_authority", "_counts_lines", "_last", "_limits", "_method", "_start", "_template", "_transport")
 
-    def __init__(self, line: H1Transport, limits: HttpLimits) -> None:
-        self._line = line
+    def __init__(self, transport: H1Transport, limits: HttpLimits) -> None:
+        self._transport = transport
         self._limits = limits
         # The strict grammar has its own limits; larger ones need the general parser.
         self._counts_lines = limits.max_headers < parser.MAX_HEADERS
@@ -173,7 +171,7 @@ class Heads:
         last, limits = self._last, self._limits
         kept = last.head
         if kept is not None and data.startswith(last.raw) and request.method == last.method:
-            self._line.buffer = data[len(last.raw) :]
+            self._transport.buffer = data[len(last.raw) :]
             return kept.copy(), last.framing, last.keep_alive
         end = data.find(b"\r\n\r\n", 0, limits.max_response_head) + 4
         if end < 4:
@@ -190,16 +188,16 @@ class Heads:
             if read is None:
                 return None
             head, framing, keep_alive = read
-            template.note(raw, method, head, framing, keep_alive=keep_alive)
-        self._line.buffer = data[end:]
-        last.note(raw, head, framing=framing, keep_alive=keep_alive, method=method)
+            template.remember(raw, method, head, framing, keep_alive=keep_alive)
+        self._transport.buffer = data[end:]
+        last.remember(raw, head, framing=framing, keep_alive=keep_alive, method=method)
         return head, framing, keep_alive
 
     async def read(self, data: bytes, request: RequestHead) -> tuple[ResponseHead, int, bool]:
         """The response head at the beginning of ``data``, whatever its form is."""
         limits = self._limits
         try:
-            raw = await self._line.receive_head(data, limit=limits.max_response_head)
+            raw = await self._transport.receive_head(data, limit=limits.max_response_head)
         except ProtocolError as refused:
             refused.status = 502
             raise
@@ -214,7 +212,7 @@ class H1ClientStream:
     """One exchange (``ClientStream``). Created by ``H1ClientConnection.open``; ended by ``finish``.
 
     Args:
-        line: The connection, which also has the state of the exchange.
+        transport: The connection, which also has the state of the exchange.
         heads: Writes and reads the heads.
         limits: The limits for responses.
         release: Called once, when the exchange no longer uses the connection.
@@ -224,46 +222,47 @@ class H1ClientStream:
         "_encoder",
         "_heads",
         "_limits",
-        "_line",
         "_release",
         "_request",
+        "_transport",
         "body",
         "connection",
         "request_bytes_sent",
     )
 
-    def __init__(self, line: H1Transport, heads: Heads, limits: HttpLimits, release: Callable[[], None]) -> None:
-        self._line = line
+    def __init__(self, transport: H1Transport, heads: Heads, limits: HttpLimits, release: Callable[[], None]) -> None:
+        self._transport = transport
         self._heads = heads
         self._limits = limits
         self._release: Callable[[], None] | None = release
         self._request: RequestHead | None = None
         self._encoder: Encoder | None = None
-        self.connection = line.connection
+        self.connection = transport.connection
         self.body: H1Body | LengthBody | WholeBody | NoBody = NO_BODY_HERE
         self.request_bytes_sent = False
 
     async def send_head(self, head: RequestHead, data: bytes = b"", *, end: bool) -> None:
-        """See ``ClientStream``."""
         self._request = head
-        line = self._line
+        transport = self._transport
         start = self._heads.start_of(head)
         if end and not data and head.length == 0:
             message = render_request(head, start)
         else:
             encoder = self._encoder = self._encoder_for(head)
             message = render_request(head, start, encoder.encode(data, end=end))
-        line.state = line.state.offer if head.upgrade or head.method == b"CONNECT" else line.state.request
+        transport.state = (
+            transport.state.offer if head.upgrade or head.method == b"CONNECT" else transport.state.request
+        )
         try:
-            sent = line.connection.send_nowait(message)
+            sent = transport.connection.send_nowait(message)
         except ConnectionLost as error:
             # The connection had already ended, so nothing was sent.
             raise with_cause(unanswered(str(error), sent=False), error) from error
         self.request_bytes_sent = True
         if sent < len(message):
-            await send_rest(line, message[sent:])
+            await send_rest(transport, message[sent:])
         if end:
-            line.state = line.state.end_request
+            transport.state = transport.state.end_request
 
     def _encoder_for(self, head: RequestHead) -> Encoder:
         if head.upgrade or head.method == b"CONNECT":
@@ -272,27 +271,25 @@ class H1ClientStream:
         return ChunkedEncoder() if head.length is None else LengthEncoder(head.length)
 
     async def send(self, data: bytes, *, end: bool = False) -> None:
-        """See ``ClientStream``."""
-        line, encoder = self._line, self._encoder
+        transport, encoder = self._transport, self._encoder
         assert encoder is not None, "send after send_head(end=False)"
-        assert line.state.requesting, "send after the end"
+        assert transport.state.requesting, "send after the end"
         wire = encoder.encode(data, end=end)
         if wire:
             await self._send(wire)
         if end:
-            if line.state is SWITCHED:
+            if transport.state is SWITCHED:
                 await self.connection.send_eof()
-            line.state = line.state.end_request
+            transport.state = transport.state.end_request
 
     async def send_trailers(self, trailers: Headers) -> None:
-        """See ``ClientStream``."""
-        line, encoder = self._line, self._encoder
+        transport, encoder = self._transport, self._encoder
         assert encoder is not None, "send_trailers after send_head(end=False)"
-        assert line.state.requesting, "send_trailers after the end"
+        assert transport.state.requesting, "send_trailers after the end"
         wire = encoder.encode_trailers(trailers)
         if wire:
             await self._send(wire)
-        line.state = line.state.end_request
+        transport.state = transport.state.end_request
 
     async def _send(self, wire: bytes) -> None:
         try:
@@ -318,21 +315,20 @@ class H1ClientStream:
         return size
 
     async def receive_head(self, informed: InformationalReceiver | None = None) -> ResponseHead:
-        """See ``ClientStream``."""
         request = self._request
         assert request is not None, "receive_head after send_head"
-        line, heads = self._line, self._heads
+        transport, heads = self._transport, self._heads
         informational: InformationalLimit | None = None
         while True:
-            heard = informational is not None
+            responded = informational is not None
             data = b""
             try:
-                data = line.buffer or await line.connection.receive()
+                data = transport.buffer or await transport.connection.receive()
                 read = (heads.read_ordinary(data, request) or await heads.read(data, request)) if data else None
             except ConnectionLost as error:
-                raise with_cause(self._over(str(error), heard=bool(data) or heard), error) from error
+                raise with_cause(self._ended_error(str(error), responded=bool(data) or responded), error) from error
             if read is None:
-                raise self._over("the server closed the connection without a response", heard=heard)
+                raise self._ended_error("the server closed the connection without a response", responded=responded)
             head = read[0]
             status = head.status
             if status == 101 or (request.method == b"CONNECT" and 200 <= status < 300):
@@ -344,67 +340,62 @@ class H1ClientStream:
             if informed is not None:
                 await informed.send_informational(head)
 
-    def _over(self, cause: str, *, heard: bool) -> UpstreamError:
-        return (terminated if heard else unanswered)(cause, sent=self.request_bytes_sent)
+    def _ended_error(self, cause: str, *, responded: bool) -> UpstreamError:
+        return (terminated if responded else unanswered)(cause, sent=self.request_bytes_sent)
 
     def begin(self, head: ResponseHead, framing: int, *, keep_alive: bool) -> ResponseHead:
         """The final response head has arrived, and its body follows."""
-        line = self._line
-        line.state = line.state.respond
+        transport = self._transport
+        transport.state = transport.state.respond
         if not keep_alive:
-            line.state = line.state.say_close
+            transport.state = transport.state.closing
         if framing != NO_BODY:
             self.body = self._body(head, framing)
         return head
 
-    def follow(self, head: RequestHead, answer: bytes) -> None:
-        """Continue after ``fetch`` has sent a request; ``answer`` is the body of its response."""
+    def follow(self, head: RequestHead, body: bytes) -> None:
+        """Continue after ``fetch`` has sent a request; ``body`` is the body of its response."""
         self._request = head
-        self.request_bytes_sent = self._line.state is not BEGUN
-        if answer:
-            self.body = WholeBody(answer)
+        self.request_bytes_sent = self._transport.state is not BEGUN
+        if body:
+            self.body = WholeBody(body)
 
     def _body(self, head: ResponseHead, framing: int) -> H1Body | LengthBody | WholeBody:
         if framing == LENGTH:
-            line, length = self._line, head.length or 0
-            data = line.buffer
+            transport, length = self._transport, head.length or 0
+            data = transport.buffer
             if len(data) == length:
-                line.buffer = b""
+                transport.buffer = b""
                 return WholeBody(data)
-            return LengthBody(line, length)
-        return H1Body(self._line, ChunkedDecoder(self._limits) if framing == CHUNKED else UntilCloseDecoder())
+            return LengthBody(transport, length)
+        return H1Body(self._transport, ChunkedDecoder(self._limits) if framing == CHUNKED else UntilCloseDecoder())
 
     def _begin_tunnel(self, request: RequestHead, head: ResponseHead) -> ResponseHead:
         if request.method != b"CONNECT" and (not request.upgrade or head.upgrade != request.upgrade):
             raise ProtocolError(
                 "the server changed the protocol without a request for it", status=502, detail="http1.codec_error"
             )
-        line = self._line
-        line.state = line.state.switch
+        transport = self._transport
+        transport.state = transport.state.switch
         self._encoder = PlainEncoder()
-        self.body = H1Body(line, UntilCloseDecoder())
+        self.body = H1Body(transport, UntilCloseDecoder())
         return head
 
     def abort(self, error: Exception) -> None:
-        """See ``ClientStream``."""
         if self._release is not None:
             # Otherwise the connection may already belong to another exchange.
-            self._line.abort(error)
+            self._transport.abort(error)
 
     def finish(self) -> None:
-        """See ``ClientStream``."""
         release, self._release = self._release, None
         if release is None:
             return
-        line, body = self._line, self.body
+        transport, body = self._transport, self.body
         if not body.ended and body.all_here():
             body.receive_nowait()
-        if body.ended and line.state.responding:
-            line.state = line.state.end_response
+        if body.ended and transport.state.responding:
+            transport.state = transport.state.end_response
         release()
-
-
-# HTTP/1.1 as a client: one exchange at a time, on a connection that is reused only after a clean end.
 
 
 class H1ClientConnection:
@@ -417,7 +408,17 @@ class H1ClientConnection:
         limits: The limits for responses.
     """
 
-    __slots__ = ("_heads", "_limits", "_line", "_now", "_stream", "connection", "idle_since", "protocol", "requests")
+    __slots__ = (
+        "_heads",
+        "_limits",
+        "_now",
+        "_stream",
+        "_transport",
+        "connection",
+        "idle_since",
+        "protocol",
+        "requests",
+    )
 
     def __init__(self, connection: Connection, *, limits: HttpLimits | None = None) -> None:
         self.connection = connection
@@ -426,40 +427,37 @@ class H1ClientConnection:
         self._now = trio.lowlevel.current_clock().current_time
         self.idle_since = self._now()
         self._limits = limits = limits or HttpLimits()
-        self._line = line = H1Transport(connection)
-        self._heads = Heads(line, limits)
+        self._transport = transport = H1Transport(connection)
+        self._heads = Heads(transport, limits)
         self._stream: H1ClientStream | None = None
         """The running exchange, unless ``fetch`` runs it alone."""
 
     def is_available(self) -> bool:
         """See ``ClientConnection``. A free connection with unexpected data is closed."""
-        if self._line.state is not IDLE:
+        if self._transport.state is not IDLE:
             return False
         try:
-            unasked = self.connection.receive_nowait()
+            unexpected = self.connection.receive_nowait()
         except Exception:  # noqa: BLE001 - whatever it is, this connection cannot be used
-            unasked = b""
-        if unasked is None:
+            unexpected = b""
+        if unexpected is None:
             return True
         self.close()
         return False
 
     def is_idle(self) -> bool:
-        """See ``ClientConnection``."""
-        return self._line.state in (IDLE, CLOSED)
+        return self._transport.state in (IDLE, CLOSED)
 
     def is_closed(self) -> bool:
-        """See ``ClientConnection``."""
-        return self._line.state in (CUT, CLOSED) or (self._line.state is IDLE and not self.is_available())
+        return self._transport.state in (CUT, CLOSED) or (self._transport.state is IDLE and not self.is_available())
 
     def open(self) -> H1ClientStream:
-        """See ``ClientConnection``."""
-        self._line.state = self._line.state.begin
+        self._transport.state = self._transport.state.begin
         self.requests += 1
         return self._make_stream()
 
     def _make_stream(self) -> H1ClientStream:
-        stream = self._stream = H1ClientStream(self._line, self._heads, self._limits, self.release)
+        stream = self._stream = H1ClientStream(self._transport, self._heads, self._limits, self.release)
         return stream
 
     async def fetch(
@@ -477,17 +475,16 @@ class H1ClientConnection:
 
         Returns:
             The response head, and the whole body or the stream with the rest of it. Without a stream, the caller must
-            call
-            ``release()`` or continue with ``adopt``.
+            call ``release()`` or continue with ``adopt``.
 
         Raises:
             MeshdError: as ``ClientStream`` does; ``adopt(head).finish()`` then ends the exchange.
         """
-        connection, line, heads = self.connection, self._line, self._heads
-        line.state = line.state.begin
+        connection, transport, heads = self.connection, self._transport, self._heads
+        transport.state = transport.state.begin
         self.requests += 1
         message = render_request(head, heads.start_of(head), data)
-        line.state = line.state.whole_request
+        transport.state = transport.state.whole_request
         try:
             sent = connection.send_nowait(message)
         except ConnectionLost as error:
@@ -495,20 +492,20 @@ class H1ClientConnection:
             raise with_cause(unanswered(str(error), sent=False), error) from error
         try:
             if sent < len(message):
-                await send_rest(line, message[sent:])
-            received = line.buffer or await connection.receive()
+                await send_rest(transport, message[sent:])
+            received = transport.buffer or await connection.receive()
         except ConnectionLost as error:
             raise with_cause(unanswered(str(error), sent=True), error) from error
         read = heads.read_ordinary(received, head) if received else None
         if read is not None:
             response, framing, keep_alive = read
-            rest = line.buffer
+            rest = transport.buffer
             if keep_alive and (len(rest) == response.length if framing == LENGTH else framing == NO_BODY and not rest):
-                line.buffer = b""
-                line.state = line.state.whole_response
+                transport.buffer = b""
+                transport.state = transport.state.whole_response
                 return response, rest if framing == LENGTH else b"", None
         elif received:
-            line.buffer = received
+            transport.buffer = received
         stream = self.adopt(head)
         return (
             (
@@ -520,23 +517,22 @@ class H1ClientConnection:
             stream,
         )
 
-    def adopt(self, head: RequestHead, answer: bytes = b"") -> H1ClientStream:
-        """The exchange that ``fetch`` has begun, as a stream; ``answer`` is the body from ``fetch``."""
+    def adopt(self, head: RequestHead, body: bytes = b"") -> H1ClientStream:
+        """The exchange that ``fetch`` has begun, as a stream; ``body`` is the body from ``fetch``."""
         stream = self._stream
         if stream is None:
             stream = self._make_stream()
-            stream.follow(head, answer)
+            stream.follow(head, body)
         return stream
 
     def abort(self, error: Exception) -> None:
         """End the exchange that runs in ``fetch``, which then raises ``error``."""
-        self._line.abort(error)
+        self._transport.abort(error)
 
     def close(self) -> None:
-        """See ``ClientConnection``."""
-        line = self._line
-        before, line.state = line.state, line.state.close
-        if line.state is CLOSED:
+        transport = self._transport
+        before, transport.state = transport.state, transport.state.close
+        if transport.state is CLOSED:
             self.connection.close()
         else:
             self.connection.abort(terminated("this side closed the connection", sent=before is not BEGUN))
@@ -544,12 +540,12 @@ class H1ClientConnection:
     def release(self) -> None:
         """The exchange is over. Called by its stream, or by the caller of ``fetch``."""
         self._stream = None
-        line = self._line
-        line.state = line.state.let_go
-        if line.state is IDLE and not line.buffer:
+        transport = self._transport
+        transport.state = transport.state.release
+        if transport.state is IDLE and not transport.buffer:
             self.idle_since = self._now()
         else:
             self.close()
 
     def __repr__(self) -> str:
-        return f"<H1ClientConnection {self.connection.peer} {self._line.state} {self.requests} requests>"
+        return f"<H1ClientConnection {self.connection.peer} {self._transport.state} {self.requests} requests>"

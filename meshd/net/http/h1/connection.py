@@ -27,8 +27,6 @@ from meshd.net.http.validation import head_too_large, refuse_start
 from meshd.net.tcp import SocketConnection
 from meshd.net.timers import Timer, Timers
 
-# One HTTP/1.1 connection, shared by its codec, the running exchange and the bodies of that exchange.
-
 SLICE: Final = 256 * KIB
 """Bytes that a client must read within one idle timeout. By default this is less than a kilobyte a second."""
 
@@ -53,9 +51,9 @@ class ConnectionDeadlines:
         self._timers = timers
         self._shortest = shortest
         self._expired: Callable[[], None] | None = expired
-        self._timer: Timer | None = timers.after(shortest, self._look)
+        self._timer: Timer | None = timers.after(shortest, self._check)
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         now = self.now()
         due = min(self.reading, self.writing)
         if due <= now:
@@ -63,7 +61,7 @@ class ConnectionDeadlines:
             self._timer = None
             self._expired()
             return
-        self._timer = self._timers.at(min(due, now + self._shortest), self._look)
+        self._timer = self._timers.at(min(due, now + self._shortest), self._check)
 
     def after(self, seconds: float, callback: Callable[[], None]) -> None:
         """Call ``callback`` after this number of seconds, even when the connection has ended by then."""
@@ -87,17 +85,17 @@ class H1Transport:
 
     Args:
         connection: Connected, after the TLS handshake.
-        patience: The deadlines of a server. For a client, the code that sends the request sets the deadline.
+        deadlines: The deadlines of a server. For a client, the code that sends the request sets the deadline.
         stream_idle: Maximum seconds to wait for data of a body.
         send_timeout: Seconds in which the peer must accept ``SLICE`` bytes.
     """
 
-    __slots__ = ("_send_timeout", "_stream_idle", "buffer", "connection", "patience", "state")
+    __slots__ = ("_send_timeout", "_stream_idle", "buffer", "connection", "deadlines", "state")
 
     def __init__(
         self,
         connection: Connection,
-        patience: ConnectionDeadlines | None = None,
+        deadlines: ConnectionDeadlines | None = None,
         *,
         stream_idle: float = math.inf,
         send_timeout: float = math.inf,
@@ -106,7 +104,7 @@ class H1Transport:
         self.state: State = IDLE
         """See ``net/http/h1/states.py``."""
         self.buffer = b""
-        self.patience = patience
+        self.deadlines = deadlines
         self._stream_idle = stream_idle
         self._send_timeout = send_timeout
 
@@ -116,14 +114,14 @@ class H1Transport:
         if data:
             self.buffer = b""
             return data
-        patience = self.patience
-        if patience is None:
+        deadlines = self.deadlines
+        if deadlines is None:
             return await self.connection.receive()
-        patience.reading = patience.now() + self._stream_idle
+        deadlines.reading = deadlines.now() + self._stream_idle
         try:
             return await self.connection.receive()
         finally:
-            patience.reading = math.inf
+            deadlines.reading = math.inf
 
     async def receive_head(self, data: bytes, *, limit: int, check: Callable[[bytes], None] | None = None) -> bytes:
         """The head at the beginning of ``data``. The data after it is stored.
@@ -159,35 +157,35 @@ class H1Transport:
 
     async def send(self, wire: bytes) -> None:
         """Send all data, within the deadlines for a client that does not read."""
-        patience = self.patience
-        if patience is None:
+        deadlines = self.deadlines
+        if deadlines is None:
             await self.connection.send(wire)
             return
         try:
             # A large response to a slow client is sent in slices, because the deadline applies to each slice.
             for at in range(0, len(wire), SLICE):
-                patience.writing = patience.now() + self._send_timeout
+                deadlines.writing = deadlines.now() + self._send_timeout
                 await self.connection.send(wire[at : at + SLICE])
         finally:
-            self._sent(patience)
+            self._sent(deadlines)
 
     async def splice(self, pipe: int, size: int) -> None:
         """Send this number of bytes from a pipe. At most one slice."""
-        connection, patience = self.connection, self.patience
+        connection, deadlines = self.connection, self.deadlines
         assert isinstance(connection, SocketConnection), "see net/http/relay.py"
-        assert patience is not None, "a client's stream does it by itself"
-        patience.writing = patience.now() + self._send_timeout
+        assert deadlines is not None, "a client's stream does it by itself"
+        deadlines.writing = deadlines.now() + self._send_timeout
         try:
             while size:
                 size -= await connection.splice_from(pipe, size)
         finally:
-            self._sent(patience)
+            self._sent(deadlines)
 
-    def _sent(self, patience: ConnectionDeadlines) -> None:
-        patience.writing = math.inf
-        if patience.reading < math.inf:
+    def _sent(self, deadlines: ConnectionDeadlines) -> None:
+        deadlines.writing = math.inf
+        if deadlines.reading < math.inf:
             # A body or tunnel is idle only if neither side sends data.
-            patience.reading = patience.now() + self._stream_idle
+            deadlines.reading = deadlines.now() + self._stream_idle
 
     def abort(self, error: Exception) -> None:
         """Abort the running exchange and its connection."""
@@ -196,8 +194,6 @@ class H1Transport:
         self.connection.abort(error)
 
 
-# Bodies that arrive on an HTTP/1.1 connection, without their framing.
-
 PIECES_PER_TURN: Final = 64
 """Number of pieces that are read without waiting before other tasks run."""
 
@@ -205,12 +201,12 @@ PIECES_PER_TURN: Final = 64
 class H1Body:
     """An arriving body (``Body``). A decoder removes its framing. Created by the codecs for each message."""
 
-    __slots__ = ("_before", "_decoder", "_line", "_pieces", "ended", "received", "trailers")
+    __slots__ = ("_before", "_decoder", "_pieces", "_transport", "ended", "received", "trailers")
 
     def __init__(
-        self, line: H1Transport, decoder: Decoder, before: Callable[[], Awaitable[None]] | None = None
+        self, transport: H1Transport, decoder: Decoder, before: Callable[[], Awaitable[None]] | None = None
     ) -> None:
-        self._line = line
+        self._transport = transport
         self._decoder = decoder
         self._before = before
         self._pieces = 0
@@ -220,17 +216,16 @@ class H1Body:
         self.trailers: Headers | None = None
 
     async def receive(self) -> bytes:
-        """See ``Body``."""
-        line = self._line
+        transport = self._transport
         while not self.ended:
             if self._before is not None:
                 before, self._before = self._before, None
-                if not line.buffer:
+                if not transport.buffer:
                     await before()
             self._pieces += 1
             if not self._pieces % PIECES_PER_TURN:
                 await trio.lowlevel.checkpoint()
-            data = await line.receive()
+            data = await transport.receive()
             if not data:
                 self._feed_end()
                 break
@@ -241,10 +236,10 @@ class H1Body:
 
     def receive_nowait(self) -> bytes:
         """See ``Body``. Only returns data that was already received."""
-        line = self._line
-        if self.ended or not line.buffer:
+        transport = self._transport
+        if self.ended or not transport.buffer:
             return b""
-        data, line.buffer = line.buffer, b""
+        data, transport.buffer = transport.buffer, b""
         return self._feed(data)
 
     def _feed(self, data: bytes) -> bytes:
@@ -254,12 +249,12 @@ class H1Body:
         if decoder.ended:
             self.ended = True
             self.trailers = decoder.trailers
-            self._line.buffer = decoder.rest
+            self._transport.buffer = decoder.rest
         return piece
 
     def _feed_end(self) -> None:
         decoder = self._decoder
-        if isinstance(decoder, UntilCloseDecoder) and self._line.connection.truncated:
+        if isinstance(decoder, UntilCloseDecoder) and self._transport.connection.truncated:
             raise ConnectionLost("the connection ended without a TLS close_notify, so the body may be incomplete")
         decoder.feed_end()
         self.ended = True
@@ -273,16 +268,18 @@ class LengthBody:
     """A body with a declared length (``Body``). Most bodies are of this kind, so it needs no separate decoder.
 
     Args:
-        line: The connection.
+        transport: The connection.
         length: The length in bytes, at least one.
         before: Called once before the first wait for data.
     """
 
-    __slots__ = ("_before", "_line", "_pieces", "ended", "received", "remaining")
+    __slots__ = ("_before", "_pieces", "_transport", "ended", "received", "remaining")
     trailers: Headers | None = None
 
-    def __init__(self, line: H1Transport, length: int, before: Callable[[], Awaitable[None]] | None = None) -> None:
-        self._line = line
+    def __init__(
+        self, transport: H1Transport, length: int, before: Callable[[], Awaitable[None]] | None = None
+    ) -> None:
+        self._transport = transport
         self._before = before
         self._pieces = 0
         self.ended = False
@@ -292,32 +289,31 @@ class LengthBody:
     @property
     def connection(self) -> Connection:
         """The connection of the body."""
-        return self._line.connection
+        return self._transport.connection
 
     async def receive(self) -> bytes:
-        """See ``Body``."""
         if self.ended:
             return b""
-        line = self._line
+        transport = self._transport
         if self._before is not None:
             before, self._before = self._before, None
-            if not line.buffer:
+            if not transport.buffer:
                 await before()
         self._pieces += 1
         if not self._pieces % PIECES_PER_TURN:
             await trio.lowlevel.checkpoint()
-        data = await line.receive()
+        data = await transport.receive()
         if not data:
             raise truncated()
         return self._take(data)
 
     def receive_nowait(self) -> bytes:
         """See ``Body``. Only returns data that was already received."""
-        line = self._line
-        data = line.buffer
+        transport = self._transport
+        data = transport.buffer
         if self.ended or not data:
             return b""
-        line.buffer = b""
+        transport.buffer = b""
         return self._take(data)
 
     def splice_into(self, pipe: int, most: int) -> int | None:
@@ -325,13 +321,13 @@ class LengthBody:
 
         ``receive`` handles the last byte and all failures, because it knows their meaning.
         """
-        line = self._line
+        transport = self._transport
         most = min(most, self.remaining - 1)
-        if line.buffer or most <= 0:
+        if transport.buffer or most <= 0:
             return None
-        assert isinstance(line.connection, SocketConnection), "see net/http/relay.py"
+        assert isinstance(transport.connection, SocketConnection), "see net/http/relay.py"
         try:
-            size = line.connection.splice_into(pipe, most)
+            size = transport.connection.splice_into(pipe, most)
         except Exception:  # noqa: BLE001 - it is raised again by ``receive``
             return None
         if not size:
@@ -345,7 +341,7 @@ class LengthBody:
         if remaining <= 0:
             self.ended = True
             if remaining < 0:
-                self._line.buffer = data[remaining:]
+                self._transport.buffer = data[remaining:]
                 data = data[:remaining]
                 remaining = 0
         self.remaining = remaining
@@ -354,4 +350,4 @@ class LengthBody:
 
     def all_here(self) -> bool:
         """Whether the rest of the body has already arrived."""
-        return self.ended or self.remaining <= len(self._line.buffer)
+        return self.ended or self.remaining <= len(self._transport.buffer)

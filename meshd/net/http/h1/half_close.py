@@ -48,7 +48,6 @@ class PartiallySentConnection:
 
     @property
     def on_hangup(self) -> Callable[[], None] | None:
-        """See ``Connection``."""
         return self.inner.on_hangup
 
     @on_hangup.setter
@@ -57,19 +56,15 @@ class PartiallySentConnection:
 
     @property
     def truncated(self) -> bool:
-        """See ``Connection``."""
         return self.inner.truncated
 
     async def receive(self) -> bytes:
-        """See ``Connection``."""
         return await self.inner.receive()
 
     def receive_nowait(self) -> bytes | None:
-        """See ``Connection``."""
         return self.inner.receive_nowait()
 
     async def send(self, data: bytes) -> None:
-        """See ``Connection``."""
         ahead, self.ahead = self.ahead, 0
         await self.inner.send(data[ahead:])
 
@@ -78,27 +73,21 @@ class PartiallySentConnection:
         return 0 if self.ahead else self.inner.send_nowait(data)
 
     def holds(self, size: int) -> bool:
-        """See ``Connection``."""
         return not self.ahead and self.inner.holds(size)
 
     async def send_eof(self) -> None:
-        """See ``Connection``."""
         await self.inner.send_eof()
 
     def unread(self, data: bytes) -> None:
-        """See ``Connection``."""
         self.inner.unread(data)
 
     def abort(self, error: Exception) -> None:
-        """See ``Connection``."""
         self.inner.abort(error)
 
     def close(self) -> None:
-        """See ``Connection``."""
         self.inner.close()
 
     async def aclose(self) -> None:
-        """See ``Connection``."""
         await self.inner.aclose()
 
 
@@ -118,66 +107,66 @@ class HalfClosedProbe:
 
     Args:
         stream: The exchange. It is over when it has no ``on_abort`` any more.
-        line: The connection.
-        gone: Called once, when the client has disconnected.
+        transport: The connection.
+        on_disconnect: Called once, when the client has disconnected.
     """
 
-    def __init__(self, stream: Exchange, line: H1Transport, gone: Callable[[], None]) -> None:
+    def __init__(self, stream: Exchange, transport: H1Transport, on_disconnect: Callable[[], None]) -> None:
         self._stream = stream
-        self._line = line
-        self._gone = gone
+        self._transport = transport
+        self._on_disconnect = on_disconnect
         # The whole mutable state: the number of checks.
-        self._asked = 0
-        self._look()
-        self._wait()
+        self._probes = 0
+        self._check()
+        self._schedule_probe()
 
     def _is_over(self) -> bool:
         return self._stream.on_abort is None or self._stream.ended
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         """Report a client that has disconnected. Otherwise wait for the event."""
         if self._is_over():
             return
-        connection = self._line.connection
+        connection = self._transport.connection
         inner = connection.inner if isinstance(connection, PartiallySentConnection) else connection
         if isinstance(inner, Acknowledged) and inner.gone():
-            self._gone()
+            self._on_disconnect()
         else:
             # The end of the stream was already reported, so the next event is a reset.
-            connection.on_hangup = self._look
+            connection.on_hangup = self._check
 
-    def _wait(self) -> None:
-        patience = self._line.patience
-        if patience is not None and self._asked < len(AHEAD) and not self._is_over():
-            patience.after(FIRST_WAIT * 2**self._asked, self._ask)
+    def _schedule_probe(self) -> None:
+        deadlines = self._transport.deadlines
+        if deadlines is not None and self._probes < len(AHEAD) and not self._is_over():
+            deadlines.after(FIRST_WAIT * 2**self._probes, self._probe)
 
-    def _ask(self) -> None:
-        self._look()
+    def _probe(self) -> None:
+        self._check()
         if self._is_over():
             return
         try:
             self._send_ahead()
         except (MeshdError, trio.ClosedResourceError):
-            self._gone()
+            self._on_disconnect()
             return
-        self._asked += 1
-        self._wait()
+        self._probes += 1
+        self._schedule_probe()
 
     def _send_ahead(self) -> None:
-        line, stream = self._line, self._stream
-        if line.patience is None or line.patience.writing != math.inf:
+        transport, stream = self._transport, self._stream
+        if transport.deadlines is None or transport.deadlines.writing != math.inf:
             # Data that is being sent has the same effect.
             return
-        if not line.state.answerable:
+        if not transport.state.answerable:
             if isinstance(stream.encoder, ChunkedEncoder):
-                line.connection.send_nowait(b"0")
+                transport.connection.send_nowait(b"0")
         elif stream.body.ended:
             # Otherwise the code that reads the request will notice the end, and may still use the original connection.
-            begun = (
-                line.connection
-                if isinstance(line.connection, PartiallySentConnection)
-                else PartiallySentConnection(line.connection)
+            partial = (
+                transport.connection
+                if isinstance(transport.connection, PartiallySentConnection)
+                else PartiallySentConnection(transport.connection)
             )
-            if begun.inner.send_nowait(AHEAD[begun.ahead : begun.ahead + 1]):
-                begun.ahead += 1
-                line.connection = stream.connection = begun
+            if partial.inner.send_nowait(AHEAD[partial.ahead : partial.ahead + 1]):
+                partial.ahead += 1
+                transport.connection = stream.connection = partial

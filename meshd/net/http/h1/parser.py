@@ -36,17 +36,15 @@ from meshd.net.http.validation import (
     HOP_BY_HOP,
     keeps_underscored,
     list_members,
-    mend_response,
     refuse_request,
     refuse_response,
     split_target,
+    unfold_response,
 )
 
 if TYPE_CHECKING:
     import h11
 
-
-# A fast parser for ordinary HTTP/1.1 heads: one pass with regular expressions.
 
 MAX_HEADERS: Final = 100
 """Maximum number of header lines in an ordinary head."""
@@ -79,8 +77,8 @@ _SPECIAL: Final = re.compile(
     rb"|(?:host|content-length|transfer-encoding|connection|te|upgrade|expect):"
     rb")"
 )
-# Names with "_" that servers could read as a protected name with "-". The guard refuses or removes them.
-_TWIN: Final = re.compile(
+# Names with "_" that servers could read as a protected name with "-". ``validation.py`` refuses or removes them.
+_UNDERSCORED: Final = re.compile(
     rb"\r\n(?=[^:]*_)(?:content[-_]length:|transfer[-_]encoding:|x[-_](?:forwarded|envoy|meshd)[-_])"
 )
 _WITHOUT_BODY: Final = (204, 304)
@@ -91,7 +89,6 @@ _CHUNKED: Final = 3
 _CONNECTION: Final = 4
 _DROPPED: Final = 5
 _OFFER: Final = 6
-_OFFERED: Final = 7
 _SETTINGS: Final = 8
 _EXPECT: Final = 9
 
@@ -200,7 +197,7 @@ def _read_request(raw: bytes, *, secure: bool) -> tuple[RequestHead, bool] | Non
         else:
             return None
         cuts.append(special.span())
-    if b"_" in lower and _TWIN.search(lower):
+    if b"_" in lower and _UNDERSCORED.search(lower):
         return None
     # The headers that belong to the offer are dropped, because Connection names them.
     if not authority or (_SETTINGS in seen and _OFFER not in seen):
@@ -308,8 +305,6 @@ def _framed(
     return head, framing, keep_alive
 
 
-# Remembers the last ordinary head of a connection, so that an equal one need not be parsed again.
-
 Head = TypeVar("Head", bound=RequestHead | ResponseHead)
 
 
@@ -329,7 +324,7 @@ class LastHead(Generic[Head]):
         self.method = b""
         """The method of the request, for a response."""
 
-    def note(self, raw: bytes, head: Head, *, keep_alive: bool, framing: int = 0, method: bytes = b"") -> None:
+    def remember(self, raw: bytes, head: Head, *, keep_alive: bool, framing: int = 0, method: bytes = b"") -> None:
         """Remember an ordinary head that was parsed."""
         if raw == self.raw and method == self.method:
             self.head = cast("Head", head.copy())
@@ -340,8 +335,6 @@ class LastHead(Generic[Head]):
             self.head = None
             self.method = method
 
-
-# Parses heads with h11 after the guard has checked them. Its result defines the meaning of HTTP/1 heads.
 
 _NEVER_KEPT: Final = HOP_BY_HOP | {b"host", b"content-length", b"expect"}
 
@@ -391,7 +384,7 @@ def parse_request_with_h11(
         length=length,
         scheme=b"https" if secure else b"http",
         version="HTTP/1.0" if old else "HTTP/1.1",
-        upgrade=_wish(fields, options) if length == 0 and not old else b"",
+        upgrade=_requested_upgrade(fields, options) if length == 0 and not old else b"",
         expect_continue=b"expect" in fields and length != 0 and not old,
     )
     keep_alive = b"close" not in options and (not old or b"keep-alive" in options)
@@ -414,13 +407,13 @@ def parse_response_with_h11(raw: bytes, request: RequestHead) -> tuple[ResponseH
     """
     import h11
 
-    raw = mend_response(raw)
+    raw = unfold_response(raw)
     refuse_response(raw)
     connection = h11.Connection(h11.CLIENT, max_incomplete_event_size=len(raw) + 1)
-    asked = [(b"host", b"h")]
+    request_headers = [(b"host", b"h")]
     if request.upgrade:
-        asked += [(b"connection", b"upgrade"), (b"upgrade", request.upgrade)]
-    connection.send(h11.Request(method=request.method, target=b"/", headers=asked))
+        request_headers += [(b"connection", b"upgrade"), (b"upgrade", request.upgrade)]
+    connection.send(h11.Request(method=request.method, target=b"/", headers=request_headers))
     connection.send(h11.EndOfMessage())
     event = _next_event(connection, raw, 502)
     if not isinstance(event, h11.Response | h11.InformationalResponse):
@@ -483,7 +476,7 @@ def _protocols(fields: dict[bytes, list[bytes]], options: set[bytes]) -> list[by
     return list_members(b",".join(fields.get(b"upgrade", ()))) if b"upgrade" in options else []
 
 
-def _wish(fields: dict[bytes, list[bytes]], options: set[bytes]) -> bytes:
+def _requested_upgrade(fields: dict[bytes, list[bytes]], options: set[bytes]) -> bytes:
     """The protocol to which a client wants to change, if it is supported.
 
     Offers to continue with TLS, h2c or other unsupported protocols are ignored, and the request is served normally

@@ -37,8 +37,6 @@ from meshd.net.http.handler import Service
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.validation import head_too_large
 
-# One exchange of an HTTP/1.1 server connection: the response with its framing, informational responses, tunnels.
-
 _STATUS_LINES: Final = {status.value: b"HTTP/1.1 %d %b\r\n" % (status, status.phrase.encode()) for status in HTTPStatus}
 _WHOLE_STATUS_LINES: Final = {
     (status.value, reason): _STATUS_LINES[status.value]
@@ -64,14 +62,14 @@ class H1ServerStream:
     """One exchange (``ServerStream``). Created by the connection for each request; over when its handler returns.
 
     Args:
-        line: The connection, which also has the state of the exchange.
+        transport: The connection, which also has the state of the exchange.
         request: The request head.
     """
 
     __slots__ = (
         "_encoder",
-        "_line",
         "_on_abort",
+        "_transport",
         "body",
         "bytes_sent",
         "connection",
@@ -79,11 +77,11 @@ class H1ServerStream:
         "request",
     )
 
-    def __init__(self, line: H1Transport, request: RequestHead) -> None:
-        self._line = line
+    def __init__(self, transport: H1Transport, request: RequestHead) -> None:
+        self._transport = transport
         self._encoder: Encoder | None = None
         self._on_abort: Callable[[Exception], None] | None = None
-        self.connection = line.connection
+        self.connection = transport.connection
         self.request = request
         self.body: H1Body | LengthBody | NoBody = NO_BODY_HERE
         self.bytes_sent = 0
@@ -91,27 +89,22 @@ class H1ServerStream:
 
     @property
     def response_started(self) -> bool:
-        """See ``ServerStream``."""
-        return not self._line.state.answerable or self._line.state is CUT
+        return not self._transport.state.answerable or self._transport.state is CUT
 
     @property
     def ended(self) -> bool:
-        """See ``ServerStream``."""
-        return not (self._line.state.answerable or self._line.state.responding)
+        return not (self._transport.state.answerable or self._transport.state.responding)
 
     @property
     def aborted(self) -> bool:
-        """See ``ServerStream``."""
-        return self._line.state is CUT
+        return self._transport.state is CUT
 
     @property
     def bytes_received(self) -> int:
-        """See ``ServerStream``."""
         return self.body.received
 
     @property
     def on_abort(self) -> Callable[[Exception], None] | None:
-        """See ``ServerStream``."""
         return self._on_abort
 
     @on_abort.setter
@@ -121,12 +114,12 @@ class H1ServerStream:
             # The connection removes its reference to this exchange when the handler has returned.
             return
         self.connection.on_hangup = self._hung_up
-        line = self._line
-        if not line.buffer:
+        transport = self._transport
+        if not transport.buffer:
             # The end may have arrived before the callback was set.
             data = self.connection.receive_nowait()
             if data:
-                line.buffer = data
+                transport.buffer = data
             elif data is not None:
                 self._hung_up()
 
@@ -136,47 +129,45 @@ class H1ServerStream:
             # Loaded here because few clients do this during a request.
             from meshd.net.http.h1.half_close import HalfClosedProbe
 
-            HalfClosedProbe(self, self._line, self._gone)
+            HalfClosedProbe(self, self._transport, self._disconnected)
 
-    def _gone(self) -> None:
+    def _disconnected(self) -> None:
         callback, self._on_abort = self._on_abort, None
         if callback is not None:
             callback(ConnectionLost("the client disconnected"))
 
     async def send_informational(self, head: ResponseHead) -> None:
-        """See ``ServerStream``."""
         assert 100 <= head.status < 200
         assert head.status != 101
-        assert self._line.state.answerable, "an informational response was sent after the final one"
+        assert self._transport.state.answerable, "an informational response was sent after the final one"
         if self.request.version != "HTTP/1.0":
             await self._inform(b"%b%b\r\n" % (status_line(head), head.headers.render()))
 
     async def send_continue(self) -> None:
         """Send 100 Continue to a client that waits with its body. Called when the body is first read."""
-        if self._line.state.answerable and not self.expectation_forwarded:
+        if self._transport.state.answerable and not self.expectation_forwarded:
             await self._inform(_CONTINUE)
 
     async def _inform(self, wire: bytes) -> None:
         """Send an informational response. Sends nothing while another task sends, for a client that does not read."""
-        patience = self._line.patience
-        if patience is None or patience.writing == math.inf:
-            await self._line.send(wire)
+        deadlines = self._transport.deadlines
+        if deadlines is None or deadlines.writing == math.inf:
+            await self._transport.send(wire)
 
     def _begin_response(self) -> bool:
         """Record that the final head is about to be sent. Returns whether another request may follow."""
-        line = self._line
-        if line.state.requesting:
+        transport = self._transport
+        if transport.state.requesting:
             if self.body.ended:
-                line.state = line.state.end_request
+                transport.state = transport.state.end_request
             elif not self.body.all_here():
                 # Nobody may read the rest of the request. Then the start of the next one would be unknown.
-                line.state = line.state.say_close
-        line.state = state = line.state.respond
+                transport.state = transport.state.closing
+        transport.state = state = transport.state.respond
         return not state.last
 
     async def respond(self, head: ResponseHead, data: bytes = b"", *, end: bool) -> None:
-        """See ``ServerStream``."""
-        assert self._line.state.answerable, "a request can have only one response"
+        assert self._transport.state.answerable, "a request can have only one response"
         start = _WHOLE_STATUS_LINES.get((head.status, head.reason))
         request = self.request
         if (
@@ -186,28 +177,28 @@ class H1ServerStream:
             or request.version != "HTTP/1.1"
             or request.method in _ODD_METHODS
         ):
-            await self._respond_piecemeal(head, data, end=end)
+            await self._respond_general(head, data, end=end)
             return
         # The most frequent case: the response is one complete message.
         end_of_head = b"\r\n" if self._begin_response() else b"connection: close\r\n\r\n"
-        line = self._line
+        transport = self._transport
         wire = b"".join((start, head.headers.block, b"content-length: %d\r\n" % len(data), end_of_head, data))
         if len(wire) > SLICE:
-            await line.send(wire)
+            await transport.send(wire)
         else:
             # Nearly always the connection accepts all data immediately, and no deadline is needed.
             sent = self.connection.send_nowait(wire)
             if sent < len(wire):
-                await line.send(wire[sent:])
+                await transport.send(wire[sent:])
         self.bytes_sent = len(data)
-        line.state = line.state.end_response
+        transport.state = transport.state.end_response
 
-    async def _respond_piecemeal(self, head: ResponseHead, data: bytes, *, end: bool) -> None:
+    async def _respond_general(self, head: ResponseHead, data: bytes, *, end: bool) -> None:
         """Send a response of any other form."""
         if head.status == 101 or (self.request.method == b"CONNECT" and 200 <= head.status < 300):
             await self._begin_tunnel(head)
             return
-        line, request, length = self._line, self.request, head.length
+        transport, request, length = self._transport, self.request, head.length
         old = request.version == "HTTP/1.0"
         keep_alive = self._begin_response()
         framing = b""
@@ -222,7 +213,7 @@ class H1ServerStream:
             framing = b"content-length: %d\r\n" % length
         elif old:
             encoder, keep_alive = PlainEncoder(), False
-            line.state = line.state.say_close
+            transport.state = transport.state.closing
         else:
             encoder = ChunkedEncoder()
             framing = b"transfer-encoding: chunked\r\n"
@@ -232,39 +223,38 @@ class H1ServerStream:
             framing += b"connection: keep-alive\r\n"
         self._encoder = encoder
         wire = encoder.encode(data, end=end)
-        await line.send(b"%b%b%b\r\n%b" % (status_line(head, old=old), head.headers.render(), framing, wire))
+        await transport.send(b"%b%b%b\r\n%b" % (status_line(head, old=old), head.headers.render(), framing, wire))
         self.bytes_sent = len(data) if wire else 0
         if end:
-            line.state = line.state.end_response
+            transport.state = transport.state.end_response
 
     async def _begin_tunnel(self, head: ResponseHead) -> None:
-        line = self._line
+        transport = self._transport
         if head.status == 101:
             if not self.request.upgrade:
                 raise ValueError("the server sent a 101, but the request asked for no upgrade")
             switch = b"connection: upgrade\r\nupgrade: %b\r\n" % (head.upgrade or self.request.upgrade)
         else:
             switch = b""
-        line.state = line.state.switch
+        transport.state = transport.state.switch
         # In a tunnel, the end of the client's stream ends only one direction.
         self.on_abort = None
         self._encoder = PlainEncoder()
-        self.body = H1Body(line, UntilCloseDecoder())
-        await line.send(b"%b%b%b\r\n" % (status_line(head), head.headers.render(), switch))
+        self.body = H1Body(transport, UntilCloseDecoder())
+        await transport.send(b"%b%b%b\r\n" % (status_line(head), head.headers.render(), switch))
 
     async def send(self, data: bytes, *, end: bool = False) -> None:
-        """See ``ServerStream``."""
-        line, encoder = self._line, self._encoder
+        transport, encoder = self._transport, self._encoder
         assert encoder is not None, "send after respond(end=False)"
-        assert line.state.responding, "send after the end"
+        assert transport.state.responding, "send after the end"
         wire = encoder.encode(data, end=end)
         if wire:
-            await line.send(wire)
+            await transport.send(wire)
             self.bytes_sent += len(data)
         if end:
-            if line.state is SWITCHED:
+            if transport.state is SWITCHED:
                 await self.connection.send_eof()
-            line.state = line.state.end_response
+            transport.state = transport.state.end_response
 
     @property
     def encoder(self) -> Encoder | None:
@@ -276,30 +266,25 @@ class H1ServerStream:
         assert isinstance(self._encoder, LengthEncoder), "see net/http/relay.py"
         size = min(most, SLICE)
         self._encoder.pass_by(size)
-        await self._line.splice(pipe, size)
+        await self._transport.splice(pipe, size)
         self.bytes_sent += size
         return size
 
     async def send_trailers(self, trailers: Headers) -> None:
-        """See ``ServerStream``."""
-        line, encoder = self._line, self._encoder
+        transport, encoder = self._transport, self._encoder
         assert encoder is not None, "send_trailers after respond(end=False)"
-        assert line.state.responding, "send_trailers after the end"
+        assert transport.state.responding, "send_trailers after the end"
         wire = encoder.encode_trailers(trailers)
         if wire:
-            await line.send(wire)
-        line.state = line.state.end_response
+            await transport.send(wire)
+        transport.state = transport.state.end_response
 
     def abort(self, error: Exception) -> None:
-        """See ``ServerStream``."""
-        self._line.abort(error)
+        self._transport.abort(error)
 
     def close_after(self) -> None:
-        """See ``ServerStream``."""
-        self._line.state = self._line.state.say_close
+        self._transport.state = self._transport.state.closing
 
-
-# HTTP/1.1 as a server: one task reads a head, runs the handler, and reads the next head.
 
 _CR: Final = 0x0D
 UNWANTED_QUIET: Final = 5.0
@@ -322,18 +307,18 @@ class H1ServerConnection:
     """
 
     __slots__ = (
+        "_deadlines",
         "_detect",
         "_idle_timeout",
         "_is_h2",
         "_is_strict",
         "_last",
         "_limits",
-        "_line",
-        "_patience",
         "_requests",
         "_secure",
         "_service",
         "_template",
+        "_transport",
     )
 
     def __init__(self, connection: Connection, service: Service, *, detect: bool) -> None:
@@ -347,8 +332,8 @@ class H1ServerConnection:
         stream_idle = limits.stream_idle_timeout or math.inf
         send_timeout = limits.send_timeout or stream_idle
         shortest = min(self._idle_timeout, stream_idle, send_timeout, 60.0)
-        self._patience = ConnectionDeadlines(service.timers, shortest, self._expired)
-        self._line = H1Transport(connection, self._patience, stream_idle=stream_idle, send_timeout=send_timeout)
+        self._deadlines = ConnectionDeadlines(service.timers, shortest, self._expired)
+        self._transport = H1Transport(connection, self._deadlines, stream_idle=stream_idle, send_timeout=send_timeout)
         self._last: LastHead[RequestHead] = LastHead()
         self._template = RequestTemplate()
         self._detect = detect
@@ -365,18 +350,18 @@ class H1ServerConnection:
             ConnectionLost: the connection failed.
             Exception: the error with which an exchange was aborted.
         """
-        service, line, patience = self._service, self._line, self._patience
-        connection = line.connection
+        service, transport, deadlines = self._service, self._transport, self._deadlines
+        connection = transport.connection
         service.drain.watch(self, self._drain)
         try:
             while True:
-                data = line.buffer
+                data = transport.buffer
                 if not data:
                     if service.drain.ending and self._requests:
                         return False
-                    patience.reading = patience.now() + self._idle_timeout
+                    deadlines.reading = deadlines.now() + self._idle_timeout
                     data = await connection.receive()
-                    patience.reading = math.inf
+                    deadlines.reading = math.inf
                     if not data:
                         return False
                 try:
@@ -392,32 +377,32 @@ class H1ServerConnection:
                 except Exception as error:  # noqa: BLE001 - whatever it is, it ends this exchange and nothing else
                     await service.fail(stream, error)
                 except BaseException:
-                    if line.state.responding:
+                    if transport.state.responding:
                         # Cancelled: a body that ends with the connection must not look complete.
                         stream.abort(ConnectionLost("the exchange was aborted"))
                     raise
                 connection.on_hangup = None
-                if line.state is not DONE:
-                    await self._settle(stream)
-                    if line.state.let_go is not IDLE:
+                if transport.state is not DONE:
+                    await self._finish_exchange(stream)
+                    if transport.state.release is not IDLE:
                         return False
                 if not self._requests % self._limits.requests_per_turn:
                     await trio.lowlevel.checkpoint()
-                line.state = line.state.let_go
+                transport.state = transport.state.release
         except (ConnectionLost, trio.ClosedResourceError):
-            if line.state not in (IDLE, CLOSED):
+            if transport.state not in (IDLE, CLOSED):
                 raise
             # The client reset an idle connection, or ``_expired`` or ``_drain`` closed it. This is no error.
             return False
         finally:
-            patience.end()
+            deadlines.end()
             service.drain.forget(self)
 
     async def _refuse(self, error: ProtocolError) -> None:
         """Respond to an invalid head."""
-        head, data = self._service.on_protocol_error(self._line.connection, error)
+        head, data = self._service.on_protocol_error(self._transport.connection, error)
         block = head.headers.render() + b"content-length: %d\r\nconnection: close\r\n" % len(data)
-        await self._line.send(b"%b%b\r\n%b" % (status_line(head), block, data))
+        await self._transport.send(b"%b%b\r\n%b" % (status_line(head), block, data))
 
     def _read_ordinary(self, data: bytes) -> H1ServerStream | None:
         """The request at the beginning of ``data``, if its head is complete and ordinary.
@@ -441,41 +426,41 @@ class H1ServerConnection:
                 if read is None:
                     return None
                 request, keep_alive = read
-                self._template.note(raw, request, keep_alive=keep_alive)
+                self._template.remember(raw, request, keep_alive=keep_alive)
             if len(request.target) > limits.max_uri:
                 return None
-            last.note(raw, request, keep_alive=keep_alive)
-        self._line.buffer = data[size:]
+            last.remember(raw, request, keep_alive=keep_alive)
+        self._transport.buffer = data[size:]
         return self._begin(request, keep_alive=keep_alive)
 
     def _begin(self, request: RequestHead, *, keep_alive: bool) -> H1ServerStream:
         self._requests += 1
-        line, limits = self._line, self._limits
-        stream = H1ServerStream(line, request)
+        transport, limits = self._transport, self._limits
+        stream = H1ServerStream(transport, request)
         if request.length != 0:
-            line.state = line.state.request
+            transport.state = transport.state.request
             before = stream.send_continue if request.expect_continue else None
             if request.length:
-                stream.body = LengthBody(line, request.length, before)
+                stream.body = LengthBody(transport, request.length, before)
             else:
-                stream.body = H1Body(line, ChunkedDecoder(limits), before)
+                stream.body = H1Body(transport, ChunkedDecoder(limits), before)
         elif request.upgrade or request.method == b"CONNECT":
-            line.state = line.state.offer
+            transport.state = transport.state.offer
         else:
-            line.state = line.state.whole_request
+            transport.state = transport.state.whole_request
         if not keep_alive or self._service.drain.active or 0 < limits.max_requests <= self._requests:
-            line.state = line.state.say_close
+            transport.state = transport.state.closing
         return stream
 
     async def _read_slowly(self, data: bytes) -> H1ServerStream | None:
         """The request at the beginning of ``data``, whatever its form is; None for an HTTP/2 client."""
-        limits, line = self._limits, self._line
-        line.state = line.state.begin
+        limits, transport = self._limits, self._transport
+        transport.state = transport.state.begin
         raw = await self._receive_head(data)
         read = parser.parse_ordinary_request(raw, secure=self._secure) if self._may_be_ordinary(raw) else None
         if read is None or len(read[0].target) > limits.max_uri:
             if raw == H2_PREFACE and self._detect and not self._requests:
-                line.connection.unread(raw + line.buffer)
+                transport.connection.unread(raw + transport.buffer)
                 self._is_h2 = True
                 return None
             read = self._read_unusual(raw)
@@ -487,12 +472,12 @@ class H1ServerConnection:
         timeout = self._limits.header_timeout or math.inf
         with trio.move_on_after(timeout):
             while len(data) < 3 and data[0] == _CR:
-                more = await self._line.connection.receive()
+                more = await self._transport.connection.receive()
                 if not more:
                     raise ConnectionLost("the connection ended in the middle of a head")
                 data += more
             data = data.removeprefix(b"\r\n")
-            return await self._line.receive_head(data, limit=self._limits.max_head, check=self._check_line)
+            return await self._transport.receive_head(data, limit=self._limits.max_head, check=self._check_line)
         raise ProtocolError(
             "the client took too long to send the request head", status=408, detail="request_header_timeout"
         )
@@ -523,26 +508,26 @@ class H1ServerConnection:
             raise _uri_too_long()
         return request, keep_alive
 
-    async def _settle(self, stream: H1ServerStream) -> None:
+    async def _finish_exchange(self, stream: H1ServerStream) -> None:
         """The handler has returned, but the exchange is not complete: end it if possible."""
-        line = self._line
+        transport = self._transport
         if not stream.ended:
             await self._service.fail(stream, None)
-        if line.state is ANSWERED:
+        if transport.state is ANSWERED:
             # The rest of the request may already have arrived.
             stream.body.receive_nowait()
             if stream.body.ended:
-                line.state = line.state.end_request
-        elif line.state is ANSWERED.say_close and not stream.body.all_here():
-            await self._hear_out()
+                transport.state = transport.state.end_request
+        elif transport.state is ANSWERED.closing and not stream.body.all_here():
+            await self._discard_request()
 
-    async def _hear_out(self) -> None:
+    async def _discard_request(self) -> None:
         """Read and discard the rest of a request after its response.
 
         Many clients read the response only after they have sent everything. If the connection were closed earlier,
         further data would cause a reset, and the client would lose the response (RFC 9112 section 9.6).
         """
-        connection, now = self._line.connection, self._patience.now
+        connection, now = self._transport.connection, self._deadlines.now
         with trio.move_on_after(UNWANTED_QUIET) as scope:
             await connection.send_eof()
             end = now() + UNWANTED_TIME
@@ -551,30 +536,28 @@ class H1ServerConnection:
 
     def _expired(self) -> None:
         """A deadline of the client has passed."""
-        line = self._line
-        line.state = line.state.close
-        if line.state is CLOSED:
-            line.connection.close()
+        transport = self._transport
+        transport.state = transport.state.close
+        if transport.state is CLOSED:
+            transport.connection.close()
         else:
-            line.connection.abort(DeadlineExceeded("stream idle timeout"))
+            transport.connection.abort(DeadlineExceeded("stream idle timeout"))
 
     def _drain(self) -> None:
-        line = self._line
-        if line.state.answerable:
-            line.state = line.state.say_close
+        transport = self._transport
+        if transport.state.answerable:
+            transport.state = transport.state.closing
         if self._service.drain.ending:
             self.end_idle()
 
     def idle_until(self) -> float | None:
-        """See ``IdleConnection``."""
-        return self._patience.reading if self._line.state is IDLE else None
+        return self._deadlines.reading if self._transport.state is IDLE else None
 
     def end_idle(self) -> None:
-        """See ``IdleConnection``."""
-        line = self._line
-        if line.state is IDLE:
-            line.state = line.state.close
-            line.connection.close()
+        transport = self._transport
+        if transport.state is IDLE:
+            transport.state = transport.state.close
+            transport.connection.close()
 
 
 def _uri_too_long() -> ProtocolError:

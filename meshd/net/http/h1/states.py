@@ -21,13 +21,13 @@ CUT          ERROR            ERROR            aborted, but some code still uses
 CLOSED       CLOSED           CLOSED           the connection has ended
 ===========  ===============  ===============  ==================================================
 
-Each state of an exchange has a second version (``say_close``) for connections that will carry no further exchange:
+Each state of an exchange has a second version (``closing``) for connections that will carry no further exchange:
 one side has sent ``connection: close``, or the start of another request would be unknown. A connection cannot leave
-these versions, so ``DONE.say_close`` is h11's MUST_CLOSE. An exchange that offers another protocol is always the last
+these versions, so ``DONE.closing`` is h11's MUST_CLOSE. An exchange that offers another protocol is always the last
 one, even if the server refuses: data for the tunnel may still arrive, and must not be read as HTTP.
 
-``H1Transport.state`` is the state of a connection. Each event is an attribute with the next state: ``line.state =
-line.state.respond``. An event that is not allowed has no attribute, and raises ``AttributeError``, because this is a
+``H1Transport.state`` is the state of a connection. Each event is an attribute with the next state: ``state =
+state.respond``. An event that is not allowed has no attribute, and raises ``AttributeError``, because this is a
 bug of the caller. This module does not know whether it runs for a client or a server, so both codecs follow the same
 rules. The sender of a message reports its end. For a received message, its body knows the end, and it is reported
 when the exchange is over.
@@ -61,8 +61,8 @@ class State:
     switch: State
     """The response head that accepts another protocol."""
     end_response: State
-    say_close: State
-    let_go: State
+    closing: State
+    release: State
     """The exchange is no longer used. Another one may follow only if this state is ``IDLE``."""
     close: State
     """The connection must end now: ``CLOSED`` without a running exchange, otherwise ``CUT``."""
@@ -71,17 +71,17 @@ class State:
         "answerable",
         "begin",
         "close",
+        "closing",
         "end_request",
         "end_response",
         "last",
-        "let_go",
         "name",
         "offer",
+        "release",
         "request",
         "requesting",
         "respond",
         "responding",
-        "say_close",
         "switch",
         "whole_request",
         "whole_response",
@@ -96,27 +96,27 @@ class State:
         """Whether more data of the request may be sent."""
         self.responding = False
         """Whether more data of the response may be sent."""
-        self.say_close = self
+        self.closing = self
 
     def __repr__(self) -> str:
         return f"<{self.name}, the last>" if self.last else f"<{self.name}>"
 
 
-def _with_twin(name: str) -> State:
+def _with_closing_state(name: str) -> State:
     state = State(name)
-    state.say_close = State(name, last=True)
+    state.closing = State(name, last=True)
     return state
 
 
 IDLE: Final = State("idle")
 BEGUN: Final = State("begun")
-ASKING: Final = _with_twin("asking")
-ASKED: Final = _with_twin("asked")
+ASKING: Final = _with_closing_state("asking")
+ASKED: Final = _with_closing_state("asked")
 OFFERED: Final = State("offered", last=True)
-EARLY: Final = _with_twin("early")
-ANSWERING: Final = _with_twin("answering")
-ANSWERED: Final = _with_twin("answered")
-DONE: Final = _with_twin("done")
+EARLY: Final = _with_closing_state("early")
+ANSWERING: Final = _with_closing_state("answering")
+ANSWERED: Final = _with_closing_state("answered")
+DONE: Final = _with_closing_state("done")
 SWITCHED: Final = State("switched", last=True)
 CUT: Final = State("cut")
 CLOSED: Final = State("closed")
@@ -129,15 +129,15 @@ TABLE: Final[dict[State, dict[str, State]]] = {
     ASKED: {"respond": ANSWERING, "whole_response": DONE},
     OFFERED: {
         "end_request": OFFERED,
-        "respond": ANSWERING.say_close,
-        "whole_response": DONE.say_close,
+        "respond": ANSWERING.closing,
+        "whole_response": DONE.closing,
         "switch": SWITCHED,
     },
     EARLY: {"end_request": ANSWERING, "end_response": ANSWERED},
     ANSWERING: {"end_response": DONE},
     ANSWERED: {"end_request": DONE},
     DONE: {},
-    SWITCHED: {"end_request": ANSWERING.say_close, "end_response": ANSWERED.say_close},
+    SWITCHED: {"end_request": ANSWERING.closing, "end_response": ANSWERED.closing},
 }
 """The next states for the events of messages. The second versions are derived from them."""
 
@@ -148,16 +148,16 @@ def _enter(state: State, row: dict[str, State]) -> None:
     state.answerable = "respond" in row
     state.requesting = "end_request" in row
     state.responding = "end_response" in row
-    state.let_go = CLOSED
+    state.release = CLOSED
     state.close = CUT
 
 
 for _state, _row in TABLE.items():
-    _enter(_state.say_close, {event: after.say_close for event, after in _row.items()})
+    _enter(_state.closing, {event: after.closing for event, after in _row.items()})
     _enter(_state, _row)
 for _state in (CUT, CLOSED):
     # Two tasks may use the exchange. The other one can no longer change the state; the connection reports the end to
     # it.
     _enter(_state, dict.fromkeys((event for row in TABLE.values() for event in row), _state))
-DONE.let_go = IDLE
+DONE.release = IDLE
 IDLE.close = CLOSED.close = CLOSED

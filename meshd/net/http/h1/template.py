@@ -100,7 +100,7 @@ class RequestTemplate(_Template):
         super().__init__()
         self._head: RequestHead | None = None
 
-    def note(self, raw: bytes, head: RequestHead, *, keep_alive: bool) -> None:
+    def remember(self, raw: bytes, head: RequestHead, *, keep_alive: bool) -> None:
         """The parser has read an ordinary head."""
         # A target with a host overrides the Host header, so it is not only a path.
         if raw.startswith(head.method + b" /") and self._take(raw, head.headers, keep_alive=keep_alive):
@@ -139,7 +139,7 @@ class ResponseTemplate(_Template):
         self._method = b""
         self.framing = 0
 
-    def note(self, raw: bytes, method: bytes, head: ResponseHead, framing: int, *, keep_alive: bool) -> None:
+    def remember(self, raw: bytes, method: bytes, head: ResponseHead, framing: int, *, keep_alive: bool) -> None:
         """The parser has read an ordinary head, the response to a request with this method."""
         if self._take(raw, head.headers, keep_alive=keep_alive):
             self._head, self._method, self.framing = head.copy(), method, framing

@@ -49,8 +49,8 @@ class H2ClientStream(H2StreamBase):
         "_finished",
         "_head",
         "_informational",
+        "_pending_informational",
         "_request",
-        "_untold",
         "_waiter",
         "body",
         "connection",
@@ -63,7 +63,7 @@ class H2ClientStream(H2StreamBase):
         self._request: RequestHead | None = None
         self._head: ResponseHead | None = None
         self._informational: InformationalLimit | None = None
-        self._untold: list[ResponseHead] | None = None
+        self._pending_informational: list[ResponseHead] | None = None
         self._waiter = Waiter()
         self._finished = False
         self.connection = client.connection
@@ -73,7 +73,6 @@ class H2ClientStream(H2StreamBase):
     # Called by the user of the stream
 
     async def send_head(self, head: RequestHead, data: bytes = b"", *, end: bool) -> None:
-        """See ``ClientStream``."""
         self.check()
         if head.upgrade and not self.engine.codec.peer_extended_connect:
             raise upstream_protocol_error(
@@ -97,23 +96,20 @@ class H2ClientStream(H2StreamBase):
                     raise
 
     async def send(self, data: bytes, *, end: bool = False) -> None:
-        """See ``ClientStream``."""
         assert self._encoder is not None, "send after send_head(end=False)"
         await self.write(self._encoder.encode(data, end=end), end=end)
 
     async def send_trailers(self, trailers: Headers) -> None:
-        """See ``ClientStream``."""
         assert self._encoder is not None, "send_trailers after send_head(end=False)"
         self._encoder.encode_trailers(trailers)
         self.write_trailers(trailers)
 
     async def receive_head(self, informed: InformationalReceiver | None = None) -> ResponseHead:
-        """See ``ClientStream``."""
-        while self._head is None or self._untold:
-            if self._untold:
-                untold, self._untold = self._untold, None
+        while self._head is None or self._pending_informational:
+            if self._pending_informational:
+                pending, self._pending_informational = self._pending_informational, None
                 if informed is not None:
-                    for head in untold:
+                    for head in pending:
                         await informed.send_informational(head)
                 continue
             self.check()
@@ -121,7 +117,6 @@ class H2ClientStream(H2StreamBase):
         return self._head
 
     def abort(self, error: Exception) -> None:
-        """See ``ClientStream``."""
         if not self.aborted:
             self.aborted = True
             if self.stream_id:
@@ -129,7 +124,6 @@ class H2ClientStream(H2StreamBase):
             self.end_with(error, error, at_once=True)
 
     def finish(self) -> None:
-        """See ``ClientStream``."""
         if self._finished:
             return
         self._finished = True
@@ -167,15 +161,15 @@ class H2ClientStream(H2StreamBase):
             ProtocolError: it is invalid, or there are too many.
         """
         self._informational = self._informational or InformationalLimit(self.engine.limits, "http2.codec_error")
-        self._informational.count(trio.current_time(), len(self._untold or ()))
+        self._informational.count(trio.current_time(), len(self._pending_informational or ()))
         assert self._request is not None
         head = read_response(event.fields, self._request, ended=False, limits=self.engine.limits)
-        self._untold = [*(self._untold or ()), head]
+        self._pending_informational = [*(self._pending_informational or ()), head]
         self._waiter.wake()
 
     def end_with(self, error: Exception, body_error: Exception, *, at_once: bool) -> None:
         """The stream is over. A complete response stays valid."""
-        self.die(error)
+        self.fail_sending(error)
         if isinstance(self.body, H2Body):
             self.body.fail(body_error, at_once=at_once)
         self._waiter.wake()
@@ -194,7 +188,7 @@ class H2ClientConnection:
         self.requests = 0
         self.idle_since = trio.current_time()
         self._active = 0
-        self._leaving = False
+        self._closing = False
         self._error: Exception | None = None
         self._ready = trio.Event()
         self.most_streams = limits.h2_max_streams
@@ -211,7 +205,7 @@ class H2ClientConnection:
         try:
             await self.engine.run()
         finally:
-            self._leaving = True
+            self._closing = True
             self._ready.set()
             self.failed(ConnectionLost("this side closed the connection"))
             self.connection.close()
@@ -234,28 +228,23 @@ class H2ClientConnection:
     # ClientConnection
 
     def is_available(self) -> bool:
-        """See ``ClientConnection``."""
         engine = self.engine
         most = min(engine.codec.peer_max_streams, self.most_streams)
-        return not (self._leaving or engine.closed) and self._error is None and self._active < most
+        return not (self._closing or engine.closed) and self._error is None and self._active < most
 
     def is_idle(self) -> bool:
-        """See ``ClientConnection``."""
         return not self._active
 
     def is_closed(self) -> bool:
-        """See ``ClientConnection``."""
-        return self.engine.closed or self._error is not None or (self._leaving and not self._active)
+        return self.engine.closed or self._error is not None or (self._closing and not self._active)
 
     def open(self) -> H2ClientStream:
-        """See ``ClientConnection``."""
         self._active += 1
         self.requests += 1
         return H2ClientStream(self)
 
     def close(self) -> None:
-        """See ``ClientConnection``."""
-        self._leaving = True
+        self._closing = True
         if self._active:
             self.engine.fail(ConnectionLost("this side closed the connection"))
         elif not self.engine.closed:
@@ -268,11 +257,11 @@ class H2ClientConnection:
         Raises:
             UpstreamError: the connection has ended in the meantime; nothing was sent.
         """
-        if self._leaving or self._error is not None:
+        if self._closing or self._error is not None:
             raise unprocessed_stream_error("the connection is closing")
         stream.stream_id = self.engine.codec.next_stream_id()
         if not stream.stream_id:
-            self._leaving = True
+            self._closing = True
             raise unprocessed_stream_error("the connection has no stream ids left")
         self.engine.streams[stream.stream_id] = stream
 
@@ -282,13 +271,12 @@ class H2ClientConnection:
         self._active -= 1
         if not self._active:
             self.idle_since = trio.current_time()
-            if self._leaving and not self.engine.closed:
+            if self._closing and not self.engine.closed:
                 self.close()
 
     # Side
 
     def handle(self, event: Event) -> None:
-        """See ``Side``."""
         if isinstance(event, (DataReceived, HeadReceived, TrailersReceived, InformationalReceived, ResetReceived)):
             stream = self.engine.streams.get(event.stream_id)
             if stream is not None:
@@ -334,7 +322,7 @@ class H2ClientConnection:
         stream.end_with(error, truncated_body_error("the server reset the stream", error), at_once=False)
 
     def _go_away(self, event: GoAway) -> None:
-        self._leaving = True
+        self._closing = True
         for stream_id, stream in list(self.engine.streams.items()):
             if stream_id > event.last_stream_id:
                 assert isinstance(stream, H2ClientStream)
@@ -350,7 +338,6 @@ class H2ClientConnection:
         """See ``Side``. This side keeps nothing that could be released."""
 
     def failed(self, error: Exception) -> None:
-        """See ``Side``."""
         if self._error is None:
             self._error = error if isinstance(error, MeshdError) else ConnectionLost("this side closed the connection")
         self._ready.set()

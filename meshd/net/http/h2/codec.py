@@ -33,7 +33,7 @@ from meshd.net.http.h2.reader import H2Reader
 from meshd.net.http.h2.state import DEFAULT_WINDOW, Event, H2State, Stream
 from meshd.net.http.limits import HttpLimits
 
-CRUMB: Final = 128
+TINY_PIECE: Final = 128
 """Pieces of a body below this number of bytes are too small for a frame of their own."""
 REACTIONS: Final = 3
 """Frames with which a peer may react to a piece of a message: WINDOW_UPDATE for the stream and for the connection, and
@@ -94,9 +94,9 @@ class H2Codec:
         """The number of the incomplete header block; 0 when there is none."""
         return self._reader.unfinished_head
 
-    def forgive(self) -> None:
+    def reset_idle_count(self) -> None:
         """Reset the counter of frames without effect. Called regularly."""
-        self._state.forgive()
+        self._state.reset_idle_count()
 
     def acknowledge(self, stream_id: int, size: int) -> None:
         """The application has read data, so the peer may send the same number of bytes."""
@@ -166,7 +166,7 @@ class H2Codec:
             return
         size = len(data)
         self._put_data(stream_id, stream, data, end=end)
-        if end or size > CRUMB or min(state.window, stream.window) > 0:
+        if end or size > TINY_PIECE or min(state.window, stream.window) > 0:
             # Very small pieces that used up the window are not counted, because a peer could open the window byte by
             # byte to cause work.
             state.expect_idle(REACTIONS + size // BYTES_PER_REACTION)

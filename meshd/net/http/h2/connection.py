@@ -38,8 +38,6 @@ from meshd.net.http.limits import HttpLimits
 from meshd.net.parking import GO_ON, Parking, reschedule
 from meshd.net.timers import Timer, Timers
 
-# Lets one task wait until another task wakes it. This is the smallest form of an event.
-
 _CANCELLABLE: Final = Parking(lambda _: Abort.SUCCEEDED)
 
 
@@ -82,11 +80,9 @@ class Waiter:
             self._woken = True
 
 
-# Reuses tasks for many pieces of work, because waking a task costs a third of starting one (measured).
-
 Work = TypeVar("Work")
 
-MOST_RESTING: Final = 64
+MAX_IDLE_TASKS: Final = 64
 """Maximum number of tasks that wait for work."""
 
 
@@ -113,6 +109,7 @@ class _Member(Generic[Work]):
 class TaskPool(Generic[Work]):
     """Runs as many tasks as there is concurrent work.
 
+    Tasks are reused, because waking a task costs a third of starting one (measured).
     Created by the owner of the nursery, who must call ``dismiss``.
 
     Args:
@@ -120,47 +117,47 @@ class TaskPool(Generic[Work]):
         do: Executes one piece of work. Its exceptions go to the nursery.
     """
 
-    __slots__ = ("_do", "_nursery", "_parking", "_resting")
+    __slots__ = ("_do", "_idle", "_nursery", "_parking")
 
     def __init__(self, nursery: trio.Nursery, do: Callable[[Work], Awaitable[None]]) -> None:
         self._nursery = nursery
         self._do = do
         # The whole mutable state: the waiting tasks, and the way to wait. That is None when no task may wait any longer,
         # so that the pool needs no garbage collection.
-        self._resting: list[_Member[Work]] = []
+        self._idle: list[_Member[Work]] = []
         self._parking: Parking | None = Parking(self._give_up)
 
     def begin(self, work: Work) -> None:
         """Execute a piece of work soon."""
-        if self._resting:
-            member = self._resting.pop()
+        if self._idle:
+            member = self._idle.pop()
             member.work = work
             member.wake()
         else:
-            self._nursery.start_soon(self._labour, _Member(work))
+            self._nursery.start_soon(self._run_member, _Member(work))
 
-    async def _labour(self, member: _Member[Work]) -> None:
+    async def _run_member(self, member: _Member[Work]) -> None:
         member.task = current_task()
         work = member.take_work()
         while work is not None:
             await self._do(work)
             # A waiting task must not keep references to old work.
             work = None
-            if self._parking is not None and len(self._resting) < MOST_RESTING:
-                self._resting.append(member)
+            if self._parking is not None and len(self._idle) < MAX_IDLE_TASKS:
+                self._idle.append(member)
                 await self._parking
                 work = member.take_work()
 
     def _give_up(self, _: object) -> Abort:
         """The nursery was cancelled: no task may wait any longer."""
         self._parking = None
-        self._resting.clear()
+        self._idle.clear()
         return Abort.SUCCEEDED
 
     def rest(self) -> None:
         """End the waiting tasks, because there was no work for some time."""
-        resting, self._resting = self._resting, []
-        for member in resting:
+        idle, self._idle = self._idle, []
+        for member in idle:
             member.wake()
 
     def dismiss(self) -> None:
@@ -169,13 +166,11 @@ class TaskPool(Generic[Work]):
         self.rest()
 
 
-# The I/O of an HTTP/2 connection: one task reads, one task writes, and the streams use both.
-
 READS_PER_TURN: Final = 32
 """Number of reads without a pause before other tasks run."""
-LOOK_EVERY: Final = 60.0
+CHECK_INTERVAL: Final = 60.0
 """Seconds between two checks of the deadlines of a connection, unless a limit is shorter."""
-GOODBYE: Final = 1.0
+CLOSE_TIMEOUT: Final = 1.0
 """Seconds for sending the last output, usually a GOAWAY (Envoy ``delayed_close_timeout``)."""
 
 
@@ -199,13 +194,13 @@ class _EndedSide:
     """The side of an engine that has ended. It ignores all calls."""
 
     def handle(self, event: Event) -> None:
-        """See ``Side``."""
+        pass
 
     def rest(self) -> None:
-        """See ``Side``."""
+        pass
 
     def failed(self, error: Exception) -> None:
-        """See ``Side``."""
+        pass
 
 
 class Stream(Protocol):
@@ -275,11 +270,11 @@ class H2Engine:
         self._writing = connection.tls is not None
         self._drained = Waiter()
         self._reading = trio.CancelScope()
-        self._line: dict[int, Stream] = {}
+        self._queue: dict[int, Stream] = {}
         self._timers = timers
         self._timer: Timer | None = None
-        self._look_every = min(
-            LOOK_EVERY,
+        self._check_interval = min(
+            CHECK_INTERVAL,
             limits.idle_timeout or math.inf,
             self.stream_idle,
             self.send_timeout,
@@ -293,7 +288,7 @@ class H2Engine:
 
     async def run(self) -> None:
         """Read and write until the connection ends. Actions of the peer never raise an exception here."""
-        self._timer = self._timers.after(self._look_every, self._look)
+        self._timer = self._timers.after(self._check_interval, self._check_deadlines)
         try:
             # The writer and the reader handle all errors that the peer can cause. A bug in one ends the other and the
             # connection.
@@ -303,7 +298,7 @@ class H2Engine:
                     await self._read()
                 self.finish()
                 if self._failed:
-                    engine_nursery.cancel_scope.deadline = trio.current_time() + GOODBYE
+                    engine_nursery.cancel_scope.deadline = trio.current_time() + CLOSE_TIMEOUT
         finally:
             self.closed = True
             self._stop_timer()
@@ -361,7 +356,7 @@ class H2Engine:
                 self.flush()
         except H2Error as refused:
             # The writer still sends the GOAWAY with the reason.
-            self._tell(refused)
+            self._report_failure(refused)
         except (MeshdError, trio.ClosedResourceError) as error:
             self.fail(error)
 
@@ -397,9 +392,9 @@ class H2Engine:
         self._output.wake()
         self._drained.wake()
         self.connection.abort(error)
-        self._tell(error)
+        self._report_failure(error)
 
-    def _tell(self, error: Exception) -> None:
+    def _report_failure(self, error: Exception) -> None:
         if not self._failed:
             self._failed = True
             self._side.failed(error)
@@ -418,7 +413,7 @@ class H2Engine:
     async def wait_room(self, stream: Stream) -> None:
         """Wait until there may be room for this stream."""
         if self.codec.stream_room(stream.stream_id) > 0:
-            self._line[stream.stream_id] = stream
+            self._queue[stream.stream_id] = stream
         else:
             self.pass_room_on()
         if stream.room is None:
@@ -426,12 +421,12 @@ class H2Engine:
         try:
             await stream.room.wait()
         finally:
-            self._line.pop(stream.stream_id, None)
+            self._queue.pop(stream.stream_id, None)
 
     def pass_room_on(self) -> None:
         """Wake the next stream in the queue, so that it checks for room."""
-        for stream_id in self._line:
-            _wake(self._line.pop(stream_id))
+        for stream_id in self._queue:
+            _wake(self._queue.pop(stream_id))
             return
 
     def window_opened(self, stream_id: int) -> None:
@@ -454,29 +449,26 @@ class H2Engine:
 
     # Deadlines
 
-    def _look(self) -> None:
+    def _check_deadlines(self) -> None:
         now = trio.current_time()
-        self.codec.forgive()
+        self.codec.reset_idle_count()
         self._side.rest()
         header_due = self._head_since + (self.limits.header_timeout or math.inf)
         if min(header_due, self._send_due) <= now:
             self._timer = None
             self.fail(DeadlineExceeded("request head" if header_due <= now else "stream idle timeout"))
             return
-        next_look = min(now + self._look_every, header_due, self._send_due)
+        next_check = min(now + self._check_interval, header_due, self._send_due)
         for stream in list(self.streams.values()):
             due = min(stream.reading, stream.writing)
             if due <= now:
                 stream.abort(DeadlineExceeded("stream idle timeout"))
             else:
-                next_look = min(next_look, due)
+                next_check = min(next_check, due)
         if self.deadline <= now:
             self.deadline = math.inf
             self.on_deadline()
-        self._timer = self._timers.at(min(next_look, self.deadline), self._look)
-
-
-# Sends PINGs on an HTTP/2 connection to detect a server that no longer responds (RFC 9113 section 6.7).
+        self._timer = self._timers.at(min(next_check, self.deadline), self._check_deadlines)
 
 
 class KeepAlive:
@@ -493,19 +485,19 @@ class KeepAlive:
         self._timers = timers
         self._interval = interval
         self._timeout = timeout
-        self._timer: Timer = timers.after(interval, self._ask)
+        self._timer: Timer = timers.after(interval, self._ping)
 
     def answered(self) -> None:
         """The server has answered a PING."""
         self._timer.cancel()
         if not self._engine.closed:
-            self._timer = self._timers.after(self._interval, self._ask)
+            self._timer = self._timers.after(self._interval, self._ping)
 
     def stop(self) -> None:
         """The connection has ended."""
         self._timer.cancel()
 
-    def _ask(self) -> None:
+    def _ping(self) -> None:
         self._engine.codec.ping()
         self._engine.flush()
         self._timer = self._timers.after(self._timeout, self._give_up)

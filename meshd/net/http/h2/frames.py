@@ -12,8 +12,6 @@ from typing import Final
 from meshd.errors import ConnectionLost, NoResponseError, ProtocolError, ResponseFlag, UpstreamError, with_cause
 from meshd.net.http.limits import HttpLimits
 
-# HTTP/2 frames: their constants, functions to write them, and the error that ends a connection.
-
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 HEADER: Final = struct.Struct(">BHBBI")
 """The first nine bytes of a frame: length (in two parts), kind, flags, stream."""
@@ -115,8 +113,6 @@ def unpad(payload: bytes, flags: int) -> bytes:
     return payload[1 : len(payload) - payload[0]]
 
 
-# The settings that HTTP/2 peers exchange (RFC 9113 section 6.5, RFC 8441 section 3).
-
 HEADER_TABLE_SIZE: Final = 1
 ENABLE_PUSH: Final = 2
 MAX_CONCURRENT_STREAMS: Final = 3
@@ -173,8 +169,6 @@ def read_settings(payload: bytes, *, of_client: bool) -> dict[int, int]:
     return settings
 
 
-# Converts the end of a client's stream or connection to the error of its exchange.
-
 _REFUSED: Final = "remote refused stream reset"
 
 
@@ -200,6 +194,6 @@ def connection_ended_error(error: Exception, *, answered: bool) -> Exception:
     return kind("connection termination", ResponseFlag.UPSTREAM_TERMINATION, cause=str(error), sent=True)
 
 
-def truncated_body_error(said: str, why: Exception) -> Exception:
+def truncated_body_error(message: str, cause: Exception) -> Exception:
     """The error for the reader of a body, with its cause."""
-    return with_cause(ConnectionLost(said), why)
+    return with_cause(ConnectionLost(message), cause)

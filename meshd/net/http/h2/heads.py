@@ -24,8 +24,7 @@ import re
 from typing import Final
 
 from meshd.errors import ProtocolError
-from meshd.net.http import headers as websocket
-from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.http.headers import ACCEPT, KEY, WEBSOCKET, Headers, RequestHead, ResponseHead, websocket_accept
 from meshd.net.http.limits import MOST_KEPT, HttpLimits
 from meshd.net.http.validation import (
     check_authority,
@@ -37,8 +36,6 @@ from meshd.net.http.validation import (
     split_target,
 )
 
-# One HTTP/2 header field and its properties, which are computed once.
-
 OVERHEAD: Final = 32
 """Bytes that each field counts in a table or a list, in addition to its content (RFC 7541 section 4.1)."""
 
@@ -48,7 +45,7 @@ PSEUDO: Final = ord(":")
 PLAIN: Final = ord(".")
 COOKIE: Final = ord(";")
 """A part of the cookie."""
-SAID: Final = ord("=")
+SEPARATE: Final = ord("=")
 """A header that heads store in another form."""
 ODD: Final = ord("?")
 """A header that needs another check, because it has ``_`` in its name or its sender marked it as secret."""
@@ -69,9 +66,9 @@ _KINDS: Final = {
     b":path": PSEUDO,
     b":status": PSEUDO,
     b":protocol": PSEUDO,
-    b"host": SAID,
-    b"content-length": SAID,
-    b"expect": SAID,
+    b"host": SEPARATE,
+    b"content-length": SEPARATE,
+    b"expect": SEPARATE,
     b"cookie": COOKIE,
     # These headers concern a connection. HTTP/2 uses frames instead.
     b"connection": WRONG,
@@ -133,9 +130,7 @@ def explain(field: Field) -> ProtocolError:
     return ProtocolError("a header value has characters that are not allowed", detail="http2.invalid_header")
 
 
-# Converts HTTP/2 header lists to request and response heads, and back.
-
-_ORDERLY: Final = re.compile(rb":*+[^:!]*+")
+_VALID_ORDER: Final = re.compile(rb":*+[^:!]*+")
 """The valid order of the kinds of fields: pseudo-headers first (RFC 9113 section 8.3), and no invalid fields."""
 _START: Final = re.compile(
     rb":method: [\x21-\x7e]++\r\n:authority: [\x21-\x7e]*+\r\n"
@@ -157,14 +152,14 @@ def read_request(fields: list[Field] | None, *, ended: bool, secure: bool, limit
     Raises:
         ProtocolError: with the status for the response.
     """
-    block, said, secrets = _collect(fields, limits, asks=True)
-    method = said.get(b":method", b"")
+    block, values, secrets = _collect(fields, limits, is_request=True)
+    method = values.get(b":method", b"")
     check_method(method)
-    authority = _read_authority(said, limits)
+    authority = _read_authority(values, limits)
     target = b""
-    if b":status" in said:
+    if b":status" in values:
         raise ProtocolError("the request has a :status", detail="http2.invalid_header")
-    upgrade = said.get(b":protocol", b"").lower()
+    upgrade = values.get(b":protocol", b"").lower()
     if upgrade:
         if method != b"CONNECT":
             raise ProtocolError(
@@ -173,14 +168,14 @@ def read_request(fields: list[Field] | None, *, ended: bool, secure: bool, limit
         # Stored in the form of HTTP/1.1, so that all other code knows only one form (RFC 8441 section 5).
         method = b"GET"
     if method != b"CONNECT":
-        target = read_target(method, said.get(b":path", b""), limits)
-        if said.get(b":scheme") not in (b"http", b"https"):
+        target = read_target(method, values.get(b":path", b""), limits)
+        if values.get(b":scheme") not in (b"http", b"https"):
             raise ProtocolError("the scheme of the request is not supported", detail="http2.invalid_url")
-    elif b":path" in said or b":scheme" in said:
+    elif b":path" in values or b":scheme" in values:
         raise ProtocolError("the CONNECT request has a path or a scheme", detail="http2.invalid_url")
     # The data after it belongs to the tunnel, not to a body.
-    length = 0 if upgrade or method == b"CONNECT" else _length(said, ended=ended)
-    expect = said.get(b"expect", b"").lower()
+    length = 0 if upgrade or method == b"CONNECT" else _length(values, ended=ended)
+    expect = values.get(b"expect", b"").lower()
     if expect not in (b"", b"100-continue"):
         raise ProtocolError(
             "the request has an Expect header that is not supported", status=417, detail="http2.expectation_failed"
@@ -213,8 +208,8 @@ def read_target(method: bytes, path: bytes, limits: HttpLimits) -> bytes:
     return target
 
 
-def _read_authority(said: dict[bytes, bytes], limits: HttpLimits) -> bytes:
-    authority, host = said.get(b":authority"), said.get(b"host")
+def _read_authority(values: dict[bytes, bytes], limits: HttpLimits) -> bytes:
+    authority, host = values.get(b":authority"), values.get(b"host")
     if authority is None:
         authority = host or b""
     elif host is not None and host.lower() != authority.lower():
@@ -244,9 +239,9 @@ def read_response(fields: list[Field] | None, request: RequestHead, *, ended: bo
 def _read_response(
     fields: list[Field] | None, request: RequestHead, *, ended: bool, limits: HttpLimits
 ) -> ResponseHead:
-    block, said, secrets = _collect(fields, limits)
-    digits = said.pop(b":status", b"")
-    if said and any(name.startswith(b":") for name in said):
+    block, values, secrets = _collect(fields, limits)
+    digits = values.pop(b":status", b"")
+    if values and any(name.startswith(b":") for name in values):
         raise ProtocolError("the response has pseudo-headers of a request", detail="http2.invalid_header")
     status = int(digits) if len(digits) == 3 and digits.isdigit() else 0
     if not 100 <= status <= 599 or status == 101:
@@ -254,7 +249,7 @@ def _read_response(
     if 200 <= status < 300 and (request.upgrade or request.method == b"CONNECT"):
         return _read_switch(status, Headers(block), request)
     bodiless = request.method == b"HEAD" or status == 304
-    length = _length(said, ended=ended and not bodiless)
+    length = _length(values, ended=ended and not bodiless)
     if status == 204 and length:
         raise ProtocolError("the response has a body, but none is allowed", detail="http2.body_disallowed")
     length = 0 if status == 204 else length
@@ -265,8 +260,8 @@ def _read_switch(status: int, headers: Headers, request: RequestHead) -> Respons
     """The server accepts a tunnel. For an upgrade, the head becomes a 101 with the header that HTTP/2 omits."""
     if not request.upgrade:
         return ResponseHead(status, headers, length=None, version="HTTP/2")
-    if request.upgrade == websocket.WEBSOCKET:
-        headers.set(websocket.ACCEPT, websocket.websocket_accept(request.headers.get(websocket.KEY) or b""))
+    if request.upgrade == WEBSOCKET:
+        headers.set(ACCEPT, websocket_accept(request.headers.get(KEY) or b""))
     return ResponseHead(101, headers, length=None, version="HTTP/2", upgrade=request.upgrade)
 
 
@@ -276,10 +271,10 @@ def read_trailers(fields: list[Field] | None, limits: HttpLimits) -> Headers:
     Raises:
         ProtocolError: with status 400 or 431.
     """
-    block, said, _ = _collect(fields, limits)
+    block, values, _ = _collect(fields, limits)
     if len(block) > limits.max_trailers:
         raise head_too_large()
-    if said:
+    if values:
         raise ProtocolError("a trailer is only allowed as a header", detail="http2.invalid_trailer")
     refuse_trailers(block)
     return Headers(block)
@@ -298,7 +293,7 @@ def write_request(head: RequestHead) -> bytes:
     if head.upgrade:
         start += b":protocol: %b\r\n" % head.upgrade
         headers = headers.copy()
-        headers.remove(websocket.KEY)
+        headers.remove(KEY)
     if _START.fullmatch(start) is None:
         raise ProtocolError("the target or the host of the request cannot be sent", detail="http2.invalid_url")
     length = b""
@@ -312,7 +307,7 @@ def write_response(head: ResponseHead, *, bodiless: bool = False) -> bytes:
     """Convert a response head to the lines of a header list; ``bodiless`` for HEAD, 204 and 304."""
     if head.status == 101:
         headers = head.headers.copy()
-        headers.remove(websocket.ACCEPT)
+        headers.remove(ACCEPT)
         return _STATUS_LINES[200] + headers.render()
     length = b""
     if head.length is not None and head.status >= 200 and (head.length or not (bodiless or _is_grpc(head.headers))):
@@ -334,60 +329,60 @@ def _marked(headers: Headers, secrets: tuple[bytes, ...]) -> bytes:
 
 
 def _collect(
-    fields: list[Field] | None, limits: HttpLimits, *, asks: bool = False
+    fields: list[Field] | None, limits: HttpLimits, *, is_request: bool = False
 ) -> tuple[bytes, dict[bytes, bytes], tuple[bytes, ...]]:
     """Split the fields: lines for ``Headers``, values that a head stores separately, and names of secrets.
 
     Args:
         fields: The fields of the head; None for too many.
         limits: The maximum number of headers.
-        asks: Whether it is a request.
+        is_request: Whether it is a request.
     """
     if fields is None:
         raise head_too_large()
     lines: list[bytes] = []
-    said: dict[bytes, bytes] = {}
+    values: dict[bytes, bytes] = {}
     has_cookie, pseudo = False, 0
     for field in fields:
         kind = field.kind
         if kind == PLAIN:
             lines.append(field.line)
-        elif kind == PSEUDO and not lines and pseudo == len(said):
-            said[field.name] = field.value
+        elif kind == PSEUDO and not lines and pseudo == len(values):
+            values[field.name] = field.value
             pseudo += 1
-        elif kind == SAID:
-            said[field.name] = field.value
+        elif kind == SEPARATE:
+            values[field.name] = field.value
         elif kind == COOKIE and not has_cookie:
             lines.append(field.line)
             has_cookie = True
         else:
             break
-    if len(lines) + len(said) == len(fields) and len(lines) <= limits.max_headers:
-        return b"".join(lines), said, ()
-    return _collect_unusual(fields, limits, asks=asks)
+    if len(lines) + len(values) == len(fields) and len(lines) <= limits.max_headers:
+        return b"".join(lines), values, ()
+    return _collect_unusual(fields, limits, is_request=is_request)
 
 
 def _collect_unusual(
-    fields: list[Field], limits: HttpLimits, *, asks: bool
+    fields: list[Field], limits: HttpLimits, *, is_request: bool
 ) -> tuple[bytes, dict[bytes, bytes], tuple[bytes, ...]]:
     """``_collect`` for any list, also one with several cookies, with secrets, or with an error."""
     kinds = bytes([field.kind for field in fields])
-    if _ORDERLY.fullmatch(kinds) is None:
+    if _VALID_ORDER.fullmatch(kinds) is None:
         wrong = next((field for field in fields if field.kind == WRONG), None)
         raise (
             explain(wrong)
             if wrong
             else ProtocolError("a pseudo-header follows a normal header", detail="http2.invalid_header")
         )
-    said = {field.name: field.value for field in fields if not field.line}
+    values = {field.name: field.value for field in fields if not field.line}
     cookies = kinds.count(COOKIE)
     headers = kinds.count(PLAIN) + cookies
     secrets: tuple[bytes, ...] = ()
-    if headers + len(said) != len(fields) and ODD in kinds:
-        fields, secrets = _look_again(fields, limits, asks=asks)
+    if headers + len(values) != len(fields) and ODD in kinds:
+        fields, secrets = _filter_unusual(fields, limits, is_request=is_request)
         cookies = sum([field.name == b"cookie" for field in fields])
         headers = sum([bool(field.line) for field in fields])
-    if headers + len(said) != len(fields):
+    if headers + len(values) != len(fields):
         raise ProtocolError("a header that is allowed only once occurs twice", detail="http2.duplicate_header")
     if headers - max(0, cookies - 1) > limits.max_headers:
         raise head_too_large()
@@ -395,29 +390,28 @@ def _collect_unusual(
         # Clients may split a cookie into several fields. Other protocols need a single header (RFC 9113 section 8.2.3).
         cookie = b"; ".join([field.value for field in fields if field.name == b"cookie"])
         fields = [*(field for field in fields if field.name != b"cookie"), Field(b"cookie", cookie)]
-    return b"".join([field.line for field in fields]), said, secrets
+    return b"".join([field.line for field in fields]), values, secrets
 
 
-def _look_again(fields: list[Field], limits: HttpLimits, *, asks: bool) -> tuple[list[Field], tuple[bytes, ...]]:
+def _filter_unusual(
+    fields: list[Field], limits: HttpLimits, *, is_request: bool
+) -> tuple[list[Field], tuple[bytes, ...]]:
     """The fields that a head keeps, and the names of its secrets."""
     kept = [
         field
         for field in fields
-        if not asks or b"_" not in field.name or keeps_underscored(field.name, allowed=limits.underscores)
+        if not is_request or b"_" not in field.name or keeps_underscored(field.name, allowed=limits.underscores)
     ]
     return kept, tuple({field.name: None for field in kept if field.secret})
 
 
-def _length(said: dict[bytes, bytes], *, ended: bool) -> int | None:
-    declared = read_length(said[b"content-length"]) if b"content-length" in said else None
+def _length(values: dict[bytes, bytes], *, ended: bool) -> int | None:
+    declared = read_length(values[b"content-length"]) if b"content-length" in values else None
     if not ended:
         return declared
     if declared:
         raise ProtocolError("the body is shorter than declared", detail="http2.content_length_mismatch")
     return 0
-
-
-# Remembers the last header list of a connection, to reuse its result when only the path is new.
 
 
 class RequestHeadReader:
@@ -456,7 +450,7 @@ class RequestHeadReader:
             or ended != self._ended
         ):
             head = read_request(fields, ended=ended, secure=self._secure, limits=self._limits)
-            self._note(fields or [], ended=ended)
+            self._remember(fields or [], ended=ended)
             return head
         if self._head is None:
             head = read_request(fields, ended=ended, secure=self._secure, limits=self._limits)
@@ -466,7 +460,7 @@ class RequestHeadReader:
         head.target = read_target(head.method, fields[at].value, self._limits)
         return head
 
-    def _note(self, fields: list[Field], *, ended: bool) -> None:
+    def _remember(self, fields: list[Field], *, ended: bool) -> None:
         self._head = None
         self._ended = ended
         self._fields = fields if sum([field.size for field in fields]) <= MOST_KEPT else []

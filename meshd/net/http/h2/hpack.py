@@ -27,8 +27,6 @@ from typing import Final
 from meshd.net.http.h2.frames import COMPRESSION_ERROR, H2Error
 from meshd.net.http.h2.heads import OVERHEAD, SECRETS, SHORT_COOKIE, Field
 
-# The static table of HPACK (RFC 7541 appendix A), and the encoding of numbers.
-
 _STATIC_TABLE: Final = (
     (b":authority", b""),
     (b":method", b"GET"),
@@ -92,8 +90,6 @@ def integer(number: int, first: int, most: int) -> bytes:
     out.append(rest)
     return bytes(out)
 
-
-# Decodes the Huffman code of HPACK (RFC 7541 section 5.2 and appendix B).
 
 _BY_LENGTH: Final = {
     5: b"012aceiost",
@@ -183,8 +179,6 @@ def decode(data: bytes) -> bytes:
     return b"".join(letters)
 
 
-# Decodes header blocks (RFC 7541). Each connection has one decoder.
-
 MOST_REMEMBERED: Final = 32
 """Maximum number of cached literals, and of cached blocks. Then the cache is cleared."""
 LONGEST_REMEMBERED: Final = 512
@@ -203,7 +197,7 @@ class HpackDecoder:
             (SETTINGS_MAX_HEADER_LIST_SIZE).
     """
 
-    __slots__ = ("_blocks", "_fields", "_literals", "_max_size", "_news", "_size", "max_list")
+    __slots__ = ("_blocks", "_fields", "_literals", "_max_size", "_size", "_uncacheable", "max_list")
 
     def __init__(self, max_list: int) -> None:
         self.max_list = max_list
@@ -214,7 +208,7 @@ class HpackDecoder:
         self._max_size = TABLE_SIZE
         self._literals: dict[bytes, Field] = {}
         self._blocks: dict[bytes, list[Field]] = {}
-        self._news = False
+        self._uncacheable = False
         """Whether the current block has changed the table, or has a literal that is not cached."""
 
     def decode(self, block: bytes) -> list[Field] | None:
@@ -222,8 +216,7 @@ class HpackDecoder:
 
         Returns:
             The fields, in a list that must not be changed, because an equal block returns it again. None when they
-            exceed
-            ``max_list``. The table is up to date in this case too, so the connection can continue.
+            exceed ``max_list``. The table is up to date in this case too, so the connection can continue.
 
         Raises:
             H2Error: the block cannot be decoded, and neither can any later one.
@@ -231,7 +224,7 @@ class HpackDecoder:
         known = self._blocks.get(block)
         if known is not None:
             return known
-        self._news = False
+        self._uncacheable = False
         fields: list[Field] = []
         append = fields.append
         left = self.max_list
@@ -249,7 +242,9 @@ class HpackDecoder:
                 elif first & 0x40 or first < 0x20:
                     field, at = self._literal(block, at)
                 elif first == 0x80 or fields:
-                    raise _broken("a header block has an invalid field, or changes the table size after its beginning")
+                    raise _compression_error(
+                        "a header block has an invalid field, or changes the table size after its beginning"
+                    )
                 else:
                     at = self._resize(block, at)
                     continue
@@ -257,10 +252,10 @@ class HpackDecoder:
                 if left >= 0:
                     append(field)
         except IndexError:
-            raise _broken("a header block is incomplete, or refers to a missing table entry") from None
+            raise _compression_error("a header block is incomplete, or refers to a missing table entry") from None
         if left < 0:
             return None
-        if not self._news and size <= LONGEST_REMEMBERED:
+        if not self._uncacheable and size <= LONGEST_REMEMBERED:
             if len(self._blocks) >= MOST_REMEMBERED:
                 self._blocks.clear()
             self._blocks[block] = fields
@@ -279,7 +274,7 @@ class HpackDecoder:
         raw = block[start:end] if number < FIRST_DYNAMIC and end - start <= LONGEST_REMEMBERED else b""
         field = self._literals.get(raw)
         if field is None:
-            self._news = True
+            self._uncacheable = True
             if not number:
                 name = _string(block, name_at)
             else:
@@ -297,15 +292,15 @@ class HpackDecoder:
         self._fields.append(field)
         self._size += field.size
         self._evict()
-        self._news = True
+        self._uncacheable = True
 
     def _evict(self) -> None:
         self._blocks.clear()
-        fields, gone = self._fields, 0
+        fields, evicted = self._fields, 0
         while self._size > self._max_size:
-            self._size -= fields[gone].size
-            gone += 1
-        del fields[:gone]
+            self._size -= fields[evicted].size
+            evicted += 1
+        del fields[:evicted]
 
     def _resize(self, block: bytes, at: int) -> int:
         size = block[at] & 0x1F
@@ -313,10 +308,10 @@ class HpackDecoder:
         if size == 0x1F:
             size, at = _more(block, at, size)
         if size > TABLE_SIZE:
-            raise _broken("the peer wants a larger header table than was offered")
+            raise _compression_error("the peer wants a larger header table than was offered")
         self._max_size = size
         self._evict()
-        self._news = True
+        self._uncacheable = True
         return at
 
 
@@ -328,7 +323,7 @@ def _more(block: bytes, at: int, number: int) -> tuple[int, int]:
         number += (digit & 0x7F) << shift
         if digit < 0x80:
             return number, at
-    raise _broken("a number in a header block is too long")
+    raise _compression_error("a number in a header block is too long")
 
 
 def _measure(block: bytes, at: int) -> tuple[int, int]:
@@ -351,20 +346,18 @@ def _string(block: bytes, at: int) -> bytes:
     start, length = _measure(block, at)
     text = block[start : start + length]
     if len(text) < length:
-        raise _broken("a header block ends inside a string")
+        raise _compression_error("a header block ends inside a string")
     if block[at] & 0x80:
         try:
             return decode(text)
         except ValueError:
-            raise _broken("a string has an invalid Huffman code") from None
+            raise _compression_error("a string has an invalid Huffman code") from None
     return text
 
 
-def _broken(what: str) -> H2Error:
+def _compression_error(what: str) -> H2Error:
     return H2Error(f"header compression: {what}", code=COMPRESSION_ERROR)
 
-
-# Encodes header blocks (RFC 7541). Each connection has one encoder.
 
 MOST_SEEN: Final = 64
 """Maximum number of remembered lines that were sent once, and of names. Then all are forgotten."""
@@ -386,7 +379,7 @@ _STATIC_LINES: Final = {b"%b: %b" % field: _NUMBERED[number] for field, number i
 class HpackEncoder:
     """The table for sent headers, of which the peer has a copy."""
 
-    __slots__ = ("_blocks", "_codes", "_lines", "_max_size", "_names", "_resized", "_seen", "_settled", "_size")
+    __slots__ = ("_blocks", "_cacheable", "_codes", "_lines", "_max_size", "_names", "_resized", "_seen", "_size")
 
     def __init__(self) -> None:
         # The whole mutable state: the lines of the table with their sizes, the newest last, with the total size and its
@@ -400,7 +393,7 @@ class HpackEncoder:
         self._seen: set[bytes] = set()
         self._names: dict[bytes, bytes] = {}
         self._blocks: dict[bytes, bytes] = {}
-        self._settled = True
+        self._cacheable = True
         """Whether all lines since this was last set will be encoded in the same way again."""
 
     def resize(self, size: int) -> None:
@@ -421,14 +414,14 @@ class HpackEncoder:
         known = self._blocks.get(lines)
         if known is not None:
             return known
-        self._settled = True
+        self._cacheable = True
         # In this order, because a literal may change the table, and thereby the encoding of later lines.
         codes, literal = self._codes.get, self._literal
         block = b"".join([codes(line) or literal(line) for line in lines[:-2].split(b"\r\n")])
         if self._resized:
             block = b"".join([integer(size, _RESIZE, 0x1F) for size in self._resized]) + block
             self._resized.clear()
-        elif self._settled and len(lines) <= LONGEST_BLOCK:
+        elif self._cacheable and len(lines) <= LONGEST_BLOCK:
             if len(self._blocks) >= MOST_BLOCKS:
                 self._blocks.clear()
             self._blocks[lines] = block
@@ -442,11 +435,11 @@ class HpackEncoder:
             name, _, value = line.partition(b":")
         secret = value[:1] == b"\t"
         value = value.strip(b" \t")
-        start = self._names.get(name) or self._learn(name)
+        start = self._names.get(name) or self._cache_name(name)
         size = len(value)
         if secret or start[0] & NEVER_KEPT or (start == _COOKIE and size < SHORT_COOKIE):
             return b"%b%b%b" % (_never_kept(start), integer(size, 0, 0x7F), value)
-        self._settled = False
+        self._cacheable = False
         if line in self._seen:
             self._seen.discard(line)
             self._add(line, len(name) + size + OVERHEAD)
@@ -457,7 +450,7 @@ class HpackEncoder:
             self._seen.add(line)
         return b"%b%b%b" % (start, _SIZES[size] if size < 0x7F else integer(size, 0, 0x7F), value)
 
-    def _learn(self, name: bytes) -> bytes:
+    def _cache_name(self, name: bytes) -> bytes:
         """The beginning of a literal with this name, in any case."""
         lower = name.lower()
         start = _begin(lower, NEVER_KEPT if lower in SECRETS else 0, 0x0F)
@@ -477,13 +470,13 @@ class HpackEncoder:
 
         This takes some microseconds, but the table changes rarely, and all lines in it are then sent faster.
         """
-        lines, codes, gone = self._lines, self._codes, 0
+        lines, codes, evicted = self._lines, self._codes, 0
         while self._size > self._max_size:
-            line, size = lines[gone]
+            line, size = lines[evicted]
             codes.pop(line, None)
             self._size -= size
-            gone += 1
-        del lines[:gone]
+            evicted += 1
+        del lines[:evicted]
         codes.update(zip([line for line, _ in reversed(lines)], _NUMBERED[FIRST_DYNAMIC:], strict=False))
         self._blocks.clear()
 

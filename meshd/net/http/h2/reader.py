@@ -147,11 +147,11 @@ class H2Reader:
         return self._heads + 1 if self.block_of or self._held[3:4] == _HEADERS_KIND else 0
 
     def _read_preface(self, data: bytes) -> int:
-        come = data[: len(self._preface)]
-        if not self._preface.startswith(come):
+        received = data[: len(self._preface)]
+        if not self._preface.startswith(received):
             raise H2Error("the received data is not HTTP/2")
-        self._preface = self._preface[len(come) :]
-        return len(come)
+        self._preface = self._preface[len(received) :]
+        return len(received)
 
     # Messages
 
@@ -201,7 +201,7 @@ class H2Reader:
             events.append(HeadReceived(stream_id, fields, ended=ended))
             return
         if not stream.receiving:
-            raise _over()
+            raise _stream_closed_error()
         if stream.answered or not state.client:
             if not ended:
                 raise H2Error("the message has a second head")
@@ -223,7 +223,7 @@ class H2Reader:
         if stream is None:
             state.check_late(stream_id)
         elif not stream.receiving:
-            raise _over()
+            raise _stream_closed_error()
         elif state.client and not stream.answered:
             raise H2Error("a body arrived before its head")
         else:
@@ -255,7 +255,7 @@ class H2Reader:
         state = self._state
         if state.streams.pop(stream_id, None) is not None:
             events.append(ResetReceived(stream_id, int.from_bytes(payload, "big")))
-        elif state.is_unborn(stream_id):
+        elif state.is_unstarted(stream_id):
             raise H2Error("the peer reset a stream that does not exist")
         elif not state.client:
             # A server may have good reasons to reset streams, and this proxy controls their number.
@@ -275,7 +275,7 @@ class H2Reader:
         else:
             stream = state.streams.get(stream_id)
             if stream is None:
-                if state.is_unborn(stream_id):
+                if state.is_unstarted(stream_id):
                     raise H2Error("a WINDOW_UPDATE frame names a stream that does not exist")
                 return
             stream.window += more
@@ -291,8 +291,8 @@ class H2Reader:
             _check_size(payload, 0)
             state.change_credit(self._limits.h2_stream_window)
             return
-        theirs = frames.read_settings(payload, of_client=not state.client)
-        for setting, value in theirs.items():
+        settings = frames.read_settings(payload, of_client=not state.client)
+        for setting, value in settings.items():
             if setting == frames.INITIAL_WINDOW_SIZE:
                 state.change_window(value)
             elif setting == frames.HEADER_TABLE_SIZE:
@@ -351,7 +351,7 @@ _READERS: Final[dict[int, Callable[[H2Reader, int, int, bytes, list[Event]], Non
 """For all frames except HEADERS and DATA, by their kinds. Unknown kinds must be ignored (RFC 9113 section 5.5)."""
 
 
-def _over() -> H2Error:
+def _stream_closed_error() -> H2Error:
     return H2Error("a frame follows the end of its stream", code=STREAM_CLOSED)
 
 

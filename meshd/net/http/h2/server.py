@@ -45,8 +45,6 @@ from meshd.net.http.handler import Service
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.timers import Timers
 
-# One exchange of an HTTP/2 server connection: the response, the request body, a tunnel.
-
 
 class H2ServerStream(H2StreamBase):
     """One exchange (``ServerStream``). Created by the connection for each request.
@@ -85,7 +83,7 @@ class H2ServerStream(H2StreamBase):
         if not ended:
             self.body = H2Body(self, expected=request.length, complete=False)
             if request.expect_continue:
-                self.body.ask_first(self._send_continue)
+                self.body.before_first_read(self._send_continue)
             elif request.upgrade or request.method == b"CONNECT":
                 self.body.hold()
         self.response_started = False
@@ -95,7 +93,6 @@ class H2ServerStream(H2StreamBase):
 
     @property
     def on_abort(self) -> Callable[[Exception], None] | None:
-        """See ``ServerStream``."""
         return self._on_abort
 
     @on_abort.setter
@@ -107,7 +104,6 @@ class H2ServerStream(H2StreamBase):
 
     @property
     def bytes_received(self) -> int:
-        """See ``ServerStream``."""
         return self.body.received
 
     async def _send_continue(self) -> None:
@@ -115,7 +111,6 @@ class H2ServerStream(H2StreamBase):
             await self.send_informational(ResponseHead(100))
 
     async def send_informational(self, head: ResponseHead) -> None:
-        """See ``ServerStream``."""
         assert 100 <= head.status < 200
         assert head.status != 101
         assert not self.response_started
@@ -125,19 +120,18 @@ class H2ServerStream(H2StreamBase):
 
     def _switch(self, head: ResponseHead) -> tuple[ResponseHead, bool]:
         """The response to a request for a tunnel, and whether it accepts the tunnel."""
-        asked, agreed = self.request.upgrade, 200 <= head.status < 300
-        if head.status == 101 and not asked:
+        upgrade, agreed = self.request.upgrade, 200 <= head.status < 300
+        if head.status == 101 and not upgrade:
             raise ValueError("the server sent a 101, but the request asked for no upgrade")
         if isinstance(self.body, H2Body):
-            self.body.let_go()
-        if asked and agreed:
+            self.body.release()
+        if upgrade and agreed:
             # Any 2xx would accept the tunnel here. But the server does not know the protocol (RFC 9220 section 3).
             head = head.copy()
             head.status = 501
-        return head, head.status == 101 if asked else agreed
+        return head, head.status == 101 if upgrade else agreed
 
     async def respond(self, head: ResponseHead, data: bytes = b"", *, end: bool) -> None:
-        """See ``ServerStream``."""
         assert not self.response_started, "a request can have only one response"
         request = self.request
         tunnel = False
@@ -158,7 +152,6 @@ class H2ServerStream(H2StreamBase):
         self.ended = end
 
     async def send(self, data: bytes, *, end: bool = False) -> None:
-        """See ``ServerStream``."""
         assert self._encoder is not None, "send after respond"
         data = self._encoder.encode(data, end=end)
         if not self.send_ended:
@@ -166,7 +159,6 @@ class H2ServerStream(H2StreamBase):
         self.ended = end
 
     async def send_trailers(self, trailers: Headers) -> None:
-        """See ``ServerStream``."""
         assert self._encoder is not None, "send_trailers after respond"
         self._encoder.encode_trailers(trailers)
         if not self.send_ended:
@@ -174,7 +166,6 @@ class H2ServerStream(H2StreamBase):
         self.ended = True
 
     def abort(self, error: Exception) -> None:
-        """See ``ServerStream``."""
         if self.aborted:
             return
         self.aborted = True
@@ -192,21 +183,18 @@ class H2ServerStream(H2StreamBase):
         self.end_with(error, at_once=True)
 
     def close_after(self) -> None:
-        """See ``ServerStream``."""
         self._go_away()
 
     def end_with(self, error: Exception, *, at_once: bool) -> None:
         """The stream is over. Inform the waiting task, or otherwise the handler's callback."""
         waiting = min(self.reading, self.writing) != math.inf
-        self.die(error)
+        self.fail_sending(error)
         if isinstance(self.body, H2Body):
             self.body.fail(error, at_once=at_once)
         callback, self._on_abort = self._on_abort, None
         if callback is not None and not waiting and not self.aborted:
             callback(error)
 
-
-# Reads and discards the rest of requests that already have their response, for a limited time.
 
 QUIET: Final = 0.1
 """Seconds without data. This is longer than a client needs to read the response."""
@@ -222,47 +210,45 @@ class DiscardedBodies:
         timers: Runs the checks.
     """
 
-    __slots__ = ("_engine", "_heard", "_timers")
+    __slots__ = ("_engine", "_last_data", "_timers")
 
     def __init__(self, engine: H2Engine, timers: Timers) -> None:
         self._engine = engine
         self._timers = timers
         # The whole mutable state: when data last arrived, by stream.
-        self._heard: dict[int, float] = {}
+        self._last_data: dict[int, float] = {}
 
     def __len__(self) -> int:
-        return len(self._heard)
+        return len(self._last_data)
 
     def add(self, stream_id: int) -> None:
         """A stream has its complete response."""
         if self._engine.codec.is_open(stream_id):
             now = trio.current_time()
-            self._heard[stream_id] = now
-            self._timers.at(now + QUIET, partial(self._look, stream_id, now + LONGEST))
+            self._last_data[stream_id] = now
+            self._timers.at(now + QUIET, partial(self._check, stream_id, now + LONGEST))
 
-    def heard(self, stream_id: int, *, ended: bool) -> None:
+    def on_data(self, stream_id: int, *, ended: bool) -> None:
         """More data, or the end, has arrived on a stream that is no longer read."""
-        if stream_id in self._heard:
-            self._heard[stream_id] = trio.current_time()
+        if stream_id in self._last_data:
+            self._last_data[stream_id] = trio.current_time()
             if ended:
                 # A client that stops its upload may read its response only when something else arrives (curl).
                 self._engine.codec.open_window()
 
-    def _look(self, stream_id: int, end: float) -> None:
-        quiet_at = min(self._heard[stream_id] + QUIET, end)
+    def _check(self, stream_id: int, end: float) -> None:
+        quiet_at = min(self._last_data[stream_id] + QUIET, end)
         if quiet_at > trio.current_time() and not self._engine.closed and self._engine.codec.is_open(stream_id):
-            self._timers.at(quiet_at, partial(self._look, stream_id, end))
+            self._timers.at(quiet_at, partial(self._check, stream_id, end))
             return
-        del self._heard[stream_id]
+        del self._last_data[stream_id]
         # The client has ended the stream itself, so nothing is sent.
         self._engine.reset(stream_id, NO_ERROR)
 
 
-# HTTP/2 as a server: each stream has its own task; one reader and one writer serve all of them.
-
 _GRACEFUL: Final = 1
 _FINAL: Final = 2
-LAST_WORDS: Final = 5.0
+GOAWAY_TIMEOUT: Final = 5.0
 """Seconds for an idle client to acknowledge that the connection ends."""
 PREMATURE: Final = 0.5
 """Seconds. A client that cancels an older stream has waited for the response (Envoy's value)."""
@@ -287,8 +273,8 @@ class H2ServerConnection:
         self.engine.on_deadline = self._close_idle
         self._service = service
         self._requests = RequestHeadReader(secure=connection.tls is not None, limits=service.limits)
-        self._unwanted = DiscardedBodies(self.engine, service.timers)
-        self._crew: TaskPool[H2ServerStream] | None = None
+        self._discarded = DiscardedBodies(self.engine, service.timers)
+        self._pool: TaskPool[H2ServerStream] | None = None
         self._live = 0
         self._held = 0
         """Bytes of the heads of running streams. Because of the compression, a thousand large heads may arrive in a few
@@ -297,7 +283,7 @@ class H2ServerConnection:
         self._premature = 0.0
         """Premature resets minus streams with a response, at the time ``_premature_at``."""
         self._premature_at = 0.0
-        self._leaving = 0
+        self._closing = 0
 
     async def run(self) -> None:
         """Serve until the connection ends. Then all its handlers have ended."""
@@ -310,21 +296,20 @@ class H2ServerConnection:
             # The nursery of the handlers. ``_serve`` catches all their failures. When the connection ends, the handlers
             # are informed and end too.
             async with trio.open_nursery() as handler_nursery:
-                self._crew = TaskPool(handler_nursery, self._serve)
+                self._pool = TaskPool(handler_nursery, self._serve)
                 if service.drain.ending:
                     self.go_away()
                 try:
                     await engine.run()
                 finally:
-                    self._crew.dismiss()
-                    self._crew = None
+                    self._pool.dismiss()
+                    self._pool = None
         finally:
             service.drain.forget(self)
 
     # Side
 
     def handle(self, event: Event) -> None:
-        """See ``Side``."""
         if isinstance(event, HeadReceived):
             self._head(event)
         elif isinstance(event, DataReceived):
@@ -337,29 +322,27 @@ class H2ServerConnection:
             self._trailers(event)
         elif isinstance(event, SettingsReceived):
             self.engine.settings_changed()
-        elif isinstance(event, PingAcknowledged) and self._leaving == _GRACEFUL:
+        elif isinstance(event, PingAcknowledged) and self._closing == _GRACEFUL:
             if self._live:
-                self._go_away_for_good()
+                self._final_go_away()
             else:
                 self._close_idle()
 
     def rest(self) -> None:
-        """See ``Side``."""
-        if self._crew is not None and not self._live:
-            self._crew.rest()
+        if self._pool is not None and not self._live:
+            self._pool.rest()
 
     def failed(self, error: Exception) -> None:
-        """See ``Side``."""
         for stream in list(self.engine.streams.values()):
             assert isinstance(stream, H2ServerStream)
             stream.end_with(ConnectionLost(f"the client disconnected: {error}"), at_once=False)
 
     def _head(self, event: HeadReceived) -> None:
         engine, limits = self.engine, self.engine.limits
-        full = self._live + len(self._unwanted) >= limits.h2_max_streams or self._held >= limits.h2_connection_window
-        if self._leaving == _FINAL or full:
+        full = self._live + len(self._discarded) >= limits.h2_max_streams or self._held >= limits.h2_connection_window
+        if self._closing == _FINAL or full:
             engine.reset(event.stream_id, REFUSED_STREAM)
-            if self._leaving != _FINAL:
+            if self._closing != _FINAL:
                 self._count_premature(REFUSAL)
             return
         try:
@@ -381,8 +364,8 @@ class H2ServerConnection:
         self._live += 1
         self._held += stream.head_size
         self._served += 1
-        assert self._crew is not None
-        self._crew.begin(stream)
+        assert self._pool is not None
+        self._pool.begin(stream)
         if 0 < limits.max_requests <= self._served or self._service.drain.active:
             self.go_away()
 
@@ -402,13 +385,13 @@ class H2ServerConnection:
         if not fits:
             codec.reset(event.stream_id, PROTOCOL_ERROR)
         elif not event.ended:
-            self._unwanted.add(event.stream_id)
+            self._discarded.add(event.stream_id)
 
     async def _serve(self, stream: H2ServerStream) -> None:
         service = self._service
         try:
             # The client reset the request in the same packet, so it is not started.
-            if not stream.dead:
+            if not stream.has_failed:
                 await service.handler(stream)
                 if not stream.ended:
                     await service.fail(stream, None)
@@ -425,21 +408,21 @@ class H2ServerConnection:
         else:
             self._premature -= 1
             if not stream.body.ended:
-                self._unwanted.add(stream.stream_id)
+                self._discarded.add(stream.stream_id)
         if isinstance(stream.body, H2Body):
             stream.body.discard()
         self._live -= 1
         self._held -= stream.head_size
         if not self._live:
             self._set_idle()
-            if self._leaving == _FINAL:
+            if self._closing == _FINAL:
                 self._close_idle()
 
     def _data(self, event: DataReceived) -> None:
         stream = self.engine.streams.get(event.stream_id)
         if stream is None:
             self.engine.codec.acknowledge(event.stream_id, len(event.data))
-            self._unwanted.heard(event.stream_id, ended=event.ended)
+            self._discarded.on_data(event.stream_id, ended=event.ended)
             return
         assert isinstance(stream, H2ServerStream)
         assert isinstance(stream.body, H2Body)
@@ -495,7 +478,7 @@ class H2ServerConnection:
 
     def _set_idle(self) -> None:
         # A client quickly acknowledges that the connection ends, see ``go_away``.
-        timeout = LAST_WORDS if self._leaving else self.engine.limits.idle_timeout or math.inf
+        timeout = GOAWAY_TIMEOUT if self._closing else self.engine.limits.idle_timeout or math.inf
         self.engine.deadline = trio.current_time() + timeout
 
     def _drain(self) -> None:
@@ -506,19 +489,17 @@ class H2ServerConnection:
             self.go_away()
 
     def idle_until(self) -> float | None:
-        """See ``IdleConnection``."""
         return None if self._live else self.engine.deadline
 
     def end_idle(self) -> None:
-        """See ``IdleConnection``."""
         if not self._live:
             self._close_idle()
 
     def go_away(self) -> None:
         """Finish running requests, accept no new ones, and end. Idempotent."""
-        if self._leaving:
+        if self._closing:
             return
-        self._leaving = _GRACEFUL
+        self._closing = _GRACEFUL
         if not self._live:
             self._set_idle()
         # Requests on their way are still accepted. The final limit is sent when the client has read this GOAWAY (RFC
@@ -527,14 +508,14 @@ class H2ServerConnection:
         self.engine.codec.ping()
         self.engine.flush()
 
-    def _go_away_for_good(self) -> None:
-        self._leaving = _FINAL
+    def _final_go_away(self) -> None:
+        self._closing = _FINAL
         self.engine.codec.go_away(self.engine.codec.highest_peer_stream)
         self.engine.flush()
 
     def _close_idle(self) -> None:
-        if self._leaving != _FINAL:
-            self._go_away_for_good()
+        if self._closing != _FINAL:
+            self._final_go_away()
         self.engine.finish()
 
 
@@ -548,9 +529,9 @@ async def serve_h2(connection: Connection, service: Service) -> None:
 
 def _beginning(event: HeadReceived) -> bytes:
     """The beginning of the request in the form of HTTP/1.1, as far as it is known."""
-    said = {field.name: field.value for field in event.fields or ()}
+    values = {field.name: field.value for field in event.fields or ()}
     start = b"%b %b HTTP/2\r\nhost: %b\r\n" % tuple(
-        said.get(name, b"") for name in (b":method", b":path", b":authority")
+        values.get(name, b"") for name in (b":method", b":path", b":authority")
     )
     # This header decides about error pages.
-    return b"%baccept: %b\r\n" % (start, said[b"accept"]) if b"accept" in said else start
+    return b"%baccept: %b\r\n" % (start, values[b"accept"]) if b"accept" in values else start

@@ -29,8 +29,6 @@ from meshd.net.http.h2.frames import (
 from meshd.net.http.h2.heads import Field
 from meshd.net.http.limits import HttpLimits
 
-# The state of an HTTP/2 connection: streams, windows, output, and the peer's credit (RFC 9113 section 5).
-
 DEFAULT_WINDOW: Final = 65535
 """The window of a stream before any settings, and of a connection before it is enlarged."""
 MOST_EXPECTED: Final = 32 * 1024
@@ -69,9 +67,9 @@ class H2State:
         "_forgotten",
         "_idle",
         "_limits",
+        "_stream_update_at",
         "_taken",
-        "_tell_at",
-        "_tell_stream_at",
+        "_update_at",
         "client",
         "credit",
         "dropped",
@@ -110,14 +108,14 @@ class H2State:
         self.credit = DEFAULT_WINDOW
         self.stream_credit = DEFAULT_WINDOW
         self._taken = 0
-        self._tell_at = max(DEFAULT_WINDOW, limits.h2_connection_window) // 2
-        self._tell_stream_at = min(DEFAULT_WINDOW, limits.h2_stream_window) // 2
+        self._update_at = max(DEFAULT_WINDOW, limits.h2_connection_window) // 2
+        self._stream_update_at = min(DEFAULT_WINDOW, limits.h2_stream_window) // 2
         self._idle = 0
         self.out: list[bytes] = []
         self.pending = 0
 
     def put(self, data: bytes) -> None:
-        """The output."""
+        """Add data to the output."""
         self.out.append(data)
         self.pending += len(data)
 
@@ -142,7 +140,7 @@ class H2State:
         if not stream.sending:
             del self.streams[stream_id]
 
-    def is_unborn(self, stream_id: int) -> bool:
+    def is_unstarted(self, stream_id: int) -> bool:
         """Whether neither side has started this stream."""
         if stream_id & 1:
             return stream_id >= self.next_id if self.client else stream_id > self.highest_peer_stream
@@ -155,7 +153,7 @@ class H2State:
             H2Error: the stream was never started, or had ended.
         """
         if stream_id not in self.dropped:
-            if self.is_unborn(stream_id):
+            if self.is_unstarted(stream_id):
                 raise H2Error("a frame names a stream that does not exist")
             if not self.client or stream_id > self._forgotten:
                 raise H2Error("a frame names a stream that has ended", code=STREAM_CLOSED)
@@ -167,12 +165,12 @@ class H2State:
         if self.ended:
             return
         self._taken += size
-        if self._taken >= self._tell_at:
+        if self._taken >= self._update_at:
             self.open_window()
         stream = self.streams.get(stream_id)
         if stream is not None and stream.receiving:
             stream.taken += size
-            if stream.taken >= self._tell_stream_at:
+            if stream.taken >= self._stream_update_at:
                 stream.credit += stream.taken
                 self.put(frame(WINDOW_UPDATE, 0, stream_id, stream.taken.to_bytes(4, "big")))
                 stream.taken = 0
@@ -225,7 +223,7 @@ class H2State:
         if self._idle > -MOST_EXPECTED:
             self._idle -= frames
 
-    def forgive(self) -> None:
+    def reset_idle_count(self) -> None:
         """Reset the counter. Called regularly, for long connections."""
         self._idle = min(self._idle, 0)
 
@@ -236,7 +234,7 @@ def check_window(window: int) -> None:
         raise H2Error("a window is too large", code=FLOW_CONTROL_ERROR)
 
 
-# The events of an HTTP/2 peer, created by the codec. Those of every message are plain classes, because compiled code
+# The events of every message are plain classes, because compiled code
 # creates and reads them much faster than named tuples.
 
 

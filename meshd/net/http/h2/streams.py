@@ -113,18 +113,17 @@ class H2Body:
         self._expected = None
         self.ended = True
 
-    def let_go(self) -> None:
+    def release(self) -> None:
         """The tunnel begins, or was refused."""
         self.ended = self._complete and not self._pieces
 
-    def ask_first(self, before: Callable[[], Awaitable[None]]) -> None:
+    def before_first_read(self, before: Callable[[], Awaitable[None]]) -> None:
         """Call ``before`` when the body is first read."""
         self._before = before
 
     # Called by the user of the stream
 
     async def receive(self) -> bytes:
-        """See ``Body``."""
         while True:
             piece = self.receive_nowait()
             if piece or self.ended:
@@ -146,7 +145,6 @@ class H2Body:
                 stream.reading = math.inf
 
     def receive_nowait(self) -> bytes:
-        """See ``Body``."""
         pieces = self._pieces
         if not pieces:
             if self._complete:
@@ -210,7 +208,7 @@ class H2StreamBase(ABC):
             engine.flush()
 
     @property
-    def dead(self) -> bool:
+    def has_failed(self) -> bool:
         """Whether the stream was aborted or reset, or the connection failed."""
         return self._error is not None
 
@@ -289,7 +287,7 @@ class H2StreamBase(ABC):
         self.send_ended = True
         self.engine.flush()
 
-    def die(self, error: Exception) -> None:
+    def fail_sending(self, error: Exception) -> None:
         """Nothing can be sent any more."""
         if self._error is None:
             self._error = error

@@ -15,38 +15,38 @@ CONTENT = b"0123456789"
 
 def held(data: bytes) -> H1Transport:
     """A line that has received ``data`` already."""
-    line = H1Transport(memory_pair()[0])
-    line.buffer = data
-    return line
+    transport = H1Transport(memory_pair()[0])
+    transport.buffer = data
+    return transport
 
 
 @pytest.mark.parametrize("step", [1, 3, 10, 1000])
 async def test_the_body_is_what_was_declared_and_the_rest_is_left(step: int) -> None:
     ours, theirs = memory_pair()
-    line = H1Transport(ours)
-    body = LengthBody(line, len(CONTENT))
+    transport = H1Transport(ours)
+    body = LengthBody(transport, len(CONTENT))
     read, wire = b"", CONTENT + b"next"
     while not body.ended:
-        if not line.buffer:
+        if not transport.buffer:
             await theirs.send(wire[:step])
             wire = wire[step:]
         read += await body.receive()
     assert (read, body.received, body.trailers) == (CONTENT, len(CONTENT), None)
-    assert line.buffer + wire == b"next"
+    assert transport.buffer + wire == b"next"
     assert await body.receive() == b""
 
 
 @given(data=st.binary(min_size=1, max_size=30), length=st.integers(1, 20))
 def test_at_once(data: bytes, length: int) -> None:
-    line = held(data)
-    body = LengthBody(line, length)
+    transport = held(data)
+    body = LengthBody(transport, length)
     whole = len(data) >= length
     assert body.all_here() is whole
     assert body.receive_nowait() == data[:length]
-    assert (body.ended, body.received, line.buffer) == (whole, len(data[:length]), data[length:])
+    assert (body.ended, body.received, transport.buffer) == (whole, len(data[:length]), data[length:])
     assert body.all_here() is whole
     assert body.receive_nowait() == b""
-    assert line.buffer == data[length:]
+    assert transport.buffer == data[length:]
 
 
 async def test_a_cut_body_is_never_whole() -> None:

@@ -104,7 +104,7 @@ def with_and_without_memory(play: Callable[[T], Awaitable[list[object]]], raws: 
 
     remembered = trio.run(play, raws, clock=MockClock(autojump_threshold=0))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(LastHead, "note", forget)
+        patch.setattr(LastHead, "remember", forget)
         assert trio.run(play, raws, clock=MockClock(autojump_threshold=0)) == remembered
 
 
@@ -137,27 +137,27 @@ def test_responses_that_come_again_mean_the_same(seed: int, order: list[tuple[in
 def test_a_head_is_kept_when_it_came_twice_and_is_nobody_elses() -> None:
     last: LastHead[RequestHead] = LastHead()
     head = RequestHead(b"GET", b"/", b"h", Headers(b"a: b\r\n"))
-    last.note(b"raw", head, keep_alive=True)
+    last.remember(b"raw", head, keep_alive=True)
     assert last.head is None
-    last.note(b"raw", head, keep_alive=True)
+    last.remember(b"raw", head, keep_alive=True)
     spoil(head)
     assert last.head is not None
     assert last.head.target == b"/"
     assert last.head.headers.render() == b"a: b\r\n"
-    last.note(b"other", head, keep_alive=True)
+    last.remember(b"other", head, keep_alive=True)
     assert last.head is None
 
 
 def test_the_method_counts() -> None:
     last: LastHead[ResponseHead] = LastHead()
-    last.note(b"raw", ResponseHead(200), keep_alive=True, method=b"GET")
-    last.note(b"raw", ResponseHead(200), keep_alive=True, method=b"HEAD")
+    last.remember(b"raw", ResponseHead(200), keep_alive=True, method=b"GET")
+    last.remember(b"raw", ResponseHead(200), keep_alive=True, method=b"HEAD")
     assert last.head is None
 
 
 def test_a_large_head_is_not_kept() -> None:
     last: LastHead[RequestHead] = LastHead()
     for _ in range(3):
-        last.note(b"x" * (MOST_KEPT + 1), RequestHead(b"GET", b"/", b"h"), keep_alive=True)
+        last.remember(b"x" * (MOST_KEPT + 1), RequestHead(b"GET", b"/", b"h"), keep_alive=True)
     assert last.head is None
     assert last.raw == b""

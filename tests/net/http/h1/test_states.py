@@ -40,7 +40,7 @@ from meshd.net.http.server import serve_connection
 from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
 
-EVENTS = sorted({event for row in TABLE.values() for event in row} | {"say_close", "let_go"})
+EVENTS = sorted({event for row in TABLE.values() for event in row} | {"closing", "release"})
 HALVES = {
     IDLE: (h11.IDLE, h11.IDLE),
     BEGUN: (h11.IDLE, h11.IDLE),
@@ -55,9 +55,9 @@ HALVES = {
 }
 """What h11 calls each state, request and response."""
 for _state, (_request, _response) in list(HALVES.items()):
-    if _state.say_close is not _state:
+    if _state.closing is not _state:
         # Its word for a half that has ended on a connection that will carry no other exchange.
-        HALVES[_state.say_close] = (
+        HALVES[_state.closing] = (
             h11.MUST_CLOSE if _request is h11.DONE else _request,
             h11.MUST_CLOSE if _response is h11.DONE else _response,
         )
@@ -80,9 +80,9 @@ def in_h11(event: str, before: State, theirs: ConnectionState) -> None:
             theirs.process_keep_alive_disabled()
     if event in ("whole_response", "end_response"):
         theirs.process_event(h11.SERVER, EndOfMessage)
-    if event == "say_close":
+    if event == "closing":
         theirs.process_keep_alive_disabled()
-    if event == "let_go":
+    if event == "release":
         theirs.start_next_cycle()
 
 
@@ -90,7 +90,7 @@ def both_judge(event: str, state: State) -> bool:
     """Whether h11 has an opinion: not on what follows an offer, nor on answers to heads that could not be read."""
     if state in (IDLE, BEGUN):
         return event in ("request", "whole_request", "offer", "end_request", "end_response")
-    return event not in ("begin", "say_close") and not (state is OFFERED and event == "end_request")
+    return event not in ("begin", "closing") and not (state is OFFERED and event == "end_request")
 
 
 @settings(max_examples=500, deadline=None)
@@ -99,7 +99,7 @@ def test_the_table_is_h11s(events: list[str]) -> None:
     state, theirs = IDLE, ConnectionState()
     for event in events:
         after = getattr(state, event, None)
-        if event == "let_go" and after is CLOSED:
+        if event == "release" and after is CLOSED:
             after = None
         judged = copy.deepcopy(theirs)
         try:
@@ -125,11 +125,11 @@ def test_a_whole_message_is_its_head_and_its_end() -> None:
 
 @pytest.mark.parametrize("state", [each for each in HALVES if each not in (IDLE, BEGUN)], ids=repr)
 def test_letting_go_closes_and_closing_cuts(state: State) -> None:
-    assert state.let_go is (IDLE if state is DONE else CLOSED)
+    assert state.release is (IDLE if state is DONE else CLOSED)
     assert state.close is CUT
-    assert state.say_close.last
+    assert state.closing.last
     for event in EVENTS:
-        assert getattr(CUT, event) is (CLOSED if event == "let_go" else CUT), "the connection tells it"
+        assert getattr(CUT, event) is (CLOSED if event == "release" else CUT), "the connection tells it"
 
 
 GET = h11.Request(method="GET", target="/", headers=[("host", "h")])
@@ -164,7 +164,7 @@ async def play_server(request: h11.Request, acts: list[str], *, read: bool) -> N
 
     async def handler(stream: ServerStream) -> None:
         assert isinstance(stream, H1ServerStream)
-        line = stream._line
+        line = stream._transport
         if seen:
             seen.append(line.state)
             return
@@ -240,7 +240,7 @@ async def play_client(answer: list[h11.Event], acts: list[str], *, upgrade: bool
     """One exchange between the client codec and h11."""
     ours, theirs = memory_pair()
     client = H1ClientConnection(ours)
-    line = client._line
+    line = client._transport
     peer = h11.Connection(h11.SERVER)
 
     def hear() -> None:

@@ -27,7 +27,7 @@ def request_template(raw: bytes) -> RequestTemplate:
     template = RequestTemplate()
     for _ in range(2):
         if (read := parse_ordinary_request(raw)) is not None:
-            template.note(raw, read[0], keep_alive=read[1])
+            template.remember(raw, read[0], keep_alive=read[1])
     return template
 
 
@@ -35,7 +35,7 @@ def response_template(raw: bytes, request: RequestHead = GET) -> ResponseTemplat
     template = ResponseTemplate()
     for _ in range(2):
         if (read := parse_ordinary_response(raw, request)) is not None:
-            template.note(raw, request.method, read[0], read[1], keep_alive=read[2])
+            template.remember(raw, request.method, read[0], read[1], keep_alive=read[2])
     return template
 
 
@@ -104,7 +104,7 @@ def test_changes_of_a_result_do_not_reach_the_template() -> None:
 def test_first_heads_and_large_heads_are_not_kept() -> None:
     template, parsed = RequestTemplate(), parse_ordinary_request(POST)
     assert parsed is not None
-    template.note(POST, parsed[0], keep_alive=True)
+    template.remember(POST, parsed[0], keep_alive=True)
     assert template.read(POST) is None
     large = POST.replace(b"/a", b"/" + b"a" * MOST_KEPT)
     assert request_template(large).read(large) is None

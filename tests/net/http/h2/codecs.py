@@ -34,7 +34,7 @@ def begun(*, client: bool, limits: HttpLimits | None = None) -> H2Codec:
     codec = H2Codec(client=client, limits=limits or HttpLimits())
     codec.start()
     codec.receive((b"" if client else PREFACE) + HELLO + frame(SETTINGS, 1, 0))
-    codec.forgive()
+    codec.reset_idle_count()
     codec.take_output()
     return codec
 

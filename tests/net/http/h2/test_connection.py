@@ -5,7 +5,7 @@ from __future__ import annotations
 import trio
 import trio.testing
 
-from meshd.net.http.h2.connection import MOST_RESTING, TaskPool
+from meshd.net.http.h2.connection import MAX_IDLE_TASKS, TaskPool
 
 
 async def test_work_is_done_by_tasks_that_are_used_again() -> None:
@@ -40,13 +40,13 @@ async def test_few_rest() -> None:
 
     async with trio.open_nursery() as nursery:
         crew = TaskPool(nursery, wait)
-        for number in range(2 * MOST_RESTING):
+        for number in range(2 * MAX_IDLE_TASKS):
             crew.begin(number)
         await trio.testing.wait_all_tasks_blocked()
-        assert len(nursery.child_tasks) == 2 * MOST_RESTING
+        assert len(nursery.child_tasks) == 2 * MAX_IDLE_TASKS
         go.set()
         await trio.testing.wait_all_tasks_blocked()
-        assert len(nursery.child_tasks) == MOST_RESTING
+        assert len(nursery.child_tasks) == MAX_IDLE_TASKS
         crew.dismiss()
 
 

@@ -38,8 +38,8 @@ LISTS = ORDINARY | st.lists(st.sampled_from(FIELDS + PATHS), max_size=7) | st.no
 
 
 def parts(head: RequestHead) -> tuple[object, ...]:
-    said = (head.method, head.target, head.authority, head.length, head.scheme, head.version, head.expect_continue)
-    return (*said, head.headers.render(), b"a" in head.headers)
+    values = (head.method, head.target, head.authority, head.length, head.scheme, head.version, head.expect_continue)
+    return (*values, head.headers.render(), b"a" in head.headers)
 
 
 def outcome(read: Callable[[], RequestHead]) -> RequestHead | int:

@@ -40,35 +40,35 @@ def library(*, client: bool) -> h2.connection.H2Connection:
 
 def said_by_library(events: Iterable[h2.events.Event]) -> list[Said]:
     """What matters of the library's events."""
-    said: list[Said] = []
+    values: list[Said] = []
     for event in events:
         if isinstance(event, h2.events.RequestReceived | h2.events.ResponseReceived):
             fields = [tuple(field) for field in event.headers]
-            said.append(("head", event.stream_id, fields, event.stream_ended is not None))
+            values.append(("head", event.stream_id, fields, event.stream_ended is not None))
         elif isinstance(event, h2.events.TrailersReceived):
-            said.append(("trailers", event.stream_id, [tuple(field) for field in event.headers]))
+            values.append(("trailers", event.stream_id, [tuple(field) for field in event.headers]))
         elif isinstance(event, h2.events.DataReceived):
             ended = event.stream_ended is not None
             if event.data or ended:
-                said.append(("data", event.stream_id, bytes(event.data), ended))
+                values.append(("data", event.stream_id, bytes(event.data), ended))
         elif isinstance(event, h2.events.StreamReset):
-            said.append(("reset", event.stream_id, int(event.error_code)))
-    return said
+            values.append(("reset", event.stream_id, int(event.error_code)))
+    return values
 
 
 def said_by_ours(events: Iterable[Event]) -> list[Said]:
     """What matters of ours."""
-    said: list[Said] = []
+    values: list[Said] = []
     for event in events:
         if isinstance(event, HeadReceived):
-            said.append(("head", event.stream_id, pairs(event), event.ended))
+            values.append(("head", event.stream_id, pairs(event), event.ended))
         elif isinstance(event, TrailersReceived):
-            said.append(("trailers", event.stream_id, pairs(event)))
+            values.append(("trailers", event.stream_id, pairs(event)))
         elif isinstance(event, DataReceived):
-            said.append(("data", event.stream_id, event.data, event.ended))
+            values.append(("data", event.stream_id, event.data, event.ended))
         elif isinstance(event, ResetReceived):
-            said.append(("reset", event.stream_id, event.code))
-    return said
+            values.append(("reset", event.stream_id, event.code))
+    return values
 
 
 def cut(wire: bytes, step: int) -> Iterable[bytes]:
@@ -237,9 +237,9 @@ def from_server(rng: Random) -> tuple[bytes, h2.connection.H2Connection, H2Codec
 def disagree(seed: int) -> bool:
     """Break a conversation somewhere; what the library then refuses must not pass here. True when it refused."""
     rng = Random(seed)
-    said, reference, ours = (from_client, from_server)[seed % 2](rng)
+    values, reference, ours = (from_client, from_server)[seed % 2](rng)
     preface = 24 * (seed % 2 == 0)
-    wire = bytearray(said)
+    wire = bytearray(values)
     for _ in range(rng.choice((1, 1, 2, 5))):
         at = rng.randrange(preface, len(wire))
         wire[at] = rng.choice((rng.randrange(256), wire[at] ^ 1 << rng.randrange(8)))

@@ -316,7 +316,7 @@ def test_what_the_peer_has_reason_for_is_credited() -> None:
         codec.send_data(1, bytes(1000), end=False)
     for _ in range(10):
         codec.receive(window * 2)
-        codec.forgive()
+        codec.reset_idle_count()
     codec.receive(window * 2 + head(3) + window * 2)
 
 
@@ -326,7 +326,7 @@ def test_reactions_to_many_streams_may_arrive_together() -> None:
     for stream_id in streams:
         codec.receive(head(stream_id))
         assert codec.send_message(stream_id, b":status: 200\r\n", bytes(3072), end=False)
-    codec.forgive()
+    codec.reset_idle_count()
     read = (1024).to_bytes(4, "big")
     for stream_id in streams:
         codec.receive((frame(WINDOW_UPDATE, 0, stream_id, read) + frame(WINDOW_UPDATE, 0, 0, read)) * 3)
