@@ -20,7 +20,8 @@ from typing import TypeVar
 
 from benchmarks.analysis import write
 from meshd.analysis.analyzers.registry import analyze
-from meshd.config.compiler.snapshot import ResultCache, compile_halves
+from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.snapshot import compile_halves
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.merge import Merged
 from meshd.config.documents.version import Change

@@ -14,7 +14,8 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
-from meshd.config.compiler.snapshot import ResultCache, compile_snapshot
+from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.kinds.fields import Labels, Map, StringMatch
 from meshd.config.kinds.kubernetes import Service, ServicePort
 from meshd.config.kinds.networking.destination_rule import DestinationRule, Subset

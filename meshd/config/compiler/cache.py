@@ -27,7 +27,7 @@ KEPT_TURNS: Final = 20
 """The number of meshes after which unused results are dropped. Proxies that skip every other version still find theirs."""
 
 
-Question = str | tuple[Any, ...]
+ReadKey = str | tuple[Any, ...]
 """The name of a field of the mesh, or the key of another function that reads the mesh."""
 _NOTHING: Final = object()
 
@@ -45,7 +45,7 @@ class IncrementalFunction(Generic[Result]):
 
     make: Callable[..., Result]
     field: str
-    mend: Callable[..., Result | None]
+    update: Callable[..., Result | None]
     """Returns the new result from the last one, the old value of the field, and the arguments of ``make``; None if this
     is not possible."""
 
@@ -81,20 +81,20 @@ class RecordedReads(Mesh):
         object.__setattr__(self, "others", others)
 
 
-def _noted(name: str) -> property:
-    def answer(seen: Any) -> Any:
-        key = seen.others.get(name) if seen.others else None
-        return seen.memo.read(name) if key is None else seen.memo.ask(key)
+def _recording_property(name: str) -> property:
+    def read(mesh: Any) -> Any:
+        key = mesh.others.get(name) if mesh.others else None
+        return mesh.memo.read(name) if key is None else mesh.memo.ask(key)
 
-    return property(answer)
+    return property(read)
 
 
 for _field in attrs.fields(Mesh):
-    setattr(RecordedReads, _field.name, _noted(_field.name))
+    setattr(RecordedReads, _field.name, _recording_property(_field.name))
 
 
 @attrs.define(eq=False)
-class _Made:
+class _Entry:
     """A result, the data that was read for it, and the last mesh for which it is valid."""
 
     result: Any
@@ -102,23 +102,23 @@ class _Made:
     """Fields of the mesh, each with its value."""
     names: frozenset[str]
     """The keys of these fields."""
-    asked: tuple[tuple[tuple[Any, ...], Any], ...]
+    dependencies: tuple[tuple[tuple[Any, ...], Any], ...]
     """Other functions that read the mesh, by their keys, with their results."""
     called: Called
     """The functions without the mesh that it called. If it must be called again, it usually needs most of these results."""
     turn: int = 0
-    every: frozenset[str] = frozenset()
+    all_fields: frozenset[str] = frozenset()
     """All fields that it or the functions below it have read."""
-    mendable: bool = False
+    incremental: bool = False
     seen: Fields = attrs.field(factory=dict)
-    """For a ``IncrementalFunction``: the values of all these fields."""
+    """For an ``IncrementalFunction``: the values of all these fields."""
 
     @classmethod
-    def of(cls, result: Any, read: dict[Question, Any], called: Called) -> _Made:
+    def of(cls, result: Any, read: dict[ReadKey, Any], called: Called) -> _Entry:
         """The read data, in two parts."""
-        fields = tuple((each, answer) for each, answer in read.items() if isinstance(each, str))
-        asked = tuple((each, answer) for each, answer in read.items() if not isinstance(each, str))
-        return cls(result, fields, frozenset(name for name, _ in fields), asked, called)
+        fields = tuple((each, value) for each, value in read.items() if isinstance(each, str))
+        dependencies = tuple((each, value) for each, value in read.items() if not isinstance(each, str))
+        return cls(result, fields, frozenset(name for name, _ in fields), dependencies, called)
 
 
 class ResultCache:
@@ -140,13 +140,13 @@ class ResultCache:
         self._changed: frozenset[str] = frozenset()
         self._now: dict[tuple[Hashable, ...], Any] = {}
         self._before: dict[tuple[Hashable, ...], Any] = {}
-        self._of_mesh: dict[tuple[Hashable, ...], _Made] = {}
-        self._read_alike: dict[frozenset[str], frozenset[str]] = {}
-        self._reading: dict[Question, Any] | None = None
+        self._of_mesh: dict[tuple[Hashable, ...], _Entry] = {}
+        self._field_sets: dict[frozenset[str], frozenset[str]] = {}
+        self._reading: dict[ReadKey, Any] | None = None
         self._calling: Called = []
         self._called_before: Called | dict[tuple[Hashable, ...], Any] = []
         self._turn = 0
-        self._made = 0
+        self._computed = 0
 
     def turn_to(self, mesh: Mesh) -> None:
         """Set the mesh for the next compilations. A different mesh begins a new generation."""
@@ -171,17 +171,17 @@ class ResultCache:
 
         While no field changes, the results below them are not requested again, so they would otherwise be dropped.
         """
-        kept: dict[tuple[Hashable, ...], _Made] = {}
-        left: list[tuple[Any, ...]] = [
-            key for key, made in self._of_mesh.items() if made.turn > self._turn - KEPT_TURNS
+        kept: dict[tuple[Hashable, ...], _Entry] = {}
+        pending: list[tuple[Any, ...]] = [
+            key for key, entry in self._of_mesh.items() if entry.turn > self._turn - KEPT_TURNS
         ]
-        while left:
-            key = left.pop()
+        while pending:
+            key = pending.pop()
             if isinstance(key[0], CachedLookup):
-                left += [each for name, each in key[1].others.items() if name == key[0].field]
+                pending += [each for name, each in key[1].others.items() if name == key[0].field]
             elif key not in kept:
-                made = kept[key] = self._of_mesh[key]
-                left += [each for each, _ in made.asked]
+                entry = kept[key] = self._of_mesh[key]
+                pending += [each for each, _ in entry.dependencies]
         self._of_mesh = kept
 
     def read(self, name: str) -> Any:
@@ -205,7 +205,7 @@ class ResultCache:
                 found = self._called_before.get(key, _NOTHING)
             if found is _NOTHING:
                 found = function(*arguments)
-                self._made += 1
+                self._computed += 1
             self._now[key] = found
         if self._reading is not None:
             self._calling.append((key, found))
@@ -217,27 +217,27 @@ class ResultCache:
             return self.call(_varied, mesh, change, *arguments)
         key = (change, mesh, *arguments)
         if key not in self._views:
-            others = {name: (_one_of, mesh, name, change, self, *arguments) for name in self.ask(key)}
+            others = {name: (_varied_field, mesh, name, change, self, *arguments) for name in self.ask(key)}
             self._views[key] = RecordedReads(self, others)
         return self._views[key]
 
     def statistics(self) -> tuple[int, int]:
         """The number of results for the present mesh, and the number of computed results in total."""
-        return len(self._now) + sum(made.turn == self._turn for made in self._of_mesh.values()), self._made
+        return len(self._now) + sum(entry.turn == self._turn for entry in self._of_mesh.values()), self._computed
 
     def ask(self, key: tuple[Any, ...]) -> Any:
         """The result of a function of the mesh; the key is the function with its arguments."""
         if isinstance(key[0], CachedLookup):
-            return self._ask_again(key)
-        made = self._of_mesh.get(key)
-        if made is None or not (made.turn == self._turn or self._is_true(made)):
-            made = self._of_mesh[key] = self._mend(key, made) or self._make(key, made)
-        made.turn = self._turn
+            return self._ask_lookup(key)
+        entry = self._of_mesh.get(key)
+        if entry is None or not (entry.turn == self._turn or self._is_valid(entry)):
+            entry = self._of_mesh[key] = self._update(key, entry) or self._compute(key, entry)
+        entry.turn = self._turn
         if self._reading is not None:
-            self._reading[key] = made.result
-        return made.result
+            self._reading[key] = entry.result
+        return entry.result
 
-    def _ask_again(self, key: tuple[Any, ...]) -> Any:
+    def _ask_lookup(self, key: tuple[Any, ...]) -> Any:
         """``ask`` for functions with a cache of their own: the caller depends on the result, not on the field."""
         outer, self._reading = self._reading, None
         try:
@@ -248,7 +248,7 @@ class ResultCache:
             outer[key] = found
         return found
 
-    def _make(self, key: tuple[Any, ...], before: _Made | None) -> _Made:
+    def _compute(self, key: tuple[Any, ...], before: _Entry | None) -> _Entry:
         function, *arguments = key
         outer, self._reading = self._reading, {}
         calling, self._calling = self._calling, []
@@ -264,76 +264,76 @@ class ResultCache:
             read, self._reading = self._reading, outer
             called, self._calling = self._calling, calling
             self._called_before = called_before
-        self._made += 1
+        self._computed += 1
         # Callers that used the earlier result stay valid if the new one is equal.
-        made = _Made.of(before.result if before is not None and before.result == result else result, read, called)
-        made.mendable = isinstance(function, IncrementalFunction)
-        self._note_fields(made)
-        return made
+        entry = _Entry.of(before.result if before is not None and before.result == result else result, read, called)
+        entry.incremental = isinstance(function, IncrementalFunction)
+        self._record_fields(entry)
+        return entry
 
-    def _mend(self, key: tuple[Any, ...], before: _Made | None) -> _Made | None:
+    def _update(self, key: tuple[Any, ...], before: _Entry | None) -> _Entry | None:
         """The last result, updated after the change of one field; None if it must be computed again."""
         function, mesh, *arguments = key
         if before is None or not isinstance(function, IncrementalFunction) or function.field in mesh.others:
             return None
         field, seen = function.field, before.seen
-        if field not in seen or any(self._fields[each] is not was for each, was in seen.items() if each != field):
+        if field not in seen or any(self._fields[each] is not value for each, value in seen.items() if each != field):
             return None
         outer, self._reading = self._reading, {}
         calling, self._calling = self._calling, []
         # The update calls few functions. Searching them among all calls for the whole result would take longer.
         called_before, self._called_before = self._called_before, []
         try:
-            result = function.mend(before.result, seen[field], mesh, *arguments)
-            read = _Made.of(None, self._reading, [])
+            result = function.update(before.result, seen[field], mesh, *arguments)
+            read = _Entry.of(None, self._reading, [])
         finally:
             self._reading, self._calling, self._called_before = outer, calling, called_before
         if result is None:
             return None
-        self._made += 1
-        self._note_fields(read)
-        names = before.every | read.every
-        made = _Made(
-            result, tuple((name, self._fields[name]) for name in names), names, (), before.called, mendable=True
+        self._computed += 1
+        self._record_fields(read)
+        names = before.all_fields | read.all_fields
+        entry = _Entry(
+            result, tuple((name, self._fields[name]) for name in names), names, (), before.called, incremental=True
         )
-        self._note_fields(made)
-        return made
+        self._record_fields(entry)
+        return entry
 
-    def _note_fields(self, made: _Made) -> None:
+    def _record_fields(self, entry: _Entry) -> None:
         """Record the reads for a valid result, for the function that called it."""
-        found = made.names.union(*(self._every(key) for key, _ in made.asked))
+        found = entry.names.union(*(self._all_fields(key) for key, _ in entry.dependencies))
         # A thousand proxies have the same set of reads.
-        made.every = self._read_alike.setdefault(found, found)
-        if made.mendable:
-            made.seen = {name: self._fields[name] for name in found}
+        entry.all_fields = self._field_sets.setdefault(found, found)
+        if entry.incremental:
+            entry.seen = {name: self._fields[name] for name in found}
 
-    def _every(self, key: tuple[Any, ...]) -> frozenset[str]:
+    def _all_fields(self, key: tuple[Any, ...]) -> frozenset[str]:
         """The fields on which the given reads depend."""
         function = key[0]
         if not isinstance(function, CachedLookup):
-            return self._of_mesh[key].every
+            return self._of_mesh[key].all_fields
         instead = key[1].others.get(function.field)
-        return frozenset((function.field,)) if instead is None else self._every(instead)
+        return frozenset((function.field,)) if instead is None else self._all_fields(instead)
 
-    def _is_true(self, made: _Made) -> bool:
+    def _is_valid(self, entry: _Entry) -> bool:
         """Whether all reads for a result would still return the same values."""
-        if made.turn == self._turn - 1:
-            if self._changed.isdisjoint(made.every):
+        if entry.turn == self._turn - 1:
+            if self._changed.isdisjoint(entry.all_fields):
                 return True
-            if not self._changed.isdisjoint(made.names):
+            if not self._changed.isdisjoint(entry.names):
                 return False
-        elif not all(self._fields[name] is answer for name, answer in made.read):
+        elif not all(self._fields[name] is value for name, value in entry.read):
             return False
         outer, self._reading = self._reading, None
         try:
-            for key, answer in made.asked:
+            for key, value in entry.dependencies:
                 found = self.ask(key)
-                if found is not answer and not (isinstance(key[0], CachedLookup) and found == answer):
+                if found is not value and not (isinstance(key[0], CachedLookup) and found == value):
                     return False
         finally:
             self._reading = outer
         # The called function may have read more than the last time and still returned the same result.
-        self._note_fields(made)
+        self._record_fields(entry)
         return True
 
 
@@ -341,6 +341,6 @@ def _varied(mesh: Mesh, change: Callable[..., Fields], *arguments: Hashable) -> 
     return attrs.evolve(mesh, **change(mesh, *arguments))
 
 
-def _one_of(mesh: Mesh, name: str, change: Callable[..., Fields], memo: ResultCache, *arguments: Hashable) -> Any:
+def _varied_field(mesh: Mesh, name: str, change: Callable[..., Fields], memo: ResultCache, *arguments: Hashable) -> Any:
     """One of the changed fields of a view; its readers do not depend on the other fields."""
     return memo.call(change, mesh, *arguments)[name]

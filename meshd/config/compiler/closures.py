@@ -13,7 +13,7 @@ from typing import Final
 
 import attrs
 
-from meshd.config.compiler import names as compiler_names
+from meshd.config.compiler import names
 from meshd.config.compiler.servers import servers_of
 from meshd.config.compiler.view import ProxyView
 from meshd.config.model.discovery.membership import Target
@@ -28,18 +28,18 @@ from meshd.protocol.snapshot.names import parse_cluster_name
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse, Forward, Route, RouteTable, VirtualHost
 
-USUAL_PORTS: Final = {80: 8080, 443: 8443}
+ISTIO_PORTS: Final = {80: 8080, 443: 8443}
 """The ports of servers, each with the port on which a gateway of Istio listens for it and which patches name."""
 _ACTIONS: Final = {"ROUTE": Forward, "REDIRECT": Redirect, "DIRECT_RESPONSE": DirectResponse}
 
 
-def closures_for(world: ProxyView, direction: Direction) -> tuple[Closure, ...]:
+def closures_for(view: ProxyView, direction: Direction) -> tuple[Closure, ...]:
     """The closures for one side of a proxy. They name no workloads any more, so that proxies can share results."""
 
     def applies(selection: Selection) -> bool:
         # The inbound side of a gateway's Service is the gateway.
-        own = direction is Direction.GATEWAY and _is_own_service(selection, world.targets)
-        return (own or direction in selection.directions) and _selects(selection.workloads, world)
+        own = direction is Direction.GATEWAY and _is_own_service(selection, view.targets)
+        return (own or direction in selection.directions) and _selects(selection.workloads, view)
 
     def narrowed(selection: Selection) -> Selection:
         own = direction is Direction.GATEWAY and direction not in selection.directions
@@ -51,7 +51,7 @@ def closures_for(world: ProxyView, direction: Direction) -> tuple[Closure, ...]:
             selection=narrowed(each.selection),
             exemptions=tuple(map(narrowed, filter(applies, each.exemptions))),
         )
-        for each in world.mesh.closures
+        for each in view.mesh.closures
         if applies(each.selection)
     )
 
@@ -63,14 +63,14 @@ def _is_own_service(selection: Selection, targets: Iterable[Target]) -> bool:
     return any(each.service.host == clusters.service for each in targets)
 
 
-def _selects(workloads: Workloads, world: ProxyView) -> bool:
-    scope = world.scope
+def _selects(workloads: Workloads, view: ProxyView) -> bool:
+    scope = view.scope
     labels = dict(scope.labels)
     if not workloads.gateway:
         inside = workloads.namespace in {"", scope.namespace} and scope.namespace not in workloads.excluded_namespaces
         return inside and selects(workloads.labels, labels)
     # A proxy may serve a Gateway without having its name as a label.
-    servers = servers_of(world.mesh.gateways, scope, world.targets) if world.at_edge else ()
+    servers = servers_of(view.mesh.gateways, scope, view.targets) if view.is_gateway else ()
     served = {tuple(map(each.gateway.annotations.get, (GATEWAY_NAMESPACE, GATEWAY_NAME))) for each in servers}
     gateway = (workloads.namespace, workloads.gateway)
     return not workloads.unnamed if gateway == (scope.namespace, labels.get(GATEWAY_NAME)) else gateway in served
@@ -91,8 +91,6 @@ def close(snapshot: Snapshot, closures: Iterable[Closure], targets: tuple[Target
     return snapshot
 
 
-# Filter chains.
-
 ChainTest = Callable[[Listener, FilterChain], bool]
 
 
@@ -100,7 +98,7 @@ def _ports(snapshot: Snapshot, listener: Listener) -> set[int]:
     """The numbers by which a patch may name the port of a listener."""
     ports = {listener.port, *listener.server_ports}
     if listener.direction is Direction.GATEWAY:
-        ports |= {USUAL_PORTS[each] for each in ports & USUAL_PORTS.keys()} - {each.port for each in snapshot.listeners}
+        ports |= {ISTIO_PORTS[each] for each in ports & ISTIO_PORTS.keys()} - {each.port for each in snapshot.listeners}
     return ports
 
 
@@ -108,12 +106,12 @@ def _chain_test(snapshot: Snapshot, chains: Chains) -> ChainTest:
     def test(listener: Listener, chain: FilterChain) -> bool:
         match = chain.match
         ports = {match.destination_port} if listener.direction is Direction.INBOUND else _ports(snapshot, listener)
-        names = {listener.name, *(compiler_names.listener(listener.host, each) for each in ports)}
+        listener_names = {listener.name, *(names.listener(listener.host, each) for each in ports)}
         transport = match.transport_protocol or ("tls" if chain.tls is not None or match.server_names else "")
         return (
             (chains.http if chain.http is not None else chains.tcp)
             and chains.port in {0, *ports}
-            and chains.listener in {"", *names}
+            and chains.listener in {"", *listener_names}
             and chains.name in {"", chain.name}
             and chains.server_name in {"", *match.server_names}
             and chains.transport in {"", transport}
@@ -128,7 +126,7 @@ def _inbound_test(clusters: Clusters, targets: tuple[Target, ...]) -> ChainTest:
         port = chain.match.destination_port
         own = [each for each in targets if each.number == port]
         hosts = {each.service.host for each in own}
-        name = compiler_names.inbound_cluster(port) if port else compiler_names.INBOUND_PASSTHROUGH
+        name = names.inbound_cluster(port) if port else names.INBOUND_PASSTHROUGH
         return (
             clusters.name in {"", name}
             and clusters.service in {"", *hosts}
@@ -156,7 +154,7 @@ def _close_chains(snapshot: Snapshot, closure: Closure, test: ChainTest) -> Snap
         if outbound or closure.exemptions:
             tables.update((chain.http.route_table, str(listener.port)))
             return chain
-        return _reading_all(
+        return _with_http_10(
             attrs.evolve(chain, http=attrs.evolve(chain.http, filters=_denying(chain.http.filters, closure)))
         )
 
@@ -176,7 +174,7 @@ def _with_chains(snapshot: Snapshot, change: Callable[[Listener, FilterChain], F
     return attrs.evolve(snapshot, listeners=tuple(map(changed, snapshot.listeners)))
 
 
-def _reading_all(chain: FilterChain) -> FilterChain:
+def _with_http_10(chain: FilterChain) -> FilterChain:
     """A chain that also gets HTTP/1.0. After protocol detection, a proxy would forward such requests as TCP."""
     if chain.http is None or not chain.match.application_protocols or chain.tls is not None:
         return chain
@@ -191,11 +189,10 @@ def _denying(filters: tuple[FilterSpec, ...], closure: Closure) -> tuple[FilterS
     return (*(each for each in filters if each is not own), attrs.evolve(own, deny=(policy, *own.deny)))
 
 
-# Routes.
-
-
-def _close_routes(snapshot: Snapshot, closure: Closure, routes: Routes, names: Collection[str] | None) -> Snapshot:
-    """``names``: the route tables that may change; None for all."""
+def _close_routes(
+    snapshot: Snapshot, closure: Closure, routes: Routes, table_names: Collection[str] | None
+) -> Snapshot:
+    """``table_names``: the route tables that may change; None for all."""
     ports: dict[str, set[int]] = {}
     for listener in snapshot.listeners:
         for chain in listener.every_chain:
@@ -205,7 +202,7 @@ def _close_routes(snapshot: Snapshot, closure: Closure, routes: Routes, names: C
 
     def closed(table: RouteTable) -> RouteTable:
         own = ports.get(table.name) or _port_in_name(table.name)
-        if (names is not None and table.name not in names) or not _is_table(routes, table.name, own):
+        if (table_names is not None and table.name not in table_names) or not _is_table(routes, table.name, own):
             return table
         exempt = [each.traffic for each in closure.exemptions if isinstance(each.traffic, Routes)]
         exempt = [each for each in exempt if _is_table(each, table.name, own)]
@@ -220,7 +217,7 @@ def _close_routes(snapshot: Snapshot, closure: Closure, routes: Routes, names: C
 
     snapshot = attrs.evolve(snapshot, route_tables=tuple(map(closed, snapshot.route_tables)))
     return _with_chains(
-        snapshot, lambda _, chain: _reading_all(chain) if chain.http and chain.http.route_table in changed else chain
+        snapshot, lambda _, chain: _with_http_10(chain) if chain.http and chain.http.route_table in changed else chain
     )
 
 
@@ -245,9 +242,9 @@ def _is_table(routes: Routes, name: str, ports: set[int]) -> bool:
 def _is_host(routes: Routes, host: VirtualHost, ports: set[int], *, exactly: bool) -> bool:
     """Hosts with the same routes are one virtual host. Unless ``exactly`` is set, the name of each one selects it."""
     domains = host.domains[:1] if exactly and not host.service else host.domains
-    names = {host.name, *(f"{domain}:{port}" for domain in domains for port in ports)}
+    host_names = {host.name, *(f"{domain}:{port}" for domain in domains for port in ports)}
     with_ports = {f"{domain}:{port}" for domain in host.domains for port in ports}
-    return routes.virtual_host in {"", *names} and routes.domain.lower() in {"", *host.domains, *with_ports}
+    return routes.virtual_host in {"", *host_names} and routes.domain.lower() in {"", *host.domains, *with_ports}
 
 
 def _is_route(routes: Routes, route: Route) -> bool:
@@ -291,12 +288,9 @@ def _refusal(closure: Closure, match: RouteMatch) -> Route:
     return Route(closure.name, match, DirectResponse(STATUS, BODY, closure.reason))
 
 
-# Clusters.
-
-
 def _close_clusters(snapshot: Snapshot, closure: Closure, clusters: Clusters) -> Snapshot:
-    names = {each.name for each in snapshot.clusters if _is_cluster(clusters, each)}
-    if not names:
+    cluster_names = {each.name for each in snapshot.clusters if _is_cluster(clusters, each)}
+    if not cluster_names:
         return snapshot
 
     def closed(cluster: Cluster) -> Cluster:
@@ -305,9 +299,9 @@ def _close_clusters(snapshot: Snapshot, closure: Closure, clusters: Clusters) ->
 
     return attrs.evolve(
         snapshot,
-        clusters=tuple(closed(each) if each.name in names else each for each in snapshot.clusters),
+        clusters=tuple(closed(each) if each.name in cluster_names else each for each in snapshot.clusters),
         endpoints=tuple(
-            attrs.evolve(each, endpoints=()) if each.cluster in names else each for each in snapshot.endpoints
+            attrs.evolve(each, endpoints=()) if each.cluster in cluster_names else each for each in snapshot.endpoints
         ),
     )
 

@@ -53,8 +53,6 @@ from meshd.protocol.snapshot.cluster import (
 )
 from meshd.protocol.snapshot.cluster import OutlierDetection as ClusterOutlierDetection
 
-# ``connectionPool`` and ``retryBudget``: limits of connections, requests and retries, and timeouts.
-
 _DEFAULTS: Final = ConnectionLimits()
 _BUDGET: Final = 20.0
 """The default of a retry budget: the maximum share of retries among the active requests, in percent (Envoy)."""
@@ -104,19 +102,23 @@ def limits(
 def keepalive(pool: ConnectionPoolSettings | None, mesh: TcpKeepalive | None = None) -> tuple[int, int, int]:
     """The TCP keepalive settings. Each field of the pool has priority over that of the mesh."""
     own = pool.tcp.tcpKeepalive if pool is not None and pool.tcp is not None else None
-    said = [each for each in (own, mesh) if each is not None]
+    settings = [each for each in (own, mesh) if each is not None]
     # The kernel only supports whole seconds.
     return (
-        int(next((each.time for each in said if each.time), 0)),
-        int(next((each.interval for each in said if each.interval), 0)),
-        next((each.probes for each in said if each.probes), 0),
+        int(next((each.time for each in settings if each.time), 0)),
+        int(next((each.interval for each in settings if each.interval), 0)),
+        next((each.probes for each in settings if each.probes), 0),
     )
 
 
 def pings(pool: ConnectionPoolSettings | None) -> tuple[float, float]:
     """The interval and the timeout of HTTP/2 pings; (0, 0) means never."""
-    said = pool.http.http2KeepAlive if pool is not None and pool.http is not None else None
-    return (said.interval, said.timeout) if said is not None and said.interval and said.timeout else (0.0, 0.0)
+    settings = pool.http.http2KeepAlive if pool is not None and pool.http is not None else None
+    return (
+        (settings.interval, settings.timeout)
+        if settings is not None and settings.interval and settings.timeout
+        else (0.0, 0.0)
+    )
 
 
 # Conversion of a DestinationRule's outlier detection to Envoy's settings, as in Istio.
@@ -130,7 +132,7 @@ def outlier_detection(settings: api.OutlierDetection) -> ClusterOutlierDetection
     """The settings for the proxy; an empty block means the defaults."""
     errors, gateway = settings.consecutive5xxErrors, settings.consecutiveGatewayErrors
     if errors is None and gateway is None:
-        # The old name, from the time when only gateway errors counted.
+        # The deprecated field counts only gateway errors.
         gateway = settings.consecutiveErrors
     split = settings.splitExternalLocalOriginErrors
     return ClusterOutlierDetection(
@@ -227,22 +229,22 @@ def compile_clusters(
     """All clusters of a service for one client."""
     rules = rules_of(found)
     own = [each for each in found if not each.gateway_api]
-    counting = next((each for each in own if each.resource.trafficPolicy is not None), own[0] if own else None)
-    reader = TlsClientProperties(
+    policy_rule = next((each for each in own if each.resource.trafficPolicy is not None), own[0] if own else None)
+    tls_client = TlsClientProperties(
         trust_domains=client.trust_domains,
         auto_mtls=client.auto_mtls,
         credentials=client.gateway or rules.selective,
-        rule=str(counting) if counting is not None else "",
+        rule=str(policy_rule) if policy_rule is not None else "",
         peers=peers,
         tls_defaults=client.tls_defaults,
     )
-    maker = _Maker(service, client, reader, found)
+    builder = _ClusterBuilder(service, client, tls_client, found)
     clusters = []
     for port in service.ports:
         base = _layered(_Policy(), rules.policy, port.number)
-        clusters.append(maker.cluster(port, "", base))
+        clusters.append(builder.cluster(port, "", base))
         clusters += [
-            maker.cluster(port, subset.name, _layered(base, subset.trafficPolicy, port.number))
+            builder.cluster(port, subset.name, _layered(base, subset.trafficPolicy, port.number))
             for subset in rules.subsets
         ]
     return tuple(clusters)
@@ -250,16 +252,16 @@ def compile_clusters(
 
 def mentions_hash(found: tuple[NamedResource[DestinationRule], ...]) -> bool:
     """Whether any DestinationRule uses a consistent hash."""
-    said = (each.loadBalancer for each in policies_of(found))
-    return any(each is not None and each.consistentHash is not None for each in said)
+    settings = (each.loadBalancer for each in policies_of(found))
+    return any(each is not None and each.consistentHash is not None for each in settings)
 
 
 def uses_locality(found: tuple[NamedResource[DestinationRule], ...]) -> bool:
     """Whether any DestinationRule depends on the locality of endpoints."""
     for each in policies_of(found):
-        said = each.loadBalancer
+        balancer = each.loadBalancer
         if each.outlierDetection is not None or (
-            said is not None and (said.localityLbSetting or said.zoneAwareLbSetting)
+            balancer is not None and (balancer.localityLbSetting or balancer.zoneAwareLbSetting)
         ):
             return True
     return False
@@ -277,7 +279,9 @@ def policies_of(found: Iterable[NamedResource[DestinationRule]]) -> Iterator[Tra
 def hashed_clusters(service: Service, found: tuple[NamedResource[DestinationRule], ...]) -> tuple[str, ...]:
     """The clusters of a service that use a consistent hash."""
     return tuple(
-        name for name, said in balancers(service, found) if said is not None and said.consistentHash is not None
+        name
+        for name, balancer in balancers(service, found)
+        if balancer is not None and balancer.consistentHash is not None
     )
 
 
@@ -327,12 +331,12 @@ def _layered(base: _Policy, policy: TrafficPolicy | None, port: int) -> _Policy:
 
 
 @attrs.frozen
-class _Maker:
+class _ClusterBuilder:
     """Creates the clusters of one service for one client."""
 
     service: Service
     client: Client
-    reader: TlsClientProperties
+    tls_client: TlsClientProperties
     found: tuple[NamedResource[DestinationRule], ...]
 
     def cluster(self, port: Port, subset: str, policy: _Policy) -> Cluster:
@@ -343,12 +347,12 @@ class _Maker:
         discovery = Discovery.ORIGINAL_DESTINATION if simple is SimpleLB.PASSTHROUGH else DISCOVERY[service.source]
         # With the original destination as endpoint, there is nothing to balance.
         outliers = policy.outliers or self.client.outliers if discovery is not Discovery.ORIGINAL_DESTINATION else None
-        said, reader = policy.tls, self.reader
-        if said is None and (wanted := backend_tls(self.found, port.number)) is not None:
-            said, reader = wanted[0], attrs.evolve(reader, rule=wanted[1])
-        tls, reason = upstream_tls(service, port.number, subset, said, reader)
+        tls_settings, tls_client = policy.tls, self.tls_client
+        if tls_settings is None and (wanted := backend_tls(self.found, port.number)) is not None:
+            tls_settings, tls_client = wanted[0], attrs.evolve(tls_client, rule=wanted[1])
+        tls, reason = upstream_tls(service, port.number, subset, tls_settings, tls_client)
         http2 = port.http2 or self._upgraded(port, pool)
-        client_protocol = keeps_protocol(pool) or (self._left_to_clients(port) and not http2)
+        client_protocol = keeps_protocol(pool) or (self._uses_client_version(port) and not http2)
         return Cluster(
             name=names.outbound_cluster(port.number, subset, service.host),
             discovery=discovery,
@@ -383,15 +387,15 @@ class _Maker:
 
     def _upgraded(self, port: Port, pool: ConnectionPoolSettings | None) -> bool:
         """A rule's setting applies to all ports that may be HTTP, the mesh's setting only to ports that declare it."""
-        said = pool.http.h2UpgradePolicy if pool is not None and pool.http is not None else H2UpgradePolicy.DEFAULT
-        if said is H2UpgradePolicy.DEFAULT:
+        upgrade = pool.http.h2UpgradePolicy if pool is not None and pool.http is not None else H2UpgradePolicy.DEFAULT
+        if upgrade is H2UpgradePolicy.DEFAULT:
             return self.client.upgrade and port.protocol.http
         # A sidecar uses the version of the client for an application that declares none (Istio does not upgrade these
         # either).
-        unread = self._left_to_clients(port) and not self.service.external
-        return said is H2UpgradePolicy.UPGRADE and not port.protocol.tls and not unread
+        client_version = self._uses_client_version(port) and not self.service.external
+        return upgrade is H2UpgradePolicy.UPGRADE and not port.protocol.tls and not client_version
 
-    def _left_to_clients(self, port: Port) -> bool:
+    def _uses_client_version(self, port: Port) -> bool:
         """Whether the proxy uses the version of the client. A gateway's client may use HTTP/2 for any server (Istio)."""
         return (port.protocol is Protocol.AUTO or port.any_version) and not self.client.gateway
 
@@ -424,15 +428,17 @@ def _hashing(settings: ConsistentHashLB) -> Hashing:
 
 
 def _utilization(settings: LoadBalancerSettings) -> BackendUtilization | None:
-    said = settings.backendUtilization
-    if said is None:
+    utilization = settings.backendUtilization
+    if utilization is None:
         return None
     return BackendUtilization(
-        stabilization=10.0 if said.weightStabilizationPeriod is None else said.weightStabilizationPeriod,
-        expiration=180.0 if said.weightExpirationPeriod is None else said.weightExpirationPeriod,
-        interval=max(SHORTEST_UPDATE, 1.0 if said.weightUpdatePeriod is None else said.weightUpdatePeriod),
-        error_penalty=said.errorUtilizationPenaltyPercent / 100,
-        metrics=said.metricNamesForComputingUtilization,
+        stabilization=10.0 if utilization.weightStabilizationPeriod is None else utilization.weightStabilizationPeriod,
+        expiration=180.0 if utilization.weightExpirationPeriod is None else utilization.weightExpirationPeriod,
+        interval=max(
+            SHORTEST_UPDATE, 1.0 if utilization.weightUpdatePeriod is None else utilization.weightUpdatePeriod
+        ),
+        error_penalty=utilization.errorUtilizationPenaltyPercent / 100,
+        metrics=utilization.metricNamesForComputingUtilization,
     )
 
 
@@ -441,11 +447,11 @@ def _warmup(settings: LoadBalancerSettings) -> Warmup | None:
         return None
     if settings.warmup is None:
         return Warmup(settings.warmupDurationSecs) if settings.warmupDurationSecs else None
-    said = settings.warmup
+    warmup = settings.warmup
     return Warmup(
-        said.duration,
-        10.0 if said.minimumPercent is None else said.minimumPercent,
-        1.0 if said.aggression is None else said.aggression,
+        warmup.duration,
+        10.0 if warmup.minimumPercent is None else warmup.minimumPercent,
+        1.0 if warmup.aggression is None else warmup.aggression,
     )
 
 

@@ -27,8 +27,6 @@ from meshd.config.model.proxy import ProxyAttributes, peer_of, spiffe_id
 from meshd.config.model.resource import NamedResource
 from meshd.protocol.snapshot.cluster import Endpoint, EndpointGroup, Peer
 
-# Endpoints in other networks, which a proxy reaches through gateways.
-
 
 @attrs.frozen(cache_hash=True)
 class NetworkAccess:
@@ -51,10 +49,10 @@ def with_cluster_and_network(mesh: Mesh, scope: ProxyAttributes, memo: ResultCac
     known = {name: value for name, value in ((CLUSTER, named), (NETWORK, network)) if value}
     if known.items() - labels.items():
         scope = attrs.evolve(scope, labels=(labels | known).items())
-    return (memo.varied(mesh, _seen_from, cluster) if mesh.clusters else mesh), scope
+    return (memo.varied(mesh, _cluster_fields, cluster) if mesh.clusters else mesh), scope
 
 
-def _seen_from(mesh: Mesh, cluster: str) -> Fields:
+def _cluster_fields(mesh: Mesh, cluster: str) -> Fields:
     """The services that this cluster sees differently from the mesh as a whole."""
     services, backends = as_seen_from(cluster, mesh.services, mesh.backends, mesh.config.serviceSettings)
     found = Mesh(services=services, backends=backends)
@@ -62,7 +60,7 @@ def _seen_from(mesh: Mesh, cluster: str) -> Fields:
 
 
 @attrs.define
-class _Led:
+class _GatewayShare:
     """The endpoints of one locality that are reachable through one gateway."""
 
     weight: int = 0
@@ -80,26 +78,28 @@ def replace_remote_endpoints(
     networks, here = crossing.networks, crossing.here
     scale = networks.scale
     reached: list[tuple[Backend, Endpoint]] = []
-    led: dict[tuple[str, str, NetworkGateway], _Led] = {}
+    shares: dict[tuple[str, str, NetworkGateway], _GatewayShare] = {}
     for backend, endpoint in found:
         network = networks.network_of(backend.labels, backend.host, backend.cluster)
-        ways = networks.ways_into(network, backend.cluster) if network != here else ()
-        if not ways or (crossing.leads_in and not here):
+        gateways = networks.ways_into(network, backend.cluster) if network != here else ()
+        if not gateways or (crossing.leads_in and not here):
             reached.append((backend, attrs.evolve(endpoint, weight=endpoint.weight * scale) if scale > 1 else endpoint))
         elif endpoint.mtls and not crossing.leads_in:
-            for way in ways:
-                by = led.setdefault((network, endpoint.locality, way), _Led())
-                by.weight += endpoint.weight * scale // len(ways)
-                by.identities.add(endpoint.identity)
-    return reached if headless and reached else reached + list(_gateways(led.items()))
+            for gateway in gateways:
+                share = shares.setdefault((network, endpoint.locality, gateway), _GatewayShare())
+                share.weight += endpoint.weight * scale // len(gateways)
+                share.identities.add(endpoint.identity)
+    return reached if headless and reached else reached + list(_gateways(shares.items()))
 
 
-def _gateways(led: Iterable[tuple[tuple[str, str, NetworkGateway], _Led]]) -> Iterable[tuple[Backend, Endpoint]]:
-    for (network, locality, (host, port)), by in led:
+def _gateways(
+    shares: Iterable[tuple[tuple[str, str, NetworkGateway], _GatewayShare]],
+) -> Iterable[tuple[Backend, Endpoint]]:
+    for (network, locality, (host, port)), share in shares:
         # The gateway may forward to any of them; if all have the same identity, the server must have it.
-        identity = next(iter(by.identities)) if len(by.identities) == 1 else ""
+        identity = next(iter(share.identities)) if len(share.identities) == 1 else ""
         backend = Backend(host, port, port, labels=Map({NETWORK: network}), mtls=True, locality=locality)
-        yield backend, Endpoint(host, port, by.weight, mtls=True, identity=identity, locality=locality)
+        yield backend, Endpoint(host, port, share.weight, mtls=True, identity=identity, locality=locality)
 
 
 def merge_duplicate_gateways(endpoints: tuple[Endpoint, ...]) -> tuple[Endpoint, ...]:
@@ -111,28 +111,28 @@ def merge_duplicate_gateways(endpoints: tuple[Endpoint, ...]) -> tuple[Endpoint,
     found: dict[tuple[str, int, str], list[Endpoint]] = {}
     for each in endpoints:
         found.setdefault((each.host, each.port, each.identity), []).append(each)
-    return tuple(alike[0] if len(alike) == 1 else _as_one(alike) for alike in found.values())
-
-
-def _as_one(alike: Sequence[Endpoint]) -> Endpoint:
-    first = min(each.priority for each in alike)
-    meant = [each for each in alike if each.priority == first]
-    return attrs.evolve(
-        meant[0],
-        weight=sum(each.weight for each in meant),
-        locality=_shared([parts_of(each.locality) for each in meant]),
-        locality_weight=sum(each.locality_weight for each in meant),
+    return tuple(
+        duplicates[0] if len(duplicates) == 1 else _merge_endpoints(duplicates) for duplicates in found.values()
     )
 
 
-def _shared(places: Sequence[Parts]) -> str:
+def _merge_endpoints(duplicates: Sequence[Endpoint]) -> Endpoint:
+    first = min(each.priority for each in duplicates)
+    preferred = [each for each in duplicates if each.priority == first]
+    return attrs.evolve(
+        preferred[0],
+        weight=sum(each.weight for each in preferred),
+        locality=_common_locality([parts_of(each.locality) for each in preferred]),
+        locality_weight=sum(each.locality_weight for each in preferred),
+    )
+
+
+def _common_locality(places: Sequence[Parts]) -> str:
     """The common part of these localities."""
     same = [len(set(each)) == 1 for each in zip(*places, strict=True)]
     known = same.index(False) if False in same else len(same)
     return written(*(part if at < known else "" for at, part in enumerate(places[0])))
 
-
-# The endpoints of a service's clusters.
 
 SubsetLabels = tuple[tuple[str, tuple[tuple[str, str], ...]], ...]
 """Name and labels of each subset."""
@@ -143,7 +143,7 @@ class Caller:
     """The properties of the client's proxy that endpoints depend on."""
 
     trust_domain: str
-    views: tuple[tuple[str, ProxyLocalitySettings], ...] = ()
+    localities: tuple[tuple[str, ProxyLocalitySettings], ...] = ()
     """The locality settings for clusters that have any."""
     crossing: NetworkAccess | None = None
     """Set if the mesh has several networks."""
@@ -168,7 +168,7 @@ def compile_endpoints(
         caller: The proxy of the client.
     """
     groups = []
-    views = dict(caller.views)
+    localities = dict(caller.localities)
     for number, listed in backends:
         if service.port(number) is None:
             # A Sidecar may import only some of a service's ports.
@@ -186,9 +186,13 @@ def compile_endpoints(
             if crossing is not None:
                 chosen = replace_remote_endpoints(chosen, crossing, headless=service.headless)
             name = names.outbound_cluster(number, subset, service.host)
-            view = views.get(name)
-            shown = tuple(endpoint for _, endpoint in chosen) if view is None else prioritize_endpoints(chosen, view)
-            groups.append(EndpointGroup(name, shown if crossing is None else merge_duplicate_gateways(shown)))
+            locality = localities.get(name)
+            ordered = (
+                tuple(endpoint for _, endpoint in chosen)
+                if locality is None
+                else prioritize_endpoints(chosen, locality)
+            )
+            groups.append(EndpointGroup(name, ordered if crossing is None else merge_duplicate_gateways(ordered)))
     return tuple(groups)
 
 

@@ -14,8 +14,7 @@ from collections.abc import Iterable, Iterator
 
 import attrs
 
-from meshd.config.compiler import names as compiler_names
-from meshd.config.compiler import servers as kinds
+from meshd.config.compiler import names, servers
 from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.http import ConnectionSettings, with_grpc_web
 from meshd.config.compiler.inbound import MESH_ALPN, Guard
@@ -35,8 +34,6 @@ from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterC
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import Forward, Route, RouteTable, VirtualHost
 
-# Connections of a gateway that it forwards as bytes: TLS by server name, and TCP.
-
 OUTBOUND = "outbound|"
 
 
@@ -45,8 +42,8 @@ def auto_passthrough(placed: GatewayServerOnPort) -> bool:
     return placed.server.tls is not None and placed.server.tls.mode is ServerTLSmode.AUTO_PASSTHROUGH
 
 
-def bytes_chains(
-    world: ProxyView,
+def tcp_chains(
+    view: ProxyView,
     placed: GatewayServerOnPort,
     rules: Iterable[VisibleVirtualService],
     common: FilterChain,
@@ -58,23 +55,23 @@ def bytes_chains(
     names, so each of them has a chain.
 
     Args:
-        world: Resolves the destinations of the rules.
+        view: Resolves the destinations of the rules.
         placed: The server.
         rules: The VirtualServices of its Gateway.
         common: The settings that all of its chains have.
-        taken: As for ``passed_chains``.
+        taken: As for ``passthrough_chains``.
     """
     for bound in rules:
         if not placed.meets(bound):
             continue
         rule = bound.rule
-        place = world.place(rule, placed.server.port.number, placed.name)
-        proxy = tcp_route(rule, place, world.destinations(rule))
+        place = view.place(rule, placed.server.port.number, placed.name)
+        proxy = tcp_route(rule, place, view.destinations(rule))
         if proxy is None:
             continue
         if common.tls is None or not rule.gateway_api:
-            names = placed.server_names if common.tls is not None else ()
-            yield attrs.evolve(common, match=FilterChainMatch(server_names=names), tcp=proxy)
+            server_names = placed.server_names if common.tls is not None else ()
+            yield attrs.evolve(common, match=FilterChainMatch(server_names=server_names), tcp=proxy)
             return
         wanted = tuple(sorted({name.lower() for name in placed.takes(bound)} - taken))
         if wanted:
@@ -84,8 +81,8 @@ def bytes_chains(
             yield attrs.evolve(common, name=name, match=match, tcp=proxy)
 
 
-def passed_chains(
-    world: ProxyView,
+def passthrough_chains(
+    view: ProxyView,
     placed: GatewayServerOnPort,
     rules: Iterable[VisibleVirtualService],
     guard: tuple[FilterSpec, ...],
@@ -100,8 +97,8 @@ def passed_chains(
         if not placed.meets(bound):
             continue
         rule = bound.rule
-        place = world.place(rule, placed.server.port.number, placed.name)
-        for number, route in enumerate(tls_routes(rule, place, world.destinations(rule))):
+        place = view.place(rule, placed.server.port.number, placed.name)
+        for number, route in enumerate(tls_routes(rule, place, view.destinations(rule))):
             wanted = tuple(sorted({name.lower() for name in route.server_names}))
             if not route.proxy.clusters or not taken.isdisjoint(wanted):
                 continue
@@ -111,7 +108,7 @@ def passed_chains(
             yield FilterChain(name, match, filters=guard, tcp=route.proxy)
 
 
-# --- gateways between networks: server names of mesh mTLS ---
+# Gateways between networks, which forward mesh mTLS by its server name.
 
 
 @attrs.frozen
@@ -123,7 +120,7 @@ class AutoPassthroughClusters:
 
 
 def compile_auto_passthrough_clusters(
-    world: ProxyView, placed: Iterable[GatewayServerOnPort]
+    view: ProxyView, placed: Iterable[GatewayServerOnPort]
 ) -> AutoPassthroughClusters:
     """The destinations of servers in AUTO_PASSTHROUGH mode.
 
@@ -133,39 +130,39 @@ def compile_auto_passthrough_clusters(
     hosts = [host for each in placed if auto_passthrough(each) for _, host in each.hosts]
     clusters: list[Cluster] = []
     groups: list[EndpointGroup] = []
-    for service in _reached(world, hosts):
-        renamed = {cluster.name: _passed_name(cluster, service) for cluster in world.clusters(service)}
+    for service in _matching_services(view, hosts):
+        renamed = {cluster.name: _passthrough_name(cluster, service) for cluster in view.clusters(service)}
         clusters += [
             attrs.evolve(cluster, name=renamed[cluster.name], tls=None, http2=False)
-            for cluster in world.clusters(service)
+            for cluster in view.clusters(service)
         ]
-        for group in world.endpoints(service, leads_in=True):
+        for group in view.endpoints(service, leads_in=True):
             if group.cluster in renamed:
-                able = tuple(each for each in group.endpoints if each.mtls)
-                groups.append(EndpointGroup(renamed[group.cluster], able))
+                with_mtls = tuple(each for each in group.endpoints if each.mtls)
+                groups.append(EndpointGroup(renamed[group.cluster], with_mtls))
     return AutoPassthroughClusters(tuple(clusters), tuple(groups))
 
 
-def _reached(world: ProxyView, hosts: list[str]) -> Iterator[Service]:
-    for service in world.services.values() if hosts else ():
+def _matching_services(view: ProxyView, hosts: list[str]) -> Iterator[Service]:
+    for service in view.services.values() if hosts else ():
         if not service.external and any(covers(host, service.host) for host in hosts):
             yield service
 
 
-def _passed_name(cluster: Cluster, service: Service) -> str:
-    return compiler_names.server_name(cluster.port, cluster.subset, service.host)
+def _passthrough_name(cluster: Cluster, service: Service) -> str:
+    return names.server_name(cluster.port, cluster.subset, service.host)
 
 
-def auto_passthrough_chains(world: ProxyView, placed: GatewayServerOnPort, taken: set[str]) -> Iterator[FilterChain]:
+def auto_passthrough_chains(view: ProxyView, placed: GatewayServerOnPort, taken: set[str]) -> Iterator[FilterChain]:
     """One chain for each port and subset of the services of a server's hosts.
 
     The server name must be that of the cluster, and the client must offer the mesh's ALPN, so that the gateway
     forwards only mesh mTLS. No policies apply here, because only the end of the connection can see the identity of
     the caller.
     """
-    for service in _reached(world, [host for _, host in placed.hosts]):
-        for cluster in world.clusters(service):
-            name = _passed_name(cluster, service)
+    for service in _matching_services(view, [host for _, host in placed.hosts]):
+        for cluster in view.clusters(service):
+            name = _passthrough_name(cluster, service)
             if name not in taken:
                 taken.add(name)
                 match = FilterChainMatch(server_names=(name,), application_protocols=MESH_ALPN)
@@ -186,7 +183,7 @@ class Compiled:
 
 
 @attrs.frozen
-class _Ruled:
+class _GatewayRules:
     """The VirtualServices of one Gateway, the oldest first, with an index of their hosts."""
 
     bound: tuple[VisibleVirtualService, ...]
@@ -195,39 +192,39 @@ class _Ruled:
 
 
 @attrs.define
-class _Maker:
+class _Context:
     """The data for all parts of one gateway. The only mutable state is a cache by the Gateway's name."""
 
-    world: ProxyView
+    view: ProxyView
     guard: Guard
     edge: ConnectionSettings
-    _ruled: dict[str, _Ruled] = attrs.field(factory=dict, init=False)
+    _by_gateway: dict[str, _GatewayRules] = attrs.field(factory=dict, init=False)
 
     def rules(self, placed: GatewayServerOnPort) -> tuple[VisibleVirtualService, ...]:
         """The VirtualServices of a server's Gateway that may have a host in common with the server, the oldest first."""
-        ruled = self._ruled.get(placed.name)
-        if ruled is None:
-            bound = virtual_services(self.world.mesh, self.world.scope.namespace, placed.name)
+        gateway_rules = self._by_gateway.get(placed.name)
+        if gateway_rules is None:
+            bound = virtual_services(self.view.mesh, self.view.scope.namespace, placed.name)
             pairs = ((host, place) for place, each in enumerate(bound) for host in each.hosts)
-            ruled = self._ruled[placed.name] = _Ruled(bound, NameIndex(pairs))
-        places = {place for _, host in placed.hosts for place in ruled.by_host.overlapping(host)}
-        return tuple(ruled.bound[place] for place in sorted(places))
+            gateway_rules = self._by_gateway[placed.name] = _GatewayRules(bound, NameIndex(pairs))
+        places = {place for _, host in placed.hosts for place in gateway_rules.by_host.overlapping(host)}
+        return tuple(gateway_rules.bound[place] for place in sorted(places))
 
 
-def compile_gateway(world: ProxyView, guard: Guard) -> Compiled:
+def compile_gateway(view: ProxyView, guard: Guard) -> Compiled:
     """The complete configuration of a gateway."""
-    mesh, scope = world.mesh, world.scope
-    maker = _Maker(world, guard, ConnectionSettings.of(world.own_config))
-    servers = merged(servers_of(mesh.gateways, scope, targets_of(mesh, scope)))
+    mesh, scope = view.mesh, view.scope
+    context = _Context(view, guard, ConnectionSettings.of(view.own_config))
+    by_address = merged(servers_of(mesh.gateways, scope, targets_of(mesh, scope)))
     listeners: list[Listener] = []
     tables: dict[str, RouteTable] = {}
-    for (anywhere, port), placed in servers.items():
+    for (anywhere, port), placed in by_address.items():
         binds = {each.server.bind for each in placed}
         bind = binds.pop() if len(binds) == 1 else anywhere
-        chains = _told_apart(tuple(_chains(maker, placed, tables)), placed)
+        chains = _separate_by_transport(tuple(_chains(context, placed, tables)), placed)
         if chains:
             numbers = tuple(sorted({each.server.port.number for each in placed} - {port}))
-            name = compiler_names.listener(bind, port)
+            name = names.listener(bind, port)
             listeners.append(
                 Listener(
                     name,
@@ -236,23 +233,23 @@ def compile_gateway(world: ProxyView, guard: Guard) -> Compiled:
                     chains,
                     host=bind,
                     server_ports=numbers,
-                    proxy_protocol=maker.edge.proxy_protocol,
+                    proxy_protocol=context.edge.proxy_protocol,
                 )
             )
     used = _used_clusters(listeners, tables.values())
     hosts = {name.rpartition("|")[2] for name in used}
-    services = [each for host, each in world.services.items() if host in hosts]
-    passed = compile_auto_passthrough_clusters(world, (each for placed in servers.values() for each in placed))
-    certificate = _certificate(each for placed in servers.values() for each in placed)
-    clusters = [each for service in services for each in world.clusters(service) if each.name in used]
+    services = [each for host, each in view.services.items() if host in hosts]
+    passthrough = compile_auto_passthrough_clusters(view, (each for placed in by_address.values() for each in placed))
+    certificate = _certificate(each for placed in by_address.values() for each in placed)
+    clusters = [each for service in services for each in view.clusters(service) if each.name in used]
     if certificate:
         clusters = [with_certificate(each, certificate) for each in clusters]
-    endpoints = [each for service in services for each in world.endpoints(service) if each.cluster in used]
+    endpoints = [each for service in services for each in view.endpoints(service) if each.cluster in used]
     return Compiled(
         listeners=tuple(listeners),
         tables=tuple(tables.values()),
-        clusters=(*clusters, *passed.clusters),
-        endpoints=(*endpoints, *passed.endpoints),
+        clusters=(*clusters, *passthrough.clusters),
+        endpoints=(*endpoints, *passthrough.endpoints),
     )
 
 
@@ -266,9 +263,11 @@ def _certificate(placed: Iterable[GatewayServerOnPort]) -> str:
     return "" if oldest is None else oldest.annotations[BACKEND_CERTIFICATE]
 
 
-def _told_apart(chains: tuple[FilterChain, ...], placed: list[GatewayServerOnPort]) -> tuple[FilterChain, ...]:
+def _separate_by_transport(
+    chains: tuple[FilterChain, ...], placed: list[GatewayServerOnPort]
+) -> tuple[FilterChain, ...]:
     """One server for all hosts in plain text, and one with TLS: the proxy distinguishes them by the first bytes."""
-    plain = {each.table for each in placed if each.kind in {kinds.HTTP, kinds.TCP}}
+    plain = {each.table for each in placed if each.kind in {servers.HTTP, servers.TCP}}
     if not any(chain.name in plain for chain in chains):
         return chains
     secure = FilterChainMatch(transport_protocol="tls")
@@ -279,50 +278,52 @@ def _told_apart(chains: tuple[FilterChain, ...], placed: list[GatewayServerOnPor
     )
 
 
-def _chains(maker: _Maker, placed: list[GatewayServerOnPort], tables: dict[str, RouteTable]) -> Iterator[FilterChain]:
+def _chains(
+    context: _Context, placed: list[GatewayServerOnPort], tables: dict[str, RouteTable]
+) -> Iterator[FilterChain]:
     """The filter chains of one address; their route tables are added to ``tables``."""
-    world, tcp = maker.world, maker.guard.tcp
-    plain = [each for each in placed if each.kind == kinds.HTTP]
+    view, tcp = context.view, context.guard.tcp
+    plain = [each for each in placed if each.kind == servers.HTTP]
     if plain:
-        table = _table(maker, plain)
+        table = _table(context, plain)
         tables[table.name] = table
-        yield _http_chain(maker, plain[0], None)
+        yield _http_chain(context, plain[0], None)
     taken: set[str] = set()
     for each in placed:
-        if each.kind == kinds.HTTP:
+        if each.kind == servers.HTTP:
             continue
-        if each.kind == kinds.SNI and auto_passthrough(each):
-            yield from auto_passthrough_chains(world, each, taken)
-        elif each.kind == kinds.SNI:
-            yield from passed_chains(world, each, maker.rules(each), tcp, taken)
-        elif each.kind == kinds.HTTPS:
-            table = _table(maker, [each])
+        if each.kind == servers.SNI and auto_passthrough(each):
+            yield from auto_passthrough_chains(view, each, taken)
+        elif each.kind == servers.SNI:
+            yield from passthrough_chains(view, each, context.rules(each), tcp, taken)
+        elif each.kind == servers.HTTPS:
+            table = _table(context, [each])
             tables[table.name] = table
-            yield _http_chain(maker, each, _tls(maker, each))
+            yield _http_chain(context, each, _tls(context, each))
         else:
-            tls = _tls(maker, each) if each.kind == kinds.TLS else None
+            tls = _tls(context, each) if each.kind == servers.TLS else None
             common = FilterChain(each.table, tls=tls, filters=tcp)
-            yield from bytes_chains(world, each, maker.rules(each), common, taken)
+            yield from tcp_chains(view, each, context.rules(each), common, taken)
 
 
-def _tls(maker: _Maker, placed: GatewayServerOnPort) -> DownstreamTls | None:
+def _tls(context: _Context, placed: GatewayServerOnPort) -> DownstreamTls | None:
     settings = placed.server.tls
     if settings is None:
         return None
-    scope = maker.world.scope
-    domains = maker.edge.trust_domains(scope)
-    tls = downstream_tls(settings, domains, http=placed.kind == kinds.HTTPS, edge=maker.edge)
-    return with_revocation_lists(tls, maker.world.mesh.secrets, scope.namespace)
+    scope = context.view.scope
+    domains = context.edge.trust_domains(scope)
+    tls = downstream_tls(settings, domains, http=placed.kind == servers.HTTPS, edge=context.edge)
+    return with_revocation_lists(tls, context.view.mesh.secrets, scope.namespace)
 
 
-def _http_chain(maker: _Maker, placed: GatewayServerOnPort, tls: DownstreamTls | None) -> FilterChain:
-    filters = with_grpc_web(maker.guard.http, protocol_of(0, "", placed.server.port.protocol))
-    manager = attrs.evolve(maker.edge.gateway_http(), route_table=placed.table, filters=filters)
+def _http_chain(context: _Context, placed: GatewayServerOnPort, tls: DownstreamTls | None) -> FilterChain:
+    filters = with_grpc_web(context.guard.http, protocol_of(0, "", placed.server.port.protocol))
+    manager = attrs.evolve(context.edge.gateway_http(), route_table=placed.table, filters=filters)
     match = FilterChainMatch() if tls is None else FilterChainMatch(server_names=placed.server_names)
     return FilterChain(placed.table, match, tls=tls, http=manager)
 
 
-# --- route tables ---
+# Route tables.
 
 
 @attrs.define
@@ -345,37 +346,37 @@ class _Host:
         return tuple(source for source, _ in self.parts), self.secured
 
 
-def _table(maker: _Maker, placed: list[GatewayServerOnPort]) -> RouteTable:
+def _table(context: _Context, placed: list[GatewayServerOnPort]) -> RouteTable:
     """The virtual hosts of servers that share a table."""
-    made: dict[str, tuple[Route, ...]] = {}
+    routes: dict[str, tuple[Route, ...]] = {}
     hosts: dict[str, _Host] = {}
     for server in placed:
         port = server.server.port.number
         redirected = server.server.tls is not None and server.server.tls.httpsRedirect
-        for bound in maker.rules(server):
+        for bound in context.rules(server):
             names_here = tuple(dict.fromkeys(host.lower() for host in server.takes(bound)))
             if not names_here:
                 continue
             # A VirtualService uses the first server of a Gateway on which it has routes (Istio).
             source = f"{server.name} {bound.rule} {' '.join(bound.hosts)}"
-            if not made.get(source):
-                made[source] = maker.world.routes(bound.rule, port, server.name)
-            if not made[source] and not _set_apart(bound):
+            if not routes.get(source):
+                routes[source] = context.view.routes(bound.rule, port, server.name)
+            if not routes[source] and not _needs_empty_host(bound):
                 continue
             for name in names_here:
                 host = hosts.setdefault(name, _Host(port))
-                host.add(source, made[source])
+                host.add(source, routes[source])
                 host.secured = host.secured or redirected
         if redirected:
             for _, name in server.hosts:
                 hosts.setdefault(name.lower(), _Host(port)).secured = True
-    virtual_hosts = _collapsed(hosts, maker.world.memo) or [
-        VirtualHost(compiler_names.virtual_host("blackhole", _port(placed)), ("*",), ())
+    virtual_hosts = _merge_hosts(hosts, context.view.memo) or [
+        VirtualHost(names.virtual_host("blackhole", _port(placed)), ("*",), ())
     ]
     return RouteTable(placed[0].table, tuple(sorted(virtual_hosts, key=lambda host: host.name)))
 
 
-def _set_apart(bound: VisibleVirtualService) -> bool:
+def _needs_empty_host(bound: VisibleVirtualService) -> bool:
     """Whether a host without routes needs a virtual host.
 
     Otherwise less specific listeners of the Gateway API would get its requests.
@@ -388,7 +389,7 @@ def _port(placed: list[GatewayServerOnPort]) -> int:
     return placed[0].server.port.number
 
 
-def _collapsed(hosts: dict[str, _Host], memo: ResultCache) -> list[VirtualHost]:
+def _merge_hosts(hosts: dict[str, _Host], memo: ResultCache) -> list[VirtualHost]:
     """The virtual hosts. Names with the same routes become one, with the most specific as its name (Istio)."""
     together: dict[tuple[tuple[str, ...], bool], list[str]] = {}
     for name in sorted(hosts, key=specificity):
@@ -397,7 +398,7 @@ def _collapsed(hosts: dict[str, _Host], memo: ResultCache) -> list[VirtualHost]:
     for domains in together.values():
         host = hosts[domains[0]]
         empty = VirtualHost(
-            compiler_names.virtual_host(domains[0], host.port), tuple(domains), routes=(), require_tls=host.secured
+            names.virtual_host(domains[0], host.port), tuple(domains), routes=(), require_tls=host.secured
         )
         found.append(memo.call(_with_routes, empty, tuple(routes for _, routes in host.parts)))
     return found

@@ -1,4 +1,4 @@
-"""Settings of MeshConfig for the HTTP connections that a proxy accepts: forwarded headers, path normalization, TLS versions, ports and gRPC-Web. Pure.
+"""Settings of MeshConfig for the connections that a proxy accepts: headers, paths, TLS versions and gRPC-Web. Pure.
 
 If several services or servers share a port, the first one decides for all whether gRPC-Web is translated.
 
@@ -19,8 +19,6 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.validation.fields import known_curves
 from meshd.protocol.snapshot.filters import FilterSpec, GrpcWeb
 from meshd.protocol.snapshot.listener import HttpManager
-
-# MeshConfig's settings for inbound connections of a proxy: headers, paths, TLS versions, ports.
 
 HTTP_10: Final = ("ISTIO_META_HTTP10", "PILOT_HTTP10")
 """The entry of ``proxyMetadata`` with which the proxy accepts HTTP/1.0."""
@@ -132,9 +130,6 @@ class ConnectionSettings:
             path_normalization=self.path_normalization,
             accept_http_10=self.accept_http_10,
         )
-
-
-# Translation of gRPC-Web to gRPC, on ports with the protocol GRPC-WEB, as in Istio.
 
 
 def with_grpc_web(filters: tuple[FilterSpec, ...], protocol: Protocol) -> tuple[FilterSpec, ...]:

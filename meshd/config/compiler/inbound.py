@@ -23,7 +23,7 @@ from meshd.config.compiler import names
 from meshd.config.compiler.clusters import keeps_protocol, limits, pings, rules_of
 from meshd.config.compiler.http import ConnectionSettings, with_grpc_web
 from meshd.config.compiler.policies.authn import Policy, effective_mtls_mode, ports_set
-from meshd.config.compiler.routes import http as routes_http
+from meshd.config.compiler.routes.http import inbound_retry_policy
 from meshd.config.compiler.tls import downstream_tls
 from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds.networking.destination_rule import ConnectionPoolSettings
@@ -34,6 +34,7 @@ from meshd.config.model.discovery.services import Port, Protocol, Service, proto
 from meshd.config.model.hosts import is_ip
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.resource import NamedResource
+from meshd.config.validation.services import UNIX
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup
 from meshd.protocol.snapshot.filters import FilterSpec
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener, TcpProxy
@@ -41,10 +42,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import ServedPort
 from meshd.protocol.snapshot.route import Forward, Route, RouteMatch, RouteTable, VirtualHost, WeightedCluster
 
-# The inbound ports of a sidecar: those of its services, or those that a Sidecar lists.
-
 ANY_ADDRESS = "0.0.0.0"  # noqa: S104 - a part of a name
-UNIX = "unix://"
 
 
 @attrs.frozen
@@ -69,7 +67,7 @@ class Served:
     http2: bool = False
     """Whether to use HTTP/2 to the application, whatever the protocol is."""
     any_version: bool = False
-    """See ``Port``."""
+    """Whether it is HTTP, and clients know the version."""
 
     @property
     def cluster(self) -> str:
@@ -87,26 +85,26 @@ class Served:
         return names.listener(self.bind, self.port) if self.port else names.INBOUND_CATCH_ALL
 
 
-def served_ports(world: ProxyView, sidecar: NamedResource[Sidecar] | None) -> tuple[Served, ...]:
+def served_ports(view: ProxyView, sidecar: NamedResource[Sidecar] | None) -> tuple[Served, ...]:
     """The inbound ports, by number.
 
     Args:
-        world: The mesh, and the proxy.
+        view: The mesh, and the proxy.
         sidecar: The Sidecar for the proxy. If it lists ingress listeners, they are the only inbound ports.
     """
     if sidecar is not None and sidecar.resource.ingress:
-        found = _listed(sidecar.resource, world.scope)
+        found = _listed(sidecar.resource, view.scope)
     else:
-        found = _of_services(world, sidecar.resource if sidecar is not None else None)
+        found = _of_services(view, sidecar.resource if sidecar is not None else None)
     return tuple(found[number] for number in sorted(found))
 
 
-def _of_services(world: ProxyView, sidecar: Sidecar | None) -> dict[int, Served]:
+def _of_services(view: ProxyView, sidecar: Sidecar | None) -> dict[int, Served]:
     """If several services have the port, the oldest one decides the protocol (Istio)."""
-    scope = world.scope
+    scope = view.scope
     pool = sidecar.inboundConnectionPool if sidecar is not None else None
     found: dict[int, Served] = {}
-    for target in world.targets:
+    for target in view.targets:
         if target.number not in found:
             service, port = target.service, target.port
             found[target.number] = Served(
@@ -116,7 +114,7 @@ def _of_services(world: ProxyView, sidecar: Sidecar | None) -> dict[int, Served]
                 target.number,
                 service.host,
                 port.number,
-                pool=pool or _pool(world, service, port),
+                pool=pool or _pool(view, service, port),
                 http2=port.http2,
                 any_version=port.any_version,
             )
@@ -125,9 +123,9 @@ def _of_services(world: ProxyView, sidecar: Sidecar | None) -> dict[int, Served]
     return found
 
 
-def _pool(world: ProxyView, service: Service, port: Port) -> ConnectionPoolSettings | None:
+def _pool(view: ProxyView, service: Service, port: Port) -> ConnectionPoolSettings | None:
     """The limits from the service's DestinationRule, which also apply on the inbound side (Istio)."""
-    policy = rules_of(world.rules_of_own(service)).policy
+    policy = rules_of(view.rules_of_own(service)).policy
     if policy is None:
         return None
     for setting in policy.portLevelSettings:
@@ -226,7 +224,7 @@ class Guard:
 
 
 @attrs.frozen
-class _Way:
+class _ChainType:
     """One type of connection.
 
     It consists of TLS or not, the result of ALPN or protocol detection, the protocol, and whether mesh mTLS ends
@@ -234,7 +232,7 @@ class _Way:
     """
 
     transport: str
-    offered: tuple[str, ...]
+    alpn: tuple[str, ...]
     http: bool
     mesh: bool = False
 
@@ -243,38 +241,42 @@ _STRICT: Final = MutualTLSMode.STRICT
 _PERMISSIVE: Final = MutualTLSMode.PERMISSIVE
 _DISABLE: Final = MutualTLSMode.DISABLE
 
-HTTP_WAYS: Final = {
-    _STRICT: (_Way(TLS, (), http=True, mesh=True),),
+HTTP_CHAINS: Final = {
+    _STRICT: (_ChainType(TLS, (), http=True, mesh=True),),
     # The port declares HTTP, so no chain accepts TLS other than that of the mesh.
-    _PERMISSIVE: (_Way(TLS, MESH_ALPN, http=True, mesh=True), _Way(PLAIN, (), http=True)),
-    _DISABLE: (_Way("", (), http=True),),
+    _PERMISSIVE: (_ChainType(TLS, MESH_ALPN, http=True, mesh=True), _ChainType(PLAIN, (), http=True)),
+    _DISABLE: (_ChainType("", (), http=True),),
 }
-TCP_WAYS: Final = {
-    _STRICT: (_Way(TLS, (), http=False, mesh=True),),
+TCP_CHAINS: Final = {
+    _STRICT: (_ChainType(TLS, (), http=False, mesh=True),),
     # TLS without the mesh's ALPN is the application's own.
     _PERMISSIVE: (
-        _Way(TLS, MESH_ALPN, http=False, mesh=True),
-        _Way(TLS, (), http=False),
-        _Way(PLAIN, (), http=False),
+        _ChainType(TLS, MESH_ALPN, http=False, mesh=True),
+        _ChainType(TLS, (), http=False),
+        _ChainType(PLAIN, (), http=False),
     ),
-    _DISABLE: (_Way("", (), http=False),),
+    _DISABLE: (_ChainType("", (), http=False),),
 }
-SNIFFED_WAYS: Final = {
-    _STRICT: (_Way(TLS, MESH_HTTP, http=True, mesh=True), _Way(TLS, (), http=False, mesh=True)),
+SNIFFED_CHAINS: Final = {
+    _STRICT: (_ChainType(TLS, MESH_HTTP, http=True, mesh=True), _ChainType(TLS, (), http=False, mesh=True)),
     _PERMISSIVE: (
-        _Way(TLS, MESH_HTTP, http=True, mesh=True),
-        _Way(PLAIN, PLAIN_HTTP, http=True),
-        _Way(TLS, MESH_BYTES, http=False, mesh=True),
-        _Way(PLAIN, (), http=False),
-        _Way(TLS, (), http=False),
+        _ChainType(TLS, MESH_HTTP, http=True, mesh=True),
+        _ChainType(PLAIN, PLAIN_HTTP, http=True),
+        _ChainType(TLS, MESH_BYTES, http=False, mesh=True),
+        _ChainType(PLAIN, (), http=False),
+        _ChainType(TLS, (), http=False),
     ),
     # The HTTPS of an application offers http/1.1 too, so HTTP can only be detected in plain text.
-    _DISABLE: (_Way(PLAIN, PLAIN_HTTP, http=True), _Way(PLAIN, (), http=False), _Way(TLS, (), http=False)),
+    _DISABLE: (
+        _ChainType(PLAIN, PLAIN_HTTP, http=True),
+        _ChainType(PLAIN, (), http=False),
+        _ChainType(TLS, (), http=False),
+    ),
 }
 
 
 @attrs.frozen
-class ChainMaker:
+class ChainBuilder:
     """Creates the chains of one workload's ports."""
 
     guard: Guard
@@ -283,16 +285,20 @@ class ChainMaker:
 
     def chains(self, served: Served, port: int) -> tuple[FilterChain, ...]:
         """The chains of one port (0: of all ports without chains of their own)."""
-        decided = effective_mtls_mode(self.guard.policies, self.scope.namespace, self.scope.labels, port)
-        mode = decided.mode
+        effective = effective_mtls_mode(self.guard.policies, self.scope.namespace, self.scope.labels, port)
+        mode = effective.mode
         if served.tls is not None and mode is _DISABLE:
             return (self._terminating(served, port),)
-        ways = SNIFFED_WAYS if served.protocol is Protocol.AUTO else HTTP_WAYS if served.protocol.http else TCP_WAYS
+        chain_types = (
+            SNIFFED_CHAINS if served.protocol is Protocol.AUTO else HTTP_CHAINS if served.protocol.http else TCP_CHAINS
+        )
         mesh = self._mesh_tls()
-        chains = tuple(self._chain(served, port, way, mesh if way.mesh else None) for way in ways[mode])
-        if mode is not _STRICT or decided.policy is None:
+        chains = tuple(
+            self._chain(served, port, chain_type, mesh if chain_type.mesh else None) for chain_type in chain_types[mode]
+        )
+        if mode is not _STRICT or effective.policy is None:
             return chains
-        return tuple(attrs.evolve(each, strict=str(decided.policy)) for each in chains)
+        return tuple(attrs.evolve(each, strict=str(effective.policy)) for each in chains)
 
     def _terminating(self, served: Served, port: int) -> FilterChain:
         """TLS with the settings of a Sidecar's ingress listener: its own certificates, and no mesh mTLS."""
@@ -300,7 +306,7 @@ class ChainMaker:
         http = served.protocol.http
         domains = self.edge.trust_domains(self.scope)
         return self._chain(
-            served, port, _Way(TLS, (), http=http), downstream_tls(served.tls, domains, http=http, edge=self.edge)
+            served, port, _ChainType(TLS, (), http=http), downstream_tls(served.tls, domains, http=http, edge=self.edge)
         )
 
     def _mesh_tls(self) -> DownstreamTls:
@@ -311,12 +317,12 @@ class ChainMaker:
             cipher_suites=self.edge.mesh_ciphers,
         )
 
-    def _chain(self, served: Served, port: int, way: _Way, tls: DownstreamTls | None) -> FilterChain:
+    def _chain(self, served: Served, port: int, chain_type: _ChainType, tls: DownstreamTls | None) -> FilterChain:
         match = FilterChainMatch(
-            destination_port=port, transport_protocol=way.transport, application_protocols=way.offered
+            destination_port=port, transport_protocol=chain_type.transport, application_protocols=chain_type.alpn
         )
         guard = self.guard
-        if way.http:
+        if chain_type.http:
             filters = with_grpc_web(guard.http, served.protocol)
             manager = attrs.evolve(self.edge.sidecar_http(), route_table=served.cluster, filters=filters)
             return FilterChain(served.http_chain, match, tls=tls, http=manager)
@@ -339,18 +345,18 @@ class Inbound:
     endpoints: tuple[EndpointGroup, ...]
 
 
-def compile_inbound(world: ProxyView, guard: Guard, sidecar: NamedResource[Sidecar] | None = None) -> Inbound:
+def compile_inbound(view: ProxyView, guard: Guard, sidecar: NamedResource[Sidecar] | None = None) -> Inbound:
     """The complete inbound side.
 
     Args:
-        world: The mesh, and the proxy.
+        view: The mesh, and the proxy.
         guard: The authorization filters.
         sidecar: The Sidecar for the proxy, if any.
     """
-    scope, config = world.scope, world.mesh.config
-    edge = ConnectionSettings.of(world.own_config)
-    served = served_ports(world, sidecar)
-    maker = ChainMaker(guard, scope, edge)
+    scope, config = view.scope, view.mesh.config
+    edge = ConnectionSettings.of(view.own_config)
+    served = served_ports(view, sidecar)
+    builder = ChainBuilder(guard, scope, edge)
     # A policy may name ports that no service has; they are passed through, with the mTLS mode of this policy.
     set_ports = ports_set(guard.policies, scope.namespace, scope.labels)
     passed = [number for number in set_ports if number not in {each.port for each in served}]
@@ -359,14 +365,14 @@ def compile_inbound(world: ProxyView, guard: Guard, sidecar: NamedResource[Sidec
         port=edge.inbound_port,
         direction=Direction.INBOUND,
         chains=(
-            *(chain for each in served if not each.bound for chain in maker.chains(each, each.port)),
-            *(chain for number in (*passed, 0) for chain in maker.chains(PASSED_THROUGH, number)),
+            *(chain for each in served if not each.bound for chain in builder.chains(each, each.port)),
+            *(chain for number in (*passed, 0) for chain in builder.chains(PASSED_THROUGH, number)),
             _black_hole(edge.inbound_port),
         ),
         detection_timeout=edge.detection_timeout,
         default_destination_port=destination_of(served, scope.app_ports),
     )
-    own = tuple(_own_listener(each, maker) for each in served if each.bound)
+    own = tuple(_own_listener(each, builder) for each in served if each.bound)
     readable = [each for each in (*served, PASSED_THROUGH) if each.protocol.http or each.protocol is Protocol.AUTO]
     return Inbound(
         listeners=(virtual, *own),
@@ -376,15 +382,15 @@ def compile_inbound(world: ProxyView, guard: Guard, sidecar: NamedResource[Sidec
     )
 
 
-def _own_listener(served: Served, maker: ChainMaker) -> Listener:
+def _own_listener(served: Served, builder: ChainBuilder) -> Listener:
     """A port with a socket of its own (``captureMode: NONE``)."""
     return Listener(
         name=served.tcp_chain,
         port=served.port,
         direction=Direction.INBOUND,
-        chains=maker.chains(served, served.port),
+        chains=builder.chains(served, served.port),
         host="" if served.bind == "0.0.0.0" else served.bind,  # noqa: S104 - compared, not bound
-        detection_timeout=maker.edge.detection_timeout,
+        detection_timeout=builder.edge.detection_timeout,
         default_destination_port=served.port,
     )
 
@@ -396,7 +402,7 @@ def _black_hole(port: int) -> FilterChain:
 
 
 def _table(served: Served, retry_policy: HTTPRetry | None) -> RouteTable:
-    retry = routes_http.inbound_retry_policy(retry_policy, grpc=served.protocol.grpc)
+    retry = inbound_retry_policy(retry_policy, grpc=served.protocol.grpc)
     forward = Forward((WeightedCluster(served.cluster),), retry=retry)
     host = VirtualHost(
         name=f"inbound|http|{served.service_port}",
@@ -410,8 +416,8 @@ def _table(served: Served, retry_policy: HTTPRetry | None) -> RouteTable:
 def _cluster(served: Served, connect_timeout: float) -> Cluster:
     discovery = Discovery.ENDPOINTS if is_ip(served.host) or served.host.startswith(UNIX) else Discovery.DNS
     http2 = served.http2 or served.protocol.http2
-    unsaid = served.protocol is Protocol.AUTO or served.any_version
-    client_protocol = keeps_protocol(served.pool) or (unsaid and not http2)
+    undeclared = served.protocol is Protocol.AUTO or served.any_version
+    client_protocol = keeps_protocol(served.pool) or (undeclared and not http2)
     return Cluster(
         served.cluster,
         discovery,
@@ -437,12 +443,12 @@ def _passthrough() -> Cluster:
 # The service of each inbound port, for the metrics of the server side.
 
 
-def compile_known_as(world: ProxyView) -> tuple[ServedPort, ...]:
+def compile_served_ports(view: ProxyView) -> tuple[ServedPort, ...]:
     """If several services have a port, the oldest one counts, as in all other modules. Gateways have no inbound ports."""
-    if world.at_edge:
+    if view.is_gateway:
         return ()
     found: dict[int, ServedPort] = {}
-    for target in world.targets:
+    for target in view.targets:
         service, cluster = target.service, names.inbound_cluster(target.number)
         found.setdefault(target.number, ServedPort(cluster, service.host, service.name, service.namespace))
     return tuple(found[number] for number in sorted(found))

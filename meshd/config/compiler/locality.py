@@ -44,7 +44,7 @@ from meshd.protocol.snapshot.cluster import Cluster, Endpoint, Zones
 LEAST: Final = 6
 """The minimum number of healthy endpoints for zone-aware load balancing (Envoy)."""
 
-_NEAR: Final = {
+_DISTRIBUTION_SETTINGS: Final = {
     TrafficDistribution.ZONE: LocalityLoadBalancerSetting(failoverPriority=(NETWORK, REGION, ZONE)),
     TrafficDistribution.NODE: LocalityLoadBalancerSetting(failoverPriority=(NETWORK, REGION, ZONE, SUBZONE, NODE)),
 }
@@ -70,13 +70,13 @@ class ProxyLocalitySettings:
     wanted: tuple[tuple[str, str], ...] = ()
     """``failoverPriority``: labels with the preferred values, the most important one first."""
     by: LocalityPriorityMode = LocalityPriorityMode.NOTHING
-    towards: str | None = None
+    failover_region: str | None = None
     """``failover``: the next region after the proxy's own."""
     weighted: bool = False
     """Whether localities of one priority get shares by the weights of their endpoints."""
     least: int | None = None
     """The number of healthy endpoints from which zones count."""
-    weightless: bool = False
+    priorities_only: bool = False
     """Only priorities count, because the load that endpoints report decides about their shares."""
 
 
@@ -112,33 +112,42 @@ def mesh_uses_locality(config: MeshConfig) -> bool:
 
 
 def view_of(
-    viewer: Viewer, said: LoadBalancerSettings | None, near: TrafficDistribution, config: MeshConfig, *, ejects: bool
+    viewer: Viewer,
+    balancer: LoadBalancerSettings | None,
+    near: TrafficDistribution,
+    config: MeshConfig,
+    *,
+    ejects: bool,
 ) -> ProxyLocalitySettings | None:
     """``_view_of``; with ``backendUtilization``, localities have no shares (Istio)."""
-    found = _view_of(viewer, said, near, config, ejects=ejects)
-    if found is None or said is None or said.backendUtilization is None:
+    found = _view_of(viewer, balancer, near, config, ejects=ejects)
+    if found is None or balancer is None or balancer.backendUtilization is None:
         return found
-    return attrs.evolve(found, least=None, weightless=True)
+    return attrs.evolve(found, least=None, priorities_only=True)
 
 
 def _view_of(
-    viewer: Viewer, said: LoadBalancerSettings | None, near: TrafficDistribution, config: MeshConfig, *, ejects: bool
+    viewer: Viewer,
+    balancer: LoadBalancerSettings | None,
+    near: TrafficDistribution,
+    config: MeshConfig,
+    *,
+    ejects: bool,
 ) -> ProxyLocalitySettings | None:
     """The settings of one proxy for one cluster; None if all endpoints are equal.
 
     Args:
         viewer: The proxy.
-        said: The settings of the DestinationRule for the cluster.
+        balancer: The settings of the DestinationRule for the cluster.
         near: The preference of the service itself.
         config: The mesh's settings, for clusters without other settings.
         ejects: Whether the cluster has outlier detection. Without it the proxy does not notice unhealthy localities,
-            so
-            localities have priorities only if the service itself or ``zoneAwareLbSetting`` asks for them.
+            so localities have priorities only if the service itself or ``zoneAwareLbSetting`` asks for them.
     """
-    zones = said.zoneAwareLbSetting if said is not None else None
-    places = said.localityLbSetting if said is not None else None
+    zones = balancer.zoneAwareLbSetting if balancer is not None else None
+    places = balancer.localityLbSetting if balancer is not None else None
     if zones is None and places is None:
-        places = _NEAR.get(near)
+        places = _DISTRIBUTION_SETTINGS.get(near)
         ejects = ejects or places is not None
         if places is None:
             zones, places = config.zoneAwareLbSetting, config.localityLbSetting
@@ -156,7 +165,7 @@ def _view_of(
         viewer.here,
         wanted=wanted,
         by=LocalityPriorityMode.NOTHING if wanted and not places.failover else LocalityPriorityMode.LOCALITY,
-        towards=_towards(viewer, places.failover),
+        failover_region=_failover_region(viewer, places.failover),
         weighted=bool(places.failover or wanted),
     )
 
@@ -166,7 +175,7 @@ def _by_zone(viewer: Viewer, zones: ZoneAwareLoadBalancerSetting) -> ProxyLocali
         viewer.here,
         wanted=_wanted(viewer, zones.failoverPriority),
         by=LocalityPriorityMode.REGION,
-        towards=_towards(viewer, zones.failover),
+        failover_region=_failover_region(viewer, zones.failover),
         least=LEAST if zones.minClusterSize is None else zones.minClusterSize,
     )
 
@@ -174,10 +183,10 @@ def _by_zone(viewer: Viewer, zones: ZoneAwareLoadBalancerSetting) -> ProxyLocali
 def _wanted(viewer: Viewer, priority: Iterable[str]) -> tuple[tuple[str, str], ...]:
     """``key=value`` contains the value; for ``key`` it is the value of the proxy's own label."""
     pairs = (each.partition("=") for each in priority)
-    return tuple((key, value if said else viewer.labels.get(key, "")) for key, said, value in pairs)
+    return tuple((key, value if has_value else viewer.labels.get(key, "")) for key, has_value, value in pairs)
 
 
-def _towards(viewer: Viewer, failover: Iterable[Failover]) -> str | None:
+def _failover_region(viewer: Viewer, failover: Iterable[Failover]) -> str | None:
     return next((each.to for each in failover if each.from_ == viewer.here[0]), None)
 
 
@@ -185,10 +194,10 @@ Kind = tuple[str, str, str]
 """Identifies proxies that call the same service: by app, version and region."""
 
 
-def kind_of(labels: Mapping[str, str], name: str, namespace: str, there: Parts) -> Kind:
-    """The same for a workload."""
+def kind_of(labels: Mapping[str, str], name: str, namespace: str, locality: Parts) -> Kind:
+    """The app, version and region of a workload."""
     peer = peer_of(labels, workload=name, namespace=namespace, principal="")
-    return peer.canonical_service, peer.canonical_revision, there[0]
+    return peer.canonical_service, peer.canonical_revision, locality[0]
 
 
 def callers(mesh: Mesh, target: Target) -> Mapping[Kind, tuple[tuple[str, int], ...]]:
@@ -196,9 +205,9 @@ def callers(mesh: Mesh, target: Target) -> Mapping[Kind, tuple[tuple[str, int], 
     found: dict[Kind, dict[str, int]] = {}
     backends = dict(mesh.backends[target.service.host, target.service.namespace])
     for backend in backends.get(target.port.number, ()):
-        there = parts_of(backend.locality)
-        counts = found.setdefault(kind_of(backend.labels, backend.name, backend.namespace, there), {})
-        counts[written(*there)] = counts.get(written(*there), 0) + 1
+        locality = parts_of(backend.locality)
+        counts = found.setdefault(kind_of(backend.labels, backend.name, backend.namespace, locality), {})
+        counts[written(*locality)] = counts.get(written(*locality), 0) + 1
     return {kind: tuple(sorted(counts.items())) for kind, counts in found.items()}
 
 
@@ -212,22 +221,23 @@ def with_zones(clusters: tuple[Cluster, ...], zones: Zones, least: tuple[tuple[s
 
 
 def prioritize_endpoints(
-    found: Sequence[tuple[Backend, Endpoint]], view: ProxyLocalitySettings
+    found: Sequence[tuple[Backend, Endpoint]], settings: ProxyLocalitySettings
 ) -> tuple[Endpoint, ...]:
     """A cluster's endpoints with the priorities and weights of a view; some may get no requests."""
-    located = [_located(backend, endpoint, view.here) for backend, endpoint in found]
+    located = [_located(backend, endpoint, settings.here) for backend, endpoint in found]
     places = [parts_of(endpoint.locality) for endpoint in located]
-    if view.shares:
-        shared = _shared_out(located, places, view.shares)
-        return tuple(attrs.evolve(each, locality_weight=0) for each in shared) if view.weightless else shared
+    if settings.shares:
+        shared = _distribute(located, places, settings.shares)
+        return tuple(attrs.evolve(each, locality_weight=0) for each in shared) if settings.priorities_only else shared
     levels = [
-        5 * _label_level(with_place(backend.labels, there, backend.node), view.wanted) + _place_level(there, view)
-        for (backend, _), there in zip(found, places, strict=True)
+        5 * _label_level(with_place(backend.labels, locality, backend.node), settings.wanted)
+        + _place_level(locality, settings)
+        for (backend, _), locality in zip(found, places, strict=True)
     ]
     # Priorities must be 0, 1, 2..., without gaps.
     order = {level: at for at, level in enumerate(sorted(set(levels)))}
-    graded = [attrs.evolve(each, priority=order[level]) for each, level in zip(located, levels, strict=True)]
-    return _weighted(graded) if view.weighted and not view.weightless else tuple(graded)
+    prioritized = [attrs.evolve(each, priority=order[level]) for each, level in zip(located, levels, strict=True)]
+    return _weighted(prioritized) if settings.weighted and not settings.priorities_only else tuple(prioritized)
 
 
 def _located(backend: Backend, endpoint: Endpoint, here: Parts) -> Endpoint:
@@ -236,22 +246,22 @@ def _located(backend: Backend, endpoint: Endpoint, here: Parts) -> Endpoint:
     return endpoint if region or not zone else attrs.evolve(endpoint, locality=written(here[0], zone, subzone))
 
 
-def _shared_out(
+def _distribute(
     endpoints: Sequence[Endpoint], places: Sequence[Parts], shares: Iterable[tuple[str, int]]
 ) -> tuple[Endpoint, ...]:
     """``distribute``: a share for several localities is divided by the weights of their endpoints."""
     own: dict[Parts, int] = {}
-    for endpoint, there in zip(endpoints, places, strict=True):
-        own[there] = own.get(there, 0) + endpoint.weight
+    for endpoint, locality in zip(endpoints, places, strict=True):
+        own[locality] = own.get(locality, 0) + endpoint.weight
     weights: dict[Parts, int] = {}
     for rule, percent in shares:
-        meant = [there for there in own if there not in weights and lies_in(there, rule)]
-        total = sum(own[there] for there in meant)
-        weights |= {there: math.ceil(own[there] * percent / total) for there in meant}
+        matching = [locality for locality in own if locality not in weights and lies_in(locality, rule)]
+        total = sum(own[locality] for locality in matching)
+        weights |= {locality: math.ceil(own[locality] * percent / total) for locality in matching}
     return tuple(
-        attrs.evolve(endpoint, locality_weight=weights[there])
-        for endpoint, there in zip(endpoints, places, strict=True)
-        if there in weights
+        attrs.evolve(endpoint, locality_weight=weights[locality])
+        for endpoint, locality in zip(endpoints, places, strict=True)
+        if locality in weights
     )
 
 
@@ -286,12 +296,12 @@ def _label_level(labels: Mapping[str, str], wanted: tuple[tuple[str, str], ...])
     return beyond
 
 
-def _place_level(there: Parts, view: ProxyLocalitySettings) -> int:
-    here = view.here
-    if view.by is LocalityPriorityMode.NOTHING:
+def _place_level(locality: Parts, settings: ProxyLocalitySettings) -> int:
+    here = settings.here
+    if settings.by is LocalityPriorityMode.NOTHING:
         return 0
-    if there[0] != here[0]:
-        return 3 if view.towards is None or there[0] == view.towards else 4
-    if view.by is LocalityPriorityMode.REGION or there == here:
+    if locality[0] != here[0]:
+        return 3 if settings.failover_region is None or locality[0] == settings.failover_region else 4
+    if settings.by is LocalityPriorityMode.REGION or locality == here:
         return 0
-    return 1 if there[1] == here[1] else 2
+    return 1 if locality[1] == here[1] else 2

@@ -1,4 +1,4 @@
-"""The names that Istio gives to clusters, listeners, routes and virtual hosts, and the order in which a snapshot lists them. Pure."""
+"""Istio's names of clusters, listeners, routes and virtual hosts, and their order in a snapshot. Pure."""
 
 from __future__ import annotations
 
@@ -6,8 +6,6 @@ from collections.abc import Iterable
 from typing import Final
 
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
-
-# Names of listeners, clusters and routes in Istio's form.
 
 PASSTHROUGH: Final = "PassthroughCluster"
 BLACK_HOLE: Final = "BlackHoleCluster"
@@ -58,9 +56,6 @@ def listener(address: str, port: int) -> str:
 def policy(namespace: str, name: str) -> str:
     """``ns[default]-policy[reviews]``, as in response code details."""
     return f"ns[{namespace}]-policy[{name}]"
-
-
-# The order of lists in a snapshot, so that equal configuration has equal bytes.
 
 
 def by_name(clusters: Iterable[Cluster]) -> tuple[Cluster, ...]:

@@ -19,18 +19,24 @@ from typing import Final
 
 import attrs
 
-from meshd.config.compiler import incremental, names
+from meshd.config.compiler import names
 from meshd.config.compiler.cache import IncrementalFunction, ResultCache
 from meshd.config.compiler.http import TlsDefaults, with_grpc_web
 from meshd.config.compiler.inbound import PLAIN, PLAIN_HTTP, TLS
 from meshd.config.compiler.names import by_cluster, by_name
 from meshd.config.compiler.ports import bindable
-from meshd.config.compiler.routes.hosts import LEGACY_PORT, compile_tables, egress_cluster, external_virtual_hosts
+from meshd.config.compiler.routes.hosts import (
+    LEGACY_PORT,
+    compile_tables,
+    egress_cluster,
+    external_virtual_hosts,
+    with_session_affinity,
+)
 from meshd.config.compiler.routes.tcp import BoundVirtualService, tcp_chains, tls_chains
 from meshd.config.compiler.telemetry.tracing import with_tracing
 from meshd.config.compiler.tls import secret_refs, web_tls
 from meshd.config.compiler.view import ProxyView, SharedView
-from meshd.config.compiler.visibility import Rules, other_routes
+from meshd.config.compiler.visibility import MOST, Rule, Rules, other_routes
 from meshd.config.kinds.networking.destination_rule import ClientTLSmode
 from meshd.config.model.discovery.services import ANYWHERE, Port, Protocol, Service, Source, protocol_of
 from meshd.config.model.discovery.workloads import Backends
@@ -41,15 +47,14 @@ from meshd.config.model.routing.rules import VisibleVirtualService
 from meshd.config.model.routing.scope import Egress, OutboundPolicy, SidecarScope
 from meshd.protocol.snapshot.chains import is_any
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, EndpointGroup
+from meshd.protocol.snapshot.diff import Replaced, replaced
 from meshd.protocol.snapshot.encoder import Half
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import HTTP_PROXY_TABLE
 from meshd.protocol.snapshot.root import SecretRef, Snapshot
-from meshd.protocol.snapshot.route import RouteTable
+from meshd.protocol.snapshot.route import Route, RouteTable, VirtualHost
 from meshd.protocol.snapshot.tracing import Tracing
-
-# The outbound listeners of a sidecar, by port, or by address and port.
 
 LOOPBACK = "127.0.0.1"
 
@@ -72,7 +77,7 @@ class Entry:
     locked: bool = False
     """Whether it belongs to an egress listener for this port, so that no other service is added."""
     alone: str = ""
-    """The only possible protocol, see ``Port``."""
+    """The only possible protocol, if it does not allow protocol detection."""
     chains: dict[FilterChainMatch, FilterChain] = attrs.field(factory=dict)
 
     def add(self, chains: tuple[FilterChain, ...]) -> None:
@@ -97,7 +102,7 @@ class _Builder:
     the present egress listener.
     """
 
-    world: ProxyView
+    view: ProxyView
     entries: dict[tuple[str, int], Entry] = attrs.field(factory=dict)
     sniffed: dict[tuple[str, int], tuple[Service, int]] = attrs.field(factory=dict)
     rules: NameIndex[int] = attrs.field(factory=lambda: NameIndex(()))
@@ -117,15 +122,15 @@ class _Builder:
             for port in service.ports:
                 self._add(egress, service, port)
 
-    def listen_for_strangers(self) -> None:
+    def listen_for_external_hosts(self) -> None:
         """Requests to hosts that are not services, on the port for which VirtualServices define them."""
         label = names.listener("", LEGACY_PORT)
-        chain = FilterChain(label, SNIFFED_HTTP, http=self.world.manager(str(LEGACY_PORT)))
+        chain = FilterChain(label, SNIFFED_HTTP, http=self.view.manager(str(LEGACY_PORT)))
         entry = Entry("", LEGACY_PORT, bound=False, http=False, sniffed=True, chains={SNIFFED_HTTP: chain})
         self.entries.setdefault(("", LEGACY_PORT), entry)
 
     def _add(self, egress: Egress, service: Service, port: Port) -> None:
-        if service.host in self.world.aliases:
+        if service.host in self.view.aliases:
             return
         if egress.proxy or port.protocol.http:
             self._http(egress, port)
@@ -154,13 +159,13 @@ class _Builder:
             hosts = self._workloads(service, port)
             # A ServiceEntry without workloads gets all connections to its port that have no listener of their own.
             if hosts or service.headless or service.selector:
-                yield from ((host, "") for host in hosts if host != self.world.scope.address)
+                yield from ((host, "") for host in hosts if host != self.view.scope.address)
                 return
         yield "", ""
 
     def _workloads(self, service: Service, port: Port) -> tuple[str, ...]:
         """The addresses of a service's workloads, without that of the proxy itself, which belongs to the inbound side."""
-        backends = dict(self.world.mesh.backends[service.host, service.namespace]).get(port.number, ())
+        backends = dict(self.view.mesh.backends[service.host, service.namespace]).get(port.number, ())
         return tuple(dict.fromkeys(each.host for each in backends if is_ip(each.host)))
 
     def _http(self, egress: Egress, port: Port) -> None:
@@ -169,7 +174,7 @@ class _Builder:
         if entry is not None and (entry.locked or entry.http or entry.sniffed or entry.alone):
             return
         label = names.listener(host, port.number)
-        manager = self.world.manager(str(port.number))
+        manager = self.view.manager(str(port.number))
         if egress.proxy:
             manager = attrs.evolve(manager, route_by_port=True)
         manager = attrs.evolve(manager, filters=with_grpc_web(manager.filters, port.protocol))
@@ -206,17 +211,17 @@ class _Builder:
         if host:
             table = names.virtual_host(service.host, port.number)
             self.sniffed[service.host, port.number] = (service, port.number)
-        return FilterChain(f"{table}-http", SNIFFED_HTTP, http=self.world.manager(table))
+        return FilterChain(f"{table}-http", SNIFFED_HTTP, http=self.view.manager(table))
 
     def _chains(self, egress: Egress, service: Service, port: Port, host: str, range_: str) -> tuple[FilterChain, ...]:
         number = port.number if service.port(port.number) else service.only_port or port.number
         cluster = names.outbound_cluster(number, "", service.host)
         places = sorted(set(self.rules.overlapping(service.host)))
-        rules = tuple(self._ruled(egress.rules[at], port.number) for at in places)
+        rules = tuple(self._bind_rule(egress.rules[at], port.number) for at in places)
         ranges = (range_,) if range_ else ()
         # With an address of its own, the service is identified; otherwise only the server name identifies it.
         shared = bool(range_) or not (host or ANYWHERE not in service.addresses_at(port.number))
-        own_names = self.world.names_of(service) if shared else ()
+        own_names = self.view.names_of(service) if shared else ()
         if port.protocol.tls:
             return tls_chains(rules, cluster, ranges, own_names)
         chains = tcp_chains(rules, cluster, ranges)
@@ -226,10 +231,8 @@ class _Builder:
             return (*tls_chains((), cluster, ranges, own_names), *chains)
         return chains
 
-    def _ruled(self, bound: VisibleVirtualService, number: int) -> BoundVirtualService:
-        return BoundVirtualService(
-            bound.rule, self.world.place(bound.rule, number), self.world.destinations(bound.rule)
-        )
+    def _bind_rule(self, bound: VisibleVirtualService, number: int) -> BoundVirtualService:
+        return BoundVirtualService(bound.rule, self.view.place(bound.rule, number), self.view.destinations(bound.rule))
 
 
 def _connection_rules(egress: Egress) -> NameIndex[int]:
@@ -242,25 +245,25 @@ def _connection_rules(egress: Egress) -> NameIndex[int]:
     )
 
 
-def compile_listeners(world: ProxyView, scope: SidecarScope) -> OutboundListeners:
+def compile_listeners(view: ProxyView, scope: SidecarScope) -> OutboundListeners:
     """All outbound listeners of a sidecar."""
-    builder = _Builder(world)
+    builder = _Builder(view)
     for egress in scope.egress:
         builder.listen(egress)
-    if ("", LEGACY_PORT) not in builder.entries and external_virtual_hosts(world, scope):
-        builder.listen_for_strangers()
+    if ("", LEGACY_PORT) not in builder.entries and external_virtual_hosts(view, scope):
+        builder.listen_for_external_hosts()
     rest = FilterChain(names.PASSTHROUGH_CHAIN, tcp=TcpProxy(((egress_cluster(scope.policy), 1),)))
     listeners = [
-        world.memo.call(_same, _listener(entry, rest, world.config.protocolDetectionTimeout))
+        view.memo.call(_interned, _listener(entry, rest, view.config.protocolDetectionTimeout))
         for entry in builder.entries.values()
     ]
-    listeners.append(_virtual_outbound(world, rest, dynamic=scope.policy.dynamic))
-    if world.config.proxyHttpPort:
-        listeners.append(_http_proxy(world))
+    listeners.append(_virtual_outbound(view, rest, dynamic=scope.policy.dynamic))
+    if view.config.proxyHttpPort:
+        listeners.append(_http_proxy(view))
     return OutboundListeners(tuple(listeners), tuple(builder.sniffed.values()))
 
 
-def _same(listener: Listener) -> Listener:
+def _interned(listener: Listener) -> Listener:
     """Through the cache: equal listeners are the same object, which is encoded only once."""
     return listener
 
@@ -288,15 +291,15 @@ def _listener(entry: Entry, rest: FilterChain, detection_timeout: float) -> List
     )
 
 
-def _virtual_outbound(world: ProxyView, rest: FilterChain, *, dynamic: bool) -> Listener:
+def _virtual_outbound(view: ProxyView, rest: FilterChain, *, dynamic: bool) -> Listener:
     """The listener with a socket: an explicit HTTP proxy, and captured connections to unknown ports.
 
     A connection to this port itself must be HTTP. If the proxy forwarded other bytes to their destination, they would
     come back in an endless loop.
     """
-    port = world.config.proxyListenPort
+    port = view.config.proxyListenPort
     http = attrs.evolve(SNIFFED_HTTP, destination_port=port)
-    manager = world.manager(HTTP_PROXY_TABLE, route_by_port=True)
+    manager = view.manager(HTTP_PROXY_TABLE, route_by_port=True)
     chains = (
         FilterChain(f"{names.VIRTUAL_OUTBOUND}-http", http, http=manager),
         *(
@@ -310,7 +313,7 @@ def _virtual_outbound(world: ProxyView, rest: FilterChain, *, dynamic: bool) -> 
     )
     if dynamic:
         # The proxy must read captured bytes before it knows whether they are an HTTP request to a host.
-        manager = world.manager(names.ALLOW_ANY_DYNAMIC_DNS)
+        manager = view.manager(names.ALLOW_ANY_DYNAMIC_DNS)
         chains = (*chains, FilterChain(f"{names.OUTBOUND_CATCH_ALL}-http", SNIFFED_HTTP, http=manager))
     default = attrs.evolve(rest, name=names.OUTBOUND_CATCH_ALL)
     return Listener(
@@ -318,16 +321,16 @@ def _virtual_outbound(world: ProxyView, rest: FilterChain, *, dynamic: bool) -> 
         port,
         Direction.OUTBOUND,
         chains,
-        detection_timeout=world.config.protocolDetectionTimeout if dynamic else 0.0,
+        detection_timeout=view.config.protocolDetectionTimeout if dynamic else 0.0,
         default_chain=default,
     )
 
 
-def _http_proxy(world: ProxyView) -> Listener:
+def _http_proxy(view: ProxyView) -> Listener:
     """The mesh's ``proxyHttpPort``: an HTTP proxy for requests to any service."""
-    port = world.config.proxyHttpPort
+    port = view.config.proxyHttpPort
     name = names.listener(LOOPBACK, port)
-    manager = world.manager(HTTP_PROXY_TABLE, route_by_port=True)
+    manager = view.manager(HTTP_PROXY_TABLE, route_by_port=True)
     return Listener(name, port, Direction.OUTBOUND, (FilterChain(name, http=manager),), host=LOOPBACK)
 
 
@@ -337,96 +340,98 @@ OWN_LISTENERS: Final = frozenset({names.VIRTUAL_INBOUND, names.VIRTUAL_OUTBOUND}
 """Listeners that stay, whatever other listener has the same address."""
 
 
-def compile_outbound(mesh: Mesh, outlook: SharedView, tracing: Tracing | None, memo: ResultCache) -> Half:
+def compile_outbound(mesh: Mesh, shared_view: SharedView, tracing: Tracing | None, memo: ResultCache) -> Half:
     """The outbound side of all proxies that see the same services in the same way.
 
     Args:
         mesh: All documents.
-        outlook: How they see other workloads.
+        shared_view: How they see other workloads.
         tracing: How they trace the requests that they send, if they do.
         memo: The cache for all calls.
     """
     # Each part stays the same object as long as a change does not affect it.
-    listeners = memo.call(_listeners, mesh, outlook, memo)
+    listeners = memo.call(_listeners, mesh, shared_view, memo)
     if tracing is not None:
         listeners = tuple(memo.call(with_tracing, each, tracing, ()) for each in listeners)
     snapshot = Snapshot(
         listeners=bindable(listeners, OWN_LISTENERS, PROXY_PORTS),
-        route_tables=memo.call(_tables, mesh, outlook, memo),
-        clusters=memo.call(_clusters, mesh, outlook, memo),
-        endpoints=memo.call(_endpoints, mesh, outlook, memo),
-        secrets=memo.call(_secrets, mesh, outlook, memo),
+        route_tables=memo.call(_tables, mesh, shared_view, memo),
+        clusters=memo.call(_clusters, mesh, shared_view, memo),
+        endpoints=memo.call(_endpoints, mesh, shared_view, memo),
+        secrets=memo.call(_secrets, mesh, shared_view, memo),
     )
-    return Half(snapshot, place=(outlook, tracing))
+    return Half(snapshot, place=(shared_view, tracing))
 
 
-def _capture(mesh: Mesh, outlook: SharedView, memo: ResultCache) -> tuple[tuple[Listener, ...], tuple[RouteTable, ...]]:
+def _capture(
+    mesh: Mesh, shared_view: SharedView, memo: ResultCache
+) -> tuple[tuple[Listener, ...], tuple[RouteTable, ...]]:
     """The listeners and route tables; both depend on all VirtualServices."""
-    world = ProxyView(mesh, outlook.scope, memo, outlook)
-    assert world.sidecar is not None, "a gateway has no outbound side"
-    listening = compile_listeners(world, world.sidecar)
-    tables = compile_tables(world, world.sidecar, listening.sniffed)
+    view = ProxyView(mesh, shared_view.scope, memo, shared_view)
+    assert view.sidecar is not None, "a gateway has no outbound side"
+    listening = compile_listeners(view, view.sidecar)
+    tables = compile_tables(view, view.sidecar, listening.sniffed)
     return listening.listeners, tuple(sorted(tables, key=lambda each: each.name))
 
 
-def _routed_anew(
+def _update_routes(
     captured: tuple[tuple[Listener, ...], tuple[RouteTable, ...]],
     rules: Rules,
     mesh: Mesh,
-    outlook: SharedView,
+    shared_view: SharedView,
     memo: ResultCache,
 ) -> tuple[tuple[Listener, ...], tuple[RouteTable, ...]] | None:
     """The same after a change of ``rules``. If only routes changed, the listeners stay the same."""
-    news = other_routes(rules, mesh.virtual_services, mesh.domain)
-    if news is None:
+    replacements = other_routes(rules, mesh.virtual_services, mesh.domain)
+    if replacements is None:
         return None
     listeners, tables = captured
-    mended = incremental.with_routes(tables, news, ProxyView(mesh, outlook.scope, memo, outlook))
-    return None if mended is None else (listeners, mended)
+    updated = with_routes(tables, replacements, ProxyView(mesh, shared_view.scope, memo, shared_view))
+    return None if updated is None else (listeners, updated)
 
 
-_captured: Final = IncrementalFunction(_capture, "virtual_services", _routed_anew)
+_captured: Final = IncrementalFunction(_capture, "virtual_services", _update_routes)
 
 
-def _listeners(mesh: Mesh, outlook: SharedView, memo: ResultCache) -> tuple[Listener, ...]:
-    return memo.call(_captured, mesh, outlook, memo)[0]
+def _listeners(mesh: Mesh, shared_view: SharedView, memo: ResultCache) -> tuple[Listener, ...]:
+    return memo.call(_captured, mesh, shared_view, memo)[0]
 
 
-def _tables(mesh: Mesh, outlook: SharedView, memo: ResultCache) -> tuple[RouteTable, ...]:
-    return memo.call(_captured, mesh, outlook, memo)[1]
+def _tables(mesh: Mesh, shared_view: SharedView, memo: ResultCache) -> tuple[RouteTable, ...]:
+    return memo.call(_captured, mesh, shared_view, memo)[1]
 
 
-def _clusters(mesh: Mesh, outlook: SharedView, memo: ResultCache) -> tuple[Cluster, ...]:
-    world = ProxyView(mesh, outlook.scope, memo, outlook)
-    clusters = by_name(cluster for service in _called(world) for cluster in world.clusters(service))
+def _clusters(mesh: Mesh, shared_view: SharedView, memo: ResultCache) -> tuple[Cluster, ...]:
+    view = ProxyView(mesh, shared_view.scope, memo, shared_view)
+    clusters = by_name(cluster for service in _routed_services(view) for cluster in view.clusters(service))
     return with_reasons(clusters, mesh.unwell)
 
 
-def _secrets(mesh: Mesh, outlook: SharedView, memo: ResultCache) -> tuple[SecretRef, ...]:
-    clusters = memo.call(_clusters, mesh, outlook, memo)
-    return secret_refs(secrets_of(clusters), outlook.scope.namespace, mesh.secrets)
+def _secrets(mesh: Mesh, shared_view: SharedView, memo: ResultCache) -> tuple[SecretRef, ...]:
+    clusters = memo.call(_clusters, mesh, shared_view, memo)
+    return secret_refs(secrets_of(clusters), shared_view.scope.namespace, mesh.secrets)
 
 
-def _find_endpoints(mesh: Mesh, outlook: SharedView, memo: ResultCache) -> tuple[EndpointGroup, ...]:
-    world = ProxyView(mesh, outlook.scope, memo, outlook)
-    return by_cluster(group for service in _called(world) for group in world.endpoints(service))
+def _find_endpoints(mesh: Mesh, shared_view: SharedView, memo: ResultCache) -> tuple[EndpointGroup, ...]:
+    view = ProxyView(mesh, shared_view.scope, memo, shared_view)
+    return by_cluster(group for service in _routed_services(view) for group in view.endpoints(service))
 
 
-def _moved(
+def _update_endpoints(
     groups: tuple[EndpointGroup, ...],
     before: Mapping[tuple[str, str], Backends],
     mesh: Mesh,
-    outlook: SharedView,
+    shared_view: SharedView,
     memo: ResultCache,
 ) -> tuple[EndpointGroup, ...] | None:
-    return incremental.with_endpoints(groups, before, ProxyView(mesh, outlook.scope, memo, outlook))
+    return with_endpoints(groups, before, ProxyView(mesh, shared_view.scope, memo, shared_view))
 
 
-_endpoints: Final = IncrementalFunction(_find_endpoints, "backends", _moved)
+_endpoints: Final = IncrementalFunction(_find_endpoints, "backends", _update_endpoints)
 
 
-def _called(world: ProxyView) -> Iterator[Service]:
-    return (service for service in world.services.values() if service.host not in world.aliases)
+def _routed_services(view: ProxyView) -> Iterator[Service]:
+    return (service for service in view.services.values() if service.host not in view.aliases)
 
 
 def secrets_of(clusters: Iterable[Cluster]) -> frozenset[str]:
@@ -440,22 +445,85 @@ def with_reasons(clusters: tuple[Cluster, ...], unwell: Mapping[tuple[str, str],
     if not unwell:
         return clusters
 
-    def told(cluster: Cluster) -> Cluster:
+    def with_reason(cluster: Cluster) -> Cluster:
         why = unwell.get((cluster.service, cluster.service_namespace))
         return cluster if why is None else attrs.evolve(cluster, unwell=why)
 
-    return tuple(map(told, clusters))
+    return tuple(map(with_reason, clusters))
 
 
 def special_clusters(
     policy: OutboundPolicy = OutboundPolicy(), defaults: TlsDefaults = TlsDefaults()
 ) -> tuple[Cluster, ...]:
     """The clusters for all other connections; ``defaults`` as in ``Client``."""
-    passed_on = Discovery.ORIGINAL_DESTINATION
-    clusters = (Cluster(names.BLACK_HOLE), Cluster(names.PASSTHROUGH, discovery=passed_on))
+    original = Discovery.ORIGINAL_DESTINATION
+    clusters = (Cluster(names.BLACK_HOLE), Cluster(names.PASSTHROUGH, discovery=original))
     if not policy.dynamic:
         return clusters
-    said = policy.tls
-    secured = said is not None and said.mode in {ClientTLSmode.SIMPLE, ClientTLSmode.MUTUAL}
-    tls = web_tls(said, said.subjectAltNames, defaults, credentials=False) if said is not None and secured else None
-    return (*clusters, Cluster(names.DYNAMIC_DNS, discovery=passed_on, dynamic_dns=True, tls=tls))
+    settings = policy.tls
+    secured = settings is not None and settings.mode in {ClientTLSmode.SIMPLE, ClientTLSmode.MUTUAL}
+    tls = (
+        web_tls(settings, settings.subjectAltNames, defaults, credentials=False)
+        if settings is not None and secured
+        else None
+    )
+    return (*clusters, Cluster(names.DYNAMIC_DNS, discovery=original, dynamic_dns=True, tls=tls))
+
+
+# Updates after a small change. Each function returns exactly the result of a new compilation, or None if it cannot.
+# For example, if the hosts of a rule change, another rule may get priority for the old ones.
+
+
+def with_routes(
+    tables: tuple[RouteTable, ...], replacements: Replaced[Rule], view: ProxyView
+) -> tuple[RouteTable, ...] | None:
+    """The same route tables with new routes for some rules; None if a rule got its first route or lost its last one."""
+    # A rule that was read again without changes has the same routes.
+    changed = [(old, new) for old, new in replacements if old != new]
+    for old, new in changed:
+        # If a rule has no routes, another one or none serves its hosts, which may differ by port.
+        if (
+            _matches_port(old)
+            or _matches_port(new)
+            or bool(view.routes(old, LEGACY_PORT)) != bool(view.routes(new, LEGACY_PORT))
+        ):
+            return None
+    new_ones = {str(new): new for _, new in changed}
+
+    def routed(host: VirtualHost) -> VirtualHost:
+        new = new_ones.get(host.routes[0].origin.resource) if host.routes else None
+        return host if new is None else attrs.evolve(host, routes=_routes_of(host, new, view))
+
+    def updated(table: RouteTable) -> RouteTable:
+        hosts = tuple([routed(host) for host in table.virtual_hosts])
+        return attrs.evolve(table, virtual_hosts=hosts) if replaced(table.virtual_hosts, hosts) else table
+
+    return tuple(map(updated, tables))
+
+
+def _matches_port(rule: Rule) -> bool:
+    return any(match.port for route in rule.resource.http for match in route.match)
+
+
+def _routes_of(host: VirtualHost, rule: Rule, view: ProxyView) -> tuple[Route, ...]:
+    """The routes of a rule at the port of a virtual host, as ``routes/hosts.py`` has them there."""
+    routes = view.routes(rule, int(host.name.rpartition(":")[2]))
+    session = view.services[host.service].session if host.service else None
+    return routes if session is None else view.memo.call(with_session_affinity, routes, session)
+
+
+def with_endpoints(
+    groups: tuple[EndpointGroup, ...], before: Mapping[tuple[str, str], Backends], view: ProxyView
+) -> tuple[EndpointGroup, ...] | None:
+    """The same groups with the new endpoints of the services that changed."""
+    after = view.mesh.backends
+    if before.keys() != after.keys():
+        return None
+    moved = [key for key, backends in after.items() if backends is not before[key] and backends != before[key]]
+    if len(moved) > MOST:
+        return None
+    seen = (view.services.get(host) for host, _ in moved)
+    called = (each for each in seen if each is not None and each.host not in view.aliases)
+    updated_groups = {group.cluster: group for service in called for group in view.endpoints(service)}
+    found = tuple([updated_groups.pop(group.cluster, group) for group in groups])
+    return None if updated_groups else found

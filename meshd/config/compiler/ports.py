@@ -30,13 +30,13 @@ def bindable(
         if listener.bound:
             own = listener.name in first
             hosts = taken.setdefault(listener.port, set())
-            if not own and (listener.port in reserved or _meets(listener.host, hosts)):
+            if not own and (listener.port in reserved or _conflicts(listener.host, hosts)):
                 continue
             hosts.add(listener.host)
         kept.append(listener)
     return tuple(kept)
 
 
-def _meets(host: str, taken: set[str]) -> bool:
+def _conflicts(host: str, taken: set[str]) -> bool:
     """Whether the sockets of a host conflict with the existing ones."""
     return bool(taken) and (host in taken or host in ANYWHERE or not ANYWHERE.isdisjoint(taken))

@@ -23,52 +23,48 @@ from meshd.config.model.mesh import Mesh
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.tracing import Collector, Form
 
-# Clusters for services that the proxy itself calls, independent of its routes.
-
 
 @attrs.frozen
 class ServiceAccess:
     """A cluster for a port of a service."""
 
-    meant: Service
+    service: Service
     """The service whose endpoints it has."""
     port: int
     cluster: str
     clusters: tuple[Cluster, ...]
     endpoints: tuple[EndpointGroup, ...]
 
-    def own_ports(self, world: ProxyView) -> tuple[int, ...]:
+    def own_ports(self, view: ProxyView) -> tuple[int, ...]:
         """Whether the proxy's workload is the service itself.
 
         A request to it about its own requests would cause an endless loop.
         """
         return tuple(
             each.number
-            for each in world.targets
-            if (each.service.host, each.port.number) == (self.meant.host, self.port)
+            for each in view.targets
+            if (each.service.host, each.port.number) == (self.service.host, self.port)
         )
 
 
-def service_access(world: ProxyView, service: Service, port: int) -> ServiceAccess:
+def service_access(view: ProxyView, service: Service, port: int) -> ServiceAccess:
     """An alias has no endpoints of its own, so the cluster has those of its target."""
-    return world.memo.call(_find, world.mesh, world.outlook, service, port, world.memo)
+    return view.memo.call(_find, view.mesh, view.shared_view, service, port, view.memo)
 
 
-def _find(mesh: Mesh, outlook: SharedView, service: Service, port: int, memo: ResultCache) -> ServiceAccess:
+def _find(mesh: Mesh, shared_view: SharedView, service: Service, port: int, memo: ResultCache) -> ServiceAccess:
     # This is a separate function for the cache, so that changes of other services do not affect the proxy's own part.
-    world = ProxyView(mesh, outlook.scope, memo, outlook)
-    meant = world.services.get(world.aliases.get(service.host, service.host), service)
-    cluster = names.outbound_cluster(port, "", meant.host)
+    view = ProxyView(mesh, shared_view.scope, memo, shared_view)
+    target = view.services.get(view.aliases.get(service.host, service.host), service)
+    cluster = names.outbound_cluster(port, "", target.host)
     return ServiceAccess(
-        meant,
+        target,
         port,
         cluster,
-        tuple(each for each in world.clusters(meant) if each.name == cluster),
-        tuple(each for each in world.endpoints(meant) if each.cluster == cluster),
+        tuple(each for each in view.clusters(target) if each.name == cluster),
+        tuple(each for each in view.endpoints(target) if each.cluster == cluster),
     )
 
-
-# Collectors of traces and logs, from extensionProviders and ProxyConfigs, with a cluster for each.
 
 HOST_IP: Final = "$(HOST_IP)"
 """Istio's placeholder for the machine of the proxy."""
@@ -96,88 +92,92 @@ class TraceCollectorClusters:
     endpoints: tuple[EndpointGroup, ...]
 
 
-def collector_of(world: ProxyView, provider: ExtensionProvider) -> TraceCollectorClusters | None:
+def collector_of(view: ProxyView, provider: ExtensionProvider) -> TraceCollectorClusters | None:
     """The collector of a provider; None if meshd does not support the provider."""
     if (zipkin := provider.zipkin) is not None:
-        reached = _reach(world, zipkin.service, zipkin.port, Form.ZIPKIN)
-        return _told(reached, zipkin.headers, path=zipkin.path, timeout=zipkin.timeout)
+        target = _trace_collector(view, zipkin.service, zipkin.port, Form.ZIPKIN)
+        return _with_request_settings(target, zipkin.headers, path=zipkin.path, timeout=zipkin.timeout)
     telemetry = provider.opentelemetry
     if telemetry is None:
         return None
     if (http := telemetry.http) is not None:
-        reached = _reach(world, telemetry.service, telemetry.port, Form.OTLP_HTTP)
-        return _told(reached, http.headers, path=http.path, timeout=http.timeout)
-    reached = _reach(world, telemetry.service, telemetry.port, Form.OTLP_GRPC)
+        target = _trace_collector(view, telemetry.service, telemetry.port, Form.OTLP_HTTP)
+        return _with_request_settings(target, http.headers, path=http.path, timeout=http.timeout)
+    target = _trace_collector(view, telemetry.service, telemetry.port, Form.OTLP_GRPC)
     grpc = telemetry.grpc
-    return reached if grpc is None else _told(reached, grpc.initialMetadata, path="", timeout=grpc.timeout)
+    return (
+        target if grpc is None else _with_request_settings(target, grpc.initialMetadata, path="", timeout=grpc.timeout)
+    )
 
 
-def collector_at(world: ProxyView, address: str, tls: ClientTLSSettings | None) -> TraceCollectorClusters | None:
+def collector_at(view: ProxyView, address: str, tls: ClientTLSSettings | None) -> TraceCollectorClusters | None:
     """The Zipkin collector at ``host:port``; None if it is not an address."""
     host, _, port = address.replace(HOST_IP, "127.0.0.1", 1).rpartition(":")
     if not host or not port.isascii() or not port.isdigit():
         return None
-    return _reach(world, host.strip("[]"), int(port), Form.ZIPKIN, tls)
+    return _trace_collector(view, host.strip("[]"), int(port), Form.ZIPKIN, tls)
 
 
-def _told(
-    reached: TraceCollectorClusters, headers: Iterable[HttpHeader], *, path: str, timeout: float | None
+def _with_request_settings(
+    target: TraceCollectorClusters, headers: Iterable[HttpHeader], *, path: str, timeout: float | None
 ) -> TraceCollectorClusters:
     """The collector with the provider's settings for requests."""
     if path and not path.startswith("/"):
         path = f"/{path}"
     collector = attrs.evolve(
-        reached.collector,
+        target.collector,
         path=path,
         timeout=timeout or 0.0,
         headers=tuple((each.name, each.value) for each in headers if each.value is not None),
         headers_from_environment=tuple((each.name, each.envName) for each in headers if each.envName),
     )
-    return attrs.evolve(reached, collector=collector)
+    return attrs.evolve(target, collector=collector)
 
 
-def _reach(
-    world: ProxyView, named: str, port: int, form: Form, tls: ClientTLSSettings | None = None
+def _trace_collector(
+    view: ProxyView, named: str, port: int, form: Form, tls: ClientTLSSettings | None = None
 ) -> TraceCollectorClusters:
-    found = find_collector_cluster(world, named, port, http2=form is Form.OTLP_GRPC, tls=tls)
+    found = find_collector_cluster(view, named, port, http2=form is Form.OTLP_GRPC, tls=tls)
     return TraceCollectorClusters(Collector(form, found.cluster, found.host), found.clusters, found.endpoints)
 
 
 def find_collector_cluster(
-    world: ProxyView, named: str, port: int, *, http2: bool, tls: ClientTLSSettings | None = None
+    view: ProxyView, named: str, port: int, *, http2: bool, tls: ClientTLSSettings | None = None
 ) -> CollectorCluster:
     """The collector at ``[namespace/]host`` and a port.
 
     Args:
-        world: Has the services.
+        view: Has the services.
         named: The service as the provider names it.
         port: The port.
         http2: Use HTTP/2 for a collector outside of the mesh; services declare this themselves.
         tls: Use TLS for a collector outside of the mesh.
     """
     namespace, _, host = named.rpartition("/")
-    service = _service(world, host, namespace)
+    service = _service(view, host, namespace)
     if service is None:
-        return _outside(world, host, port, http2=http2, tls=tls)
-    way = service_access(world, service, port)
-    return CollectorCluster(way.cluster, service.host, way.clusters, way.endpoints, way.own_ports(world))
+        return _external_collector(view, host, port, http2=http2, tls=tls)
+    access = service_access(view, service, port)
+    return CollectorCluster(access.cluster, service.host, access.clusters, access.endpoints, access.own_ports(view))
 
 
-def _service(world: ProxyView, host: str, namespace: str) -> Service | None:
+def _service(view: ProxyView, host: str, namespace: str) -> Service | None:
     """The service with this full name, or with the short name that the workload's DNS resolves."""
-    domain, by_host = world.mesh.domain, world.mesh.by_host
-    full = resolve(host, world.scope.namespace, domain)
+    domain, by_host = view.mesh.domain, view.mesh.by_host
+    full = resolve(host, view.scope.namespace, domain)
     candidates = (each for name in (full, f"{full}.svc.{domain}", f"{full}.{domain}") for each in by_host.get(name, ()))
     return next((each for each in candidates if not namespace or each.namespace == namespace), None)
 
 
-def _outside(world: ProxyView, host: str, port: int, *, http2: bool, tls: ClientTLSSettings | None) -> CollectorCluster:
+def _external_collector(
+    view: ProxyView, host: str, port: int, *, http2: bool, tls: ClientTLSSettings | None
+) -> CollectorCluster:
     cluster = Cluster(
         names.outbound_cluster(port, "", host),
         Discovery.ENDPOINTS if is_ip(host) else Discovery.DNS,
         port=port,
         http2=http2,
-        tls=_tls(world, tls),
+        tls=_tls(view, tls),
         external=True,
     )
     authority = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
@@ -185,10 +185,10 @@ def _outside(world: ProxyView, host: str, port: int, *, http2: bool, tls: Client
     return CollectorCluster(cluster.name, authority, (cluster,), (endpoints,))
 
 
-def _tls(world: ProxyView, said: ClientTLSSettings | None) -> UpstreamTls | None:
-    if said is None or said.mode is ClientTLSmode.DISABLE:
+def _tls(view: ProxyView, settings: ClientTLSSettings | None) -> UpstreamTls | None:
+    if settings is None or settings.mode is ClientTLSmode.DISABLE:
         return None
-    if said.mode is ClientTLSmode.ISTIO_MUTUAL:
-        domains = (world.scope.trust_domain, *world.config.trustDomainAliases)
-        return UpstreamTls(TlsMode.ISTIO_MUTUAL, said.sni, said.subjectAltNames, trust_domains=domains)
-    return web_tls(said, said.subjectAltNames, world.client.tls_defaults, credentials=False)
+    if settings.mode is ClientTLSmode.ISTIO_MUTUAL:
+        domains = (view.scope.trust_domain, *view.config.trustDomainAliases)
+        return UpstreamTls(TlsMode.ISTIO_MUTUAL, settings.sni, settings.subjectAltNames, trust_domains=domains)
+    return web_tls(settings, settings.subjectAltNames, view.client.tls_defaults, credentials=False)

@@ -29,8 +29,6 @@ from meshd.config.model.routing.rules import VisibleVirtualService
 from meshd.config.yaml.document import Document
 from meshd.protocol.snapshot.chains import is_any
 
-# The servers of a gateway: Gateways that select it, ports as its Service maps them, without conflicts.
-
 PLAIN_HTTP: Final = frozenset({"HTTP", "HTTP2", "GRPC", "GRPC-WEB"})
 PASSED_THROUGH: Final = frozenset({ServerTLSmode.PASSTHROUGH, ServerTLSmode.AUTO_PASSTHROUGH})
 
@@ -125,18 +123,18 @@ def servers_of(
         targets: The services of the proxy's workload.
     """
     known = dict(scope.labels)
-    named = {_home(each) for each in gateways if _is_named(each, known)}
-    homes = named & {scope.namespace} or named
+    named = {_gateway_namespace(each) for each in gateways if _is_named(each, known)}
+    namespaces = named & {scope.namespace} or named
     for gateway in gateways:
-        said = gateway.annotations.get(GATEWAY_SERVICE)
-        if said is not None:
-            hosts = {host.strip() for host in said.split(",")}
-            mine = [each for each in targets if each.service.host in hosts]
-            mine = [each for each in mine if each.service.namespace == _home(gateway)]
+        service_hosts = gateway.annotations.get(GATEWAY_SERVICE)
+        if service_hosts is not None:
+            hosts = {host.strip() for host in service_hosts.split(",")}
+            own_targets = [each for each in targets if each.service.host in hosts]
+            own_targets = [each for each in own_targets if each.service.namespace == _gateway_namespace(gateway)]
             for server in gateway.resource.servers:
-                for port in sorted({each.number for each in mine if each.port.number == server.port.number}):
+                for port in sorted({each.number for each in own_targets if each.port.number == server.port.number}):
                     yield GatewayServerOnPort(gateway, server, port)
-        elif _home(gateway) in homes if _is_named(gateway, known) else _selects(gateway, known):
+        elif _gateway_namespace(gateway) in namespaces if _is_named(gateway, known) else _selects(gateway, known):
             for server in gateway.resource.servers:
                 yield GatewayServerOnPort(gateway, server, _translated(server.port.number, targets))
 
@@ -160,7 +158,7 @@ def _selects(gateway: NamedResource[Gateway], labels: Mapping[str, str]) -> bool
     return not apart and selects(gateway.resource.selector.items(), labels)
 
 
-def _home(gateway: NamedResource[Gateway]) -> str:
+def _gateway_namespace(gateway: NamedResource[Gateway]) -> str:
     """The namespace of the Gateway to which the listeners belong, also for those of ListenerSets."""
     return gateway.annotations.get(GATEWAY_NAMESPACE, gateway.namespace)
 
@@ -201,9 +199,6 @@ def merged(placed: Iterable[GatewayServerOnPort]) -> dict[tuple[str, int], list[
     return found
 
 
-# The Gateways of the Gateway API that have running proxies, and their addresses.
-
-
 def gateways_served(
     mesh: Mesh, services: Iterable[Document], proxies: Iterable[ProxyAttributes]
 ) -> Mapping[tuple[str, str], tuple[str, ...]]:
@@ -222,9 +217,9 @@ def gateways_served(
         targets = targets_of(mesh, scope)
         addresses = _addresses(scope, targets, balanced)
         for placed in servers_of(mesh.gateways, scope, targets):
-            said = placed.gateway.annotations
+            annotations = placed.gateway.annotations
             if placed.gateway.gateway_api:
-                key = (said.get(GATEWAY_NAMESPACE, placed.gateway.namespace), said.get(GATEWAY_NAME, ""))
+                key = (annotations.get(GATEWAY_NAMESPACE, placed.gateway.namespace), annotations.get(GATEWAY_NAME, ""))
                 found.setdefault(key, {}).update(dict.fromkeys(addresses))
     return {key: tuple(sorted(addresses)) for key, addresses in found.items()}
 

@@ -14,12 +14,12 @@ import attrs
 from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.closures import close, closures_for
 from meshd.config.compiler.gateway import compile_gateway
-from meshd.config.compiler.inbound import Guard, compile_inbound, compile_known_as
+from meshd.config.compiler.inbound import Guard, compile_inbound, compile_served_ports
 from meshd.config.compiler.names import by_cluster, by_name
 from meshd.config.compiler.outbound import OWN_LISTENERS, compile_outbound, secrets_of, special_clusters, with_reasons
 from meshd.config.compiler.policies import authz
 from meshd.config.compiler.policies.authn import OwnIssuer, compile_tokens, rules_for
-from meshd.config.compiler.policies.authz import CompiledAuthorizers, compile_external_authorization
+from meshd.config.compiler.policies.ext_authz import CompiledAuthorizers, compile_external_authorization
 from meshd.config.compiler.policies.extensions import compile_extensions
 from meshd.config.compiler.policies.mixer import compile_adapter_clusters, compile_mixer, compile_reports
 from meshd.config.compiler.policies.selection import mention_labels, telemetries_for
@@ -56,13 +56,13 @@ __all__ = ["ResultCache", "compile_halves", "compile_snapshot"]
 
 
 @attrs.frozen
-class _Own:
+class _OwnPart:
     """The part of the snapshot that belongs to one proxy."""
 
     half: Half
     mesh: Mesh
     """The mesh as the proxy's cluster sees it."""
-    outlook: SharedView | None
+    shared_view: SharedView | None
     """How the proxy sees other workloads; None for a gateway, which shares nothing with other proxies."""
     sending: Tracing | None
     """How the proxy traces the requests that it sends."""
@@ -96,12 +96,12 @@ def compile_halves(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> tup
     """The same in two parts, for the encoder: the proxy's own part, and the part that it shares with others."""
     memo.turn_to(mesh)
     own = memo.call(_own, memo.seen, scope, memo)
-    if own.outlook is None:
+    if own.shared_view is None:
         return own.half, None
-    shared = memo.call(compile_outbound, own.mesh, own.outlook, own.sending, memo)
+    shared = memo.call(compile_outbound, own.mesh, own.shared_view, own.sending, memo)
     if own.closures:
-        shared = memo.call(_closed_outbound, own.mesh, own.outlook, own.sending, own.closures, memo)
-    if not _clash(own.half.snapshot.listeners, shared.snapshot.listeners):
+        shared = memo.call(_closed_outbound, own.mesh, own.shared_view, own.sending, own.closures, memo)
+    if not _ports_conflict(own.half.snapshot.listeners, shared.snapshot.listeners):
         return own.half, shared
     # The application's own ports and the outbound listeners may conflict, so this must check all sockets together.
     whole = united(own.half.snapshot, shared.snapshot)
@@ -110,13 +110,13 @@ def compile_halves(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> tup
 
 
 def _closed_outbound(
-    mesh: Mesh, outlook: SharedView, tracing: Tracing | None, closures: tuple[Closure, ...], memo: ResultCache
+    mesh: Mesh, shared_view: SharedView, tracing: Tracing | None, closures: tuple[Closure, ...], memo: ResultCache
 ) -> Half:
-    shared = memo.call(compile_outbound, mesh, outlook, tracing, memo)
+    shared = memo.call(compile_outbound, mesh, shared_view, tracing, memo)
     return Half(close(shared.snapshot, closures), place=(shared.place, closures))
 
 
-def _clash(own: tuple[Listener, ...], shared: tuple[Listener, ...]) -> bool:
+def _ports_conflict(own: tuple[Listener, ...], shared: tuple[Listener, ...]) -> bool:
     ports = {each.port for each in own if each.bound}
     return any(each.bound and each.port in ports for each in shared)
 
@@ -125,77 +125,77 @@ def _ordered(listeners: Iterable[Listener]) -> tuple[Listener, ...]:
     return tuple(sorted(listeners, key=lambda listener: listener.name))
 
 
-def _own(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> _Own:
-    world = ProxyView(mesh, with_workload_group_labels(scope, mesh.workload_groups), memo)
-    sending, receiving = sides(world)
-    snapshot = _gateway(world) if world.at_edge else _sidecar(world)
+def _own(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> _OwnPart:
+    view = ProxyView(mesh, with_workload_group_labels(scope, mesh.workload_groups), memo)
+    sending, receiving = sides(view)
+    snapshot = _gateway(view) if view.is_gateway else _sidecar(view)
     outbound: tuple[Closure, ...] = ()
-    if world.mesh.closures:
-        received = closures_for(world, Direction.GATEWAY if world.at_edge else Direction.INBOUND)
-        outbound = () if world.at_edge else closures_for(world, Direction.OUTBOUND)
+    if view.mesh.closures:
+        received = closures_for(view, Direction.GATEWAY if view.is_gateway else Direction.INBOUND)
+        outbound = () if view.is_gateway else closures_for(view, Direction.OUTBOUND)
         # The cluster for unknown hosts is in the proxy's own half.
         unknown = (each for each in outbound if each.selection.traffic == UNKNOWN_HOSTS)
-        snapshot = close(snapshot, (*received, *unknown), world.targets)
-    return _Own(
-        Half(add_tracing_to_snapshot(world, snapshot, sending, receiving)),
-        world.mesh,
-        None if world.at_edge else world.outlook,
+        snapshot = close(snapshot, (*received, *unknown), view.targets)
+    return _OwnPart(
+        Half(add_tracing_to_snapshot(view, snapshot, sending, receiving)),
+        view.mesh,
+        None if view.is_gateway else view.shared_view,
         None if sending is None else sending.specification,
         outbound,
     )
 
 
-def _sidecar(world: ProxyView) -> Snapshot:
-    guard, asked = _guard(world)
-    inbound = compile_inbound(world, guard, world.own_sidecar)
-    policy = policy_of(world.config, world.own_sidecar)
+def _sidecar(view: ProxyView) -> Snapshot:
+    guard, authorizers = _guard(view)
+    inbound = compile_inbound(view, guard, view.own_sidecar)
+    policy = policy_of(view.config, view.own_sidecar)
     snapshot = _assemble(
-        world,
+        view,
         listeners=bindable(inbound.listeners, OWN_LISTENERS, PROXY_PORTS),
         tables=inbound.tables,
-        clusters=(*asked.clusters, *inbound.clusters, *special_clusters(policy, world.client.tls_defaults)),
-        endpoints=(*asked.endpoints, *inbound.endpoints),
+        clusters=(*authorizers.clusters, *inbound.clusters, *special_clusters(policy, view.client.tls_defaults)),
+        endpoints=(*authorizers.endpoints, *inbound.endpoints),
     )
-    probe = probe_of(world.scope, world.mesh.workload_groups, world.config.defaultConfig.readinessProbe)
+    probe = probe_of(view.scope, view.mesh.workload_groups, view.config.defaultConfig.readinessProbe)
     return snapshot if probe is None else attrs.evolve(snapshot, probe=probe)
 
 
-def _gateway(world: ProxyView) -> Snapshot:
-    guard, asked = _guard(world)
-    gateway = compile_gateway(world, guard)
+def _gateway(view: ProxyView) -> Snapshot:
+    guard, authorizers = _guard(view)
+    gateway = compile_gateway(view, guard)
     return _assemble(
-        world,
+        view,
         listeners=gateway.listeners,
         tables=gateway.tables,
-        clusters=(*asked.clusters, *gateway.clusters, *special_clusters()),
-        endpoints=(*asked.endpoints, *gateway.endpoints),
+        clusters=(*authorizers.clusters, *gateway.clusters, *special_clusters()),
+        endpoints=(*authorizers.endpoints, *gateway.endpoints),
     )
 
 
-def _guard(world: ProxyView) -> tuple[Guard, CompiledAuthorizers]:
+def _guard(view: ProxyView) -> tuple[Guard, CompiledAuthorizers]:
     """Authorization and rate limits, for HTTP requests and for TCP connections, and the external authorizer."""
-    scope, mesh = world.scope, world.mesh
+    scope, mesh = view.scope, view.mesh
     place = (scope.namespace, scope.labels, mesh.root_namespace)
     policies = authz.concerning(mesh.authorization_policies, *place)
     rules = rules_for(mesh.request_authentications, *place)
-    tokens = compile_tokens(rules, OwnIssuer.of(scope.trust_domain, mesh.jwks), reroute=world.at_edge)
+    tokens = compile_tokens(rules, OwnIssuer.of(scope.trust_domain, mesh.jwks), reroute=view.is_gateway)
     domains = (scope.trust_domain, *mesh.config.trustDomainAliases)
     authorization = authz.compile_authorization(policies, domains, tcp=False, tokens=bool(rules))
-    extensions = compile_extensions(world, domains, tokens=bool(rules))
-    mixer = compile_mixer(world)
+    extensions = compile_extensions(view, domains, tokens=bool(rules))
+    mixer = compile_mixer(view)
     policy_filters = sorted(extensions.http if mixer is None else (*extensions.http, mixer), key=_position)
     reroutes = any(getattr(each, "reroute", False) for each in (tokens, *extensions.http))
-    asked = compile_external_authorization(world, policies, domains, unrouted=reroutes)
+    authorizers = compile_external_authorization(view, policies, domains, unrouted=reroutes)
     opaque = authz.compile_authorization(policies, domains, tcp=True, tokens=bool(rules))
     guard = Guard(
-        policies=world.policies(scope.namespace),
-        http=tuple(each for each in (asked.http, tokens, authorization, *policy_filters) if each is not None),
-        tcp=tuple(each for each in (asked.tcp, opaque, *extensions.tcp) if each is not None),
+        policies=view.policies(scope.namespace),
+        http=tuple(each for each in (authorizers.http, tokens, authorization, *policy_filters) if each is not None),
+        tcp=tuple(each for each in (authorizers.tcp, opaque, *extensions.tcp) if each is not None),
     )
     return guard, attrs.evolve(
-        asked,
-        clusters=(*asked.clusters, *extensions.clusters),
-        endpoints=(*asked.endpoints, *extensions.endpoints),
+        authorizers,
+        clusters=(*authorizers.clusters, *extensions.clusters),
+        endpoints=(*authorizers.endpoints, *extensions.endpoints),
     )
 
 
@@ -206,7 +206,7 @@ def _position(specification: FilterSpec) -> int:
 
 
 def _assemble(
-    world: ProxyView,
+    view: ProxyView,
     *,
     listeners: Iterable[Listener],
     tables: Iterable[RouteTable],
@@ -214,29 +214,29 @@ def _assemble(
     endpoints: Iterable[EndpointGroup],
 ) -> Snapshot:
     """Sort the proxy's own part into canonical order."""
-    scope = world.scope
+    scope = view.scope
     ordered = _ordered(listeners)
-    reached = compile_adapter_clusters(world)
-    held = telemetries_for(world.mesh.telemetries, scope.namespace, dict(scope.labels), world.mesh.root_namespace)
-    logged = reach_collectors(world, compile_access_logs(held, world.config))
-    own = with_reasons(by_name((*clusters, *reached.clusters, *logged.clusters)), world.mesh.unwell)
+    adapters = compile_adapter_clusters(view)
+    telemetries = telemetries_for(view.mesh.telemetries, scope.namespace, dict(scope.labels), view.mesh.root_namespace)
+    logged = reach_collectors(view, compile_access_logs(telemetries, view.config))
+    own = with_reasons(by_name((*clusters, *adapters.clusters, *logged.clusters)), view.mesh.unwell)
     node = peer_of(dict(scope.labels), workload=scope.name, namespace=scope.namespace, principal=scope.identity)
-    if world.mesh.mixer.rules or mention_labels(world.mesh.telemetries):
+    if view.mesh.mixer.rules or mention_labels(view.mesh.telemetries):
         node = attrs.evolve(node, labels=scope.labels)
     return Snapshot(
         listeners=ordered,
         route_tables=tuple(table for _, table in sorted({table.name: table for table in tables}.items())),
         clusters=own,
-        endpoints=by_cluster((*endpoints, *reached.endpoints, *logged.endpoints)),
+        endpoints=by_cluster((*endpoints, *adapters.endpoints, *logged.endpoints)),
         telemetry=Telemetry(
             node=node,
-            access_log=access_log(world.own_config),
-            mixer=compile_reports(world),
-            measures=compile_measures(held, world.config),
+            access_log=access_log(view.own_config),
+            mixer=compile_reports(view),
+            measures=compile_measures(telemetries, view.config),
             access_logs=logged.logs,
-            served=compile_known_as(world),
+            served=compile_served_ports(view),
         ),
-        secrets=secret_refs(secret_names_of_listeners(ordered) | secrets_of(own), scope.namespace, world.mesh.secrets),
+        secrets=secret_refs(secret_names_of_listeners(ordered) | secrets_of(own), scope.namespace, view.mesh.secrets),
         trust_domain=scope.trust_domain,
-        concurrency=max(0, world.own_config.defaultConfig.concurrency or 0),
+        concurrency=max(0, view.own_config.defaultConfig.concurrency or 0),
     )

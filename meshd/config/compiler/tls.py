@@ -18,7 +18,7 @@ from typing import Final
 
 import attrs
 
-from meshd.config.compiler import names as compiler_names
+from meshd.config.compiler import names
 from meshd.config.compiler.http import ConnectionSettings, TlsDefaults
 from meshd.config.compiler.policies.authn import Policy, mode_at
 from meshd.config.kinds.kubernetes import Secret
@@ -44,8 +44,6 @@ from meshd.protocol.snapshot.root import (
     root_file,
 )
 
-# References to secrets in a snapshot: with a version, but without their content.
-
 
 def credential(name: str) -> str:
     """The reference for a ``credentialName``: a Secret in the proxy's own namespace."""
@@ -53,14 +51,14 @@ def credential(name: str) -> str:
 
 
 def secret_refs(
-    names: Iterable[str], namespace: str, secrets: Mapping[tuple[str, str], Secret]
+    secret_names: Iterable[str], namespace: str, secrets: Mapping[tuple[str, str], Secret]
 ) -> tuple[SecretRef, ...]:
     """References by name to Secrets, and to files on the proxy's machine.
 
     For a file, and for a missing Secret, the version is "".
     """
     found = []
-    for name in sorted({single for each in names for single in single_secrets(each)}):
+    for name in sorted({single for each in secret_names for single in single_secrets(each)}):
         secret = secret_at(secrets, name, namespace)
         if name.startswith((KUBERNETES, CREDENTIAL, CONFIG_MAP, FILE_CERTIFICATE, FILE_ROOT, FILE_LISTS)):
             found.append(SecretRef(name, "" if secret is None else version(secret)))
@@ -77,7 +75,7 @@ def secret_names_of_listeners(listeners: Iterable[Listener]) -> set[str]:
 
 # The TLS settings of a client for a service, with the reason.
 
-NOT_OF_THE_MESH = "the service is MESH_EXTERNAL"
+EXTERNAL_SERVICE = "the service is MESH_EXTERNAL"
 SWITCHED_OFF = "automatic mTLS is disabled in the mesh's configuration (enableAutoMtls: false)"
 PLAIN_WORKLOADS = (
     "requests go to the client's original destination, and not all workloads there are known to support mTLS"
@@ -127,28 +125,28 @@ class TlsClientProperties:
 
 
 def upstream_tls(
-    service: Service, port: int, subset: str, settings: ClientTLSSettings | None, reader: TlsClientProperties
+    service: Service, port: int, subset: str, settings: ClientTLSSettings | None, client: TlsClientProperties
 ) -> tuple[UpstreamTls | None, str]:
     """The TLS settings for one cluster, None for plain text, and the reason; the reason is "" for automatic mTLS."""
-    own = tuple(name for each in service.subject_alt_names for name in names_of(each, reader.trust_domains))
+    own = tuple(name for each in service.subject_alt_names for name in names_of(each, client.trust_domains))
     mesh = UpstreamTls(
         mode=TlsMode.AUTO,
-        sni=compiler_names.server_name(port, subset, service.host),
+        sni=names.server_name(port, subset, service.host),
         subject_alt_names=own,
-        trust_domains=reader.trust_domains,
+        trust_domains=client.trust_domains,
     )
     if settings is None:
-        plain = _plain(service, reader)
+        plain = _plain(service, client)
         return (None, plain) if plain else (mesh, "")
-    reason = f"{reader.rule} says {settings.mode.value}"
+    reason = f"{client.rule} says {settings.mode.value}"
     if settings.mode is ClientTLSmode.DISABLE:
         return None, reason
     sans = settings.subjectAltNames or service.subject_alt_names
     if settings.mode is ClientTLSmode.ISTIO_MUTUAL:
         mode = TlsMode.ISTIO_MUTUAL
-        shown = settings.subjectAltNames or own
-        return attrs.evolve(mesh, mode=mode, sni=settings.sni or mesh.sni, subject_alt_names=shown), reason
-    return web_tls(settings, sans, reader.tls_defaults, credentials=reader.credentials), reason
+        sans_of_mesh = settings.subjectAltNames or own
+        return attrs.evolve(mesh, mode=mode, sni=settings.sni or mesh.sni, subject_alt_names=sans_of_mesh), reason
+    return web_tls(settings, sans, client.tls_defaults, credentials=client.credentials), reason
 
 
 def web_tls(
@@ -183,13 +181,13 @@ def web_tls(
     )
 
 
-def _plain(service: Service, reader: TlsClientProperties) -> str:
+def _plain(service: Service, client: TlsClientProperties) -> str:
     """The reason why automatic mTLS is not possible; "" if it is."""
     if service.external:
-        return NOT_OF_THE_MESH
-    if not reader.auto_mtls:
+        return EXTERNAL_SERVICE
+    if not client.auto_mtls:
         return SWITCHED_OFF
-    return reader.peers.plain
+    return client.peers.plain
 
 
 # TLS termination with the settings of a Gateway's server or of a Sidecar's ingress listener.
@@ -222,10 +220,10 @@ def downstream_tls(
         return _of_mesh(settings, trust_domains, alpn, mesh)
     clients = settings.mode in CLIENT_MODES
     certificate, *others = _certificates(settings)
-    anyone = clients and bool(settings.insecureSkipVerify)
+    insecure = clients and bool(settings.insecureSkipVerify)
     # As in Envoy, a restriction by name or hash requires a client certificate.
     listed = settings.subjectAltNames or settings.verifyCertificateHash or settings.verifyCertificateSpki
-    required = settings.mode is ServerTLSmode.MUTUAL or (clients and bool(listed) and not anyone)
+    required = settings.mode is ServerTLSmode.MUTUAL or (clients and bool(listed) and not insecure)
     return DownstreamTls(
         certificate=certificate,
         validation=_roots(settings) if clients else "",
@@ -237,10 +235,10 @@ def downstream_tls(
         ecdh_curves=known_curves(settings.ecdhCurves) or mesh.tls_defaults.ecdh_curves,
         subject_alt_names=settings.subjectAltNames if clients else (),
         certificates=tuple(others),
-        revocations=_lists(settings) if clients else "",
+        revocations=_revocation_lists(settings) if clients else "",
         certificate_hashes=_certificate_hashes(settings) if clients else (),
         key_hashes=_key_hashes(settings) if clients else (),
-        trust_anyone=anyone,
+        trust_anyone=insecure,
     )
 
 
@@ -306,7 +304,7 @@ def _key_hashes(settings: ServerTLSSettings) -> tuple[str, ...]:
     return tuple(found)
 
 
-def _lists(settings: ServerTLSSettings) -> str:
+def _revocation_lists(settings: ServerTLSSettings) -> str:
     """Revocation lists in a file; those of Secrets are in the Secrets (Istio)."""
     named = settings.credentialName or settings.credentialNames
     return revocation_list_file(settings.caCrl) if settings.caCrl and not named else ""

@@ -62,18 +62,16 @@ from meshd.config.model.discovery.localities import (
 )
 from meshd.config.model.discovery.membership import ProxyServiceIndex, Target
 from meshd.config.model.discovery.services import Service, Source
-from meshd.config.model.hosts import domains
+from meshd.config.model.hosts import MESH, domains
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.resource import NamedResource
-from meshd.config.model.routing.rules import MESH, DestinationRules
+from meshd.config.model.routing.rules import DestinationRules
 from meshd.config.model.routing.scope import SidecarScope, sidecar_of
 from meshd.config.model.settings import settings_for
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, Zones
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.route import Route, Session, VirtualHost
-
-# The properties of a proxy on which its outbound side depends.
 
 _PLACES: Final = frozenset({NETWORK, REGION, ZONE, SUBZONE})
 
@@ -132,28 +130,28 @@ def _preferring(mesh: Mesh) -> Iterator[str]:
     if any(service.same_node or service.near is TrafficDistribution.NODE for service in mesh.services):
         yield NODE
     config = mesh.config
-    said = [each.loadBalancer for each in policies_of((*mesh.destination_rules, *mesh.backend_tls))]
-    said.append(LoadBalancerSettings(None, None, config.localityLbSetting, config.zoneAwareLbSetting))
-    for each in said:
+    settings = [each.loadBalancer for each in policies_of((*mesh.destination_rules, *mesh.backend_tls))]
+    settings.append(LoadBalancerSettings(None, None, config.localityLbSetting, config.zoneAwareLbSetting))
+    for each in settings:
         for setting in () if each is None else (each.localityLbSetting, each.zoneAwareLbSetting):
             for preference in () if setting is None else setting.failoverPriority:
                 yield preference.partition("=")[0]
 
 
-def without_unused_properties(scope: ProxyAttributes, asked: SelectingFields) -> ProxyAttributes:
+def without_unused_properties(scope: ProxyAttributes, used: SelectingFields) -> ProxyAttributes:
     """A proxy without unused properties."""
     return ProxyAttributes(
         kind=scope.kind,
         namespace=scope.namespace,
-        labels=_only(scope.labels, asked.labels),
-        address=scope.address if scope.address in asked.addresses else "",
+        labels=_only(scope.labels, used.labels),
+        address=scope.address if scope.address in used.addresses else "",
         trust_domain=scope.trust_domain,
     )
 
 
-def reduced_viewer(viewer: Viewer, asked: SelectingFields) -> Viewer:
+def reduced_viewer(viewer: Viewer, used: SelectingFields) -> Viewer:
     """The locality data without unused properties."""
-    return Viewer(viewer.here, Map(_only(viewer.labels.items(), asked.preferred)))
+    return Viewer(viewer.here, Map(_only(viewer.labels.items(), used.preferred)))
 
 
 def _only(labels: Iterable[tuple[str, str]] | Mapping[str, str], names: frozenset[str]) -> tuple[tuple[str, str], ...]:
@@ -186,7 +184,7 @@ class Naming:
 
 
 @attrs.define(eq=False)
-class _Surroundings:
+class _DestinationCache:
     """A cache that is valid as long as the services, and the rules for them, are the same for a proxy."""
 
     destinations: dict[int, tuple[NamedResource[VirtualService], Destinations]] = attrs.field(factory=dict)
@@ -200,21 +198,21 @@ class ProxyView:
     mesh: Mesh
     scope: ProxyAttributes
     memo: ResultCache
-    seen_by: SharedView | None = None
+    shared: SharedView | None = None
     """Set if the outbound side is compiled for several proxies at once; ``scope`` is then their common part."""
-    strangers: list[VirtualHost] | None = attrs.field(default=None, init=False)
-    """The result of ``virtual_hosts.strangers``."""
-    _found: dict[str, tuple[NamedResource[DestinationRule], ...]] = attrs.field(factory=dict, init=False)
+    external_hosts: list[VirtualHost] | None = attrs.field(default=None, init=False)
+    """The result of ``external_virtual_hosts``."""
+    _destination_rules: dict[str, tuple[NamedResource[DestinationRule], ...]] = attrs.field(factory=dict, init=False)
     _policies: dict[str, tuple[authn.Policy, ...]] = attrs.field(factory=dict, init=False)
-    _views: dict[str, tuple[tuple[str, ProxyLocalitySettings], ...]] = attrs.field(factory=dict, init=False)
+    _localities: dict[str, tuple[tuple[str, ProxyLocalitySettings], ...]] = attrs.field(factory=dict, init=False)
     _peers: dict[str, MtlsSupport] = attrs.field(factory=dict, init=False)
 
     def __attrs_post_init__(self) -> None:
-        if self.seen_by is None:
+        if self.shared is None:
             self.mesh, self.scope = with_cluster_and_network(self.mesh, self.scope, self.memo)
 
     @property
-    def at_edge(self) -> bool:
+    def is_gateway(self) -> bool:
         """Whether the proxy is a gateway."""
         return self.scope.kind == GATEWAY
 
@@ -226,23 +224,23 @@ class ProxyView:
     @cached_property
     def sidecar(self) -> SidecarScope | None:
         """The view of a sidecar; None for a gateway."""
-        return None if self.at_edge else self.memo.call(scope_for, self.mesh, self.own_sidecar, self.scope.namespace)
+        return None if self.is_gateway else self.memo.call(scope_for, self.mesh, self.own_sidecar, self.scope.namespace)
 
     @cached_property
-    def _seen(self) -> tuple[dict[str, Service], dict[str, str]]:
-        if self.at_edge:
+    def _visible(self) -> tuple[dict[str, Service], dict[str, str]]:
+        if self.is_gateway:
             return self.memo.call(services_of_gateway, self.mesh, self.scope.namespace)
         return self.memo.call(services_of_sidecar, self.mesh, self.own_sidecar, self.scope.namespace, self.memo)
 
     @cached_property
     def services(self) -> dict[str, Service]:
         """The services that the proxy sees, by host. Shared, so it must not be changed."""
-        return self._seen[0]
+        return self._visible[0]
 
     @cached_property
     def aliases(self) -> dict[str, str]:
         """The target of each ``ExternalName``, by host. Aliases without an existing target have no listener."""
-        return self._seen[1]
+        return self._visible[1]
 
     @cached_property
     def targets(self) -> tuple[Target, ...]:
@@ -250,12 +248,12 @@ class ProxyView:
         return self.memo.call(targets_of, self.mesh, self.scope)
 
     @cached_property
-    def outlook(self) -> SharedView:
+    def shared_view(self) -> SharedView:
         """The proxy without its specific properties, equal for all proxies that see the same services in the same way."""
-        asked = self.memo.call(selecting_fields, self.mesh)
-        zones = self._zones if self._places_matter and self.memo.call(_mentions_zones, self.mesh) else None
-        viewer = reduced_viewer(self.viewer, asked) if self._places_matter else None
-        return SharedView(without_unused_properties(self.scope, asked), viewer, zones, self._crossing)
+        used = self.memo.call(selecting_fields, self.mesh)
+        zones = self._zones if self._uses_locality and self.memo.call(_mentions_zones, self.mesh) else None
+        viewer = reduced_viewer(self.viewer, used) if self._uses_locality else None
+        return SharedView(without_unused_properties(self.scope, used), viewer, zones, self._crossing)
 
     def aliases_of(self, service: Service) -> tuple[str, ...]:
         """The aliases of a service."""
@@ -296,7 +294,7 @@ class ProxyView:
 
     @cached_property
     def naming(self) -> Naming:
-        """The properties of this proxy that clusters depend on."""
+        """The properties of this proxy that the names of services depend on."""
         return Naming(self.scope.namespace, self.mesh.domain)
 
     def place(self, rule: NamedResource[VirtualService], port: int, gateway: str = MESH) -> Place:
@@ -309,7 +307,7 @@ class ProxyView:
 
     def destinations(self, rule: NamedResource[VirtualService]) -> Destinations:
         """The data about services that a rule needs."""
-        known = self._surroundings.destinations
+        known = self._destination_cache.destinations
         found = known.get(id(rule))
         if found is None or found[0] is not rule:
             if len(known) >= MOST_KNOWN:
@@ -318,10 +316,10 @@ class ProxyView:
         return found[1]
 
     @cached_property
-    def _surroundings(self) -> _Surroundings:
-        sidecar = None if self.at_edge else self.own_sidecar
+    def _destination_cache(self) -> _DestinationCache:
+        sidecar = None if self.is_gateway else self.own_sidecar
         viewer = (self.scope.namespace, self.scope.labels)
-        return self.memo.call(_surroundings, self.mesh, self.at_edge, sidecar, viewer, self.memo)
+        return self.memo.call(_destination_cache, self.mesh, self.is_gateway, sidecar, viewer, self.memo)
 
     def _find_destinations(self, rule: NamedResource[VirtualService]) -> Destinations:
         ports: list[tuple[str, int]] = []
@@ -330,13 +328,13 @@ class ProxyView:
         sessions: list[tuple[str, Session]] = []
         known: list[KnownService] = []
         for host, routed in self.memo.call(destinations_by_host, rule, self.mesh.domain):
-            meant = self.aliases.get(host)
-            if meant is not None:
-                aliases.append((host, meant))
+            target = self.aliases.get(host)
+            if target is not None:
+                aliases.append((host, target))
             written = self.services.get(host)
             if written is not None and written.only_port:
                 ports.append((host, written.only_port))
-            service = self.services.get(meant or host)
+            service = self.services.get(target or host)
             if service is None:
                 continue
             hashed += self.hashed(service)
@@ -359,11 +357,11 @@ class ProxyView:
 
     def destination_rules(self, service: Service) -> tuple[NamedResource[DestinationRule], ...]:
         """The DestinationRules for a service."""
-        found = self._found.get(service.host)
+        found = self._destination_rules.get(service.host)
         if found is None:
             rules = self.memo.call(DestinationRules, self.mesh)
             found = rules.find(service, self.scope.namespace, self.scope.labels)
-            self._found[service.host] = found
+            self._destination_rules[service.host] = found
         return found
 
     def rules_of_own(self, service: Service) -> tuple[NamedResource[DestinationRule], ...]:
@@ -395,7 +393,7 @@ class ProxyView:
     def clusters(self, service: Service) -> tuple[Cluster, ...]:
         """All clusters of a service."""
         found = self._clusters(service)
-        least = tuple((name, view.least) for name, view in self.views(service) if view.least is not None)
+        least = tuple((name, locality.least) for name, locality in self.views(service) if locality.least is not None)
         if not least or not self._zones.callers:
             return found
         return self.memo.call(with_zones, found, self._zones, least)
@@ -407,36 +405,36 @@ class ProxyView:
 
     def views(self, service: Service) -> tuple[tuple[str, ProxyLocalitySettings], ...]:
         """The proxy's locality settings for those clusters of a service that have any."""
-        if not self._places_matter:
+        if not self._uses_locality:
             return ()
-        found = self._views.get(service.host)
+        found = self._localities.get(service.host)
         if found is None:
             rules = self.destination_rules(service)
             found = ()
-            if service.near or self._places_count or uses_locality(rules):
+            if service.near or self._mesh_uses_locality or uses_locality(rules):
                 ejecting = {each.name for each in self._clusters(service) if each.outlier_detection is not None}
                 every = (
-                    (name, view_of(self.viewer, said, service.near, self.config, ejects=name in ejecting))
-                    for name, said in self.memo.call(balancers, service, rules)
+                    (name, view_of(self.viewer, balancer, service.near, self.config, ejects=name in ejecting))
+                    for name, balancer in self.memo.call(balancers, service, rules)
                 )
-                found = tuple((name, view) for name, view in every if view is not None)
-            self._views[service.host] = found
+                found = tuple((name, locality) for name, locality in every if locality is not None)
+            self._localities[service.host] = found
         return found
 
     @cached_property
-    def _places_matter(self) -> bool:
+    def _uses_locality(self) -> bool:
         """Whether localities count at all. In most meshes they do not, and this avoids all further checks."""
-        return self._places_count or self.memo.call(_mentions_places, self.mesh)
+        return self._mesh_uses_locality or self.memo.call(_mentions_locality, self.mesh)
 
     @cached_property
-    def _places_count(self) -> bool:
+    def _mesh_uses_locality(self) -> bool:
         return mesh_uses_locality(self.config)
 
     @cached_property
     def viewer(self) -> Viewer:
         """The locality of the proxy: from its labels, else from the documents with its address."""
-        if self.seen_by is not None and self.seen_by.viewer is not None:
-            return self.seen_by.viewer
+        if self.shared is not None and self.shared.viewer is not None:
+            return self.shared.viewer
         labels = dict(self.scope.labels)
         known = self.memo.call(places, self.mesh, self.scope.namespace).get(self.scope.address, ("", ""))
         here = parts_of(locality_of(labels) or known[0])
@@ -448,8 +446,8 @@ class ProxyView:
 
         These workloads send the same kind of requests.
         """
-        if self.seen_by is not None:
-            return self.seen_by.zones or Zones("", ())
+        if self.shared is not None:
+            return self.shared.zones or Zones("", ())
         here, scope, targets = self.viewer.here, self.scope, self.targets
         known = self.memo.call(callers, self.mesh, targets[0]) if targets else {}
         return Zones(written(*here), known.get(kind_of(dict(scope.labels), scope.name, scope.namespace, here), ()))
@@ -467,8 +465,8 @@ class ProxyView:
 
     @cached_property
     def _crossing(self) -> NetworkAccess | None:
-        if self.seen_by is not None:
-            return self.seen_by.crossing
+        if self.shared is not None:
+            return self.shared.crossing
         networks, scope = self.mesh.networks, self.scope
         # The proxy's labels already contain its network.
         return NetworkAccess(networks.network_of(dict(scope.labels), ""), networks) if networks else None
@@ -503,32 +501,32 @@ class ProxyView:
         return found
 
 
-def _surroundings(
+def _destination_cache(
     mesh: Mesh,
-    at_edge: bool,  # noqa: FBT001 - a memo's arguments are positional
+    is_gateway: bool,  # noqa: FBT001 - a memo's arguments are positional
     sidecar: NamedResource[Sidecar] | None,
     viewer: tuple[str, tuple[tuple[str, str], ...]],
     memo: ResultCache,
-) -> _Surroundings:
+) -> _DestinationCache:
     """Computed again whenever one of these changes: everything that ``_find_destinations`` reads is read here."""
-    if at_edge:
+    if is_gateway:
         memo.call(services_of_gateway, mesh, viewer[0])
     else:
         memo.call(services_of_sidecar, mesh, sidecar, viewer[0], memo)
     memo.call(DestinationRules, mesh)
     for name in ("config", "domain"):
         getattr(mesh, name)
-    return _Surroundings()
+    return _DestinationCache()
 
 
-def _mentions_places(mesh: Mesh) -> bool:
+def _mentions_locality(mesh: Mesh) -> bool:
     return uses_locality(mesh.destination_rules) or any(service.near or service.same_node for service in mesh.services)
 
 
 def _mentions_zones(mesh: Mesh) -> bool:
-    said = (each.loadBalancer for each in policies_of(mesh.destination_rules))
+    settings = (each.loadBalancer for each in policies_of(mesh.destination_rules))
     return mesh.config.zoneAwareLbSetting is not None or any(
-        each is not None and each.zoneAwareLbSetting is not None for each in said
+        each is not None and each.zoneAwareLbSetting is not None for each in settings
     )
 
 

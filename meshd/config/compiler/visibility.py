@@ -18,8 +18,6 @@ from meshd.config.model.routing.rules import VisibleVirtualService, virtual_serv
 from meshd.config.model.routing.scope import Egress, SidecarScope, scope_of
 from meshd.protocol.snapshot.diff import Replaced, replaced
 
-# Updates of what proxies see, after changes that only affect the routes of VirtualServices.
-
 MOST: Final = 32
 """The maximum number of changed rules or services; with more, everything is compiled again."""
 
@@ -29,13 +27,17 @@ Rules = tuple[Rule, ...]
 
 def other_routes(before: Rules, after: Rules, domain: str) -> Replaced[Rule] | None:
     """The rules whose http routes changed but still lead to the same services; None if there are other changes."""
-    news = replaced(before, after)
-    if news is None or len(news) > MOST or not all(_serve_alike(*pair, domain) for pair in news):
+    replacements = replaced(before, after)
+    if (
+        replacements is None
+        or len(replacements) > MOST
+        or not all(_same_destinations(*pair, domain) for pair in replacements)
+    ):
         return None
-    return news
+    return replacements
 
 
-def _serve_alike(old: Rule, new: Rule, domain: str) -> bool:
+def _same_destinations(old: Rule, new: Rule, domain: str) -> bool:
     # The routes of delegates and of the Gateway API come from several documents.
     if old.http_origins or new.http_origins or old.gateway_api:
         return False
@@ -43,9 +45,9 @@ def _serve_alike(old: Rule, new: Rule, domain: str) -> bool:
     return same == old and needs_of(old, domain) == needs_of(new, domain)
 
 
-def with_rules(scope: SidecarScope, news: Replaced[Rule]) -> SidecarScope:
+def with_rules(scope: SidecarScope, replacements: Replaced[Rule]) -> SidecarScope:
     """The same view with the new versions of some rules."""
-    new_ones = {id(old): new for old, new in news}
+    new_ones = {id(old): new for old, new in replacements}
 
     def renewed(bound: VisibleVirtualService) -> VisibleVirtualService:
         new = new_ones.get(id(bound.rule))
@@ -55,9 +57,6 @@ def with_rules(scope: SidecarScope, news: Replaced[Rule]) -> SidecarScope:
         return attrs.evolve(egress, rules=tuple(map(renewed, egress.rules)))
 
     return attrs.evolve(scope, egress=tuple(map(listening, scope.egress)))
-
-
-# The services that a proxy sees, and their names.
 
 
 def services_of_sidecar(
@@ -75,19 +74,19 @@ def services_of_gateway(mesh: Mesh, namespace: str) -> tuple[dict[str, Service],
 def _with_aliases(listed: Iterable[Service]) -> tuple[dict[str, Service], dict[str, str]]:
     """Services by host, together with the targets of their aliases."""
     services = {each.host: each for each in listed}
-    return services, {each.host: _meant(each, services) for each in services.values() if each.alias}
+    return services, {each.host: _alias_target(each, services) for each in services.values() if each.alias}
 
 
-def _meant(alias: Service, services: Mapping[str, Service]) -> str:
+def _alias_target(alias: Service, services: Mapping[str, Service]) -> str:
     """The host for which an alias stands, possibly through other aliases, whether this service exists or not."""
     seen: set[str] = set()
     found = alias
     while found.host not in seen:
         seen.add(found.host)
-        behind = services.get(found.alias)
-        if behind is None or not behind.alias:
+        target = services.get(found.alias)
+        if target is None or not target.alias:
             return found.alias
-        found = behind
+        found = target
     return ""
 
 
@@ -97,12 +96,12 @@ def _find_scope(mesh: Mesh, sidecar: NamedResource[Sidecar] | None, namespace: s
     return scope_of(mesh, sidecar, namespace, rules, lambda rule: destination_hosts(rule, mesh.domain))
 
 
-def _routed_anew(
+def _update_scope(
     scope: SidecarScope, rules: Rules, mesh: Mesh, _sidecar: NamedResource[Sidecar] | None, _namespace: str
 ) -> SidecarScope | None:
-    news = other_routes(rules, mesh.virtual_services, mesh.domain)
-    return None if news is None else with_rules(scope, news)
+    replacements = other_routes(rules, mesh.virtual_services, mesh.domain)
+    return None if replacements is None else with_rules(scope, replacements)
 
 
-scope_for: Final = IncrementalFunction(_find_scope, "virtual_services", _routed_anew)
+scope_for: Final = IncrementalFunction(_find_scope, "virtual_services", _update_scope)
 """The scope of a sidecar, from the mesh, the Sidecar that applies to it, and its namespace."""

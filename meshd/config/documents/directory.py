@@ -41,11 +41,6 @@ from meshd.config.yaml.document import Document, Origin
 from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.parser import too_large
 
-# Selection of the configuration files in a directory, and messages for files that cannot be read.
-
-
-# A store that is a directory of YAML files.
-
 FRESH = 2.0
 """Seconds. A file that changed more recently may change again within the same timestamp, so its content is compared."""
 
@@ -147,8 +142,8 @@ class DirectoryStore:
         """All current documents."""
         scan = _Scan()
         for path in self.paths:
-            self._look(scan, path, Path(path).stat, level=0, named=True)
-        files = {path: self._file(path, status) for path, status in sorted(scan.files.items())}
+            self._add_path(scan, path, Path(path).stat, level=0, named=True)
+        files = {path: self._read_file(path, status) for path, status in sorted(scan.files.items())}
         self._files = {path: file.without_text for path, file in files.items() if not file.unsure}
         entries = tuple(chain.from_iterable([file.entries for file in files.values()]))
         findings = (*scan.findings, *chain.from_iterable([file.findings for file in files.values()]))
@@ -159,7 +154,7 @@ class DirectoryStore:
         texts = {path: (file.digest.hex(), file.text) for path, file in files.items() if not file.unsure}
         return self._last_good.keep(found, texts, self._loader)
 
-    def _look(
+    def _add_path(
         self, scan: _Scan, path: str, stat_of: Callable[[], os.stat_result], *, level: int, named: bool = False
     ) -> None:
         """Add a file, or the content of a directory."""
@@ -168,10 +163,10 @@ class DirectoryStore:
         except OSError as error:
             gone = isinstance(error, FileNotFoundError) and not path.endswith(SUFFIXES)
             if named or not gone:
-                self._cannot(scan, path, error, directory=not path.endswith(SUFFIXES))
+                self._add_unreadable(scan, path, error, directory=not path.endswith(SUFFIXES))
             return
         if stat.S_ISDIR(status.st_mode):
-            self._enter(scan, path, status, level)
+            self._add_directory(scan, path, status, level)
         elif not named and not path.endswith(SUFFIXES):
             return
         elif not stat.S_ISREG(status.st_mode):  # Opening a pipe may block for ever.
@@ -183,7 +178,7 @@ class DirectoryStore:
         else:
             scan.files[path] = status
 
-    def _enter(self, scan: _Scan, path: str, status: os.stat_result, level: int) -> None:
+    def _add_directory(self, scan: _Scan, path: str, status: os.stat_result, level: int) -> None:
         identity = (status.st_dev, status.st_ino)
         if identity in scan.seen:
             return
@@ -196,33 +191,33 @@ class DirectoryStore:
             with os.scandir(path) as found:
                 inner = sorted(found, key=attrgetter("name"))
         except OSError as error:
-            self._cannot(scan, path, error, directory=True)
+            self._add_unreadable(scan, path, error, directory=True)
             return
         for each in inner:
             if not each.name.startswith("."):
-                self._look(scan, each.path.removeprefix("./"), each.stat, level=level + 1)
+                self._add_path(scan, each.path.removeprefix("./"), each.stat, level=level + 1)
 
-    def _cannot(self, scan: _Scan, path: str, error: OSError, *, directory: bool) -> None:
+    def _add_unreadable(self, scan: _Scan, path: str, error: OSError, *, directory: bool) -> None:
         scan.findings.append(_unreadable(path, why_unreadable(path, error)))
         scan.unsure.append(path)
         if directory:
             scan.unsure.append(f"{path}/")
 
-    def _file(self, path: str, status: os.stat_result) -> _File:
+    def _read_file(self, path: str, status: os.stat_result) -> _File:
         stamp = (status.st_mtime_ns, status.st_size, status.st_ino)
         known = self._files.get(path)
-        settled = self._wall_clock() - status.st_mtime > FRESH
-        if known is not None and known.stamp == stamp and settled:
+        is_old = self._wall_clock() - status.st_mtime > FRESH
+        if known is not None and known.stamp == stamp and is_old:
             return known
         limit = self._loader.limits.max_bytes
-        if status.st_size > limit or (status.st_size > LARGE and not self._is_meant(path)):
+        if status.st_size > limit or (status.st_size > LARGE and not self._is_configuration(path)):
             return _File(stamp, b"", (), (self._too_large(path, status.st_size),), unsure=True)
         try:
             with Path(path).open("rb") as stream:
                 text = stream.read(limit + 1)
         except OSError as error:
             return _File(stamp, b"", (), (_unreadable(path, why_unreadable(path, error)),), unsure=True)
-        if not text and not settled:
+        if not text and not is_old:
             # A program may have just started to write the file: the previous content counts until the file has content
             # again, or stays empty.
             return known or _File(stamp, b"", (), unsure=True)
@@ -236,13 +231,13 @@ class DirectoryStore:
 
     def _too_large(self, path: str, size: int) -> Finding:
         """Files of other tools in the directory are not errors, whatever their size."""
-        if self._is_meant(path):
+        if self._is_configuration(path):
             why = str(too_large(size, self._loader.limits.max_bytes))
             return Finding(SYNTAX_ERROR, Level.ERROR, why, origin=Origin(path, 1, 1))
         why = f"the file has {size} bytes and does not begin with a resource, so it is not read"
         return Finding(NO_OBJECT, Level.INFO, why, origin=Origin(path, 1, 1))
 
-    def _is_meant(self, path: str) -> bool:
+    def _is_configuration(self, path: str) -> bool:
         """Whether a large file is configuration."""
         return path in self._named or begins_with_an_object(path)
 

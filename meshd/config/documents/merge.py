@@ -25,8 +25,6 @@ from meshd.config.model.findings import CLOSED, DEFINED_TWICE, LAST_GOOD_IN_FORC
 from meshd.config.yaml.document import Document, Key
 from meshd.protocol.snapshot.diff import MOST_REPLACED, Replaced, replaced
 
-# Merging of the documents of all sources into one set.
-
 _BY_KEY = attrgetter("group", "kind", "namespace", "name")
 
 IN_EACH_CLUSTER: Final = frozenset({"Service", "Namespace"})
@@ -86,55 +84,55 @@ def apply_source_set(previous: Good, incoming: SourceSet) -> EffectiveSourceSet:
                 # The current error may differ from the previous one.
                 continue
             good[place] = last
-            findings.append(_last_good(broken[place], last))
+            findings.append(_last_good_finding(broken[place], last))
         elif incoming.is_unsure_of(place[1]):
             good[place] = last
             if place[1] in read:
-                findings.append(_still_here(last))
+                findings.append(_unreadable_part_finding(last))
     for place, entry in broken.items():
         if place not in good and entry.stand_in is not None:
             good[place] = attrs.evolve(entry, document=entry.stand_in)
-            findings.append(_closed(entry, entry.stand_in))
+            findings.append(_substitute_finding(entry, entry.stand_in))
     return EffectiveSourceSet(good, tuple(findings))
 
 
-def combine(settled: Iterable[EffectiveSourceSet], kept: IncrementalCache | None = None) -> Merged:
+def combine(sources: Iterable[EffectiveSourceSet], cache: IncrementalCache | None = None) -> Merged:
     """The good entries of all sources as one set, with each object once.
 
-    ``kept``: the results for objects of several clusters. Pass the same one every time.
+    ``cache``: the results for objects of several clusters. Pass the same one every time.
     """
-    kept = kept or IncrementalCache()
-    kept.turn()
-    claims: dict[Key, list[Entry]] = {}
+    cache = cache or IncrementalCache()
+    cache.turn()
+    definitions: dict[Key, list[Entry]] = {}
     findings: list[Finding] = []
-    for each in settled:
+    for each in sources:
         findings += each.findings
         for (key, _), entry in each.good.items():
-            claims.setdefault(key, []).append(entry)
+            definitions.setdefault(key, []).append(entry)
     documents: list[Document] = []
-    for key in sorted(claims, key=_BY_KEY):
-        entries = claims[key]
+    for key in sorted(definitions, key=_BY_KEY):
+        entries = definitions[key]
         *losers, winner = entries if len(entries) == 1 else _ordered(entries)
         assert winner.document is not None
         joined = [each.document for each in losers if each.rank == SHARED] if key.kind in IN_EACH_CLUSTER else ()
-        documents.append(kept.call(_with, winner.document, *joined) if joined else winner.document)
+        documents.append(cache.call(_with_other_clusters, winner.document, *joined) if joined else winner.document)
         for loser in losers:
             if loser.rank == SHARED or loser.rank == MADE != winner.rank:
                 # meshd created this entry itself, and will remove it when it learns about the other one.
                 continue
-            findings.append(_defined_twice(loser, winner, _why(loser, winner)))
+            findings.append(_defined_twice(loser, winner, _priority_reason(loser, winner)))
     return Merged(tuple(documents), tuple(sorted(set(findings), key=lambda finding: finding.sort_key)))
 
 
 def _ordered(entries: list[Entry]) -> list[Entry]:
-    """A sort key: the entry that counts is last.
+    """The entries in order: the one that counts is last.
 
     Of objects that exist in several clusters, the oldest counts, so that a new cluster does not change the others.
     """
     return sorted(entries, key=weight, reverse=all(entry.rank == SHARED for entry in entries))
 
 
-def _with(document: Document, *elsewhere: Document) -> Document:
+def _with_other_clusters(document: Document, *elsewhere: Document) -> Document:
     """An object that also exists in other clusters, possibly with other content."""
     return attrs.evolve(document, elsewhere=elsewhere)
 
@@ -148,7 +146,7 @@ def weight(entry: Entry) -> tuple[bool, float, str, str]:
     return (not entry.document.stands_in, entry.rank, entry.document.creation_timestamp, entry.file)
 
 
-def _why(loser: Entry, winner: Entry) -> str:
+def _priority_reason(loser: Entry, winner: Entry) -> str:
     """The first difference between the two entries."""
     reasons = (
         "can be used",
@@ -172,7 +170,7 @@ def _defined_twice(loser: Entry, winner: Entry, why: str) -> Finding:
     )
 
 
-def _last_good(broken: Entry, last: Entry) -> Finding:
+def _last_good_finding(broken: Entry, last: Entry) -> Finding:
     assert last.document is not None
     return Finding(
         LAST_GOOD_IN_FORCE,
@@ -183,17 +181,17 @@ def _last_good(broken: Entry, last: Entry) -> Finding:
     )
 
 
-def _closed(broken: Entry, closed: Document) -> Finding:
+def _substitute_finding(broken: Entry, substitute: Document) -> Finding:
     return Finding(
         CLOSED,
         Level.WARNING,
         "until you correct the resource, meshd rejects all requests that it may have been intended to reject",
-        str(closed.key),
-        broken.findings[0].origin if broken.findings else closed.origin,
+        str(substitute.key),
+        broken.findings[0].origin if broken.findings else substitute.origin,
     )
 
 
-def _still_here(last: Entry) -> Finding:
+def _unreadable_part_finding(last: Entry) -> Finding:
     assert last.document is not None
     return Finding(
         LAST_GOOD_IN_FORCE,
@@ -205,9 +203,6 @@ def _still_here(last: Entry) -> Finding:
     )
 
 
-# A faster ``merge`` for sources that publish repeatedly, usually with one or two changed objects.
-
-
 @attrs.define(eq=False)
 class IncrementalMerge:
     """The state of a merge. The code that reads the sources creates it."""
@@ -215,7 +210,7 @@ class IncrementalMerge:
     # The only mutable state: the last set of each source, the results for objects of several clusters, and the last
     # merged set.
     _sets: dict[str, SourceSet] = attrs.field(factory=dict, init=False)
-    _kept: IncrementalCache = attrs.field(factory=IncrementalCache, init=False)
+    _cache: IncrementalCache = attrs.field(factory=IncrementalCache, init=False)
     _last: tuple[tuple[EffectiveSourceSet, ...], Merged] = attrs.field(default=((), Merged()), init=False)
 
     def settle(self, previous: EffectiveSourceSet | None, incoming: SourceSet) -> EffectiveSourceSet:
@@ -223,29 +218,35 @@ class IncrementalMerge:
         last = self._sets.get(incoming.name)
         self._sets[incoming.name] = incoming
         before = previous or EffectiveSourceSet()
-        return _settle_again(before, last, incoming) or apply_source_set(before.good, incoming)
+        return _apply_incrementally(before, last, incoming) or apply_source_set(before.good, incoming)
 
     def leave(self, name: str) -> None:
         """Remove a source."""
         self._sets.pop(name, None)
 
-    def combine(self, settled: Iterable[EffectiveSourceSet]) -> Merged:
+    def combine(self, sources: Iterable[EffectiveSourceSet]) -> Merged:
         """The good entries of all sources as one set."""
-        now = tuple(settled)
-        merged = _combine_again(*self._last, now) or combine(now, self._kept)
+        now = tuple(sources)
+        merged = _combine_incrementally(*self._last, now) or combine(now, self._cache)
         self._last = (now, merged)
         return merged
 
 
-def _settle_again(before: EffectiveSourceSet, last: SourceSet | None, incoming: SourceSet) -> EffectiveSourceSet | None:
+def _apply_incrementally(
+    before: EffectiveSourceSet, last: SourceSet | None, incoming: SourceSet
+) -> EffectiveSourceSet | None:
     """The same result if all objects were and are valid and have the same files; else None."""
     if last is None or replaced(last.entries, tuple(before.good.values())) != []:
         return None
-    news = replaced(last.entries, incoming.entries)
-    if news is None or len(news) > MOST_REPLACED or not all(_same_place(*pair) for pair in news):
+    replacements = replaced(last.entries, incoming.entries)
+    if (
+        replacements is None
+        or len(replacements) > MOST_REPLACED
+        or not all(_same_place(*pair) for pair in replacements)
+    ):
         return None
     good = {**before.good}
-    for _, new in news:
+    for _, new in replacements:
         assert new.key is not None
         good[new.key, new.file] = new
     return EffectiveSourceSet(
@@ -257,28 +258,28 @@ def _same_place(old: Entry, new: Entry) -> bool:
     return new.document is not None and (old.key, old.file) == (new.key, new.file)
 
 
-def _combine_again(
+def _combine_incrementally(
     before: tuple[EffectiveSourceSet, ...], merged: Merged, now: tuple[EffectiveSourceSet, ...]
 ) -> Merged | None:
     """The same result if only the content of some objects changed; else None."""
     if len(before) != len(now) or any(one.findings != other.findings for one, other in zip(before, now, strict=True)):
         return None
-    news: Replaced[Document] = []
+    replacements: Replaced[Document] = []
     for one, other in zip(before, now, strict=True):
         if one is other:
             continue
         pairs = replaced(tuple(one.good.values()), tuple(other.good.values()))
-        if pairs is None or len(pairs) > MOST_REPLACED or not all(_as_strong(*pair) for pair in pairs):
+        if pairs is None or len(pairs) > MOST_REPLACED or not all(_same_priority(*pair) for pair in pairs):
             return None
-        news += _documents(pairs)
-    told = {finding.resource for finding in merged.findings if finding.code == DEFINED_TWICE}
-    if any(str(new.key) in told for _, new in news):
+        replacements += _documents(pairs)
+    defined_twice = {finding.resource for finding in merged.findings if finding.code == DEFINED_TWICE}
+    if any(str(new.key) in defined_twice for _, new in replacements):
         return None
-    documents = replace_objects(merged.documents, news)
+    documents = replace_objects(merged.documents, replacements)
     return None if documents is None else Merged(documents, merged.findings)
 
 
-def _as_strong(old: Entry, new: Entry) -> bool:
+def _same_priority(old: Entry, new: Entry) -> bool:
     """Whether an entry has priority over the same others as before."""
     return _same_place(old, new) and weight(old) == weight(new)
 

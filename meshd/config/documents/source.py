@@ -48,7 +48,7 @@ class Entry:
     stand_in: Document | None = None
     """The substitute for an invalid object without a valid version (``substitute.py``)."""
     creates: Key | None = None
-    """See ``Loaded``."""
+    """The Secret that another program creates for the object."""
 
 
 @attrs.frozen
@@ -132,13 +132,13 @@ def entry_of(loader: Loader, loaded: Loaded, rank: float = WRITTEN) -> Entry:
     findings = of_loading(loaded)
     document, refused = loaded.document, loaded.shell
     if document is not None:
-        judged = validate(document, loader.without_certificate)
-        findings += tuple(of_problem(problem, document) for problem in judged)
+        problems = validate(document, loader.without_certificate)
+        findings += tuple(of_problem(problem, document) for problem in problems)
         if any(finding.level is Level.ERROR for finding in findings):
             document, refused = None, document
-    closed = restrictive_policy(loader, loaded) if document is None else None
+    substitute = restrictive_policy(loader, loaded) if document is None else None
     return Entry(
-        loaded.key, document, findings, rank, loaded.origin.file, refused, loaded.readable, closed, loaded.creates
+        loaded.key, document, findings, rank, loaded.origin.file, refused, loaded.readable, substitute, loaded.creates
     )
 
 

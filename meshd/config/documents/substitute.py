@@ -31,21 +31,21 @@ from meshd.config.kinds.registry import (
     UNSUPPORTED_PROTECTIONS,
     is_attached_kind,
 )
+from meshd.config.kinds.security import DRY_RUN
 from meshd.config.model.losses.ingress import Reach, reaches
 from meshd.config.model.losses.loss import ACCEPT, BODY, STATUS
 from meshd.config.model.mixer.rules import CHECKING, PERMISSION_DENIED
 from meshd.config.validation.registry import validate
-from meshd.config.validation.security import DRY_RUN
 from meshd.config.validation.selectors import TARGETS
 from meshd.config.yaml.document import Document, Key, Path
 from meshd.config.yaml.loader import ENVELOPE, Loaded, Loader
 from meshd.text import similar_names
 
-WHOM: Final = ("selector", "targetRef", "targetRefs", "workloadSelector")
-NOBODY: Final = {"to": [{"operation": {"ports": ["0"]}}]}
+SELECTION_FIELDS: Final = ("selector", "targetRef", "targetRefs", "workloadSelector")
+MATCHES_NOTHING: Final = {"to": [{"operation": {"ports": ["0"]}}]}
 """A rule that matches nothing, because no connection has port 0."""
 
-_SELECTOR_NAMES: Final = (*WHOM, "matchLabels", "workloadLabels", "labels")
+_SELECTOR_NAMES: Final = (*SELECTION_FIELDS, "matchLabels", "workloadLabels", "labels")
 _LENIENT: Final = ("UNSET", "PERMISSIVE", "DISABLE")
 _REGISTRY_ONLY: Final = re.compile(r"^[^#\n]*REGISTRY_ONLY", re.MULTILINE)
 _REFUSING_RULE: Final = re.compile(r"'status': '?[45][0-9][0-9]|'abort'|'externalAuth'|'extensionRef'")
@@ -60,8 +60,8 @@ def restrictive_policy(loader: Loader, loaded: Loaded) -> Document | None:
     if key is None or value is None:
         return None
     annotations = _annotations(value)
-    tried = key.kind == "AuthorizationPolicy" and annotations.get(DRY_RUN, "false") != "false"
-    if tried or annotations.get(ACCEPT) in TRUE:
+    dry_run = key.kind == "AuthorizationPolicy" and annotations.get(DRY_RUN, "false") != "false"
+    if dry_run or annotations.get(ACCEPT) in TRUE:
         return None
     kind = (key.group, key.kind)
     if kind == (CORE, "ConfigMap"):
@@ -69,7 +69,7 @@ def restrictive_policy(loader: Loader, loaded: Loaded) -> Document | None:
             _text(_fields(value.get("data")).get("mesh")) if (key.namespace, key.name) == (NAMESPACE, NAME) else ""
         )
         return _plain(loaded, {}) if _REGISTRY_ONLY.search(settings) else None
-    if kind not in _FORMS and kind not in _PLAIN and not is_attached_kind(*kind):
+    if kind not in _SUBSTITUTES and kind not in _PLAIN and not is_attached_kind(*kind):
         return None
     # Fields beside ``spec`` have the wrong indentation. ``labels`` belongs to the metadata.
     outside = {name: each for name, each in value.items() if name not in (*ENVELOPE, "spec", "labels")}
@@ -78,11 +78,11 @@ def restrictive_policy(loader: Loader, loaded: Loaded) -> Document | None:
     spec = _with_selector(written, key.kind) if selects and key.kind != "VirtualService" else written
     if not spec and (spec is None or "spec" not in value):
         return None
-    if kind not in _FORMS:
+    if kind not in _SUBSTITUTES:
         return _plain(loaded, spec) if _protects(key, spec, annotations) else None
     _, paths = _read(loader, loaded, spec)
-    forms = (_read(loader, loaded, each)[0] for each in _FORMS[kind](spec, paths))
-    return next(filter(None, forms), None)
+    substitutes = (_read(loader, loaded, each)[0] for each in _SUBSTITUTES[kind](spec, paths))
+    return next(filter(None, substitutes), None)
 
 
 def _protects(key: Key, spec: Spec, annotations: Mapping[str, str]) -> bool:
@@ -113,17 +113,17 @@ def _read(loader: Loader, loaded: Loaded, spec: Spec) -> tuple[Document | None, 
     assert key is not None
     assert value is not None
     metadata = {"name": key.name, "namespace": key.namespace}
-    again = loader.load_again(
+    reloaded = loader.load_again(
         loaded, {"apiVersion": value["apiVersion"], "kind": key.kind, "metadata": metadata, "spec": spec}
     )
     # The marks belong to the original document: they are correct for lines, but not for the presence of fields.
-    judged = () if again.document is None else validate(attrs.evolve(again.document, marks=None))
-    errors = (each.path for each in (*again.problems, *judged) if each.level is Level.ERROR)
+    problems = () if reloaded.document is None else validate(attrs.evolve(reloaded.document, marks=None))
+    errors = (each.path for each in (*reloaded.problems, *problems) if each.level is Level.ERROR)
     paths = {path for path in errors if path[:1] != ("metadata",)}
-    if paths or again.document is None:
+    if paths or reloaded.document is None:
         return None, paths
     created = "" if loaded.shell is None else loaded.shell.creation_timestamp
-    return attrs.evolve(again.document, stands_in=True, creation_timestamp=created), paths
+    return attrs.evolve(reloaded.document, stands_in=True, creation_timestamp=created), paths
 
 
 def _fields(value: object) -> Mapping[str, Any]:
@@ -135,15 +135,12 @@ def _text(value: object) -> str:
     return str(value).lower() if isinstance(value, bool) else "" if value is None else str(value)
 
 
-# Selectors.
-
-
 def _with_selector(spec: Spec, kind: str) -> Spec | None:
     """The content with a valid selector or valid targets; None if it has one that cannot be read."""
     names = [name for name in spec if similar_names(str(name), _SELECTOR_NAMES, cutoff=0.75)]
     given = [name for name in names if spec[name] not in (None, {}, [], {"matchLabels": {}}, {"labels": {}})]
     # More labels would select fewer workloads, so a field with a correct name counts alone.
-    written = [spec[name] for name in [each for each in given if each in WHOM] or given]
+    written = [spec[name] for name in [each for each in given if each in SELECTION_FIELDS] or given]
     rest = {name: each for name, each in spec.items() if name not in names}
     if not written:
         return rest
@@ -173,26 +170,23 @@ def _labels(selector: object) -> Iterator[tuple[str, str]]:
             yield str(name), _text(each)
 
 
-# The substitutes of each kind.
-
-
 def _authorization(spec: Spec, paths: set[Path]) -> Iterator[Spec]:
     """Possible substitutes for an AuthorizationPolicy; the first valid one is used."""
-    whom = {name: spec[name] for name in WHOM if name in spec}
+    selection = {name: spec[name] for name in SELECTION_FIELDS if name in spec}
     action = spec.get("action") or "ALLOW"
     if action == "AUDIT" or (action in ("DENY", "CUSTOM") and not spec.get("rules")):
         # Such policies never reject requests, with or without errors.
         return
-    of_rules = {path for path in paths if path[:2] == ("spec", "rules")}
-    around = {path for path in paths - of_rules if path != ("spec",) and path[:2] != ("spec", "provider")}
-    if action in ("ALLOW", "DENY", "CUSTOM") and not around:
-        rules = _rules(spec.get("rules"), of_rules, allow=action == "ALLOW")
-        if paths == of_rules and rules is not None:
+    rule_paths = {path for path in paths if path[:2] == ("spec", "rules")}
+    other_paths = {path for path in paths - rule_paths if path != ("spec",) and path[:2] != ("spec", "provider")}
+    if action in ("ALLOW", "DENY", "CUSTOM") and not other_paths:
+        rules = _rules(spec.get("rules"), rule_paths, allow=action == "ALLOW")
+        if paths == rule_paths and rules is not None:
             yield {**spec, "rules": rules}
         elif action != "ALLOW":
             # The authorizer is not known.
-            yield {**whom, "action": "DENY", "rules": rules}
-    yield whom
+            yield {**selection, "action": "DENY", "rules": rules}
+    yield selection
 
 
 def _rules(rules: object, paths: set[Path], *, allow: bool) -> list[Any] | None:
@@ -202,7 +196,7 @@ def _rules(rules: object, paths: set[Path], *, allow: bool) -> list[Any] | None:
     for _, _, index, *rest in paths:
         wrong.setdefault(int(index), []).append(tuple(rest))
     if allow:
-        return [NOBODY if index in wrong else rule for index, rule in enumerate(rules)]
+        return [MATCHES_NOTHING if index in wrong else rule for index, rule in enumerate(rules)]
     return [_wider(rule, wrong[index]) if index in wrong else rule for index, rule in enumerate(rules)]
 
 
@@ -211,8 +205,8 @@ def _wider(rule: object, paths: list[Path]) -> dict[Any, Any]:
     if not isinstance(rule, dict) or () in paths:
         return {}
     conditions = {path[1] for path in paths if path[0] == "when" and len(path) > 1}
-    gone = {path[0] for path in paths if path[0] != "when" or len(path) == 1}
-    wider = {name: part for name, part in rule.items() if name not in gone}
+    removed = {path[0] for path in paths if path[0] != "when" or len(path) == 1}
+    wider = {name: part for name, part in rule.items() if name not in removed}
     if conditions and "when" in wider:
         wider["when"] = [each for index, each in enumerate(wider["when"]) if index not in conditions]
         if not wider["when"]:
@@ -227,21 +221,21 @@ def _mutual_tls(spec: Spec, _paths: set[Path]) -> Iterator[Spec]:
         written = _fields(settings).get("mode")
         return {"mode": written if written in _LENIENT else "STRICT"}
 
-    whom = {"selector": spec["selector"]} if "selector" in spec else {}
-    unsaid = "mtls" not in spec and set(spec) <= {"selector", "portLevelMtls"}
-    own = {"mode": "UNSET"} if unsaid else mode(spec.get("mtls"))
+    selection = {"selector": spec["selector"]} if "selector" in spec else {}
+    unset = "mtls" not in spec and set(spec) <= {"selector", "portLevelMtls"}
+    own = {"mode": "UNSET"} if unset else mode(spec.get("mtls"))
     ports = {port: mode(each) for port, each in _fields(spec.get("portLevelMtls")).items()}
     if {"mode": "STRICT"} not in (own, *ports.values()) and "STRICT" not in repr(spec):
         return
     if ports:
-        yield {**whom, "mtls": own, "portLevelMtls": ports}
-    yield {**whom, "mtls": {"mode": "STRICT"}}
+        yield {**selection, "mtls": own, "portLevelMtls": ports}
+    yield {**selection, "mtls": {"mode": "STRICT"}}
 
 
 def _routes(field: str, match: str, refusal: Spec) -> Callable[[Spec, set[Path]], Iterator[Spec]]:
     """For routes of which some refuse requests: without them, a less specific route would serve these requests."""
 
-    def forms(spec: Spec, paths: set[Path]) -> Iterator[Spec]:
+    def substitutes(spec: Spec, paths: set[Path]) -> Iterator[Spec]:
         rules = spec.get(field)
         if not isinstance(rules, list) or not _REFUSING_RULE.search(repr(rules)):
             return
@@ -256,7 +250,7 @@ def _routes(field: str, match: str, refusal: Spec) -> Callable[[Spec, set[Path]]
         # Validation sees the errors of a readable document only after those of its structure are gone.
         yield {**spec, field: [refusal]}
 
-    return forms
+    return substitutes
 
 
 def _mixer_rule(spec: Spec, paths: set[Path]) -> Iterator[Spec]:
@@ -280,7 +274,7 @@ def _mixer_handler(spec: Spec, _paths: set[Path]) -> Iterator[Spec]:
         yield {"compiledAdapter": "denier", "params": {"status": status}}
 
 
-_FORMS: Final[Mapping[tuple[str, str], Callable[[Spec, set[Path]], Iterator[Spec]]]] = {
+_SUBSTITUTES: Final[Mapping[tuple[str, str], Callable[[Spec, set[Path]], Iterator[Spec]]]] = {
     (SECURITY, "AuthorizationPolicy"): _authorization,
     (SECURITY, "PeerAuthentication"): _mutual_tls,
     (NETWORKING, "VirtualService"): _routes(

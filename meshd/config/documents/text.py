@@ -1,4 +1,4 @@
-"""Resources as text and as plain data: the original YAML with its comments, and output in which the values of Secrets are hidden. Pure.
+"""Resources as text and as plain data: the original YAML with its comments, and output without secret values. Pure.
 
 An operator who applies an object gets the same text back. If a field of its metadata must change (its namespace is
 added, its stamp removed), only one line changes. If that is not possible, the text is written again from the data.
@@ -28,11 +28,9 @@ from meshd.config.yaml.parser import parse, parts
 from meshd.durations import format_duration
 from meshd.text import NotText, read_text
 
-# Objects with their original text, including comments.
-
 STAMP: Final = "resourceVersion"
 """The field of metadata with the version of the object that the operator has seen, as in Kubernetes."""
-OURS: Final = "meshd-"
+STAMP_PREFIX: Final = "meshd-"
 """The beginning of meshd's stamps. Others, from a cluster from which the object was copied, have no meaning here."""
 _START: Final = re.compile(r"---[ \t]*\n")
 _FIELD: Final = re.compile(r"""["']?\w+["']?:\s*(?:"[^"]*"|'[^']*'|[^\s,{}]*),?[ \t]*""")
@@ -68,31 +66,31 @@ class WrittenResource:
     def seen(self) -> str:
         """The stamp of the version that the author has seen; "" if the text has none."""
         metadata = self.value.get("metadata")
-        said = metadata.get(STAMP) if isinstance(metadata, dict) else None
-        return said if isinstance(said, str) and said.startswith(OURS) else ""
+        stamp = metadata.get(STAMP) if isinstance(metadata, dict) else None
+        return stamp if isinstance(stamp, str) and stamp.startswith(STAMP_PREFIX) else ""
 
     def with_metadata(self, name: str, value: str) -> str:
         """Its text with another value for a field of its metadata; "" removes the field."""
         metadata = self.value.get("metadata")
-        told = {each: said for each, said in metadata.items() if each != name} if isinstance(metadata, dict) else {}
+        fields = {each: old for each, old in metadata.items() if each != name} if isinstance(metadata, dict) else {}
         if value:
-            told[name] = value
-        wanted = {**self.value, "metadata": told}
+            fields[name] = value
+        wanted = {**self.value, "metadata": fields}
         edited = _with_line(self.text, name, value)
         return edited if edited is not None and _value_of(edited) == wanted else to_yaml(wanted)
 
 
 def _essence_of(key: Key, value: Mapping[str, Any]) -> dict[str, Any]:
     metadata = value.get("metadata")
-    told = {name: each for name, each in metadata.items() if name not in _NOTES} if isinstance(metadata, dict) else {}
+    fields = {name: each for name, each in metadata.items() if name not in _NOTES} if isinstance(metadata, dict) else {}
     if key.namespace:
-        told["namespace"] = key.namespace
-    return {**value, "metadata": told}
+        fields["namespace"] = key.namespace
+    return {**value, "metadata": fields}
 
 
 def _stamp_of(essence: Mapping[str, Any]) -> str:
-    said = json.dumps(essence, sort_keys=True, default=str).encode("utf-8", "surrogatepass")
-    return OURS + hashlib.sha256(said).hexdigest()[:16]
+    data = json.dumps(essence, sort_keys=True, default=str).encode("utf-8", "surrogatepass")
+    return STAMP_PREFIX + hashlib.sha256(data).hexdigest()[:16]
 
 
 def read_written(
@@ -246,8 +244,8 @@ def as_object(document: Document) -> dict[str, Any]:
     if document.namespace:
         metadata["namespace"] = document.namespace
     for name in ("labels", "annotations"):
-        if said := plain(getattr(document, name)):
-            metadata[name] = said
+        if values := plain(getattr(document, name)):
+            metadata[name] = values
     found = {"apiVersion": document.api_version, "kind": document.kind, "metadata": metadata}
     if isinstance(document.resource, UntypedResource):
         return found | cast("dict[str, Any]", plain(document.resource.content))
@@ -268,12 +266,12 @@ def plain(value: Any) -> Any:
         return [plain(each) for each in value]
     if not attrs.has(type(value)):
         return value
-    said: dict[str, Any] = {}
-    for name, shown, default, is_duration in _fields(cast("Hashable", type(value))):
+    fields: dict[str, Any] = {}
+    for name, json_name, default, is_duration in _fields(cast("Hashable", type(value))):
         each = getattr(value, name)
         if each != default:
-            said[shown] = format_duration(each) if is_duration and isinstance(each, float) else plain(each)
-    return said
+            fields[json_name] = format_duration(each) if is_duration and isinstance(each, float) else plain(each)
+    return fields
 
 
 @cache
@@ -306,12 +304,12 @@ def without_secrets(value: Mapping[str, Any], before: Mapping[str, Any] | None =
         return value
     shown = dict(value)
     for name in FIELDS:
-        held = value.get(name)
-        if isinstance(held, dict):
-            was = (before or {}).get(name)
-            old = was if isinstance(was, dict) else held
-            shown[name] = {key: HIDDEN if old.get(key, each) == each else CHANGED for key, each in held.items()}
-        elif held is not None:
+        data = value.get(name)
+        if isinstance(data, dict):
+            previous = (before or {}).get(name)
+            old = previous if isinstance(previous, dict) else data
+            shown[name] = {key: HIDDEN if old.get(key, each) == each else CHANGED for key, each in data.items()}
+        elif data is not None:
             shown[name] = HIDDEN
     metadata = value.get("metadata")
     annotations = metadata.get("annotations") if isinstance(metadata, dict) else None
@@ -333,5 +331,5 @@ def is_same_secret(shown: WrittenResource, real: WrittenResource) -> bool:
 
 def _values(value: Mapping[str, Any]) -> Iterator[object]:
     for name in FIELDS:
-        held = value.get(name)
-        yield from held.values() if isinstance(held, dict) else (held,)
+        data = value.get(name)
+        yield from data.values() if isinstance(data, dict) else (data,)

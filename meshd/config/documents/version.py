@@ -27,30 +27,28 @@ from meshd.config.model.gateway_api.status.conditions import decided_own_proxies
 from meshd.config.yaml.document import Document, Origin
 from meshd.protocol.snapshot.diff import Replaced, replaced
 
-# The version of a configuration: equal documents have the same version, whatever their position.
-
 SHORT: Final = 12
 """The number of digits of a version. With thousands of objects, the chance of two equal versions is one in a hundred
 million."""
 MARK: Final = 16
 """The number of digits for one object."""
 CLUSTER: Final = "kubernetes://"
-MOVING: Final = frozenset({(DISCOVERY, "EndpointSlice"), (CORE, "Endpoints"), (CORE, "Pod")})
-"""Fields that the controllers of a cluster update all the time: they describe the state, not the configuration."""
+VOLATILE_KINDS: Final = frozenset({(DISCOVERY, "EndpointSlice"), (CORE, "Endpoints"), (CORE, "Pod")})
+"""Kinds that the controllers of a cluster update all the time: they describe the state, not the configuration."""
 
 
-def marks_of(documents: Iterable[Document], kept: IncrementalCache) -> dict[str, str]:
+def marks_of(documents: Iterable[Document], cache: IncrementalCache) -> dict[str, str]:
     """All configured objects, each with a digest of its content.
 
     Args:
         documents: The documents in force, without the registrations of proxies.
-        kept: The results for the previous documents.
+        cache: The results for the previous documents.
     """
-    kept.turn()
+    cache.turn()
     return {
-        identify(document): kept.call(_mark, document)
+        identify(document): cache.call(_mark, document)
         for document in documents
-        if not (document.origin.file.startswith(CLUSTER) and (document.key.group, document.kind) in MOVING)
+        if not (document.origin.file.startswith(CLUSTER) and (document.key.group, document.kind) in VOLATILE_KINDS)
     }
 
 
@@ -68,11 +66,8 @@ def identify(document: Document) -> str:
 
 def _mark(document: Document) -> str:
     # Default values are omitted, so that a new field in a later release does not change the version.
-    said = (plain(document.resource), plain(document.labels), plain(document.annotations), document.stands_in)
-    return hashlib.sha256(json.dumps(said, sort_keys=True, default=str).encode()).hexdigest()[:MARK]
-
-
-# The difference between a new set of documents and the previous one.
+    content = (plain(document.resource), plain(document.labels), plain(document.annotations), document.stands_in)
+    return hashlib.sha256(json.dumps(content, sort_keys=True, default=str).encode()).hexdigest()[:MARK]
 
 
 class Change(IntEnum):
@@ -94,16 +89,16 @@ def compare(before: tuple[Document, ...], after: tuple[Document, ...]) -> tuple[
     """
     pairs = replaced(before, after)
     olds, news = (before, after) if pairs is None else ([old for old, _ in pairs], [new for _, new in pairs])
-    held = set(map(id, olds))
-    fresh = [document for document in news if id(document) not in held]
+    old_ids = set(map(id, olds))
+    fresh = [document for document in news if id(document) not in old_ids]
     if not fresh:
         return (before, Change.NOTHING) if len(before) == len(after) else (after, Change.CONTENT)
-    stay = set(map(id, news))
-    gone = {document.key: document for document in olds if id(document) not in stay}
+    new_ids = set(map(id, news))
+    removed = {document.key: document for document in olds if id(document) not in new_ids}
     change = Change.NOTHING if len(before) == len(after) else Change.CONTENT
     same: Replaced[Document] = []
     for document in fresh:
-        old = gone.get(document.key)
+        old = removed.get(document.key)
         difference = Change.CONTENT if old is None else _compare(old, document)
         if old is not None and difference is Change.NOTHING:
             same.append((document, old))
@@ -117,10 +112,10 @@ def _compare(old: Document, new: Document) -> Change:
     # The comparison of documents ignores marks.
     if old == new and old.marks == new.marks:
         return Change.NOTHING
-    return Change.PLACES if _placeless(old) == _placeless(new) else Change.CONTENT
+    return Change.PLACES if _without_position(old) == _without_position(new) else Change.CONTENT
 
 
-def _placeless(document: Document) -> Document:
+def _without_position(document: Document) -> Document:
     """The document as the mesh reads it.
 
     The status and the generation of the Gateway API's objects are only for operators, except whether a Gateway has its

@@ -56,7 +56,7 @@ class Compiler(Protocol):
     """The compiler of one proxy. It translates the fields that a kind shares with the kinds of Istio."""
 
     @property
-    def at_edge(self) -> bool:
+    def is_gateway(self) -> bool:
         """Whether the proxy is a gateway."""
         ...
 

@@ -275,7 +275,7 @@ def _compile(policies: Sequence[NamedResource[HeaderPolicy]], compiler: Compiler
     )
     if not rules:
         return CompiledFilters()
-    return CompiledFilters(http=(filters.HeaderPolicies(rules, compiler.path_normalization, compiler.at_edge),))
+    return CompiledFilters(http=(filters.HeaderPolicies(rules, compiler.path_normalization, compiler.is_gateway),))
 
 
 def _compile_rule(

@@ -22,10 +22,10 @@ from meshd.config.kinds.fields import (
     WorkloadSelector,
 )
 from meshd.config.kinds.problems import Problem, error
-from meshd.config.kinds.security import Condition, From, Rule, To
+from meshd.config.kinds.security import DRY_RUN, Condition, From, Rule, To
 from meshd.config.model.resource import NamedResource
 from meshd.config.validation import fields
-from meshd.config.validation.security import DRY_RUN, matching
+from meshd.config.validation.security import matching
 from meshd.config.yaml.document import Document, Path
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot import filters

@@ -33,8 +33,6 @@ from meshd.config.yaml.document import Path
 from meshd.durations import parse_duration
 from meshd.text import similar_names
 
-# Conversion of values that contain no others: text, numbers, durations, enumerations. Strict.
-
 Parse: TypeAlias = Callable[[object], Any]
 
 _WIDEST = Range(-(2**63), 2**63 - 1)
@@ -108,20 +106,20 @@ def text(value: object) -> str:
     """Text. Numbers and booleans are errors."""
     if type(value) is str:
         return value
-    remedy = ""
+    hint = ""
     if isinstance(value, bool):
-        remedy = " (so are yes, no, on, off, y and n); put it in quotes"
+        hint = " (so are yes, no, on, off, y and n); put it in quotes"
     elif isinstance(value, int | float):
-        remedy = "; put it in quotes"
-    raise ValueError(f"expected text, found {describe(value)}{remedy}")
+        hint = "; put it in quotes"
+    raise ValueError(f"expected text, found {describe(value)}{hint}")
 
 
 def boolean(value: object) -> bool:
     """True or false. The text ``"false"`` is an error."""
     if type(value) is bool:
         return value
-    remedy = "; remove the quotes" if value in ("true", "false") else ""
-    raise ValueError(f"expected true or false, found {describe(value)}{remedy}")
+    hint = "; remove the quotes" if value in ("true", "false") else ""
+    raise ValueError(f"expected true or false, found {describe(value)}{hint}")
 
 
 def number(value: object) -> float:
@@ -147,8 +145,8 @@ def duration(value: object) -> Duration:
     """Seconds."""
     if type(value) is str:
         return Duration(parse_duration(value))
-    remedy = f"; write {value}s for seconds" if isinstance(value, int) and not isinstance(value, bool) else ""
-    raise ValueError(f"expected a duration such as 2s or 100ms, found {describe(value)}{remedy}")
+    hint = f"; write {value}s for seconds" if isinstance(value, int) and not isinstance(value, bool) else ""
+    raise ValueError(f"expected a duration such as 2s or 100ms, found {describe(value)}{hint}")
 
 
 def int_or_string(value: object) -> int | str:
@@ -169,10 +167,10 @@ def encoded(value: object) -> str:
     try:
         base64.b64decode(found, validate=True)
     except (binascii.Error, ValueError):
-        remedy = "encode the value, or use a field for plain text if there is one"
+        hint = "encode the value, or use a field for plain text if there is one"
         if re.fullmatch(r"[A-Za-z0-9+/]+(?: [A-Za-z0-9+/]+)*={0,2} ?", found):
-            remedy = 'it has spaces, because YAML replaces line breaks with spaces: write "|" before the text, or write it in one line'
-        raise ValueError(f"expected base64; {remedy}") from None
+            hint = 'it has spaces, because YAML replaces line breaks with spaces: write "|" before the text, or write it in one line'
+        raise ValueError(f"expected base64; {hint}") from None
     return found
 
 
@@ -194,8 +192,8 @@ def _unusual_integer(value: object, allowed: Range, *, protobuf: bool) -> int:
     if isinstance(value, float) and value.is_integer():  # In JSON, and for kubectl, 1.0 is the same as 1.
         value = int(value)
     if not isinstance(value, int) or isinstance(value, bool):
-        remedy = "; remove the quotes" if quoted else ""
-        raise ValueError(f"expected a whole number, found {describe(value)}{remedy}")  # noqa: TRY004
+        hint = "; remove the quotes" if quoted else ""
+        raise ValueError(f"expected a whole number, found {describe(value)}{hint}")  # noqa: TRY004
     if value > allowed.greatest:
         raise ValueError(f"this number is too large: the maximum is {allowed.greatest}")
     if value < allowed.least:
@@ -217,9 +215,8 @@ def _enumeration(cls: type[StrEnum]) -> Parse:
     return parse
 
 
-# Conversion of plain values to the classes of ``meshd.config.kinds``: strict, and with all mistakes at once.
+# Conversion of values that contain others: classes, lists and maps.
 
-__all__ = ["Converter", "describe", "suggestion"]
 
 T = TypeVar("T")
 
@@ -272,8 +269,10 @@ class Converter:
         problems: list[Problem] = []
         result = self._shape(cls).check({} if value is None else value, (), problems)
         errors = [problem for problem in problems if problem.level is Level.ERROR]
-        alien = all(each.message.startswith(UNKNOWN_FIELD) and "did you mean" not in each.message for each in errors)
-        return result if alien and result is not _DROP else None
+        only_unknown = all(
+            each.message.startswith(UNKNOWN_FIELD) and "did you mean" not in each.message for each in errors
+        )
+        return result if only_unknown and result is not _DROP else None
 
     def _shape(self, cls: Any) -> _Shape:
         cls = _without_none(cls)
@@ -336,8 +335,8 @@ class _Leaf:
             return _DROP
         try:
             return self.make(value)
-        except ValueError as wrong:
-            problems.append(error(path, str(wrong)))
+        except ValueError as cause:
+            problems.append(error(path, str(cause)))
             return _DROP
 
 
@@ -366,8 +365,8 @@ class _List:
 
     def check(self, value: object, path: Path, problems: list[Problem]) -> Any:
         if not isinstance(value, list):
-            remedy = '; write it as an item: "- ..."' if not isinstance(value, dict) else ""
-            problems.append(error(path, f"expected a list, found {describe(value)}{remedy}"))
+            hint = '; write it as an item: "- ..."' if not isinstance(value, dict) else ""
+            problems.append(error(path, f"expected a list, found {describe(value)}{hint}"))
             return _DROP
         found = []
         for index, each in enumerate(value):
@@ -390,7 +389,7 @@ class _Map:
 
     def check(self, value: object, path: Path, problems: list[Problem]) -> Any:
         if not isinstance(value, dict):
-            problems.append(error(path, _no_mapping(value)))
+            problems.append(error(path, _not_a_mapping(value)))
             return _DROP
         return Map({key: self.item.check(each, (*path, key), problems) for key, each in value.items()})
 
@@ -415,7 +414,7 @@ class _Class:
 
     resource: type[Any]
     fields: dict[str, _Field]
-    remarked: dict[str, Problem]
+    findings: dict[str, Problem]
     """Findings about fields that are set; the path is added later."""
     silent: frozenset[str]
     old_names: Map[str, str]
@@ -427,7 +426,7 @@ class _Class:
 
     @classmethod
     def of(cls, resource: type, fields: dict[str, _Field], *, protobuf: bool) -> _Class:
-        remarked = {
+        findings = {
             **_irrelevant(getattr(resource, "IRRELEVANT", ())),
             **dict.fromkeys(getattr(resource, "UNSUPPORTED", ()), _NOT_SUPPORTED),
             **{name: _partly(what) for name, what in getattr(resource, "PARTLY", Map()).items()},
@@ -436,11 +435,11 @@ class _Class:
         return cls(
             resource,
             fields,
-            remarked,
+            findings,
             frozenset(getattr(resource, "BOOKKEEPING", ())),
             getattr(resource, "OLD_NAMES", Map()),
             protobuf,
-            {name: (each.attribute, each.shape.make) for name, each in fields.items() if name not in remarked},
+            {name: (each.attribute, each.shape.make) for name, each in fields.items() if name not in findings},
             tuple(each.attribute for each in fields.values() if each.required),
         )
 
@@ -464,29 +463,29 @@ class _Class:
 
     def check(self, value: object, path: Path, problems: list[Problem]) -> Any:
         if not isinstance(value, dict):
-            problems.append(error(path, _no_mapping(value, self.fields)))
+            problems.append(error(path, _not_a_mapping(value, self.fields)))
             return _DROP
         found: dict[str, Any] = {}
-        whole = True
+        complete = True
         for key, each in value.items():
             name = self._name(key)
             here = (*path, key)
             field = self.fields.get(name)
             if field is None or each is None:
-                self._judge(name, each, here, problems)
+                self._report_field(name, each, here, problems)
                 continue
-            said = len(problems)
-            made = found[field.attribute] = field.shape.check(each, here, problems)
-            whole = whole and made is not _DROP
-            if field.required or made != field.default:  # A default value changes nothing, so it needs no finding.
+            start = len(problems)
+            converted = found[field.attribute] = field.shape.check(each, here, problems)
+            complete = complete and converted is not _DROP
+            if field.required or converted != field.default:  # A default value changes nothing, so it needs no finding.
                 before: list[Problem] = []
-                self._judge(name, each, here, before)
-                problems[said:said] = before
+                self._report_field(name, each, here, before)
+                problems[start:start] = before
         for name, field in self.fields.items():
             if field.required and field.attribute not in found:
                 problems.append(error(path, f'the field "{name}" is missing'))
-                whole = False
-        return self.resource(**found) if whole else _DROP
+                complete = False
+        return self.resource(**found) if complete else _DROP
 
     def _name(self, key: str) -> str:
         """The name of a field in JSON; with protocol buffers, a document may also use the original name."""
@@ -497,14 +496,14 @@ class _Class:
         flat = key.replace("_", "").lower()
         return next((name for name in self.fields if name.lower() == flat), key)
 
-    def _judge(self, name: str, value: object, path: Path, problems: list[Problem]) -> None:
+    def _report_field(self, name: str, value: object, path: Path, problems: list[Problem]) -> None:
         """Report the findings about a field that is set."""
-        remark = self.remarked.get(name)
-        if remark is not None:
+        finding = self.findings.get(name)
+        if finding is not None:
             if value is not None:
-                problems.append(attrs.evolve(remark, path=path))
+                problems.append(attrs.evolve(finding, path=path))
         elif name not in self.fields and name not in self.silent:
-            known = self.fields.keys() | self.remarked.keys()
+            known = self.fields.keys() | self.findings.keys()
             problems.append(error(path, f"{UNKNOWN_FIELD}{suggestion(name, known)}", at_value=False))
 
 
@@ -512,17 +511,17 @@ LONGEST_EXAMPLE: Final = 40
 """The longest value, in characters, that a suggested fix repeats."""
 
 
-def _no_mapping(value: object, fields: Collection[str] = ()) -> str:
-    remedy = '; put a space after ":"' if isinstance(value, str) and re.match(r"[\w.-]+:\S", value) else ""
-    meant = "exact" if "exact" in fields else next(iter(fields), "") if len(fields) == 1 else ""
+def _not_a_mapping(value: object, fields: Collection[str] = ()) -> str:
+    hint = '; put a space after ":"' if isinstance(value, str) and re.match(r"[\w.-]+:\S", value) else ""
+    field_name = "exact" if "exact" in fields else next(iter(fields), "") if len(fields) == 1 else ""
     scalar = isinstance(value, str | int | float) and not isinstance(value, bool)
-    if meant and not remedy and scalar and 0 < len(str(value)) <= LONGEST_EXAMPLE:
+    if field_name and not hint and scalar and 0 < len(str(value)) <= LONGEST_EXAMPLE:
         # ``percentage: 50`` and ``end-user: jason`` are frequent first attempts.
-        remedy = f"; write {{{meant}: {value}}}"
-    return f"expected a mapping, found {describe(value)}{remedy}"
+        hint = f"; write {{{field_name}: {value}}}"
+    return f"expected a mapping, found {describe(value)}{hint}"
 
 
-_NO_MEANING = info((), "this field has no effect in a mesh")
+_NO_EFFECT = info((), "this field has no effect in a mesh")
 
 _NOT_SUPPORTED = warning((), "meshd does not support this field yet: it has no effect", code=FIELD_NOT_SUPPORTED)
 _REFUSED = error(
@@ -536,7 +535,7 @@ _REFUSED = error(
 def _irrelevant(names: Collection[str] | Map[str, str]) -> dict[str, Problem]:
     if isinstance(names, Map):
         return {name: info((), f"this field has no effect: {why}") for name, why in names.items()}
-    return dict.fromkeys(names, _NO_MEANING)
+    return dict.fromkeys(names, _NO_EFFECT)
 
 
 def _partly(what: str) -> Problem:

@@ -1,4 +1,4 @@
-"""Types of fields that several kinds share, such as maps, durations, string matches and selectors, and the type of resources that are kept as plain data. Pure.
+"""Types of fields that several kinds share, such as maps, durations, string matches and selectors. Pure.
 
 Rules of this package:
 
@@ -35,8 +35,6 @@ from collections.abc import ItemsView, Iterable, Iterator, KeysView, Mapping, Va
 from typing import Annotated, Any, ClassVar, Final, NewType, TypeVar, overload
 
 import attrs
-
-# Types that all kinds share: names, maps, string matches, selectors, durations.
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -227,9 +225,6 @@ class PolicyTargetReference:
     namespace: str = ""
 
 
-# Host names in the form in which meshd compares them.
-
-
 def full_name(host: str) -> str:
     """A host without the final dot. A text that is not such a name stays unchanged, so that validation can report it."""
     return host[:-1] if host.endswith(".") and host[-2:-1] not in {"", ".", "*", "/"} else host
@@ -241,9 +236,6 @@ def full_names(hosts: tuple[str, ...]) -> tuple[str, ...]:
         return hosts
     written = set(hosts)
     return tuple(full_name(host) for host in hosts if full_name(host) == host or full_name(host) not in written)
-
-
-# Kinds that configure no proxy, kept as plain data for the analyses.
 
 
 @attrs.frozen

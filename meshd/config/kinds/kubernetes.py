@@ -142,7 +142,7 @@ class EndpointSlice:
     endpoints: tuple[Endpoint, ...] = ()
     ports: tuple[EndpointPort, ...] = ()
     cluster: str = attrs.field(default="", metadata={"derived": True})
-    """The value as the document has it."""
+    """The cluster that contains the slice; "" for that of the control plane."""
 
 
 @attrs.frozen

@@ -13,8 +13,6 @@ import attrs
 
 from meshd.config.kinds.fields import Duration, Int32, Int64, IntOrString, Map
 
-# ``config.istio.io``: metrics, logs and external adapters of Istio 1.4.
-
 
 def _old(*names: str) -> Map[str, str]:
     """Fields with the names of the ``proto`` files, which Istio's samples use."""

@@ -72,7 +72,7 @@ MOST_ERRORS = 100
 """The maximum number of errors that are reported for one document."""
 
 
-def discreet(kind: Kind, problems: list[Problem]) -> list[Problem]:
+def redact_secrets(kind: Kind, problems: list[Problem]) -> list[Problem]:
     """The findings of a Secret without the secret values."""
     if kind.name != "Secret":
         return problems
@@ -84,9 +84,9 @@ def discreet(kind: Kind, problems: list[Problem]) -> list[Problem]:
     ]
 
 
-def condensed(problems: list[Problem]) -> list[Problem]:
+def condense(problems: list[Problem]) -> list[Problem]:
     """The findings, with equal warnings for the items of a list reported once, and a limited number of errors."""
-    alike: dict[object, int] = {}
+    counts: dict[object, int] = {}
     kept: list[Problem] = []
     errors = 0
     for problem in problems:
@@ -96,8 +96,8 @@ def condensed(problems: list[Problem]) -> list[Problem]:
                 kept.append(problem)
             continue
         shape = (problem.code, tuple(0 if isinstance(step, int) else step for step in problem.path), problem.message)
-        alike[shape] = alike.get(shape, 0) + 1
-        if alike[shape] == 1:
+        counts[shape] = counts.get(shape, 0) + 1
+        if counts[shape] == 1:
             kept.append(problem)
     if errors > MOST_ERRORS:
         kept.append(error((), f"there are {errors - MOST_ERRORS} more mistakes", at_value=False))

@@ -64,10 +64,10 @@ MIXER_KINDS: dict[str, type[Any]] = {
 """The kinds of Istio 1.4 that have an effect."""
 
 INGRESS = "networking.k8s.io"
-OF_OUR_CLASS = "Ingresses of Istio's class configure the ingress gateway; meshd skips all others"
+INGRESS_EFFECT = "Ingresses of Istio's class configure the ingress gateway; meshd skips all others"
 
-ENDPOINTS = "meshd reads the labels, service account, node and named ports of pods that are endpoints"
-PLACES = "meshd reads the region and zone labels of nodes to find the locality of their pods"
+POD_EFFECT = "meshd reads the labels, service account, node and named ports of pods that are endpoints"
+NODE_EFFECT = "meshd reads the region and zone labels of nodes to find the locality of their pods"
 
 NO_UDP = (
     "meshd does not forward UDP, so it rejects this route: let clients connect to the Service itself (type "
@@ -147,13 +147,13 @@ def _foreign(group: str, versions: tuple[str, ...], *names: str, namespaced: boo
 FOREIGN_KINDS: tuple[Kind, ...] = (
     *_foreign(APPS, ("v1",), "Deployment", "DaemonSet", "StatefulSet", "ReplicaSet"),
     *_foreign("batch", ("v1",), "Job", "CronJob"),
-    Kind(INGRESS, ("v1",), "Ingress", UntypedResource, in_spec=False, noted=OF_OUR_CLASS),
-    Kind(INGRESS, ("v1",), "IngressClass", UntypedResource, in_spec=False, namespaced=False, noted=OF_OUR_CLASS),
+    Kind(INGRESS, ("v1",), "Ingress", UntypedResource, in_spec=False, noted=INGRESS_EFFECT),
+    Kind(INGRESS, ("v1",), "IngressClass", UntypedResource, in_spec=False, namespaced=False, noted=INGRESS_EFFECT),
     *_foreign(ADMISSION, ("v1",), "MutatingWebhookConfiguration", "ValidatingWebhookConfiguration", namespaced=False),
     *_foreign("apiextensions.k8s.io", ("v1",), "CustomResourceDefinition", namespaced=False),
     *_foreign(CORE, ("v1",), "ServiceAccount"),
-    Kind(CORE, ("v1",), "Pod", UntypedResource, in_spec=False, noted=ENDPOINTS),
-    Kind(CORE, ("v1",), "Node", UntypedResource, in_spec=False, namespaced=False, noted=PLACES),
+    Kind(CORE, ("v1",), "Pod", UntypedResource, in_spec=False, noted=POD_EFFECT),
+    Kind(CORE, ("v1",), "Node", UntypedResource, in_spec=False, namespaced=False, noted=NODE_EFFECT),
     *_foreign(NETWORKING, ("v1alpha3",), "EnvoyFilter"),
     *_foreign(EXTENSIONS, ("v1alpha1",), "WasmPlugin", "TrafficExtension"),
     Kind(GATEWAY_API, ("v1", "v1alpha2"), "UDPRoute", UntypedResource, in_spec=False, never=NO_UDP),

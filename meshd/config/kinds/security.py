@@ -96,6 +96,10 @@ class RequestAuthentication:
     jwtRules: tuple[JWTRule, ...] = ()
 
 
+DRY_RUN = "istio.io/dry-run"
+"""The annotation of an AuthorizationPolicy that is only evaluated and logged."""
+
+
 class Action(StrEnum):
     """``AuthorizationPolicy.Action``."""
 

@@ -105,6 +105,21 @@ class IstioMetric(StrEnum):
     GRPC_RESPONSE_MESSAGES = "GRPC_RESPONSE_MESSAGES"
 
 
+METRIC_NAMES = {
+    IstioMetric.REQUEST_COUNT: "istio_requests_total",
+    IstioMetric.REQUEST_DURATION: "istio_request_duration_milliseconds",
+    IstioMetric.REQUEST_SIZE: "istio_request_bytes",
+    IstioMetric.RESPONSE_SIZE: "istio_response_bytes",
+    IstioMetric.TCP_OPENED_CONNECTIONS: "istio_tcp_connections_opened_total",
+    IstioMetric.TCP_CLOSED_CONNECTIONS: "istio_tcp_connections_closed_total",
+    IstioMetric.TCP_SENT_BYTES: "istio_tcp_sent_bytes_total",
+    IstioMetric.TCP_RECEIVED_BYTES: "istio_tcp_received_bytes_total",
+    IstioMetric.GRPC_REQUEST_MESSAGES: "istio_request_messages_total",
+    IstioMetric.GRPC_RESPONSE_MESSAGES: "istio_response_messages_total",
+}
+"""The metrics that every proxy reports, with their names in Prometheus."""
+
+
 @attrs.frozen
 class MetricSelector:
     """One of Istio's metrics, or another metric by its name; without either, all metrics."""

@@ -42,25 +42,25 @@ OF_CONNECTIONS: Final = frozenset(
 """Attributes that are known without HTTP."""
 
 
-def rule_of(facts: Iterable[Condition]) -> dict[str, Any]:
-    """A rule that matches if all facts are true.
+def rule_of(conditions: Iterable[Condition]) -> dict[str, Any]:
+    """A rule that matches if all conditions are true.
 
     Raises:
-        Cannot: An AuthorizationPolicy does not support one of them.
+        NotConvertible: An AuthorizationPolicy does not support one of them.
     """
     source: dict[str, list[str]] = {}
     operation: dict[str, list[str]] = {}
     when: list[dict[str, Any]] = []
-    for fact in facts:
-        name = fact.attribute
+    for condition in conditions:
+        name = condition.attribute
         if name == "connection.mtls":
-            _add(source, "principals", ["*"], holds=fact.holds == (fact.values in {("true",), ()}))
+            _add(source, "principals", ["*"], holds=condition.holds == (condition.values in {("true",), ()}))
         elif name in SOURCE:
-            _add(source, SOURCE[name], _values(fact), holds=fact.holds)
+            _add(source, SOURCE[name], _values(condition), holds=condition.holds)
         elif name in OPERATION:
-            _add(operation, OPERATION[name], _values(fact), holds=fact.holds)
+            _add(operation, OPERATION[name], _values(condition), holds=condition.holds)
         else:
-            when.append({"key": _key(name), "values" if fact.holds else "notValues": _values(fact)})
+            when.append({"key": _key(name), "values" if condition.holds else "notValues": _values(condition)})
     if "serviceAccounts" in source and any("rincipals" in name or "amespaces" in name for name in source):
         raise NotConvertible("it uses both the labels and the identity of a caller")
     found: dict[str, Any] = {}
@@ -93,22 +93,24 @@ def _add(fields: dict[str, list[str]], name: str, values: list[str], *, holds: b
         raise NotConvertible(f"it has two conditions on {name}")
 
 
-def _values(fact: Condition) -> list[str]:
-    if fact.how is Comparison.THERE:
+def _values(condition: Condition) -> list[str]:
+    if condition.comparison is Comparison.PRESENT:
         return ["*"]
-    if fact.attribute in ADDRESSES and fact.how is not Comparison.EQUAL:
+    if condition.attribute in ADDRESSES and condition.comparison is not Comparison.EQUAL:
         raise NotConvertible("it compares an address as text")
-    if any("*" in (value[:1], value[-1:]) for value in fact.values):
+    if any("*" in (value[:1], value[-1:]) for value in condition.values):
         raise NotConvertible("it compares with a literal *, which is a wildcard in an AuthorizationPolicy")
-    if not all(fact.values):
+    if not all(condition.values):
         raise NotConvertible("an AuthorizationPolicy does not support empty values")
-    before, after = {Comparison.PREFIX: ("", "*"), Comparison.SUFFIX: ("*", "")}.get(fact.how, ("", ""))
-    return [f"{before}{value}{after}" for value in fact.values]
+    before, after = {Comparison.PREFIX: ("", "*"), Comparison.SUFFIX: ("*", "")}.get(condition.comparison, ("", ""))
+    return [f"{before}{value}{after}" for value in condition.values]
 
 
-def needs_http(facts: Iterable[Condition]) -> bool:
-    """Whether some fact needs data of a request."""
-    return any(fact.attribute not in {*OF_CONNECTIONS, "connection.mtls", "destination.port"} for fact in facts)
+def needs_http(conditions: Iterable[Condition]) -> bool:
+    """Whether some condition needs data of a request."""
+    return any(
+        condition.attribute not in {*OF_CONNECTIONS, "connection.mtls", "destination.port"} for condition in conditions
+    )
 
 
 def exclude_tcp_ports(rule: dict[str, Any], ports: Iterable[int]) -> dict[str, Any]:

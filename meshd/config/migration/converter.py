@@ -41,7 +41,7 @@ QUOTA_KINDS: Final = ("QuotaSpec", "QuotaSpecBinding")
 
 @attrs.frozen
 class Text:
-    """The location in a file."""
+    """The name and the content of a file."""
 
     name: str
     text: bytes | str
@@ -91,12 +91,12 @@ def convert(texts: Iterable[Text], *, namespace: str, root_namespace: str) -> Co
                 found = known.get(origin)
                 trouble = "" if found is None else "; ".join(_errors(found.problems))
                 old.append(_old(value, origin, None if found is None else found.document, namespace, trouble))
-    around = MeshWorkloads(tuple(services), tuple(pods), root_namespace)
-    documents, remarks = _convert_mixer([each for each in old if _group(each.value) == MIXER], around)
-    security = SecurityConverter([each for each in old if _group(each.value) != MIXER], around)
+    workloads = MeshWorkloads(tuple(services), tuple(pods), root_namespace)
+    documents, remarks = _convert_mixer([each for each in old if _group(each.value) == MIXER], workloads)
+    security = SecurityConverter([each for each in old if _group(each.value) != MIXER], workloads)
     security.convert()
     return Conversion(
-        tuple(_named_apart((*documents, *security.documents))), (*broken, *remarks, *security.remarks), len(old)
+        tuple(_with_unique_names((*documents, *security.documents))), (*broken, *remarks, *security.remarks), len(old)
     )
 
 
@@ -129,39 +129,41 @@ def _errors(problems: Iterable[Any]) -> Iterator[str]:
 
 
 def _convert_mixer(
-    old: list[OldResource], around: MeshWorkloads
+    old: list[OldResource], workloads: MeshWorkloads
 ) -> tuple[list[PlainResource], list[ConversionMessage]]:
     kinds: dict[str, list[NamedResource[Any]]] = defaultdict(list)
     for each in old:
         if each.document is not None:
             kinds[each.kind].append(NamedResource(each.kind, each.namespace, each.name, each.document.resource))
     mixer = Mixer.of(kinds)
-    converter = RuleConverter(mixer, around)
+    converter = RuleConverter(mixer, workloads)
     by_name = {(each.kind, each.namespace, each.name): each for each in old}
     documents: list[PlainResource] = []
     remarks: list[ConversionMessage] = []
     used: set[int] = set()
-    stay: dict[int, OldResource] = {}
+    unchanged: dict[int, OldResource] = {}
     for each in old:
         if each.kind != "rule":
             continue
         parts = [each] if each.document is None else [each, *_parts(each, mixer, by_name)]
         used |= {id(part) for part in parts}
         try:
-            made = _made(converter, each)
-        except NotConvertible as cannot:
+            converted = _convert_rule(converter, each)
+        except NotConvertible as reason:
             trouble = next((f"{part.resource}: {part.trouble}" for part in parts if part.trouble), "")
             weight, more = (
                 (ConversionEffect.LOST, f"; meshd does not support it either: {trouble}")
                 if trouble
                 else (ConversionEffect.STAYS, "")
             )
-            remarks.append(ConversionMessage(weight, each.origin, each.resource, f"{cannot}{more}"))
+            remarks.append(ConversionMessage(weight, each.origin, each.resource, f"{reason}{more}"))
             if not trouble:
-                stay |= {id(part): part for part in parts}
+                unchanged |= {id(part): part for part in parts}
             continue
-        documents += made.documents
-        remarks += [ConversionMessage(weight, each.origin, each.resource, message) for weight, message in made.remarks]
+        documents += converted.documents
+        remarks += [
+            ConversionMessage(weight, each.origin, each.resource, message) for weight, message in converted.remarks
+        ]
     remarks += [
         ConversionMessage(
             ConversionEffect.NOTE, each.origin, each.resource, "no rule uses it, so it has no effect and is omitted"
@@ -169,10 +171,10 @@ def _convert_mixer(
         for each in old
         if id(each) not in used and each.kind not in QUOTA_KINDS
     ]
-    return [*documents, *(each.value for each in old if id(each) in stay)], remarks
+    return [*documents, *(each.value for each in old if id(each) in unchanged)], remarks
 
 
-def _made(converter: RuleConverter, rule: OldResource) -> ConvertedResources:
+def _convert_rule(converter: RuleConverter, rule: OldResource) -> ConvertedResources:
     if rule.document is None:
         raise NotConvertible(rule.trouble or "it is not readable")
     return converter.convert(NamedResource(rule.kind, rule.namespace, rule.name, rule.document.resource))
@@ -201,7 +203,7 @@ def _parts(
         yield from (each for each in by_name.values() if each.kind in QUOTA_KINDS)
 
 
-def _named_apart(documents: Iterable[PlainResource]) -> Iterator[PlainResource]:
+def _with_unique_names(documents: Iterable[PlainResource]) -> Iterator[PlainResource]:
     """Gives resources of one kind and namespace unique names."""
     seen: dict[tuple[str, str, str], int] = {}
     for document in documents:

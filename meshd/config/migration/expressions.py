@@ -3,7 +3,7 @@
 Each alternative is a list of simple conditions that must all be true.
 
 An expression is true, false, or fails, because an attribute without ``|`` has no value. A rule that fails does not
-match. So each part has two results: the facts under which it is true, and those under which it is false, which is not
+match. So each part has two results: the conditions under which it is true, and those under which it is false, which is not
 the same as "not true". ``A || B`` is true if A is true, or if A is false and B is true.
 """
 
@@ -22,7 +22,7 @@ from meshd.policy.mixer.language.values import ValueType, to_text
 MOST: Final = 64
 """The most alternatives. A policy with more would not be readable."""
 
-ALWAYS_THERE: Final = frozenset(
+ALWAYS_PRESENT: Final = frozenset(
     {
         "request.headers",
         "request.method",
@@ -48,7 +48,7 @@ class Comparison(StrEnum):
     EQUAL = "equal"
     PREFIX = "prefix"
     SUFFIX = "suffix"
-    THERE = "there"
+    PRESENT = "there"
     """It has a value. For a header: it exists."""
 
 
@@ -60,7 +60,7 @@ class Condition:
     """
 
     attribute: str
-    how: Comparison
+    comparison: Comparison
     values: tuple[str, ...] = ()
     holds: bool = True
 
@@ -81,7 +81,7 @@ def either(*alternatives: Clauses) -> Clauses:
     """One or the other. Alternatives that another one includes are removed.
 
     Raises:
-        Cannot: The result is too large for a policy.
+        NotConvertible: The result is too large for a policy.
     """
     found = list(dict.fromkeys(clause for clauses in alternatives for clause in clauses))
     if len(found) > MOST:
@@ -93,49 +93,51 @@ def both(one: Clauses, other: Clauses) -> Clauses:
     """One and the other.
 
     Raises:
-        Cannot: The result is too large for a policy.
+        NotConvertible: The result is too large for a policy.
     """
     return either(tuple(first | second for first in one for second in other if _possible(first | second)))
 
 
 def _possible(clause: Clause) -> bool:
     """Whether it contains no contradiction."""
-    if any(~fact in clause for fact in clause):
+    if any(~condition in clause for condition in clause):
         return False
     return not any(
-        fact.how is Comparison.THERE and not fact.holds and any(_needs(other, fact.attribute) for other in clause)
-        for fact in clause
+        condition.comparison is Comparison.PRESENT
+        and not condition.holds
+        and any(_needs(other, condition.attribute) for other in clause)
+        for condition in clause
     )
 
 
-def _needs(fact: Condition, attribute: str) -> bool:
-    return fact.attribute == attribute and fact.holds
+def _needs(condition: Condition, attribute: str) -> bool:
+    return condition.attribute == attribute and condition.holds
 
 
 def when_true(expression: str) -> Clauses:
     """The conditions under which a rule matches.
 
     Raises:
-        Cannot: Simple facts cannot express them.
+        NotConvertible: Simple conditions cannot express them.
     """
     if expression.count("||") + expression.count("&&") > 2 * MOST:
         raise NotConvertible(f"its match has more than {2 * MOST} parts")
-    return _Reader().true(parse(expression)) if expression else ALWAYS
+    return _Evaluator().true(parse(expression)) if expression else ALWAYS
 
 
-def when_among(value: str, how: Comparison, values: Iterable[str]) -> Condition:
-    """The fact that an expression, an attribute with or without a default, has one of some values.
+def when_among(value: str, comparison: Comparison, values: Iterable[str]) -> Condition:
+    """The condition that an expression, an attribute with or without a default, has one of some values.
 
     Raises:
-        Cannot: Simple facts cannot express it.
+        NotConvertible: Simple conditions cannot express it.
     """
     node = parse(value)
-    if isinstance(node, Call) and node.name == "|" and attribute_of(node.arguments[0]) in ALWAYS_THERE:
+    if isinstance(node, Call) and node.name == "|" and attribute_of(node.arguments[0]) in ALWAYS_PRESENT:
         node = node.arguments[0]
     name = attribute_of(node)
     if not name:
         raise NotConvertible(f"it compares a value that is not a single attribute: {value}")
-    return Condition(name, how, tuple(values))
+    return Condition(name, comparison, tuple(values))
 
 
 def attribute_of(node: Node) -> str:
@@ -160,19 +162,19 @@ def constant_of(node: Node) -> str | None:
 
 
 Compare = Callable[[str], Condition]
-"""Creates the fact for an attribute."""
+"""Creates the condition for an attribute."""
 
 
-class _Reader:
+class _Evaluator:
     """Determines the two results for each part."""
 
     def true(self, node: Node) -> Clauses:
-        return self._answer(node, wanted=True)
+        return self._clauses(node, wanted=True)
 
     def false(self, node: Node) -> Clauses:
-        return self._answer(node, wanted=False)
+        return self._clauses(node, wanted=False)
 
-    def _answer(self, node: Node, *, wanted: bool) -> Clauses:
+    def _clauses(self, node: Node, *, wanted: bool) -> Clauses:
         if isinstance(node, Constant) and node.type is ValueType.BOOL:
             return ALWAYS if node.value is wanted else NEVER
         if isinstance(node, Attribute):
@@ -186,11 +188,11 @@ class _Reader:
             decides = node.name == "||"
             if wanted is decides:
                 # Either the first part is true, or it is false and the second one decides.
-                rest = self._answer(second, wanted=wanted)
-                if not _total(first):
-                    rest = both(self._answer(first, wanted=not wanted), rest)
-                return either(self._answer(first, wanted=wanted), rest)
-            return both(self._answer(first, wanted=wanted), self._answer(second, wanted=wanted))
+                rest = self._clauses(second, wanted=wanted)
+                if not _never_fails(first):
+                    rest = both(self._clauses(first, wanted=not wanted), rest)
+                return either(self._clauses(first, wanted=wanted), rest)
+            return both(self._clauses(first, wanted=wanted), self._clauses(second, wanted=wanted))
         if node.name in {"==", "!="}:
             return self._equality(node, wanted=wanted is (node.name == "=="))
         return self._function(node, wanted=wanted)
@@ -203,11 +205,11 @@ class _Reader:
         if value is None:
             raise NotConvertible("its match compares two attributes with each other")
         if isinstance(right, Constant) and right.type is ValueType.BOOL and not attribute_of(left):
-            return self._answer(left, wanted=wanted is right.value)
+            return self._clauses(left, wanted=wanted is right.value)
         if value == "":
             return self._compared(
                 left,
-                lambda name: Condition(name, Comparison.THERE, holds=False),
+                lambda name: Condition(name, Comparison.PRESENT, holds=False),
                 lambda text: text == "",
                 wanted=wanted,
             )
@@ -222,20 +224,25 @@ class _Reader:
         text = None if pattern is None else constant_of(pattern)
         if target is None or text is None or node.name not in {"match", "startsWith", "endsWith"}:
             raise NotConvertible(f"its match uses {node.name}(), which current policies do not support")
-        how = {"startsWith": Comparison.PREFIX, "endsWith": Comparison.SUFFIX, "match": Comparison.EQUAL}[node.name]
+        comparison = {"startsWith": Comparison.PREFIX, "endsWith": Comparison.SUFFIX, "match": Comparison.EQUAL}[
+            node.name
+        ]
         if node.name == "match" and text.endswith("*"):
-            how, text = Comparison.PREFIX, text[:-1]
+            comparison, text = Comparison.PREFIX, text[:-1]
         elif node.name == "match" and text.startswith("*"):
-            how, text = Comparison.SUFFIX, text[1:]
-        same = {Comparison.PREFIX: str.startswith, Comparison.SUFFIX: str.endswith}.get(how, str.__eq__)
-        if not text and how is not Comparison.EQUAL:
+            comparison, text = Comparison.SUFFIX, text[1:]
+        same = {Comparison.PREFIX: str.startswith, Comparison.SUFFIX: str.endswith}.get(comparison, str.__eq__)
+        if not text and comparison is not Comparison.EQUAL:
             return ALWAYS if wanted else NEVER
         found = text
         return self._compared(
-            target, lambda name: Condition(name, how, (found,)), lambda each: bool(same(each, found)), wanted=wanted
+            target,
+            lambda name: Condition(name, comparison, (found,)),
+            lambda each: bool(same(each, found)),
+            wanted=wanted,
         )
 
-    def _compared(self, node: Node, ask: Compare, known: Callable[[str], bool], *, wanted: bool) -> Clauses:
+    def _compared(self, node: Node, compare: Compare, known: Callable[[str], bool], *, wanted: bool) -> Clauses:
         """Compares a value, which may be the first existing one of several."""
         constant = constant_of(node)
         if constant is not None:
@@ -249,50 +256,54 @@ class _Reader:
             name = attribute_of(first)
             if not name:
                 raise NotConvertible("its match has a | after an expression that is not an attribute")
-            there = ((frozenset({_there(name)})),)
-            otherwise = self._compared(rest, ask, known, wanted=wanted)
-            if name in ALWAYS_THERE:
+            present = ((frozenset({_present(name)})),)
+            otherwise = self._compared(rest, compare, known, wanted=wanted)
+            if name in ALWAYS_PRESENT:
                 otherwise = NEVER
-            absent = both(_not(there), otherwise)
+            absent = both(_not(present), otherwise)
             if wanted:
-                return either(self._compared(first, ask, known, wanted=True), absent)
+                return either(self._compared(first, compare, known, wanted=True), absent)
             # An absent attribute is not equal. If the default is not equal either, both cases have the same result.
             if otherwise == ALWAYS:
-                return (frozenset({~ask(name)}),)
-            return either(both(there, (frozenset({~ask(name)}),)), absent)
+                return (frozenset({~compare(name)}),)
+            return either(both(present, (frozenset({~compare(name)}),)), absent)
         name = attribute_of(node)
         if not name:
             raise NotConvertible("its match compares an expression that is not an attribute")
         if wanted:
-            return (frozenset({ask(name)}),)
-        fact = ~ask(name)
-        return (frozenset({fact}),) if _total(node) else (frozenset({fact, _there(name.partition("[")[0])}),)
+            return (frozenset({compare(name)}),)
+        condition = ~compare(name)
+        return (
+            (frozenset({condition}),)
+            if _never_fails(node)
+            else (frozenset({condition, _present(name.partition("[")[0])}),)
+        )
 
 
-def _there(name: str) -> Condition:
-    return Condition(name, Comparison.THERE)
+def _present(name: str) -> Condition:
+    return Condition(name, Comparison.PRESENT)
 
 
-def _not(there: Clauses) -> Clauses:
-    return (frozenset(~fact for clause in there for fact in clause),)
+def _not(present: Clauses) -> Clauses:
+    return (frozenset(~condition for clause in present for condition in clause),)
 
 
-def _total(node: Node) -> bool:
+def _never_fails(node: Node) -> bool:
     """Whether it never fails, whatever attributes a request has."""
     if isinstance(node, Constant):
         return True
     if isinstance(node, Attribute):
-        return node.name in ALWAYS_THERE
+        return node.name in ALWAYS_PRESENT
     if node.name == "|":
-        return _total(node.arguments[1]) or _total(node.arguments[0])
+        return _never_fails(node.arguments[1]) or _never_fails(node.arguments[0])
     if node.name == "[]":
-        return _total(node.arguments[0])
-    return all(_total(each) for each in (*node.arguments, *((node.target,) if node.target else ())))
+        return _never_fails(node.arguments[0])
+    return all(_never_fails(each) for each in (*node.arguments, *((node.target,) if node.target else ())))
 
 
 def conditions_by_attribute(clause: Clause) -> Mapping[str, tuple[Condition, ...]]:
-    """The facts of a clause by attribute, in order."""
+    """The conditions of a clause by attribute, in order."""
     found: dict[str, tuple[Condition, ...]] = {}
-    for fact in sorted(clause, key=lambda each: (each.attribute, each.how, each.values, each.holds)):
-        found[fact.attribute] = (*found.get(fact.attribute, ()), fact)
+    for condition in sorted(clause, key=lambda each: (each.attribute, each.comparison, each.values, each.holds)):
+        found[condition.attribute] = (*found.get(condition.attribute, ()), condition)
     return found

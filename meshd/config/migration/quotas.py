@@ -53,7 +53,7 @@ class Rate:
         """The unit with a whole number, else the longest one, rounded down.
 
         Raises:
-            Cannot: A RateLimit does not support the rate.
+            NotConvertible: A RateLimit does not support the rate.
         """
         if not seconds:
             raise NotConvertible("its limit never recovers")
@@ -82,11 +82,11 @@ class Bound:
     charge: int
 
 
-def bound_places(mixer: Mixer, quota: str, namespace: str, around: MeshWorkloads) -> tuple[Bound, ...]:
+def bound_places(mixer: Mixer, quota: str, namespace: str, workloads: MeshWorkloads) -> tuple[Bound, ...]:
     """The workloads whose requests use a quota.
 
     Raises:
-        Cannot: Only some of their requests do.
+        NotConvertible: Only some of their requests do.
     """
     charges: dict[SelectedWorkloads, int] = {}
     for binding in mixer.bindings:
@@ -100,32 +100,32 @@ def bound_places(mixer: Mixer, quota: str, namespace: str, around: MeshWorkloads
                         raise NotConvertible(f"QuotaSpec {spec.namespace}/{spec.name} charges only some requests")
                     amount += taken
         for service in binding.resource.services if amount else ():
-            place = _bound(service, binding.namespace, namespace, around)
+            place = _bound(service, binding.namespace, namespace, workloads)
             charges[place] = charges.get(place, 0) + amount
     return tuple(Bound(place, charge) for place, charge in charges.items())
 
 
-def _bound(service: BoundService, namespace: str, rule_namespace: str, around: MeshWorkloads) -> SelectedWorkloads:
+def _bound(service: BoundService, namespace: str, rule_namespace: str, workloads: MeshWorkloads) -> SelectedWorkloads:
     if service.service == "*":
         return SelectedWorkloads(rule_namespace)
     name, _, rest = (service.service or service.name).partition(".")
-    return around.of_service(name, rest.partition(".")[0] or service.namespace or namespace)
+    return workloads.of_service(name, rest.partition(".")[0] or service.namespace or namespace)
 
 
 def narrowed(clauses: Clauses, place: SelectedWorkloads) -> Clauses:
     """The remaining conditions of a rule's match for a known called workload.
 
     Raises:
-        Cannot: A condition needs unknown data of the workload.
+        NotConvertible: A condition needs unknown data of the workload.
     """
     labels = dict(place.labels)
     found = []
     for clause in clauses:
         rest = []
-        for fact in clause:
-            known = _known(fact, labels, place.namespace)
+        for condition in clause:
+            known = _known(condition, labels, place.namespace)
             if known is None:
-                rest.append(fact)
+                rest.append(condition)
             elif not known:
                 break
         else:
@@ -133,27 +133,27 @@ def narrowed(clauses: Clauses, place: SelectedWorkloads) -> Clauses:
     return tuple(found)
 
 
-def _known(fact: Condition, labels: Mapping[str, str], namespace: str) -> bool | None:
-    """Whether a fact about the server is true; None for facts about requests."""
-    if not fact.attribute.startswith("destination.") or fact.attribute == "destination.port":
+def _known(condition: Condition, labels: Mapping[str, str], namespace: str) -> bool | None:
+    """Whether a condition about the server is true; None for conditions about requests."""
+    if not condition.attribute.startswith("destination.") or condition.attribute == "destination.port":
         return None
-    key = fact.attribute.removeprefix("destination.labels[").removesuffix("]")
-    value = namespace if fact.attribute == "destination.namespace" else labels.get(key)
+    key = condition.attribute.removeprefix("destination.labels[").removesuffix("]")
+    value = namespace if condition.attribute == "destination.namespace" else labels.get(key)
     if value is None:
         raise NotConvertible(
-            f"it has a condition on {fact.attribute}, which the selector of a service does not contain"
+            f"it has a condition on {condition.attribute}, which the selector of a service does not contain"
         )
-    tests = {Comparison.EQUAL: value in fact.values, Comparison.THERE: True}
-    tests[Comparison.PREFIX] = value.startswith(fact.values)
-    tests[Comparison.SUFFIX] = value.endswith(fact.values)
-    return tests[fact.how] is fact.holds
+    tests = {Comparison.EQUAL: value in condition.values, Comparison.PRESENT: True}
+    tests[Comparison.PREFIX] = value.startswith(condition.values)
+    tests[Comparison.SUFFIX] = value.endswith(condition.values)
+    return tests[condition.comparison] is condition.holds
 
 
 def dimension(node: Node, place: SelectedWorkloads) -> Dimension:
     """The value of an expression at a workload.
 
     Raises:
-        Cannot: A RateLimit cannot count by it.
+        NotConvertible: A RateLimit cannot count by it.
     """
     constant = constant_of(node)
     if constant is not None:
@@ -180,7 +180,7 @@ def limits_of(settings: MemQuota, instance: HandlerOrInstance, bound: Bound, cla
     """The ``limits`` for one workload.
 
     Raises:
-        Cannot: A RateLimit cannot express them.
+        NotConvertible: A RateLimit cannot express them.
     """
     assert isinstance(instance.settings, QuotaInstance)
     dimensions = {name: dimension(parse(text), bound.place) for name, text in instance.settings.dimensions.items()}
@@ -188,35 +188,37 @@ def limits_of(settings: MemQuota, instance: HandlerOrInstance, bound: Bound, cla
     found = []
     others: list[Condition] = []
     for amount, seconds, wanted in _limits(settings, instance):
-        asked = _asked(dimensions, wanted)
-        if asked is None:
+        conditions = _request_conditions(dimensions, wanted)
+        if conditions is None:
             continue
         if amount % bound.charge:
             raise NotConvertible("each request uses several units, and the amount is not a multiple of that")
         limit = Rate.of(amount // bound.charge, seconds).written()
         if by:
             limit["by"] = [*by]
-        found.append({**limit, **rule_of([*sorted(clause, key=str), *asked, *others])})
-        if not asked:
+        found.append({**limit, **rule_of([*sorted(clause, key=str), *conditions, *others])})
+        if not conditions:
             return found
-        if len(asked) > 1:
+        if len(conditions) > 1:
             raise NotConvertible("a limit for two dimensions of requests cannot be separated from the limits after it")
-        others.append(~asked[0])
+        others.append(~conditions[0])
     raise NotConvertible(f"it has no limit for {instance.name}")
 
 
-def _asked(dimensions: Mapping[str, Dimension], wanted: Iterable[tuple[str, str]]) -> list[Condition] | None:
+def _request_conditions(
+    dimensions: Mapping[str, Dimension], wanted: Iterable[tuple[str, str]]
+) -> list[Condition] | None:
     """The conditions on requests for a limit; None if it never applies."""
-    asked = []
+    conditions = []
     for name, value in wanted:
         known = dimensions.get(name, Dimension(""))
         if known.by:
-            asked.append(Condition(known.attribute, Comparison.EQUAL, (value,)))
+            conditions.append(Condition(known.attribute, Comparison.EQUAL, (value,)))
         elif known.value == "":
             raise NotConvertible(f"it has a limit for {name} {value}, but the workload with this value is unknown")
         elif known.value != value:
             return None
-    return asked
+    return conditions
 
 
 def _limits(

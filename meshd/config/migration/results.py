@@ -10,8 +10,6 @@ import attrs
 
 from meshd.config.yaml.document import Document, Origin
 
-# The results of a conversion: resources, and remarks about the old ones.
-
 PlainResource = Mapping[str, Any]
 """A resource in YAML's types."""
 
@@ -49,13 +47,10 @@ class NotConvertible(Exception):
 
 @attrs.frozen
 class ConvertedResources:
-    """The result for some resources. ``used``: names of the old ones that ``documents`` replaces."""
+    """The result for some resources."""
 
     documents: tuple[PlainResource, ...] = ()
     remarks: tuple[tuple[ConversionEffect, str], ...] = ()
-
-
-# An old resource that a conversion replaces.
 
 
 @attrs.frozen

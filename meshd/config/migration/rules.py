@@ -30,8 +30,6 @@ from meshd.net.grpc.wire import Code
 from meshd.policy.headers.filter import immutable_header_reason
 from meshd.policy.mixer.language.parser import Call, Node, parse
 
-# Converts a rule's operations on headers to a HeaderPolicy.
-
 FIELDS: Final = {
     "request.url_path": "uri",
     "request.method": "method",
@@ -59,7 +57,7 @@ def matches_of(clauses: Clauses) -> list[dict[str, Any]]:
     """The ``match`` of a rule; [] means every request.
 
     Raises:
-        Cannot: A HeaderPolicy does not support a fact.
+        NotConvertible: A HeaderPolicy does not support a condition.
     """
     found = [_match(clause) for clause in clauses]
     return [] if {} in found else found
@@ -67,36 +65,36 @@ def matches_of(clauses: Clauses) -> list[dict[str, Any]]:
 
 def _match(clause: Clause) -> dict[str, Any]:
     match: dict[str, Any] = {}
-    for name, facts in conditions_by_attribute(clause).items():
-        for fact in facts:
+    for name, conditions in conditions_by_attribute(clause).items():
+        for condition in conditions:
             header = _HEADER.fullmatch(name)
             if header is not None:
-                field = match.setdefault("headers" if fact.holds else "withoutHeaders", {})
+                field = match.setdefault("headers" if condition.holds else "withoutHeaders", {})
                 key = header[1]
             else:
-                if name not in FIELDS or not fact.holds:
+                if name not in FIELDS or not condition.holds:
                     raise NotConvertible(f"a HeaderPolicy does not support this condition on {name}")
                 field, key = match, FIELDS[name]
             if key in field:
                 raise NotConvertible(f"it requires two values of {name}")
-            field[key] = _compared(fact)
+            field[key] = _compared(condition)
     return match
 
 
-def _compared(fact: Condition) -> dict[str, str]:
-    if fact.how is Comparison.THERE:
+def _compared(condition: Condition) -> dict[str, str]:
+    if condition.comparison is Comparison.PRESENT:
         return {}
-    if len(fact.values) == 1 and fact.how is not Comparison.SUFFIX:
-        return {"exact" if fact.how is Comparison.EQUAL else "prefix": fact.values[0]}
-    before, after = {Comparison.PREFIX: ("", ".*"), Comparison.SUFFIX: (".*", "")}.get(fact.how, ("", ""))
-    return {"regex": f"{before}({'|'.join(map(re.escape, fact.values))}){after}"}
+    if len(condition.values) == 1 and condition.comparison is not Comparison.SUFFIX:
+        return {"exact" if condition.comparison is Comparison.EQUAL else "prefix": condition.values[0]}
+    before, after = {Comparison.PREFIX: ("", ".*"), Comparison.SUFFIX: (".*", "")}.get(condition.comparison, ("", ""))
+    return {"regex": f"{before}({'|'.join(map(re.escape, condition.values))}){after}"}
 
 
 def rewrite_of(operations: tuple[HeaderOperation, ...]) -> dict[str, Any]:
     """The rewrite for operations on HTTP/2's pseudo-headers for path and host; {} if there are none.
 
     Raises:
-        Cannot: The new path is not the same for all requests.
+        NotConvertible: The new path is not the same for all requests.
     """
     found: dict[str, Any] = {}
     for operation in operations:
@@ -118,7 +116,7 @@ def edits_of(operations: tuple[HeaderOperation, ...], *, request: bool) -> dict[
     """``set``, ``add`` and ``remove``.
 
     Raises:
-        Cannot: A value cannot be written with operators, or the mesh itself needs the header.
+        NotConvertible: A value cannot be written with operators, or the mesh itself needs the header.
     """
     found: dict[str, Any] = {}
     for operation in operations:
@@ -149,7 +147,7 @@ def text_of(node: Node) -> str:
     """An expression as the value of a header, with Envoy's operators.
 
     Raises:
-        Cannot: No operator has this value.
+        NotConvertible: No operator has this value.
     """
     constant = constant_of(node)
     if constant is not None:
@@ -178,27 +176,27 @@ MESHD: Final = "meshd.dev/v1"
 NOT_HTTP: Final = (
     "on ports without HTTP, every connection is refused: add these ports to notPorts, or also pass the Services"
 )
-WORDS: Final = "refused callers get the text `RBAC: access denied` instead of {}"
+OTHER_TEXT: Final = "refused callers get the text `RBAC: access denied` instead of {}"
 
 
 class RuleConverter:
     """Converts the rules of one mesh."""
 
-    def __init__(self, mixer: Mixer, around: MeshWorkloads) -> None:
+    def __init__(self, mixer: Mixer, workloads: MeshWorkloads) -> None:
         self._mixer = mixer
-        self._around = around
+        self._workloads = workloads
 
     def convert(self, rule: NamedResource[api.Rule]) -> ConvertedResources:
         """The current resources for one rule.
 
         Raises:
-            Cannot: No current kind has the same effect.
+            NotConvertible: No current kind has the same effect.
         """
-        said = rule.resource
-        clauses = tuple(clause for clause in when_true(said.match) if _is_inbound(clause))
+        resource = rule.resource
+        clauses = tuple(clause for clause in when_true(resource.match) if _is_inbound(clause))
         found: list[PlainResource] = []
         remarks: list[tuple[ConversionEffect, str]] = []
-        for action in said.actions:
+        for action in resource.actions:
             handler = find(self._mixer.handlers, action.handler, rule.namespace)
             if handler is None:
                 raise NotConvertible(
@@ -208,13 +206,13 @@ class RuleConverter:
                 instance = find(self._mixer.instances, reference, rule.namespace)
                 if instance is None:
                     raise NotConvertible(f"its instance {reference} does not exist")
-                made = self._action(rule, clauses, handler, instance)
-                found += made.documents
-                remarks += made.remarks
-        if said.requestHeaderOperations or said.responseHeaderOperations:
-            made = self._headers(rule, clauses)
-            found += made.documents
-            remarks += made.remarks
+                converted = self._action(rule, clauses, handler, instance)
+                found += converted.documents
+                remarks += converted.remarks
+        if resource.requestHeaderOperations or resource.responseHeaderOperations:
+            converted = self._headers(rule, clauses)
+            found += converted.documents
+            remarks += converted.remarks
         return ConvertedResources(tuple(found), tuple(dict.fromkeys(remarks)))
 
     def _action(
@@ -232,10 +230,10 @@ class RuleConverter:
                     f"it refuses requests with gRPC's code {code}, but an AuthorizationPolicy with "
                     f"{Code.PERMISSION_DENIED:d} (403)"
                 )
-            words = f"`{settings.status.message}`" if settings.status.message else "the adapter's text"
-            return self._denials(rule, clauses, words)
+            old_text = f"`{settings.status.message}`" if settings.status.message else "the adapter's text"
+            return self._denials(rule, clauses, old_text)
         if isinstance(settings, api.ListChecker) and settings.providerUrl:
-            return self._fetched(rule, clauses, settings, instance)
+            return self._access_list(rule, clauses, settings, instance)
         if isinstance(settings, api.ListChecker):
             listed = _listed(settings, instance)
             refused = listed if settings.blacklist else ~listed
@@ -248,20 +246,20 @@ class RuleConverter:
             )
         raise NotConvertible(f"{handler.said} only reports requests and decides nothing")
 
-    def _denials(self, rule: NamedResource[api.Rule], clauses: Clauses, words: str) -> ConvertedResources:
+    def _denials(self, rule: NamedResource[api.Rule], clauses: Clauses, old_text: str) -> ConvertedResources:
         """Refuses every matching request."""
         rules: dict[SelectedWorkloads, list[dict[str, Any]]] = {}
-        remarks = [(ConversionEffect.NOTE, WORDS.format(words))]
+        remarks = [(ConversionEffect.NOTE, OTHER_TEXT.format(old_text))]
         for clause in sorted(clauses, key=lambda each: sorted(map(str, each))):
-            place, facts = place_of(sorted(clause, key=str), rule.namespace, self._around)
-            place, facts = of_callers(facts, place, self._around)
-            found = rule_of(facts)
-            accounts = [", ".join(fact.values) for fact in facts if fact.attribute == ACCOUNT]
+            place, conditions = place_of(sorted(clause, key=str), rule.namespace, self._workloads)
+            place, conditions = of_callers(conditions, place, self._workloads)
+            found = rule_of(conditions)
+            accounts = [", ".join(condition.values) for condition in conditions if condition.attribute == ACCOUNT]
             remarks += [
                 (ConversionEffect.NOTE, f"callers are identified by their service account: {each}") for each in accounts
             ]
-            if needs_http(facts) and not _is_gateway(place):
-                ports = self._around.opaque_ports(place)
+            if needs_http(conditions) and not _is_gateway(place):
+                ports = self._workloads.opaque_ports(place)
                 if ports is None:
                     remarks.append((ConversionEffect.DIFFERS, NOT_HTTP))
                 found = exclude_tcp_ports(found, ports or ())
@@ -278,15 +276,17 @@ class RuleConverter:
             )
         return ConvertedResources(documents, tuple(remarks))
 
-    def _fetched(
+    def _access_list(
         self, rule: NamedResource[api.Rule], clauses: Clauses, settings: api.ListChecker, instance: HandlerOrInstance
     ) -> ConvertedResources:
         """Converts a list that proxies load to an AccessList, which applies to every request of a workload."""
-        fact = when_among(instance.settings.value, Comparison.EQUAL, settings.overrides)
-        by = BY.get(fact.attribute, fact.attribute if fact.attribute.startswith("request.headers[") else "")
+        condition = when_among(instance.settings.value, Comparison.EQUAL, settings.overrides)
+        by = BY.get(
+            condition.attribute, condition.attribute if condition.attribute.startswith("request.headers[") else ""
+        )
         if not by or settings.entryType not in {api.EntryType.STRINGS, api.EntryType.IP_ADDRESSES}:
             raise NotConvertible(
-                f"an AccessList does not support {fact.attribute} for entries of type {settings.entryType}"
+                f"an AccessList does not support {condition.attribute} for entries of type {settings.entryType}"
             )
         spec: dict[str, Any] = {"action": "DENY" if settings.blacklist else "ALLOW", "by": by}
         if settings.overrides:
@@ -294,8 +294,8 @@ class RuleConverter:
         spec |= {"url": settings.providerUrl, "refresh": format_duration(settings.refreshInterval)}
         found = []
         for clause in clauses:
-            place, facts = place_of(sorted(clause, key=str), rule.namespace, self._around)
-            if facts:
+            place, conditions = place_of(sorted(clause, key=str), rule.namespace, self._workloads)
+            if conditions:
                 raise NotConvertible(
                     "its list is loaded from a URL, and an AccessList with a URL applies to every request of a workload"
                 )
@@ -320,17 +320,17 @@ class RuleConverter:
     ) -> ConvertedResources:
         remarks: list[tuple[ConversionEffect, str]] = []
         found = []
-        bounds = bound_places(self._mixer, instance.name, rule.namespace, self._around)
+        bounds = bound_places(self._mixer, instance.name, rule.namespace, self._workloads)
         if not bounds:
             why = f"no QuotaSpecBinding charges requests for {instance.name}, so it limits nothing"
             return ConvertedResources(remarks=((ConversionEffect.NOTE, why),))
         for bound in bounds:
-            asked = narrowed(clauses, bound.place)
-            if not asked:
+            remaining = narrowed(clauses, bound.place)
+            if not remaining:
                 continue
-            if len(asked) > 1:
+            if len(remaining) > 1:
                 raise NotConvertible("its match has alternatives, and each would have a separate limit")
-            limits = limits_of(settings, instance, bound, asked[0])
+            limits = limits_of(settings, instance, bound, remaining[0])
             found.append(bound.place.policy(MESHD, "RateLimit", rule.name, {"limits": limits}))
             if bound.place.why:
                 remarks.append((ConversionEffect.DIFFERS, bound.place.why))
@@ -338,17 +338,17 @@ class RuleConverter:
         return ConvertedResources(tuple(found), (*remarks, (ConversionEffect.DIFFERS, evenly)) if found else ())
 
     def _headers(self, rule: NamedResource[api.Rule], clauses: Clauses) -> ConvertedResources:
-        said = rule.resource
+        resource = rule.resource
         edits = {
-            "request": edits_of(said.requestHeaderOperations, request=True),
-            "response": edits_of(said.responseHeaderOperations, request=False),
+            "request": edits_of(resource.requestHeaderOperations, request=True),
+            "response": edits_of(resource.responseHeaderOperations, request=False),
         }
         changes = {"headers": {side: each for side, each in edits.items() if each}}
-        changes["rewrite"] = rewrite_of(said.requestHeaderOperations)
+        changes["rewrite"] = rewrite_of(resource.requestHeaderOperations)
         places: dict[SelectedWorkloads, list[Clause]] = {}
         for clause in clauses:
-            place, facts = place_of(sorted(clause, key=str), rule.namespace, self._around)
-            places.setdefault(place, []).append(frozenset(facts))
+            place, conditions = place_of(sorted(clause, key=str), rule.namespace, self._workloads)
+            places.setdefault(place, []).append(frozenset(conditions))
         found = []
         for place, rest in places.items():
             match = matches_of(either(tuple(rest)))
@@ -364,8 +364,12 @@ class RuleConverter:
 
 def _is_inbound(clause: Clause) -> bool:
     """Whether it can be true at the server, where meshd applies the rules."""
-    kinds = [fact for fact in clause if fact.attribute == "context.reporter.kind"]
-    return all(("inbound" in fact.values) is fact.holds for fact in kinds if fact.how is Comparison.EQUAL)
+    kinds = [condition for condition in clause if condition.attribute == "context.reporter.kind"]
+    return all(
+        ("inbound" in condition.values) is condition.holds
+        for condition in kinds
+        if condition.comparison is Comparison.EQUAL
+    )
 
 
 def _is_gateway(place: SelectedWorkloads) -> bool:
@@ -373,16 +377,16 @@ def _is_gateway(place: SelectedWorkloads) -> bool:
 
 
 def _listed(settings: api.ListChecker, instance: HandlerOrInstance) -> Condition:
-    """The fact that a list contains a value."""
+    """The condition that a list contains a value."""
     assert isinstance(instance.settings, api.ListEntry)
     if settings.entryType is api.EntryType.REGEX:
         raise NotConvertible("its list has regular expressions, which current policies do not support")
-    fact = when_among(instance.settings.value, Comparison.EQUAL, settings.overrides)
-    addresses = fact.attribute in {"source.ip", "origin.ip"}
+    condition = when_among(instance.settings.value, Comparison.EQUAL, settings.overrides)
+    addresses = condition.attribute in {"source.ip", "origin.ip"}
     if addresses is not (settings.entryType is api.EntryType.IP_ADDRESSES):
-        raise NotConvertible(f"it compares {fact.attribute} with entries of type {settings.entryType}")
+        raise NotConvertible(f"it compares {condition.attribute} with entries of type {settings.entryType}")
     if settings.entryType is api.EntryType.CASE_INSENSITIVE_STRINGS:
         raise NotConvertible("its list ignores case")
-    if not fact.values:
+    if not condition.values:
         raise NotConvertible("its list is empty")
-    return fact
+    return condition

@@ -27,8 +27,6 @@ from meshd.config.migration.results import (
 )
 from meshd.config.migration.selectors import MeshWorkloads, SelectedWorkloads
 
-# Converts authentication ``Policy`` and ``MeshPolicy`` to PeerAuthentication and RequestAuthentication.
-
 KNOWN: Final = frozenset({"targets", "peers", "peerIsOptional", "origins", "originIsOptional", "principalBinding"})
 JWT_FIELDS: Final = frozenset({"issuer", "audiences", "jwksUri", "jwks", "jwtHeaders", "jwtParams", "triggerRules"})
 
@@ -41,18 +39,18 @@ class Target:
     ports: tuple[int, ...] = ()
 
 
-def convert_policy(name: str, namespace: str, spec: Mapping[str, Any], around: MeshWorkloads) -> ConvertedResources:
+def convert_policy(name: str, namespace: str, spec: Mapping[str, Any], workloads: MeshWorkloads) -> ConvertedResources:
     """The current resources for one policy. ``namespace`` is the root namespace for a MeshPolicy.
 
     Raises:
-        Cannot: No current kind has the same effect.
+        NotConvertible: No current kind has the same effect.
     """
     unknown = sorted(spec.keys() - KNOWN)
     if unknown:
         raise NotConvertible(f"it has the unknown fields {', '.join(unknown)}")
     documents: list[PlainResource] = []
     remarks: list[tuple[ConversionEffect, str]] = []
-    for target in _targets(spec, namespace, around):
+    for target in _targets(spec, namespace, workloads):
         mode = {"mode": _mode(spec)}
         mtls: dict[str, Any] = {"mtls": mode}
         if target.ports:
@@ -61,9 +59,9 @@ def convert_policy(name: str, namespace: str, spec: Mapping[str, Any], around: M
         if target.place.why:
             remarks.append((ConversionEffect.DIFFERS, target.place.why))
         if spec.get("origins"):
-            made = _tokens(name, spec, target, around)
-            documents += made.documents
-            remarks += made.remarks
+            converted = _tokens(name, spec, target, workloads)
+            documents += converted.documents
+            remarks += converted.remarks
     return ConvertedResources(tuple(documents), tuple(dict.fromkeys(remarks)))
 
 
@@ -78,18 +76,18 @@ def _mode(spec: Mapping[str, Any]) -> str:
     return "PERMISSIVE" if optional else "STRICT"
 
 
-def _targets(spec: Mapping[str, Any], namespace: str, around: MeshWorkloads) -> Iterator[Target]:
+def _targets(spec: Mapping[str, Any], namespace: str, workloads: MeshWorkloads) -> Iterator[Target]:
     if not spec.get("targets"):
         yield Target(SelectedWorkloads(namespace))
     for target in spec.get("targets") or ():
-        place = around.of_service(target["name"], namespace)
+        place = workloads.of_service(target["name"], namespace)
         numbers = [port.get("number") for port in target.get("ports") or ()]
         if None in numbers:
             raise NotConvertible("it refers to a port by its name")
-        yield Target(place, tuple(around.workload_port(target["name"], namespace, number) for number in numbers))
+        yield Target(place, tuple(workloads.workload_port(target["name"], namespace, number) for number in numbers))
 
 
-def _tokens(name: str, spec: Mapping[str, Any], target: Target, around: MeshWorkloads) -> ConvertedResources:
+def _tokens(name: str, spec: Mapping[str, Any], target: Target, workloads: MeshWorkloads) -> ConvertedResources:
     """Verifies tokens, and requires one in each request."""
     rules, operations = [], []
     for origin in spec["origins"]:
@@ -117,7 +115,7 @@ def _tokens(name: str, spec: Mapping[str, Any], target: Target, around: MeshWork
         ports = {"ports": [str(port) for port in target.ports]}
         if target.ports:
             denials = [{**needed, "to": [{"operation": {**each, **ports}}]} for each in listed or [{}]]
-        opaque = around.opaque_ports(target.place)
+        opaque = workloads.opaque_ports(target.place)
         denials = [exclude_tcp_ports(each, opaque or ()) for each in denials]
         documents.append(
             target.place.policy(SECURITY, "AuthorizationPolicy", f"{name}-token", {"action": "DENY", "rules": denials})
@@ -192,28 +190,30 @@ class Scope:
                 yield attrs.evolve(place, labels=tuple(sorted(labels.items())))
 
 
-def scope_of(spec: Mapping[str, Any], around: MeshWorkloads) -> Scope:
+def scope_of(spec: Mapping[str, Any], workloads: MeshWorkloads) -> Scope:
     """The scope of a ClusterRbacConfig.
 
     Raises:
-        Cannot: It refers to services by patterns, or its mode is invalid.
+        NotConvertible: It refers to services by patterns, or its mode is invalid.
     """
-    said = spec.get("mode", "OFF")
-    # YAML takes a bare ON for "yes": without the policies of this kind everybody would be let in.
-    mode = ("ON" if said else "OFF") if isinstance(said, bool) else said
+    value = spec.get("mode", "OFF")
+    # YAML 1.1 reads ON without quotes as true. Ignoring it would allow all callers.
+    mode = ("ON" if value else "OFF") if isinstance(value, bool) else value
     if mode not in MODES:
         raise NotConvertible(f"{mode!r} is not a valid mode: use {', '.join(MODES)}")
     side = {"ON_WITH_INCLUSION": "inclusion", "ON_WITH_EXCLUSION": "exclusion"}.get(mode, "")
     target = spec.get(side) or {}
     places = [SelectedWorkloads(namespace) for namespace in target.get("namespaces") or ()]
-    places += [_of_host(host, "", around) for host in target.get("services") or ()]
+    places += [_of_host(host, "", workloads) for host in target.get("services") or ()]
     return Scope(mode in {"ON", "ON_WITH_EXCLUSION"}, tuple(places))
 
 
-def deny_callers_without_role(name: str, scope: Scope, around: MeshWorkloads) -> Iterator[PlainResource]:
+def deny_callers_without_role(name: str, scope: Scope, workloads: MeshWorkloads) -> Iterator[PlainResource]:
     """Refuses callers without a role where roles are enabled, and no callers elsewhere."""
     if scope.everywhere:
-        yield SelectedWorkloads(around.root_namespace).policy(SECURITY, "AuthorizationPolicy", f"{name}-roles-only", {})
+        yield SelectedWorkloads(workloads.root_namespace).policy(
+            SECURITY, "AuthorizationPolicy", f"{name}-roles-only", {}
+        )
     for place in scope.places:
         suffix = "-".join(value for _, value in place.labels)
         what = "no-roles" if scope.everywhere else "roles-only"
@@ -222,12 +222,12 @@ def deny_callers_without_role(name: str, scope: Scope, around: MeshWorkloads) ->
 
 
 def convert_binding(
-    binding: OldResource, role: OldResource | None, scope: Scope, around: MeshWorkloads
+    binding: OldResource, role: OldResource | None, scope: Scope, workloads: MeshWorkloads
 ) -> ConvertedResources:
     """Allows the subjects of a role its operations.
 
     Raises:
-        Cannot: An AuthorizationPolicy does not support a condition, or the role does not exist.
+        NotConvertible: An AuthorizationPolicy does not support a condition, or the role does not exist.
     """
     name, spec = binding.name, binding.spec
     rules = [*((role.spec.get("rules") or ()) if role is not None else ()), *(spec.get("actions") or ())]
@@ -237,7 +237,7 @@ def convert_binding(
     remarks: list[tuple[ConversionEffect, str]] = []
     subjects = [_subject(each) for each in spec.get("subjects") or ()]
     for rule in rules:
-        for wanted, operation, when in _access(rule, binding.namespace, around):
+        for wanted, operation, when in _access(rule, binding.namespace, workloads):
             places = list(dict.fromkeys(scope.within(wanted)))
             if not places:
                 remarks.append(
@@ -278,7 +278,7 @@ def _rules(
 
 
 def _access(
-    rule: Mapping[str, Any], namespace: str, around: MeshWorkloads
+    rule: Mapping[str, Any], namespace: str, workloads: MeshWorkloads
 ) -> Iterator[tuple[SelectedWorkloads, dict[str, Any], list[dict[str, Any]]]]:
     """The operations for each group of workloads, with their conditions."""
     unknown = sorted(rule.keys() - OPERATION.keys() - {"services", "constraints"})
@@ -299,19 +299,19 @@ def _access(
         else:
             raise NotConvertible(f"an AuthorizationPolicy does not support a condition on {key}")
     for host in rule.get("services") or ("*",):
-        place = _of_host(host, namespace, around)
+        place = _of_host(host, namespace, workloads)
         for chosen in product(*labels):
             yield attrs.evolve(place, labels=tuple(sorted({*place.labels, *chosen}))), operation, when
 
 
-def _of_host(host: str, namespace: str, around: MeshWorkloads) -> SelectedWorkloads:
+def _of_host(host: str, namespace: str, workloads: MeshWorkloads) -> SelectedWorkloads:
     """The workloads of ``details.default.svc.cluster.local``; ``*`` means every service of the role's namespace."""
     if host == "*" and namespace:
         return SelectedWorkloads(namespace)
     name, _, rest = host.partition(".")
     if "*" in host:
         raise NotConvertible(f"it refers to services by a pattern: {host}")
-    return around.of_service(name, rest.partition(".")[0] or namespace)
+    return workloads.of_service(name, rest.partition(".")[0] or namespace)
 
 
 def _subject(subject: Mapping[str, Any]) -> tuple[dict[str, Any], list[dict[str, Any]]]:
@@ -345,9 +345,9 @@ class SecurityConverter:
     A resource that cannot be converted is reported as lost, because meshd does not read it.
     """
 
-    def __init__(self, old: Sequence[OldResource], around: MeshWorkloads) -> None:
+    def __init__(self, old: Sequence[OldResource], workloads: MeshWorkloads) -> None:
         self._old = old
-        self._around = around
+        self._workloads = workloads
         self.documents: list[PlainResource] = []
         self.remarks: list[ConversionMessage] = []
 
@@ -355,15 +355,15 @@ class SecurityConverter:
         """Converts all of them."""
         for each in self._old:
             if each.kind in {"Policy", "MeshPolicy"}:
-                namespace = each.namespace if each.kind == "Policy" else self._around.root_namespace
-                self._take(each, partial(convert_policy, each.name, namespace, each.spec, self._around))
+                namespace = each.namespace if each.kind == "Policy" else self._workloads.root_namespace
+                self._convert(each, partial(convert_policy, each.name, namespace, each.spec, self._workloads))
         configs = [each for each in self._old if each.kind in CONFIGS]
         scope: Scope | None = Scope(everywhere=True)
         for each in configs:
             scope = None
             for found in self._scopes(each):
                 scope = found
-                self.documents += deny_callers_without_role(each.name, found, self._around)
+                self.documents += deny_callers_without_role(each.name, found, self._workloads)
         roles = {(each.namespace, each.name): each for each in self._old if each.kind == "ServiceRole"}
         used = set()
         for each in self._old:
@@ -373,29 +373,31 @@ class SecurityConverter:
             role = roles.get((each.namespace, str(reference.get("name") or each.spec.get("role"))))
             used.add(id(role))
             if not configs:
-                self._say(each, ConversionEffect.DIFFERS, NO_CONFIG)
-            self._take(each, partial(convert_binding, each, role, scope, self._around))
+                self._remark(each, ConversionEffect.DIFFERS, NO_CONFIG)
+            self._convert(each, partial(convert_binding, each, role, scope, self._workloads))
         for role in roles.values():
             if id(role) not in used:
-                self._say(role, ConversionEffect.NOTE, "no subject has this role, so it has no effect and is omitted")
+                self._remark(
+                    role, ConversionEffect.NOTE, "no subject has this role, so it has no effect and is omitted"
+                )
 
     def _scopes(self, config: OldResource) -> Iterator[Scope]:
         try:
-            yield scope_of(config.spec, self._around)
-        except NotConvertible as cannot:
-            self._say(config, ConversionEffect.LOST, f"{cannot}; roles are omitted, too")
+            yield scope_of(config.spec, self._workloads)
+        except NotConvertible as reason:
+            self._remark(config, ConversionEffect.LOST, f"{reason}; roles are omitted, too")
 
-    def _take(self, old: OldResource, make: Callable[[], ConvertedResources]) -> None:
+    def _convert(self, old: OldResource, make: Callable[[], ConvertedResources]) -> None:
         try:
-            made = make()
-        except NotConvertible as cannot:
-            self._say(old, ConversionEffect.LOST, str(cannot))
+            converted = make()
+        except NotConvertible as reason:
+            self._remark(old, ConversionEffect.LOST, str(reason))
         except (KeyError, TypeError, AttributeError, ValueError):
-            self._say(old, ConversionEffect.LOST, "it does not match the definition of this kind in Istio 1.4")
+            self._remark(old, ConversionEffect.LOST, "it does not match the definition of this kind in Istio 1.4")
         else:
-            self.documents += made.documents
-            for weight, message in made.remarks:
-                self._say(old, weight, message)
+            self.documents += converted.documents
+            for weight, message in converted.remarks:
+                self._remark(old, weight, message)
 
-    def _say(self, old: OldResource, weight: ConversionEffect, message: str) -> None:
+    def _remark(self, old: OldResource, weight: ConversionEffect, message: str) -> None:
         self.remarks.append(ConversionMessage(weight, old.origin, old.resource, message))

@@ -81,89 +81,98 @@ class MeshWorkloads:
 
 
 def place_of(
-    facts: Iterable[Condition], namespace: str, around: MeshWorkloads
+    conditions: Iterable[Condition], namespace: str, workloads: MeshWorkloads
 ) -> tuple[SelectedWorkloads, tuple[Condition, ...]]:
-    """The workloads from the facts about the server, and the remaining facts.
+    """The workloads from the conditions about the server, and the remaining conditions.
 
     Raises:
-        Cannot: A selector cannot express the facts.
+        NotConvertible: A selector cannot express the conditions.
     """
     labels: dict[str, str] = {}
     rest: list[Condition] = []
     why = ""
-    for fact in facts:
-        name, _, key = fact.attribute.partition("[")
+    for condition in conditions:
+        name, _, key = condition.attribute.partition("[")
         if name == "context.reporter.kind":
             continue
         if not name.startswith("destination.") or name == "destination.port":
-            rest.append(fact)
+            rest.append(condition)
             continue
-        only = fact.values[0] if len(fact.values) == 1 and fact.how is Comparison.EQUAL and fact.holds else None
-        if fact.how is Comparison.THERE and fact.holds:
+        only = (
+            condition.values[0]
+            if len(condition.values) == 1 and condition.comparison is Comparison.EQUAL and condition.holds
+            else None
+        )
+        if condition.comparison is Comparison.PRESENT and condition.holds:
             continue
         if only is None:
-            raise NotConvertible(f"a selector cannot express the condition on {fact.attribute}")
+            raise NotConvertible(f"a selector cannot express the condition on {condition.attribute}")
         if name == "destination.labels":
             labels[key[:-1]] = only
-        elif name == "destination.namespace" and namespace in {only, around.root_namespace}:
+        elif name == "destination.namespace" and namespace in {only, workloads.root_namespace}:
             namespace = only
         elif name in {"destination.service", "destination.service.host", "destination.service.name"}:
             parts = only.split(".")
-            if len(parts) == 1 and namespace == around.root_namespace:
+            if len(parts) == 1 and namespace == workloads.root_namespace:
                 raise NotConvertible(f"it refers to service {only} of every namespace")
-            found = around.of_service(parts[0], parts[1] if len(parts) > 1 else namespace)
+            found = workloads.of_service(parts[0], parts[1] if len(parts) > 1 else namespace)
             labels |= dict(found.labels)
             namespace, why = found.namespace, found.why
         else:
-            raise NotConvertible(f"a selector cannot express the condition on {fact.attribute}")
+            raise NotConvertible(f"a selector cannot express the condition on {condition.attribute}")
     return SelectedWorkloads(namespace, tuple(sorted(labels.items())), why), tuple(rest)
 
 
 def of_callers(
-    facts: tuple[Condition, ...], place: SelectedWorkloads, around: MeshWorkloads
+    conditions: tuple[Condition, ...], place: SelectedWorkloads, workloads: MeshWorkloads
 ) -> tuple[SelectedWorkloads, tuple[Condition, ...]]:
     """Converts labels of callers: to the ingress gateway itself, which knows its own requests, or to service accounts.
 
     Raises:
-        Cannot: The callers have other labels, or the gateway cannot decide the other facts.
+        NotConvertible: The callers have other labels, or the gateway cannot decide the other conditions.
     """
-    labelled = [fact for fact in facts if fact.attribute.startswith("source.labels")]
+    labelled = [condition for condition in conditions if condition.attribute.startswith("source.labels")]
     if not labelled:
-        return place, facts
+        return place, conditions
     key, value = GATEWAY
-    rest = tuple(fact for fact in facts if fact not in labelled)
+    rest = tuple(condition for condition in conditions if condition not in labelled)
     if labelled != [Condition(f"source.labels[{key}]", Comparison.EQUAL, (value,))]:
-        return place, (*rest, _by_account(labelled, around))
-    if place != SelectedWorkloads(around.root_namespace) or any(fact.attribute.startswith("source.") for fact in rest):
+        return place, (*rest, _by_account(labelled, workloads))
+    if place != SelectedWorkloads(workloads.root_namespace) or any(
+        condition.attribute.startswith("source.") for condition in rest
+    ):
         raise NotConvertible(
             "only the called workload can decide it, but it does not know that a caller is the gateway"
         )
-    return SelectedWorkloads(around.root_namespace, (GATEWAY,)), rest
+    return SelectedWorkloads(workloads.root_namespace, (GATEWAY,)), rest
 
 
-def _by_account(labelled: list[Condition], around: MeshWorkloads) -> Condition:
+def _by_account(labelled: list[Condition], workloads: MeshWorkloads) -> Condition:
     """The service accounts of callers with these labels, if no other workloads have the same accounts.
 
     Raises:
-        Cannot: Other workloads have them, or the accounts are unknown.
+        NotConvertible: Other workloads have them, or the accounts are unknown.
     """
-    remedy = (
+    hint = (
         f"it identifies callers by {labelled[0].attribute}, but current policies identify them by "
         "service account: give these workloads their own account"
     )
-    if not any(fact.holds for fact in labelled):
-        raise NotConvertible(remedy)
+    if not any(condition.holds for condition in labelled):
+        raise NotConvertible(hint)
     accounts: dict[str, set[bool]] = {}
-    for pod in around.pods:
+    for pod in workloads.pods:
         account = pod.spec.get("serviceAccountName")
-        among = all((pod.labels.get(fact.attribute[14:-1]) in fact.values) is fact.holds for fact in labelled)
-        if among and (not account or any(fact.how is not Comparison.EQUAL for fact in labelled)):
-            raise NotConvertible(remedy)
+        among = all(
+            (pod.labels.get(condition.attribute[14:-1]) in condition.values) is condition.holds
+            for condition in labelled
+        )
+        if among and (not account or any(condition.comparison is not Comparison.EQUAL for condition in labelled)):
+            raise NotConvertible(hint)
         accounts.setdefault(f"{pod.namespace}/{account or 'default'}", set()).add(among)
     found = tuple(sorted(account for account, among in accounts.items() if True in among))
     shared = [account for account in found if False in accounts[account]]
     if shared:
-        raise NotConvertible(f"{remedy} (other workloads also have {shared[0]})")
+        raise NotConvertible(f"{hint} (other workloads also have {shared[0]})")
     if not found:
-        raise NotConvertible(f"{remedy}, and also pass their Deployments")
+        raise NotConvertible(f"{hint}, and also pass their Deployments")
     return Condition(ACCOUNT, Comparison.EQUAL, found)

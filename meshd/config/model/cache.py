@@ -17,26 +17,24 @@ from typing import Any, Generic, TypeVar
 
 from meshd.protocol.snapshot.diff import MOST_REPLACED, Replaced, replaced
 
-# A result that is computed from many objects, and updated if only few of them changed.
-
-Thing = TypeVar("Thing")
+Item = TypeVar("Item")
 Result = TypeVar("Result")
 
 
-def replace_objects(things: Sequence[Thing], news: Replaced[Thing]) -> tuple[Thing, ...] | None:
+def replace_objects(items: Sequence[Item], replacements: Replaced[Item]) -> tuple[Item, ...] | None:
     """The objects with the new ones in place of the old ones; None if one of the old ones is not there exactly once."""
-    new_ones = {id(old): new for old, new in news}
-    places = list(compress(range(len(things)), map(new_ones.__contains__, map(id, things))))
-    if not len(places) == len(new_ones) == len({id(things[at]) for at in places}):
+    new_ones = {id(old): new for old, new in replacements}
+    places = list(compress(range(len(items)), map(new_ones.__contains__, map(id, items))))
+    if not len(places) == len(new_ones) == len({id(items[at]) for at in places}):
         return None
-    found = list(things)
+    found = list(items)
     for at in places:
         found[at] = new_ones[id(found[at])]
     return tuple(found)
 
 
 def map_reusing_results(
-    before: tuple[Sequence[Thing], Sequence[Result]], after: Sequence[Thing], make: Callable[[Thing], Result]
+    before: tuple[Sequence[Item], Sequence[Result]], after: Sequence[Item], make: Callable[[Item], Result]
 ) -> tuple[Result, ...]:
     """``make`` for each object that has no result in ``before``; ``before`` has the last objects and their results."""
     last, results = before
@@ -49,41 +47,38 @@ def map_reusing_results(
     return tuple(found)
 
 
-class IncrementalResults(Generic[Thing, Result]):
+class IncrementalResults(Generic[Item, Result]):
     """A result and how to update it.
 
     Args:
         make: Computes it from all objects.
-        mend: Computes it from the last result and the replaced objects; returns None if this is not possible.
+        update: Computes it from the last result and the replaced objects; returns None if this is not possible.
     """
 
     def __init__(
         self,
-        make: Callable[[tuple[Thing, ...]], Result],
-        mend: Callable[[Result, Replaced[Thing]], Result | None],
-        last: tuple[tuple[Thing, ...], Result] | None = None,
+        make: Callable[[tuple[Item, ...]], Result],
+        update: Callable[[Result, Replaced[Item]], Result | None],
+        last: tuple[tuple[Item, ...], Result] | None = None,
     ) -> None:
         self._make = make
-        self._mend = mend
+        self._update = update
         # The only mutable state.
         self.last = last
         """The last objects and the last result."""
 
-    def of(self, things: tuple[Thing, ...]) -> Result:
+    def of(self, items: tuple[Item, ...]) -> Result:
         """The result for these objects."""
         found: Result | None = None
         if self.last is not None:
             before, result = self.last
-            news = replaced(before, things)
-            if news is not None and len(news) <= MOST_REPLACED:
-                found = self._mend(result, news) if news else result
+            replacements = replaced(before, items)
+            if replacements is not None and len(replacements) <= MOST_REPLACED:
+                found = self._update(result, replacements) if replacements else result
         if found is None:
-            found = self._make(things)
-        self.last = (things, found)
+            found = self._make(items)
+        self.last = (items, found)
         return found
-
-
-# A cache for results that are computed from some of many objects.
 
 
 class IncrementalCache:
@@ -112,20 +107,20 @@ class IncrementalCache:
         """``function(*arguments)``, or its earlier result for the same objects, which are immutable."""
         # The cache keeps a reference to the object, so no other object can get its identity.
         key = (function, *map(id, arguments))
-        held = self._before.get(key) or (arguments, function(*arguments))
-        self._now[key] = held
-        result: Result = held[1]
+        entry = self._before.get(key) or (arguments, function(*arguments))
+        self._now[key] = entry
+        result: Result = entry[1]
         return result
 
     def each(
-        self, name: str, function: Callable[..., Result], things: Sequence[Any], *arguments: object
+        self, name: str, function: Callable[..., Result], items: Sequence[Any], *arguments: object
     ) -> tuple[Result, ...]:
-        """``function(thing, *arguments)`` for each object, or the earlier result if the list is the same."""
-        asked, last, results = self._lists.get(name, (arguments, (), ()))
-        if asked != arguments:
+        """``function(item, *arguments)`` for each object, or the earlier result if the list is the same."""
+        last_arguments, last, results = self._lists.get(name, (arguments, (), ()))
+        if last_arguments != arguments:
             last = results = ()
-        found = map_reusing_results((last, results), things, lambda each: function(each, *arguments))
-        self._lists[name] = (arguments, things, found)
+        found = map_reusing_results((last, results), items, lambda each: function(each, *arguments))
+        self._lists[name] = (arguments, items, found)
         return found
 
     def part(self, name: str) -> IncrementalCache:
@@ -135,28 +130,28 @@ class IncrementalCache:
     def followed(
         self,
         name: str,
-        make: Callable[[tuple[Thing, ...]], Result],
-        mend: Callable[[Result, Replaced[Thing]], Result | None],
-    ) -> IncrementalResults[Thing, Result]:
+        make: Callable[[tuple[Item, ...]], Result],
+        update: Callable[[Result, Replaced[Item]], Result | None],
+    ) -> IncrementalResults[Item, Result]:
         """A result from all objects that is updated if some of them change; always the same instance for one name."""
         found = self._followed.get(name)
         if found is None:
-            found = self._followed[name] = IncrementalResults(make, mend, self._copied.pop(name, None))
+            found = self._followed[name] = IncrementalResults(make, update, self._copied.pop(name, None))
         return found
 
     def copy(self) -> IncrementalCache:
         """A cache with the same results, for another thread. Each of the two changes by itself."""
-        twin = IncrementalCache()
-        twin._parts = {name: part.copy() for name, part in self._parts.items()}
+        other = IncrementalCache()
+        other._parts = {name: part.copy() for name, part in self._parts.items()}
         # The functions of the results may refer to parts of this cache, so the copy gets its own.
-        twin._copied = self._copied | {name: each.last for name, each in self._followed.items()}
-        twin._lists, twin._order = {**self._lists}, self._order
-        twin._now, twin._before = {**self._now}, {**self._before}
-        return twin
+        other._copied = self._copied | {name: each.last for name, each in self._followed.items()}
+        other._lists, other._order = {**self._lists}, self._order
+        other._now, other._before = {**self._now}, {**self._before}
+        return other
 
-    def in_order(self, things: Iterable[Result], key: Callable[[Result], Any]) -> list[Result]:
+    def in_order(self, items: Iterable[Result], key: Callable[[Result], Any]) -> list[Result]:
         """``sorted``, but fast if nearly all objects were in the last list. Keys must be unique."""
-        now = {id(each): each for each in things}
+        now = {id(each): each for each in items}
         before = self._order
         # Sorting a list that is already sorted compares each element only once.
         found = [each for at, each in before.items() if at in now]

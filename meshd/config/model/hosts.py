@@ -1,4 +1,4 @@
-"""Host names in configuration: short names, wildcards, visibility, and an index to find resources by host. The module also compares names of workloads. Pure.
+"""Host names in configuration: short names, wildcards, visibility, an index by host, and names of workloads. Pure.
 
 Names in configuration are compared without changes of case; the host of a request is in lower case. Source: Istio's
 ``pkg/config/host`` and ``pkg/config/visibility``.
@@ -11,8 +11,6 @@ import re
 from collections.abc import Iterable, Iterator
 from functools import cached_property
 from typing import Final, Generic, TypeVar
-
-# Host names in configuration: short names, wildcards, and visibility.
 
 DOMAIN = "cluster.local"
 """The DNS domain of the mesh's own services."""
@@ -27,7 +25,10 @@ def is_wildcard(host: str) -> bool:
 
 
 def is_ip(host: str) -> bool:
-    """An IPv4 or IPv6 literal."""
+    """Whether a text is an IPv4 or IPv6 address."""
+    if ":" not in host and not host[-1:].isdigit():
+        # Most values are names, and an exception for each of them would take much longer.
+        return False
     try:
         ipaddress.ip_address(host)
     except ValueError:
@@ -149,86 +150,82 @@ def literals(addresses: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(f"[{address}]" if ":" in address else address for address in addresses if is_ip(address))
 
 
-# An index by host that finds matching names without comparing all of them.
-
-Thing = TypeVar("Thing")
+Value = TypeVar("Value")
 
 
-class NameIndex(Generic[Thing]):
+class NameIndex(Generic[Value]):
     """Hosts, exact or with a wildcard, and the value of each. Immutable.
 
     The index finds ``*.example.com`` by its end. It compares other wildcards (``*-v1.example.com``) one by one,
     because there are few.
     """
 
-    def __init__(self, pairs: Iterable[tuple[str, Thing]]) -> None:
-        self._exact: dict[str, list[Thing]] = {}
-        self._below: dict[str, list[tuple[str, Thing]]] = {}
-        self._odd: list[tuple[str, Thing]] = []
-        for host, thing in pairs:
+    def __init__(self, pairs: Iterable[tuple[str, Value]]) -> None:
+        self._exact: dict[str, list[Value]] = {}
+        self._wildcards: dict[str, list[tuple[str, Value]]] = {}
+        self._partial: list[tuple[str, Value]] = []
+        for host, value in pairs:
             if not is_wildcard(host):
-                self._exact.setdefault(host, []).append(thing)
+                self._exact.setdefault(host, []).append(value)
             elif host.startswith("*.") or host == "*":
-                self._below.setdefault(host[2:], []).append((host, thing))
+                self._wildcards.setdefault(host[2:], []).append((host, value))
             else:
-                self._odd.append((host, thing))
+                self._partial.append((host, value))
 
-    def exact(self, host: str) -> list[Thing]:
+    def exact(self, host: str) -> list[Value]:
         """The values of exactly this name."""
         return self._exact.get(host, [])
 
-    def covering(self, host: str) -> Iterator[Thing]:
+    def covering(self, host: str) -> Iterator[Value]:
         """The values whose name or wildcard covers ``host`` completely."""
-        yield from (thing for _, thing in self.covering_names(host))
+        yield from (value for _, value in self.covering_names(host))
 
-    def covering_names(self, host: str) -> Iterator[tuple[str, Thing]]:
+    def covering_names(self, host: str) -> Iterator[tuple[str, Value]]:
         """The same with the names, the longest wildcard first (wildcards of other forms last)."""
         if not is_wildcard(host):
-            yield from ((host, thing) for thing in self.exact(host))
+            yield from ((host, value) for value in self.exact(host))
         end = host
         while end:
             # "*.a.b" covers itself, so the search starts with its own end.
             _, _, end = end.partition(".")
-            yield from self._below.get(end, ())
-        yield from (pair for pair in self._odd if covers(pair[0], host))
+            yield from self._wildcards.get(end, ())
+        yield from (pair for pair in self._partial if covers(pair[0], host))
 
-    def covered(self, pattern: str) -> Iterator[Thing]:
+    def covered(self, pattern: str) -> Iterator[Value]:
         """The values whose name or wildcard ``pattern`` covers."""
         if not is_wildcard(pattern):
             yield from self.exact(pattern)
         elif pattern.startswith("*."):
             yield from self._by_end.get(pattern[2:], ())
         else:
-            yield from (thing for name, thing in self._everything() if covers(pattern, name))
+            yield from (value for name, value in self._everything() if covers(pattern, name))
 
-    def overlapping(self, host: str) -> Iterator[Thing]:
+    def overlapping(self, host: str) -> Iterator[Value]:
         """The values whose name overlaps with ``host``; a value appears once for each of its hosts."""
         if not is_wildcard(host):
             yield from self.covering(host)
             return
-        for name, thing in self.covering_names(host):
+        for name, value in self.covering_names(host):
             if name != host:
-                yield thing
+                yield value
         yield from self.covered(host)
 
     @cached_property
-    def _by_end(self) -> dict[str, list[Thing]]:
+    def _by_end(self) -> dict[str, list[Value]]:
         """All values by each end of their names: "b.c" and "c" for "a.b.c"."""
-        found: dict[str, list[Thing]] = {}
-        for name, thing in self._everything():
+        found: dict[str, list[Value]] = {}
+        for name, value in self._everything():
             end = name
             while end:
                 _, _, end = end.partition(".")
-                found.setdefault(end, []).append(thing)
+                found.setdefault(end, []).append(value)
         return found
 
-    def _everything(self) -> Iterator[tuple[str, Thing]]:
-        yield from ((host, thing) for host, things in self._exact.items() for thing in things)
-        yield from (pair for pairs in self._below.values() for pair in pairs)
-        yield from self._odd
+    def _everything(self) -> Iterator[tuple[str, Value]]:
+        yield from ((host, value) for host, values in self._exact.items() for value in values)
+        yield from (pair for pairs in self._wildcards.values() for pair in pairs)
+        yield from self._partial
 
-
-# Comparison of the names that operators type with the names of workloads and proxies.
 
 _SPIFFE_ID: Final = re.compile(r"spiffe://[^/]+/ns/(?P<namespace>[^/]+)/sa/(?P<account>[^/]+)")
 
@@ -239,11 +236,11 @@ def without_spiffe(name: str) -> str:
     return name if found is None else f"{found['namespace']}/{found['account']}"
 
 
-def matches_workload_name(said: str, name: str, namespace: str, *others: str, service_account: str = "") -> bool:
+def matches_workload_name(typed: str, name: str, namespace: str, *others: str, service_account: str = "") -> bool:
     """Whether a name means this workload.
 
     Args:
-        said: A name, or its beginning up to a hyphen or dot: ``reviews``, ``reviews-v1``. The namespace may be before it
+        typed: A name, or its beginning up to a hyphen or dot: ``reviews``, ``reviews-v1``. The namespace may be before it
             (``default/reviews-v1``) or after it (``reviews.default``, or the full host). Or the SPIFFE ID of its
             service account.
         name: The name of the workload.
@@ -251,9 +248,9 @@ def matches_workload_name(said: str, name: str, namespace: str, *others: str, se
         others: Its other names, such as the name in ``meshd proxy-status``.
         service_account: Its service account. `meshd describe` prints it after the other name.
     """
-    if (identity := without_spiffe(said)) != said:
+    if (identity := without_spiffe(typed)) != typed:
         return identity == f"{namespace}/{service_account}"
-    space, slash, bare = said.rpartition("/")
+    space, slash, bare = typed.rpartition("/")
     bare = bare.partition(".svc.")[0].removesuffix(f".{namespace}")
     if not bare or (slash and space != namespace):
         return False

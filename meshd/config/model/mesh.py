@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from functools import partial
 from itertools import chain
-from typing import Any, Final
+from typing import Any
 
 import attrs
 
@@ -22,7 +22,7 @@ from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.proxies import Gateway, ProxyConfig, Sidecar
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.registry import CORE, GATEWAY_API, INGRESS
-from meshd.config.kinds.security import AuthorizationPolicy, PeerAuthentication, RequestAuthentication
+from meshd.config.kinds.security import DRY_RUN, AuthorizationPolicy, PeerAuthentication, RequestAuthentication
 from meshd.config.kinds.telemetry import Telemetry
 from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.discovery.accounts import RestrictedServiceIndex
@@ -48,45 +48,41 @@ from meshd.config.model.resource import NamedResource, Resource
 from meshd.config.model.routing import delegates, ingress
 from meshd.config.model.routing.delegates import merge_delegates
 from meshd.config.model.secrets import authorities_of
-from meshd.config.model.settings import ROOT_NAMESPACE, config_of
+from meshd.config.model.settings import config_of
 from meshd.config.yaml.document import Document, Key
 from meshd.protocol.snapshot.diff import Replaced
 
-__all__ = ["DRY_RUN", "ROOT_NAMESPACE", "Mesh", "NamedResource"]
-
-DRY_RUN: Final = "istio.io/dry-run"
-
 
 @attrs.define(eq=False)
-class _Sorted:
-    """The documents by kind."""
+class _DocumentIndex:
+    """The documents by kind, the oldest first."""
 
     kinds: dict[str, list[Document]] = attrs.field(factory=dict)
     others: dict[str, list[Document]] = attrs.field(factory=dict)
-    """Whether the group matches; the Gateway of another group is not Istio's."""
-    outside: list[Document] = attrs.field(factory=list)
+    """The kinds of the Gateway API, whose Gateway is not Istio's."""
+    ingresses: list[Document] = attrs.field(factory=list)
     untyped: list[Document] = attrs.field(factory=list)
     """The other documents that are plain data."""
     cluster: dict[str, list[Document]] = attrs.field(factory=lambda: {"Pod": [], "Node": []})
-    joined: set[str] = attrs.field(factory=set)
+    clusters: set[str] = attrs.field(factory=set)
     """The clusters that have documents."""
-    twice: bool = False
+    has_duplicates: bool = False
     """Whether an object exists more than once."""
 
     @classmethod
-    def of(cls, documents: tuple[Document, ...], kept: IncrementalCache) -> _Sorted:
+    def of(cls, documents: tuple[Document, ...], cache: IncrementalCache) -> _DocumentIndex:
         """All documents, the oldest first."""
-        unique = _unique(documents, kept)
-        found = cls(twice=len(unique) < len(documents))
+        unique = _unique(documents, cache)
+        found = cls(has_duplicates=len(unique) < len(documents))
         for document in unique:
             found.add(document)
         return found
 
     def add(self, document: Document) -> None:
         """Add a document to its kind."""
-        self.joined.add(document.cluster)
+        self.clusters.add(document.cluster)
         if document.key.group == INGRESS:
-            self.outside.append(document)
+            self.ingresses.append(document)
         elif (table := self._table(document)) is not None:
             table.setdefault(document.kind, []).append(document)
         else:
@@ -109,12 +105,12 @@ class _Sorted:
             return None
         return self.others if document.key.group == GATEWAY_API else self.kinds
 
-    def mended(self, news: Replaced[Document]) -> _Sorted | None:
+    def updated(self, replacements: Replaced[Document]) -> _DocumentIndex | None:
         """The same with new versions of some objects; None if more may have changed."""
-        if self.twice or any(_place(old) != _place(new) for old, new in news):
+        if self.has_duplicates or any(_place(old) != _place(new) for old, new in replacements):
             return None
         found = attrs.evolve(self, kinds={**self.kinds}, others={**self.others}, cluster={**self.cluster})
-        for old, new in news:
+        for old, new in replacements:
             table = found._table(old)
             if old.key.group == INGRESS or table is None or found._table(new) is not table:
                 return None
@@ -133,7 +129,7 @@ class Mesh:
 
     services: tuple[Service, ...] = ()
     backends: Mapping[tuple[str, str], Backends] = attrs.field(factory=dict, repr=False)
-    """The services by host and namespace."""
+    """The endpoints of each service, by host and namespace."""
     virtual_services: tuple[NamedResource[VirtualService], ...] = ()
     """Routes of delegates are only in the VirtualServices that name them."""
     destination_rules: tuple[NamedResource[DestinationRule], ...] = ()
@@ -151,7 +147,7 @@ class Mesh:
     """The policies of Istio 1.4."""
     workload_identities: tuple[NamedResource[WorkloadIdentity], ...] = ()
     secrets: Mapping[tuple[str, str], Secret] = attrs.field(factory=dict, repr=False)
-    """The Secrets by namespace and name, including ConfigMaps with CA certificates (``tls_secrets.OF_CONFIG_MAP``)."""
+    """The Secrets by namespace and name, including ConfigMaps with CA certificates (``secrets.OF_CONFIG_MAP``)."""
     gateway_secrets: frozenset[tuple[str, str]] = frozenset()
     """The namespaces of proxies, each with the name of a certificate in another namespace that they may use."""
     unwell: Mapping[tuple[str, str], str] = attrs.field(factory=dict, repr=False)
@@ -180,65 +176,67 @@ class Mesh:
 
     @classmethod
     def of(
-        cls, documents: Iterable[Document], kept: IncrementalCache | None = None, *, jwks: str = "", home: str = ""
+        cls, documents: Iterable[Document], cache: IncrementalCache | None = None, *, jwks: str = "", home: str = ""
     ) -> Mesh:
         """Create the mesh from documents.
 
-        The caller decides which version of an object counts (``ingest``). If an object is there twice anyway, the
+        The caller decides which version of an object counts (``documents/merge.py``). If an object is there twice anyway, the
         older one counts, else the one whose content sorts first, so that the order of ``documents`` does not matter.
 
         Args:
             documents: All documents.
-            kept: A cache with parts of earlier meshes. Pass the same one every time.
-            jwks: See the field.
-            home: See the field.
+            cache: A cache with parts of earlier meshes. Pass the same one every time.
+            jwks: The public keys for the tokens of the mesh's own workloads.
+            home: The name of the control plane's cluster.
         """
-        kept = kept or IncrementalCache()
-        kept.turn()
-        found = kept.followed("documents", partial(_Sorted.of, kept=kept), _Sorted.mended).of(tuple(documents))
-        kinds, others, outside = found.kinds, found.others, found.outside
+        cache = cache or IncrementalCache()
+        cache.turn()
+        found = cache.followed("documents", partial(_DocumentIndex.of, cache=cache), _DocumentIndex.updated).of(
+            tuple(documents)
+        )
+        kinds, others, ingresses = found.kinds, found.others, found.ingresses
         config = config_of(kinds.get("ConfigMap", ()))
-        served = _find_services(found, config, home, kept)
-        services = served.services
+        registry = _find_services(found, config, home, cache)
+        services = registry.services
 
-        def owned(kind: str, export_to: tuple[str, ...] = ()) -> tuple[NamedResource[Any], ...]:
-            return kept.each(kind, _owned, kinds.get(kind, ()), export_to)
+        def resources(kind: str, export_to: tuple[str, ...] = ()) -> tuple[NamedResource[Any], ...]:
+            return cache.each(kind, _named_resource, kinds.get(kind, ()), export_to)
 
-        rules = kept.followed("rules", partial(merge_delegates, domain=DOMAIN), delegates.update_merged_delegates).of(
-            owned("VirtualService", config.defaultVirtualServiceExportTo)
+        rules = cache.followed("rules", partial(merge_delegates, domain=DOMAIN), delegates.update_merged_delegates).of(
+            resources("VirtualService", config.defaultVirtualServiceExportTo)
         )
         translated = translate(others, kinds, config, DOMAIN)
-        entrances, doors = ingress.translate(outside, services, config, DOMAIN)
+        ingress_routes, ingress_gateways = ingress.translate(ingresses, services, config, DOMAIN)
         return cls(
             config=config,
-            networks=served.networks,
+            networks=registry.networks,
             home=home,
-            clusters=frozenset(found.joined - {""}),
+            clusters=frozenset(found.clusters - {""}),
             jwks=jwks,
             services=services,
-            backends=served.backends,
-            unwell=served.unwell,
-            virtual_services=_by_age((*rules, *translated.virtual_services, *entrances)),
-            destination_rules=owned("DestinationRule", config.defaultDestinationRuleExportTo),
+            backends=registry.backends,
+            unwell=registry.unwell,
+            virtual_services=_by_age((*rules, *translated.virtual_services, *ingress_routes)),
+            destination_rules=resources("DestinationRule", config.defaultDestinationRuleExportTo),
             backend_tls=translated.backend_tls,
-            gateways=_by_age((*owned("Gateway"), *translated.gateways, *doors)),
-            sidecars=owned("Sidecar"),
-            peer_authentications=owned("PeerAuthentication"),
-            authorization_policies=owned("AuthorizationPolicy"),
-            request_authentications=owned("RequestAuthentication"),
-            extensions=tuple(each for kind in POLICY_KINDS for each in owned(kind.name)),
+            gateways=_by_age((*resources("Gateway"), *translated.gateways, *ingress_gateways)),
+            sidecars=resources("Sidecar"),
+            peer_authentications=resources("PeerAuthentication"),
+            authorization_policies=resources("AuthorizationPolicy"),
+            request_authentications=resources("RequestAuthentication"),
+            extensions=tuple(each for kind in POLICY_KINDS for each in resources(kind.name)),
             closures=found.closures(config),
-            mixer=Mixer.of({kind: owned(kind) for kind in OF_MIXER if kind in kinds}),
-            workload_identities=owned("WorkloadIdentity"),
-            proxy_configs=owned("ProxyConfig"),
-            telemetries=owned("Telemetry"),
+            mixer=Mixer.of({kind: resources(kind) for kind in OF_MIXER if kind in kinds}),
+            workload_identities=resources("WorkloadIdentity"),
+            proxy_configs=resources("ProxyConfig"),
+            telemetries=resources("Telemetry"),
             gateway_secrets=translated.secrets,
             secrets=authorities_of(kinds.get("ConfigMap", ()))
             | {(each.namespace, each.name): each.resource for each in kinds.get("Secret", ())},
-            workload_groups=served.groups,
-            guards=served.guards,
-            serving=served.serving,
-            by_host=served.by_host,
+            workload_groups=registry.groups,
+            guards=registry.guards,
+            serving=registry.serving,
+            by_host=registry.by_host,
         )
 
     @property
@@ -262,29 +260,29 @@ class Mesh:
         return tuple(service for service in found if service is not None)
 
 
-def _find_services(found: _Sorted, config: MeshConfig, home: str, kept: IncrementalCache) -> ServiceRegistry:
+def _find_services(found: _DocumentIndex, config: MeshConfig, home: str, cache: IncrementalCache) -> ServiceRegistry:
     """The services; computed again only if a document changed from which services are created."""
     tables = (found.kinds, found.cluster)
-    concerned = chain.from_iterable(table.get(kind, ()) for kind in OF_SERVICES for table in tables)
+    inputs = chain.from_iterable(table.get(kind, ()) for kind in OF_SERVICES for table in tables)
     # These Gateways of the Gateway API may be entries into networks; no other documents have this kind.
     gateways = found.others.get("Gateway", ())
-    services = kept.followed("services", partial(_served, kept.part("services")), update_workload_addresses)
-    return services.of((config, home, *concerned, *gateways))
+    services = cache.followed("services", partial(_build_registry, cache.part("services")), update_workload_addresses)
+    return services.of((config, home, *inputs, *gateways))
 
 
-def _served(kept: IncrementalCache, made_of: tuple[Any, ...]) -> ServiceRegistry:
-    config, home, *documents = made_of
-    return build_service_registry(config, home, kept, *documents)
+def _build_registry(cache: IncrementalCache, inputs: tuple[Any, ...]) -> ServiceRegistry:
+    config, home, *documents = inputs
+    return build_service_registry(config, home, cache, *documents)
 
 
-def _unique(documents: Iterable[Document], kept: IncrementalCache) -> list[Document]:
+def _unique(documents: Iterable[Document], cache: IncrementalCache) -> list[Document]:
     found: dict[Key, Document] = {}
     for document in documents:
         key = document.key
         other = found.get(key)
         if other is None or _rank(document) < _rank(other):
             found[key] = document
-    return kept.in_order(found.values(), lambda each: (each.seniority, each.kind, each.key.group))
+    return cache.in_order(found.values(), lambda each: (each.seniority, each.kind, each.key.group))
 
 
 def _rank(document: Document) -> tuple[Any, ...]:
@@ -292,7 +290,7 @@ def _rank(document: Document) -> tuple[Any, ...]:
     return (document.seniority, document.api_version, repr(document.resource), labels)
 
 
-def _owned(document: Document, export_to: tuple[str, ...]) -> NamedResource[Any]:
+def _named_resource(document: Document, export_to: tuple[str, ...]) -> NamedResource[Any]:
     return NamedResource(
         document.kind,
         document.namespace,

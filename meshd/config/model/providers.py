@@ -10,6 +10,7 @@ import json
 from collections.abc import Iterator
 from typing import Final
 
+from meshd.config.kinds.fields import thaw
 from meshd.config.kinds.mesh.providers import (
     EnvoyExternalAuthorizationGrpcProvider,
     EnvoyExternalAuthorizationHttpProvider,
@@ -23,8 +24,6 @@ from meshd.errors import ConfigError
 from meshd.policy.headers.edits import check_operations
 from meshd.protocol.snapshot.matches import HeaderOperations
 from meshd.protocol.snapshot.root import AccessLog
-
-# Checks of the external authorizers that AuthorizationPolicies with action CUSTOM use.
 
 Authorizer = EnvoyExternalAuthorizationHttpProvider | EnvoyExternalAuthorizationGrpcProvider
 
@@ -109,9 +108,6 @@ def unusable_provider_reason(mesh: Mesh, names: frozenset[str]) -> str:
     return ""
 
 
-# The services that filters call.
-
-
 def find_service(mesh: Mesh, name: str, port: int, namespace: str) -> Service:
     """The service that a policy names. If several namespaces have it, that of the policy's own namespace counts.
 
@@ -128,8 +124,6 @@ def find_service(mesh: Mesh, name: str, port: int, namespace: str) -> Service:
     return found[0]
 
 
-# Conversion of the log formats of providers to those of the proxies.
-
 PEERS: Final = ("upstream_peer", "downstream_peer")
 """The filter states that access log services can get; by default all of them."""
 
@@ -138,7 +132,7 @@ def layout_of(form: LogFormat | None) -> AccessLog:
     """The ``logFormat`` of a provider; Istio's default format if it has none."""
     if form is None or form.labels is None:
         return AccessLog(layout=(form.text if form is not None else "") or "")
-    return AccessLog(encoding="JSON", layout=json.dumps(_plain(form.labels)) if form.labels else "")
+    return AccessLog(encoding="JSON", layout=json.dumps(thaw(form.labels)) if form.labels else "")
 
 
 def attributes_of(form: LogFormat | None) -> tuple[tuple[str, str], ...]:
@@ -146,13 +140,6 @@ def attributes_of(form: LogFormat | None) -> tuple[tuple[str, str], ...]:
     if form is None or form.labels is None:
         return ()
     return tuple(
-        (name, value if isinstance(value, str) else json.dumps(_plain(value)).replace("%", "%%"))
+        (name, value if isinstance(value, str) else json.dumps(thaw(value)).replace("%", "%%"))
         for name, value in sorted(form.labels.items())
     )
-
-
-def _plain(value: object) -> object:
-    """Frozen plain data as JSON."""
-    if hasattr(value, "items"):
-        return {key: _plain(each) for key, each in value.items()}
-    return [_plain(each) for each in value] if isinstance(value, list | tuple) else value

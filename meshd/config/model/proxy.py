@@ -21,8 +21,6 @@ from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.formats import FORMAT
 from meshd.protocol.snapshot.root import Probe
 
-# The proxy for which a configuration is compiled, from its certificate and registration.
-
 GATEWAY: Final = "gateway"
 
 PROXY_PORTS = frozenset({15000, 15001, 15006, 15021, 15090})
@@ -95,8 +93,6 @@ def peer_of(labels: Mapping[str, str], *, workload: str, namespace: str, princip
         principal=principal,
     )
 
-
-# WorkloadGroups: settings for the sidecars that belong to them.
 
 GROUP: Final = "istio.io/autoRegistrationGroup"
 """Annotation of a registered workload: its group."""

@@ -19,8 +19,6 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.resource import NamedResource
 from meshd.config.yaml.document import Document
 
-# The settings of the whole mesh, from the ConfigMap ``istio``.
-
 ROOT_NAMESPACE: Final = "istio-system"
 """The default root namespace. It contains the mesh's configuration, and its policies apply to the whole mesh."""
 
@@ -40,33 +38,30 @@ def settings_of(maps: Iterable[Document]) -> ConfigMap:
     return next(own, ConfigMap())
 
 
-# The settings of one proxy: ``defaultConfig`` with the changes of ProxyConfigs.
-
-
 def settings_for(
-    scope: ProxyAttributes, config: MeshConfig, others: Iterable[NamedResource[ProxyConfig]]
+    scope: ProxyAttributes, config: MeshConfig, proxy_configs: Iterable[NamedResource[ProxyConfig]]
 ) -> MeshConfig:
     """The mesh's settings for one proxy.
 
     Args:
         scope: The proxy.
         config: The settings of the mesh.
-        others: All ProxyConfigs, the oldest first. Their ``environmentVariables`` have the name ``proxyMetadata`` in
+        proxy_configs: All ProxyConfigs, the oldest first. Their ``environmentVariables`` have the name ``proxyMetadata`` in
             ``defaultConfig``.
     """
-    concerning = tuple(_concerning(scope, config.rootNamespace, tuple(others)))
-    if not any(each.environmentVariables or each.concurrency is not None for each in concerning):
+    applicable = tuple(_applicable(scope, config.rootNamespace, tuple(proxy_configs)))
+    if not any(each.environmentVariables or each.concurrency is not None for each in applicable):
         return config
     metadata, concurrency = dict(config.defaultConfig.proxyMetadata), config.defaultConfig.concurrency
-    for each in concerning:
+    for each in applicable:
         metadata |= each.environmentVariables
         concurrency = concurrency if each.concurrency is None else each.concurrency
     proxies = attrs.evolve(config.defaultConfig, proxyMetadata=Map(metadata), concurrency=concurrency)
     return attrs.evolve(config, defaultConfig=proxies)
 
 
-def _concerning(
-    scope: ProxyAttributes, root: str, others: tuple[NamedResource[ProxyConfig], ...]
+def _applicable(
+    scope: ProxyAttributes, root: str, proxy_configs: tuple[NamedResource[ProxyConfig], ...]
 ) -> Iterator[ProxyConfig]:
     """The oldest ProxyConfig for the mesh, for the namespace and for the workload.
 
@@ -74,10 +69,10 @@ def _concerning(
     """
     labels = dict(scope.labels)
     for namespace in dict.fromkeys((root, scope.namespace)):
-        yield from _first(each for each in others if each.namespace == namespace and not _selector(each))
+        yield from _first(each for each in proxy_configs if each.namespace == namespace and not _selector(each))
     yield from _first(
         each
-        for each in others
+        for each in proxy_configs
         if each.namespace == scope.namespace and _selector(each) and selects(_selector(each).items(), labels)
     )
 

@@ -32,15 +32,14 @@ from meshd.config.kinds.networking.destination_rule import (
     ZoneAwareLoadBalancerSetting,
 )
 from meshd.config.kinds.problems import FIELD_WITHOUT_EFFECT, LARGE_TABLE, SCHEMA_WARNING, Problem, error, warning
+from meshd.config.model.gateway_api.annotations import CONFIG_MAP
+from meshd.config.model.hosts import is_ip
 from meshd.config.validation import fields, selectors
 from meshd.config.validation.virtual_service import subset_name
 from meshd.config.yaml.document import Document, Path
 
-# Validation of the blocks of a traffic policy: connection pool, outlier detection, client TLS, tunnel.
-
 _SNI = re.compile(r"[A-Za-z0-9._*-]{1,255}")
 _FILES = ("clientCertificate", "privateKey", "caCertificates", "caCrl")
-CONFIG_MAP = "configmap://"
 
 
 def connection_pool(pool: ConnectionPoolSettings, path: Path) -> Iterator[Problem]:
@@ -120,9 +119,9 @@ def client_tls(tls: ClientTLSSettings, path: Path, *, namespace: str, private: b
             (*path, "credentialName"), f"credentialName and {' and '.join(files)} cannot both be given: choose one"
         )
     elif tls.mode is ClientTLSmode.MUTUAL and not tls.credentialName:
-        for name, means in (("clientCertificate", "client certificate"), ("privateKey", "private key")):
+        for name, description in (("clientCertificate", "client certificate"), ("privateKey", "private key")):
             if name not in files:
-                yield error(path, f"MUTUAL needs a {means}: {name} (a file), or credentialName", at_value=False)
+                yield error(path, f"MUTUAL needs a {description}: {name} (a file), or credentialName", at_value=False)
     if not own:
         why = (
             "ISTIO_MUTUAL uses the certificate of the workload" if tls.mode is ClientTLSmode.ISTIO_MUTUAL else "no TLS"
@@ -164,7 +163,7 @@ def tunnel(settings: TunnelSettings, path: Path) -> Iterator[Problem]:
     """Istio's rules for TunnelSettings."""
     if settings.protocol not in ("", "CONNECT", "POST"):
         yield error((*path, "protocol"), f'"{settings.protocol}" is not a protocol for tunnels: CONNECT or POST')
-    if not fields.is_address(settings.targetHost):
+    if not is_ip(settings.targetHost):
         yield from fields.fqdn(settings.targetHost, (*path, "targetHost"))
     yield from fields.port(settings.targetPort, (*path, "targetPort"))
 
@@ -199,8 +198,7 @@ def load_balancer(settings: LoadBalancerSettings, path: Path, *, ejects: bool) -
         ejects: Whether the policy has outlier detection, which failover needs.
     """
     given = [name for name in ("simple", "consistentHash", "backendUtilization") if getattr(settings, name) is not None]
-    if len(given) > 1:
-        yield error(path, f"{' and '.join(given)} cannot both be given: choose one", at_value=False)
+    yield from fields.at_most_one(given, path)
     if settings.backendUtilization is not None:
         yield from _backend_utilization(settings, path)
     if settings.consistentHash is not None:
@@ -221,15 +219,15 @@ def load_balancer(settings: LoadBalancerSettings, path: Path, *, ejects: bool) -
 
 
 def _backend_utilization(settings: LoadBalancerSettings, path: Path) -> Iterator[Problem]:
-    said, here = settings.backendUtilization, (*path, "backendUtilization")
-    assert said is not None
+    utilization, here = settings.backendUtilization, (*path, "backendUtilization")
+    assert utilization is not None
     for name in ("weightStabilizationPeriod", "weightExpirationPeriod", "weightUpdatePeriod"):
-        period = getattr(said, name)
+        period = getattr(utilization, name)
         if period is not None and period < 0:
             yield error((*here, name), "the time must not be negative")
-    if said.weightUpdatePeriod is not None and 0 <= said.weightUpdatePeriod < SHORTEST_UPDATE:
+    if utilization.weightUpdatePeriod is not None and 0 <= utilization.weightUpdatePeriod < SHORTEST_UPDATE:
         yield warning((*here, "weightUpdatePeriod"), "the minimum is 100ms, so proxies use 100ms")
-    for index, name in enumerate(said.metricNamesForComputingUtilization):
+    for index, name in enumerate(utilization.metricNamesForComputingUtilization):
         if not name:
             yield error((*here, "metricNamesForComputingUtilization", index), "the name of the metric is empty")
     unused = {
@@ -255,8 +253,7 @@ def _warmup(warmup: WarmupConfiguration, path: Path) -> Iterator[Problem]:
 
 def _consistent_hash(settings: ConsistentHashLB, path: Path) -> Iterator[Problem]:
     hashed = [name for name in _HASHED if getattr(settings, name) is not None]
-    if len(hashed) > 1:
-        yield error(path, f"{' and '.join(hashed)} cannot both be given: choose one", at_value=False)
+    yield from fields.at_most_one(hashed, path)
     if settings.httpCookie is not None and not settings.httpCookie.name:
         yield error((*path, "httpCookie", "name"), "the cookie's name is empty")
     if settings.httpCookie is not None:
@@ -271,10 +268,10 @@ def _consistent_hash(settings: ConsistentHashLB, path: Path) -> Iterator[Problem
             yield error(here, f"minimumRingSize and {algorithms[0]} cannot both be given: choose one")
     if settings.maglev is not None:
         yield from _table(settings.maglev.tableSize or 0, (*path, "maglev", "tableSize"))
-    yield from _slow(settings, path)
+    yield from _large_table_warnings(settings, path)
 
 
-def _slow(settings: ConsistentHashLB, path: Path) -> Iterator[Problem]:
+def _large_table_warnings(settings: ConsistentHashLB, path: Path) -> Iterator[Problem]:
     sizes = {
         ("maglev", "tableSize"): settings.maglev.tableSize if settings.maglev is not None else None,
         ("ringHash", "minimumRingSize"): settings.ringHash.minimumRingSize if settings.ringHash is not None else None,
@@ -397,7 +394,7 @@ MOST_PORTS = 4096
 
 
 @attrs.frozen
-class _Rule:
+class _RuleContext:
     """Properties of the rule that the checks of its blocks need."""
 
     namespace: str
@@ -410,13 +407,15 @@ def validate(document: Document) -> Iterator[Problem]:
     rule: DestinationRule = document.resource
     path: Path = ("spec",)
     yield from fields.wildcard_host(rule.host, (*path, "host"))
-    about = _Rule(document.namespace, rule.workloadSelector is not None and bool(rule.workloadSelector.matchLabels))
+    context = _RuleContext(
+        document.namespace, rule.workloadSelector is not None and bool(rule.workloadSelector.matchLabels)
+    )
     if rule.trafficPolicy is not None:
-        yield from _policy(rule.trafficPolicy, (*path, "trafficPolicy"), about)
+        yield from _policy(rule.trafficPolicy, (*path, "trafficPolicy"), context)
     seen: set[str] = set()
     for index, subset in enumerate(rule.subsets):
         here = (*path, "subsets", index)
-        yield from _subset(subset, here, about)
+        yield from _subset(subset, here, context)
         if subset.name in seen:
             yield error((*here, "name"), f'the subset "{subset.name}" is here twice: use a different name for each')
         seen.add(subset.name)
@@ -426,14 +425,14 @@ def validate(document: Document) -> Iterator[Problem]:
         yield from selectors.private_export(rule.exportTo, (*path, "exportTo"), document.namespace)
 
 
-def _subset(subset: Subset, path: Path, about: _Rule) -> Iterator[Problem]:
+def _subset(subset: Subset, path: Path, context: _RuleContext) -> Iterator[Problem]:
     yield from subset_name(subset.name, (*path, "name"))
     yield from fields.labels(subset.labels, (*path, "labels"))
     if subset.trafficPolicy is not None:
-        yield from _within(_policy(subset.trafficPolicy, (*path, "trafficPolicy"), about))
+        yield from _soften_warnings(_policy(subset.trafficPolicy, (*path, "trafficPolicy"), context))
 
 
-def _within(problems: Iterable[Problem]) -> Iterator[Problem]:
+def _soften_warnings(problems: Iterable[Problem]) -> Iterator[Problem]:
     """Findings about an unwise policy.
 
     Istio reports them only for the whole host; meshd also reports them for its parts.
@@ -442,20 +441,20 @@ def _within(problems: Iterable[Problem]) -> Iterator[Problem]:
         yield from fields.as_warnings((problem,)) if problem.code == SCHEMA_WARNING else (problem,)
 
 
-def _policy(policy: TrafficPolicy, path: Path, about: _Rule) -> Iterator[Problem]:
+def _policy(policy: TrafficPolicy, path: Path, context: _RuleContext) -> Iterator[Problem]:
     if policy == TrafficPolicy():
         yield error(path, "the traffic policy is empty: it needs at least one field", at_value=False)
-    yield from _blocks(policy, path, about)
+    yield from _blocks(policy, path, context)
     if policy.tunnel is not None and policy.proxyProtocol is not None:
         yield error(path, "tunnel and proxyProtocol cannot both be given: choose one", at_value=False)
     if policy.tunnel is not None:
         yield from tunnel(policy.tunnel, (*path, "tunnel"))
     if policy.retryBudget is not None:
         yield from retry_budget(policy.retryBudget, (*path, "retryBudget"))
-    yield from _ports(policy.portLevelSettings, (*path, "portLevelSettings"), about)
+    yield from _ports(policy.portLevelSettings, (*path, "portLevelSettings"), context)
 
 
-def _ports(policies: tuple[PortTrafficPolicy, ...], path: Path, about: _Rule) -> Iterator[Problem]:
+def _ports(policies: tuple[PortTrafficPolicy, ...], path: Path, context: _RuleContext) -> Iterator[Problem]:
     if len(policies) > MOST_PORTS:
         yield error(path, f"more than {MOST_PORTS} ports", at_value=False)
     seen: set[int] = set()
@@ -476,10 +475,10 @@ def _ports(policies: tuple[PortTrafficPolicy, ...], path: Path, about: _Rule) ->
             seen.add(settings.port.number)
         if settings == PortTrafficPolicy(port=settings.port):
             yield error(here, "the policy of the port is empty: it needs at least one field", at_value=False)
-        yield from _within(_blocks(settings, here, about))
+        yield from _soften_warnings(_blocks(settings, here, context))
 
 
-def _blocks(policy: TrafficPolicy | PortTrafficPolicy, path: Path, about: _Rule) -> Iterator[Problem]:
+def _blocks(policy: TrafficPolicy | PortTrafficPolicy, path: Path, context: _RuleContext) -> Iterator[Problem]:
     if policy.outlierDetection is not None:
         yield from outlier_detection(policy.outlierDetection, (*path, "outlierDetection"))
     if policy.connectionPool is not None:
@@ -488,4 +487,4 @@ def _blocks(policy: TrafficPolicy | PortTrafficPolicy, path: Path, about: _Rule)
         ejects = policy.outlierDetection is not None
         yield from load_balancer(policy.loadBalancer, (*path, "loadBalancer"), ejects=ejects)
     if policy.tls is not None:
-        yield from client_tls(policy.tls, (*path, "tls"), namespace=about.namespace, private=about.private)
+        yield from client_tls(policy.tls, (*path, "tls"), namespace=context.namespace, private=context.private)

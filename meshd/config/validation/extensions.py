@@ -14,11 +14,9 @@ from urllib.parse import urlsplit
 from meshd.config.kinds.fields import LabelsSelector, Map, PolicyTargetReference, WorkloadSelector, look_up
 from meshd.config.kinds.problems import FIELD_WITHOUT_EFFECT, Problem, error, warning
 from meshd.config.validation import fields, selectors
-from meshd.config.validation.fields import Anything, Choice, Fields, Items, Shape, Text, Texts, Whole, conform
 from meshd.config.validation.services import labels_selector
+from meshd.config.validation.shapes import Anything, Choice, Fields, Items, Shape, Text, Texts, Whole, conform
 from meshd.config.yaml.document import Document, Path
-
-# Validation of a single WasmPlugin or TrafficExtension.
 
 _SCHEME: Final = re.compile(r"[A-Za-z][-+.A-Za-z0-9]*")
 """RFC 3986."""
@@ -88,14 +86,14 @@ SCHEMES = ("", "http", "https", "oci", "file")
 
 def validate_wasm_plugin(document: Document) -> Iterator[Problem]:
     """Istio's rules for a WasmPlugin."""
-    yield from _whole(document, WASM_PLUGIN)
+    yield from _common_fields(document, WASM_PLUGIN)
     yield from _wasm(document.resource.get("spec"), ("spec",))
 
 
 def validate_traffic_extension(document: Document) -> Iterator[Problem]:
     """Istio's rules for a TrafficExtension."""
     spec = document.resource.get("spec")
-    yield from _whole(document, TRAFFIC_EXTENSION)
+    yield from _common_fields(document, TRAFFIC_EXTENSION)
     given = [name for name in ("wasm", "lua") if look_up(spec, name) is not None]
     if len(given) != 1:
         yield error(
@@ -104,7 +102,7 @@ def validate_traffic_extension(document: Document) -> Iterator[Problem]:
     yield from _wasm(look_up(spec, "wasm"), ("spec", "wasm"))
 
 
-def _whole(document: Document, shape: Fields) -> Iterator[Problem]:
+def _common_fields(document: Document, shape: Fields) -> Iterator[Problem]:
     for name in document.resource.content:
         if name != "spec":
             yield error((name,), "unknown field: all fields belong under spec", at_value=False)
@@ -301,8 +299,7 @@ def _objects(patch: Map[str, Any], match: Map[str, Any], path: Path) -> Iterator
     """The match must belong to the patched part."""
     waypoint = match.get("context") == "WAYPOINT"
     given = [name for name in ("listener", "routeConfiguration", "cluster", "waypoint") if match.get(name) is not None]
-    if len(given) > 1:
-        yield error(path, f"{' and '.join(given)} cannot both be given: choose one", at_value=False)
+    yield from fields.at_most_one(given, path)
     if waypoint != ("waypoint" in given):
         yield error(path, "waypoint and context: WAYPOINT belong together: set both or neither", at_value=False)
     wanted = _OBJECTS.get(str(patch.get("applyTo")))
@@ -312,24 +309,24 @@ def _objects(patch: Map[str, Any], match: Map[str, Any], path: Path) -> Iterator
 
 
 def _listener_filter(apply_to: Any, match: Map[str, Any], path: Path) -> Iterator[Problem]:
-    one = look_up(match, "listener", "filterChain", "filter")
-    if one is None or apply_to not in _LISTENER_CLASS:
+    network_filter = look_up(match, "listener", "filterChain", "filter")
+    if network_filter is None or apply_to not in _LISTENER_CLASS:
         return
     if apply_to in ("LISTENER", "FILTER_CHAIN"):
         yield warning(path, f"applyTo {apply_to} ignores filters: this match has no effect")
-    if not look_up(one, "name"):
+    if not look_up(network_filter, "name"):
         yield error(path, "the name of the filter to match is missing", at_value=False)
-    sub = look_up(one, "subFilter")
+    sub = look_up(network_filter, "subFilter")
     if sub is None:
         return
     here = (*path, "subFilter")
     if apply_to != "HTTP_FILTER":
         yield error(here, "a subFilter needs applyTo HTTP_FILTER", at_value=False)
-    elif look_up(one, "name") not in _CONNECTION_MANAGERS:
+    elif look_up(network_filter, "name") not in _CONNECTION_MANAGERS:
         yield error(here, f"only {_CONNECTION_MANAGERS[0]} has subFilters: match that filter", at_value=False)
     elif not look_up(sub, "name"):
         yield error(here, "the name of the subFilter to match is missing", at_value=False)
-    if look_up(one, "name") == _CONNECTION_MANAGERS[1]:
+    if look_up(network_filter, "name") == _CONNECTION_MANAGERS[1]:
         yield warning(
             (*path, "name"),
             f"this is the old name of the filter: write {_CONNECTION_MANAGERS[0]}",

@@ -2,10 +2,6 @@
 
 Each check yields the problems of one value at one path, and nothing if the value is valid. Source of the rules:
 Istio's ``pkg/config/validation`` and ``pkg/config/protocol``.
-
-A shape describes the allowed values, as the schema of a CustomResourceDefinition does; ``conform`` reports the
-differences. The module of a kind checks the rules that a shape cannot express (such as two fields that exclude each
-other).
 """
 
 from __future__ import annotations
@@ -13,20 +9,17 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, TypeAlias
 
 import attrs
 
-from meshd.config.kinds.conversion import describe, suggestion
-from meshd.config.kinds.fields import Duration, Map, Percent, StringMatch
+from meshd.config.kinds.fields import Duration, Percent, StringMatch
 from meshd.config.kinds.problems import FIELD_WITHOUT_EFFECT, Level, Problem, error, warning
+from meshd.config.model.hosts import is_ip
 from meshd.config.yaml.document import Path
 from meshd.durations import format_duration
 from meshd.errors import ConfigError, ProtocolError
 from meshd.net.http.validation import check_authority
 from meshd.protocol.snapshot.regex import full_match, substitute
-
-# Checks of single values that several kinds share.
 
 LABEL = re.compile(r"[a-zA-Z0-9](?:[-a-zA-Z0-9]{0,61}[a-zA-Z0-9])?")
 """One part of a DNS name (RFC 1123)."""
@@ -59,6 +52,12 @@ def as_warnings(problems: Iterable[Problem]) -> Iterator[Problem]:
     """The same finding as a warning, for values that Istio accepts."""
     for problem in problems:
         yield attrs.evolve(problem, level=Level.WARNING, code=FIELD_WITHOUT_EFFECT)
+
+
+def at_most_one(given: list[str], path: Path) -> Iterator[Problem]:
+    """Fields that exclude each other; ``given`` are the names of those that are set."""
+    if len(given) > 1:
+        yield error(path, f"{' and '.join(given)} cannot both be given: choose one", at_value=False)
 
 
 def known_curves(names: tuple[str, ...]) -> tuple[str, ...]:
@@ -120,7 +119,7 @@ def fqdn(name: str, path: Path, *, whole: str = "") -> Iterator[Problem]:
                 yield error(path, f'"{shown}" is not a domain name{_why_not_host(shown, label)}')
                 return
         if labels[-1].isdecimal() and not name.endswith("."):
-            why = "an IP address is not allowed here" if is_address(shown) else "its last part is a number"
+            why = "an IP address is not allowed here" if is_ip(shown) else "its last part is a number"
             yield error(path, f'"{shown}" is not a domain name: {why}')
 
 
@@ -164,7 +163,7 @@ def is_partial_wildcard(name: str) -> bool:
 
 def host_or_address(name: str, path: Path) -> Iterator[Problem]:
     """A wildcard host or an IP address."""
-    if not is_address(name):
+    if not is_ip(name):
         yield from wildcard_host(name, path)
 
 
@@ -192,7 +191,7 @@ def scoped_host(text: str, path: Path, *, sidecar: bool = False) -> Iterator[Pro
 
 def _long_host(name: str, path: Path, *, sidecar: bool) -> Iterator[Problem]:
     """``*`` or a name with a dot. A Sidecar does not accept IP addresses."""
-    if not sidecar and is_address(name):
+    if not sidecar and is_ip(name):
         return
     if name != "*" and "." not in name:
         yield error(
@@ -203,19 +202,6 @@ def _long_host(name: str, path: Path, *, sidecar: bool) -> Iterator[Problem]:
         yield error(path, f'partial wildcard "{name}" not allowed: "*" must replace whole parts of a name')
         return
     yield from wildcard_host(name, path)
-
-
-def is_address(text: str) -> bool:
-    """Whether it is an IP address."""
-    if (
-        ":" not in text and not text[-1:].isdigit()
-    ):  # Most values are names. An exception for each of them would take more time than the other checks.
-        return False
-    try:
-        ipaddress.ip_address(text)
-    except ValueError:
-        return False
-    return True
 
 
 def subnet(text: str, path: Path) -> Iterator[Problem]:
@@ -288,8 +274,7 @@ def string_match(match: StringMatch | None, path: Path, *, empty_prefix: bool = 
     if match is None:
         return
     given = [name for name in ("exact", "prefix", "regex") if getattr(match, name) is not None]
-    if len(given) > 1:
-        yield error(path, f"{' and '.join(given)} cannot both be given: choose one", at_value=False)
+    yield from at_most_one(given, path)
     if match.prefix == "" and not empty_prefix:
         yield error((*path, "prefix"), "the prefix is empty: write {} to match any value")
     if match.regex == "":
@@ -361,135 +346,6 @@ def socket_path(address: str, path: Path) -> Iterator[Problem]:
         yield error(path, f'"{address}" is not an absolute socket path')
     elif place.endswith("/"):
         yield error(path, f'"{address}" is a directory: write the path of the socket')
-
-
-# Shapes of plain data, for kinds that have no class of their own.
-
-
-@attrs.frozen
-class Text:
-    """Text of limited length; with a ``pattern`` it must have this form, and ``form`` describes it."""
-
-    least: int = 0
-    most: int = 1 << 20
-    pattern: str = ""
-    form: str = ""
-
-
-@attrs.frozen
-class Choice:
-    """One of several words."""
-
-    words: tuple[str, ...]
-
-
-@attrs.frozen
-class Whole:
-    """A whole number."""
-
-    least: int = -(2**31)
-    most: int = 2**31 - 1
-
-
-@attrs.frozen
-class Anything:
-    """A mapping with any content (protobuf's ``Struct``)."""
-
-
-@attrs.frozen
-class Items:
-    """A list. ``unique`` names a field whose value must be different in each item."""
-
-    item: Shape
-    most: int = 1 << 16
-    unique: str = ""
-
-
-@attrs.frozen
-class Texts:
-    """A mapping from names to text."""
-
-    value: Text = Text()
-    most: int = 1 << 16
-
-
-@attrs.frozen
-class Fields:
-    """A mapping with these fields and no others."""
-
-    known: Mapping[str, Shape]
-    required: tuple[str, ...] = ()
-
-
-Shape: TypeAlias = "Text | Choice | Whole | Anything | Items | Texts | Fields"
-
-
-def conform(value: Any, shape: Shape, path: Path) -> Iterator[Problem]:
-    """Errors for the differences between frozen plain data and a shape."""
-    match shape:
-        case Text():
-            yield from _text(value, shape, path)
-        case Choice():
-            if value not in shape.words:
-                yield error(path, f"{describe(value)} is not one of {', '.join(shape.words)}")
-        case Whole():
-            if not isinstance(value, int) or isinstance(value, bool):
-                yield error(path, f"expected a whole number, found {describe(value)}")
-            elif not shape.least <= value <= shape.most:
-                yield error(path, f"{value} is out of range: {shape.least} to {shape.most}")
-        case Items():
-            yield from _items(value, shape, path)
-        case Anything() | Texts() | Fields() if not isinstance(value, Map):
-            found = "a list" if isinstance(value, tuple) else describe(value)
-            yield error(path, f"expected a mapping, found {found}")
-        case Texts():
-            if len(value) > shape.most:
-                yield error(path, f"more than {shape.most} entries", at_value=False)
-            for key, each in value.items():
-                yield from _text(each, shape.value, (*path, key))
-        case Fields():
-            yield from _fields(value, shape, path)
-
-
-def _text(value: Any, shape: Text, path: Path) -> Iterator[Problem]:
-    if not isinstance(value, str):
-        found = "a list" if isinstance(value, tuple) else "a mapping" if isinstance(value, Map) else describe(value)
-        yield error(path, f"expected text, found {found}")
-    elif len(value) < shape.least:
-        yield error(path, "the text is empty")
-    elif len(value) > shape.most:
-        yield error(path, f"the text has {len(value)} characters, but the limit is {shape.most}")
-    elif shape.pattern and re.fullmatch(shape.pattern, value) is None:
-        yield error(path, f'"{value[:80]}" is not {shape.form}')
-
-
-def _items(value: Any, shape: Items, path: Path) -> Iterator[Problem]:
-    if not isinstance(value, tuple):
-        yield error(path, f"expected a list, found {'a mapping' if isinstance(value, Map) else describe(value)}")
-        return
-    if len(value) > shape.most:
-        yield error(path, f"more than {shape.most} items", at_value=False)
-    seen: set[Any] = set()
-    for index, each in enumerate(value):
-        here = (*path, index)
-        yield from conform(each, shape.item, here)
-        if shape.unique and isinstance(each, Map):
-            own = each.get(shape.unique)
-            if own in seen:
-                yield error((*here, shape.unique), f'"{own}" is here twice')
-            seen.add(own)
-
-
-def _fields(value: Map[str, Any], shape: Fields, path: Path) -> Iterator[Problem]:
-    for name in shape.required:
-        if value.get(name) is None:
-            yield error(path, f'the field "{name}" is missing: it needs to be set', at_value=False)
-    for name, each in value.items():
-        here = (*path, name)
-        if name not in shape.known:
-            yield error(here, f"unknown field{suggestion(name, shape.known)}", at_value=False)
-        elif each is not None:
-            yield from conform(each, shape.known[name], here)
 
 
 # The protocols of ports, with their names in documents.

@@ -62,12 +62,11 @@ from meshd.config.model.gateway_api.tls import (
     TERMINATE_MODE,
     authorities_name,
 )
+from meshd.config.model.hosts import is_ip
 from meshd.config.validation import fields
+from meshd.config.validation.gateway import CIPHER_SUITES as KNOWN_SUITES
 from meshd.config.validation.gateway_fields import HOST, gateway_host, validate_values
-from meshd.config.validation.proxies import CIPHER_SUITES as KNOWN_SUITES
 from meshd.config.yaml.document import Document, Path
-
-# Rules of the Gateway API for listeners and for the Gateways that have them.
 
 WITHOUT_HOSTS: Final = frozenset({"TCP", "UDP"})
 
@@ -84,7 +83,7 @@ def validate_gateway(document: Document) -> Iterator[Problem]:
         yield from _frontends(gateway.tls, ("spec", "tls", "frontend"))
 
 
-def validate_set(document: Document) -> Iterator[Problem]:
+def validate_listener_set(document: Document) -> Iterator[Problem]:
     """A ListenerSet."""
     listener_set: ListenerSet = document.resource
     yield from _listeners(listener_set.listeners)
@@ -105,10 +104,10 @@ def _listeners(listeners: Sequence[Listener]) -> Iterator[Problem]:
                 (*path, "name"), f'another listener has the name "{listener.name}" too: use a different name for each'
             )
         names.add(listener.name)
-        what = (listener.port, listener.protocol, listener.hostname or "")
-        if what in seen:
-            yield error(path, f"listener {seen[what]} has the same port, protocol and hostname: change one of them")
-        seen.setdefault(what, index)
+        identity = (listener.port, listener.protocol, listener.hostname or "")
+        if identity in seen:
+            yield error(path, f"listener {seen[identity]} has the same port, protocol and hostname: change one of them")
+        seen.setdefault(identity, index)
 
 
 def _listener(listener: Listener, path: Path) -> Iterator[Problem]:
@@ -136,8 +135,8 @@ def _listener(listener: Listener, path: Path) -> Iterator[Problem]:
             yield error((*path, "tls"), message)
     elif listener.tls is None:
         # The Gateway API allows an HTTPS listener without TLS settings, so that ListenerSets can provide them.
-        say = warning if listener.protocol == "HTTPS" else error
-        yield say(
+        report = warning if listener.protocol == "HTTPS" else error
+        yield report(
             path,
             f"a listener with protocol {listener.protocol} needs tls: without it, meshd does not open the listener",
         )
@@ -147,11 +146,11 @@ def _listener(listener: Listener, path: Path) -> Iterator[Problem]:
 
 def _kinds(listener: Listener, path: Path) -> Iterator[Problem]:
     """Kinds of routes that a listener can never accept."""
-    able, asked = route_kinds(listener), listener.allowedRoutes.kinds
-    strange = [index for index, each in enumerate(asked) if each.group != GROUP or each.kind not in able]
-    for index in strange:
-        message = f"{listener.protocol} listeners accept {' and '.join(sorted(able))}, but not {asked[index].kind}"
-        if len(strange) == len(asked):
+    possible, asked = route_kinds(listener), listener.allowedRoutes.kinds
+    unsupported = [index for index, each in enumerate(asked) if each.group != GROUP or each.kind not in possible]
+    for index in unsupported:
+        message = f"{listener.protocol} listeners accept {' and '.join(sorted(possible))}, but not {asked[index].kind}"
+        if len(unsupported) == len(asked):
             message += ": so it accepts no routes at all"
         yield warning((*path, index), message)
 
@@ -174,8 +173,8 @@ def _tls(listener: Listener, tls: ListenerTLSConfig, path: Path) -> Iterator[Pro
             message = f'proxies do not support the cipher suite "{each.strip()}" and ignore it'
             yield warning((*path, "options", CIPHER_SUITES), message)
     if tls.mode is TLSMode.TERMINATE and not tls.certificateRefs and asked not in OWN_MODES:
-        say = warning if tls.options else error
-        yield say(path, "without certificateRefs the listener has no certificate, so all TLS connections fail")
+        report = warning if tls.options else error
+        yield report(path, "without certificateRefs the listener has no certificate, so all TLS connections fail")
 
 
 def _frontends(tls: GatewayTLSConfig, path: Path) -> Iterator[Problem]:
@@ -269,19 +268,21 @@ PATH: Final = re.compile(r"/[!-:<-~]{0,1023}")
 """The characters of a cookie's ``Path``: no semicolon, no space."""
 
 
-def session_persistence(said: SessionPersistence, path: Path) -> Iterator[Problem]:
+def session_persistence(session: SessionPersistence, path: Path) -> Iterator[Problem]:
     """The rules of the Gateway API's definitions, and names that are valid in headers."""
-    if said.type is SessionPersistenceType.HEADER:
-        unfit = [name for name in ("cookie", "cookieConfig") if getattr(said, name) is not None]
+    if session.type is SessionPersistenceType.HEADER:
+        unfit = [name for name in ("cookie", "cookieConfig") if getattr(session, name) is not None]
     else:
-        unfit = ["header"] if said.header is not None else []
+        unfit = ["header"] if session.header is not None else []
     for name in unfit:
-        yield error((*path, name), f"sessions by {said.type.value.lower()} do not have this field: remove it")
-    if said.header is not None and not TOKEN.fullmatch(said.header.name):
-        yield error((*path, "header", "name"), f'"{said.header.name}" is not a valid header name: {NAME}')
-    if said.sessionName and not TOKEN.fullmatch(said.sessionName):
-        yield error((*path, "sessionName"), f'"{said.sessionName}" is not a valid name for a cookie or header: {NAME}')
-    for field, cookie in (("cookie", said.cookie), ("cookieConfig", said.cookieConfig)):
+        yield error((*path, name), f"sessions by {session.type.value.lower()} do not have this field: remove it")
+    if session.header is not None and not TOKEN.fullmatch(session.header.name):
+        yield error((*path, "header", "name"), f'"{session.header.name}" is not a valid header name: {NAME}')
+    if session.sessionName and not TOKEN.fullmatch(session.sessionName):
+        yield error(
+            (*path, "sessionName"), f'"{session.sessionName}" is not a valid name for a cookie or header: {NAME}'
+        )
+    for field, cookie in (("cookie", session.cookie), ("cookieConfig", session.cookieConfig)):
         if cookie is None:
             continue
         here = (*path, field)
@@ -289,7 +290,7 @@ def session_persistence(said: SessionPersistence, path: Path) -> Iterator[Proble
             yield error((*here, "name"), f'"{cookie.name}" is not a valid cookie name: {NAME}')
         if cookie.path and not PATH.fullmatch(cookie.path):
             yield error((*here, "path"), f'"{cookie.path}" is not a valid cookie path: it must begin with a slash')
-        if cookie.lifetimeType is CookieLifetimeType.PERMANENT and not said.absoluteTimeout:
+        if cookie.lifetimeType is CookieLifetimeType.PERMANENT and not session.absoluteTimeout:
             yield error(here, "a permanent cookie needs absoluteTimeout, which is its lifetime", at_value=False)
 
 
@@ -329,7 +330,7 @@ def validate_route(document: Document) -> Iterator[Problem]:
             yield from _http_rule(rule, path)
 
 
-def validate_stream(document: Document) -> Iterator[Problem]:
+def validate_stream_route(document: Document) -> Iterator[Problem]:
     """A TLSRoute or a TCPRoute."""
     route: TLSRoute | TCPRoute = document.resource
     yield from _parents(route.parentRefs)
@@ -342,7 +343,7 @@ def validate_stream(document: Document) -> Iterator[Problem]:
         )
     for index, name in enumerate(route.hostnames if isinstance(route, TLSRoute) else ()):
         here: Path = ("spec", "hostnames", index)
-        if fields.is_address(name):
+        if is_ip(name):
             yield error(
                 here,
                 f"TLS clients send no address as server name, so {name} never matches: write a host name, or remove it",
@@ -465,8 +466,13 @@ def _http_rule(rule: HTTPRouteRule, path: Path) -> Iterator[Problem]:
             yield from fields.regex(match.path.value, here)
         elif not match.path.value.startswith("/"):
             yield error(here, "every path begins with a slash, so this never matches")
-    times = rule.timeouts
-    if times is not None and times.request and times.backendRequest and times.backendRequest > times.request:
+    timeouts = rule.timeouts
+    if (
+        timeouts is not None
+        and timeouts.request
+        and timeouts.backendRequest
+        and timeouts.backendRequest > timeouts.request
+    ):
         message = (
             "the timeout of one attempt cannot be longer than that of the request: make it at most timeouts.request"
         )
@@ -482,7 +488,9 @@ def _modifier(modifier: HTTPPathModifier, path: Path, *, prefixes: bool) -> Iter
         yield error(path, "this needs matches of type PathPrefix only, so that there is a prefix to replace")
 
 
-def _whole(rules: Callable[[Document], Iterator[Problem]] | None = None) -> Callable[[Document], Iterator[Problem]]:
+def _with_value_checks(
+    rules: Callable[[Document], Iterator[Problem]] | None = None,
+) -> Callable[[Document], Iterator[Problem]]:
     """The rules of a kind, after the rules for its single values."""
 
     def validate(document: Document) -> Iterator[Problem]:
@@ -494,13 +502,13 @@ def _whole(rules: Callable[[Document], Iterator[Problem]] | None = None) -> Call
 
 
 VALIDATORS: Final[dict[type, Callable[[Document], Iterator[Problem]]]] = {
-    HTTPRoute: _whole(validate_route),
-    GRPCRoute: _whole(validate_route),
-    TLSRoute: _whole(validate_stream),
-    TCPRoute: _whole(validate_stream),
-    BackendTLSPolicy: _whole(validate),
-    Gateway: _whole(validate_gateway),
-    GatewayClass: _whole(),
-    ListenerSet: _whole(validate_set),
-    ReferenceGrant: _whole(),
+    HTTPRoute: _with_value_checks(validate_route),
+    GRPCRoute: _with_value_checks(validate_route),
+    TLSRoute: _with_value_checks(validate_stream_route),
+    TCPRoute: _with_value_checks(validate_stream_route),
+    BackendTLSPolicy: _with_value_checks(validate),
+    Gateway: _with_value_checks(validate_gateway),
+    GatewayClass: _with_value_checks(),
+    ListenerSet: _with_value_checks(validate_listener_set),
+    ReferenceGrant: _with_value_checks(),
 }

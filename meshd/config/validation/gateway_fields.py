@@ -36,8 +36,9 @@ from meshd.config.kinds.gateway_api.routes import (
     TLSRouteRule,
 )
 from meshd.config.kinds.problems import Problem, error, warning
+from meshd.config.model.hosts import is_ip
 from meshd.config.validation import fields
-from meshd.config.validation.fields import Anything, Choice, Fields, Items, Text, Whole, conform
+from meshd.config.validation.shapes import Anything, Choice, Fields, Items, Text, Whole, conform
 from meshd.config.yaml.document import Path
 
 _LABEL: Final = r"[a-z0-9](?:[-a-z0-9]*[a-z0-9])?"
@@ -94,7 +95,7 @@ _GRPC_METHOD: Final = re.compile(r"[A-Za-z_][A-Za-z_0-9]*")
 
 def validate_values(resource: Any, path: Path = ("spec",)) -> Iterator[Problem]:
     """Errors for all values of a resource that the definitions of the Gateway API reject."""
-    own = _OWN.get(type(resource))
+    own = _CLASS_RULES.get(type(resource))
     if own is not None:
         yield from own(resource, path)
     for field in resource.__attrs_attrs__:
@@ -113,9 +114,8 @@ def validate_values(resource: Any, path: Path = ("spec",)) -> Iterator[Problem]:
                     yield from validate_values(each, (*path, name, index))
         elif hasattr(value, "__attrs_attrs__"):
             yield from validate_values(value, (*path, name))
-        elif (
-            name == "port" and type(resource) is not Listener
-        ):  # The hostname of a listener is checked together with the listener.
+        elif name == "port" and type(resource) is not Listener:
+            # The port of a listener is checked together with the listener.
             yield from fields.port(value, (*path, name))
 
 
@@ -125,7 +125,7 @@ def gateway_host(name: str, path: Path) -> Iterator[Problem]:
     The definitions also accept an address, which never matches.
     """
     plain = name.removeprefix("*.")
-    if fields.is_address(plain):
+    if is_ip(plain):
         yield warning(path, f"{name} is an address: it never matches, because clients send host names")
         return
     wrong = next(fields.wildcard_host(name, path), None)
@@ -135,7 +135,7 @@ def gateway_host(name: str, path: Path) -> Iterator[Problem]:
         yield error(path, f'"{name}" is not a valid host: use lower-case letters, and "*" only for whole first parts')
 
 
-def _once(values: Iterable[str], path: Path, what: str) -> Iterator[Problem]:
+def _unique(values: Iterable[str], path: Path, what: str) -> Iterator[Problem]:
     seen: set[str] = set()
     for index, value in enumerate(values):
         if value in seen:
@@ -144,9 +144,9 @@ def _once(values: Iterable[str], path: Path, what: str) -> Iterator[Problem]:
 
 
 def _match(match: HTTPRouteMatch | GRPCRouteMatch, path: Path) -> Iterator[Problem]:
-    yield from _once((each.name for each in match.headers), (*path, "headers"), "the header")
+    yield from _unique((each.name for each in match.headers), (*path, "headers"), "the header")
     if isinstance(match, HTTPRouteMatch):
-        yield from _once((each.name for each in match.queryParams), (*path, "queryParams"), "the parameter")
+        yield from _unique((each.name for each in match.queryParams), (*path, "queryParams"), "the parameter")
 
 
 def _named(pair: HTTPHeader | HTTPHeaderMatch | HTTPQueryParamMatch, path: Path) -> Iterator[Problem]:
@@ -159,9 +159,9 @@ def _named(pair: HTTPHeader | HTTPHeaderMatch | HTTPQueryParamMatch, path: Path)
 
 
 def _edits(edits: HTTPHeaderFilter, path: Path) -> Iterator[Problem]:
-    yield from _once((each.name for each in edits.set), (*path, "set"), "the header")
-    yield from _once((each.name for each in edits.add), (*path, "add"), "the header")
-    yield from _once(edits.remove, (*path, "remove"), "the header")
+    yield from _unique((each.name for each in edits.set), (*path, "set"), "the header")
+    yield from _unique((each.name for each in edits.add), (*path, "add"), "the header")
+    yield from _unique(edits.remove, (*path, "remove"), "the header")
 
 
 def _path(match: HTTPPathMatch, path: Path) -> Iterator[Problem]:
@@ -233,16 +233,16 @@ _EXTERNAL_AUTH: Final = Fields(
 )
 
 
-def _filter(its: HTTPRouteFilter, path: Path) -> Iterator[Problem]:
-    if its.externalAuth is not None:
-        yield from conform(its.externalAuth, _EXTERNAL_AUTH, (*path, "externalAuth"))
+def _filter(route_filter: HTTPRouteFilter, path: Path) -> Iterator[Problem]:
+    if route_filter.externalAuth is not None:
+        yield from conform(route_filter.externalAuth, _EXTERNAL_AUTH, (*path, "externalAuth"))
 
 
-def _class(its: GatewayClass, path: Path) -> Iterator[Problem]:
-    yield from _CONTROLLER.check(its.controllerName, (*path, "controllerName"))
+def _class(gateway_class: GatewayClass, path: Path) -> Iterator[Problem]:
+    yield from _CONTROLLER.check(gateway_class.controllerName, (*path, "controllerName"))
 
 
-_OWN: Final[dict[type, Callable[[Any, Path], Iterator[Problem]]]] = {
+_CLASS_RULES: Final[dict[type, Callable[[Any, Path], Iterator[Problem]]]] = {
     GRPCMethodMatch: _method,
     GRPCRouteMatch: _match,
     GatewayAddress: _address,

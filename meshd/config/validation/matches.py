@@ -9,15 +9,13 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Sequence
 
-from meshd.config.kinds.networking.virtual_service import HeaderOperations, Headers, HTTPMatchRequest
+from meshd.config.kinds.networking.virtual_service import Headers, HTTPMatchRequest
 from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, FIELD_WITHOUT_EFFECT, Level, Problem, error, warning
 from meshd.config.validation import fields
 from meshd.config.yaml.document import Path
 from meshd.errors import ConfigError
 from meshd.policy.headers.edits import check_operations
-from meshd.protocol.snapshot.matches import HeaderOperations as Edits
-
-# Validation of the match of an HTTP route, and of the names of gateways.
+from meshd.protocol.snapshot.matches import HeaderOperations
 
 CLAIM_PREFIX = "@request.auth.claims"
 _CLAIM = re.compile(re.escape(CLAIM_PREFIX) + r"(?:\..+|(?:\[[^\[\]]+\])+)")
@@ -71,8 +69,8 @@ def _match_header_name(name: str, path: Path) -> Iterator[Problem]:
     if is_claim(name):
         return  # IST0149 checks whether another document verifies tokens.
     if name in _OF_THE_REQUEST_LINE:
-        remedy = _OF_THE_REQUEST_LINE[name]
-        yield warning(path, f"meshd does not match {name} as a header: write {remedy}", code=FIELD_NOT_SUPPORTED)
+        hint = _OF_THE_REQUEST_LINE[name]
+        yield warning(path, f"meshd does not match {name} as a header: write {hint}", code=FIELD_NOT_SUPPORTED)
     else:
         yield from fields.header_name(name, path)
 
@@ -97,8 +95,6 @@ def gateway_names(names: Sequence[str], path: Path) -> Iterator[Problem]:
                 yield error(here, f'"{plain}" is not a valid gateway name')
 
 
-# Validation of header operations of routes and destinations.
-
 _HOST_NAMES = (":authority", "host")
 
 
@@ -107,7 +103,7 @@ def headers(block: Headers | None, path: Path) -> Iterator[Problem]:
     if block is None:
         return
     for side in ("request", "response"):
-        operations: HeaderOperations | None = getattr(block, side)
+        operations = getattr(block, side)
         if operations is None:
             continue
         for verb in ("set", "add"):
@@ -144,7 +140,9 @@ def _edit(side: str, verb: str, name: str, value: str, path: Path) -> Iterator[P
         yield from fields.authority(value, path)
     edit = ((name, value),)
     try:
-        check_operations(Edits(set=edit) if verb == "set" else Edits(add=edit), request=side == "request")
+        check_operations(
+            HeaderOperations(set=edit) if verb == "set" else HeaderOperations(add=edit), request=side == "request"
+        )
     except ConfigError as caught:
         if reason := why_not_format(value):
             yield error(path, f'the header value configuration "{value}" is invalid: {reason}')

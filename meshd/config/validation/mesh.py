@@ -17,6 +17,7 @@ from meshd.config.kinds.mesh.proxy_config import PrivateKeyProvider, ProxyConfig
 from meshd.config.kinds.networking.proxies import ProxyConfig as ProxyConfigResource
 from meshd.config.kinds.networking.virtual_service import HTTPRetry
 from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, FIELD_WITHOUT_EFFECT, Problem, error, warning
+from meshd.config.model.hosts import is_ip
 from meshd.config.model.providers import PEERS, attributes_of, authorizer_of, layout_of, mistakes
 from meshd.config.validation import fields, selectors
 from meshd.config.validation.destination_rule import (
@@ -57,7 +58,7 @@ def mesh_config(mesh: MeshConfig, path: Path, namespace: str) -> Iterator[Proble
         yield from fields.port(mesh.proxyHttpPort, (*path, "proxyHttpPort"))
     if mesh.accessLogFormat:
         form = AccessLog(encoding=mesh.accessLogEncoding.value, layout=mesh.accessLogFormat)
-        yield from _line(form, path, "accessLogFormat")
+        yield from _log_format(form, path, "accessLogFormat")
     yield from fields.duration(mesh.connectTimeout, (*path, "connectTimeout"))
     if mesh.connectTimeout > LONGEST_CONNECT:
         yield error((*path, "connectTimeout"), "a connect timeout of more than an hour has no use")
@@ -182,7 +183,7 @@ def _address(text: str, path: Path) -> Iterator[Problem]:
         yield error(path, f'"{text}" has no port: write HOST:PORT')
         return
     yield from fields.port_text(port, path)
-    if not fields.is_address(plain):
+    if not is_ip(plain):
         yield from fields.fqdn(plain, path)
 
 
@@ -225,33 +226,33 @@ def _providers(providers: Sequence[ExtensionProvider], path: Path) -> Iterator[P
     for index, provider in enumerate(providers):
         here = (*path, index)
         if not provider.name:
-            yield _useless(here, "the provider has no name, so no policy can use it")
+            yield _no_effect(here, "the provider has no name, so no policy can use it")
         elif provider.name in seen:
-            counts = (
+            effect = (
                 "the later one counts" if authorizer_of(provider) is None else "policies that name it deny all requests"
             )
-            yield _useless((*here, "name"), f'the provider "{provider.name}" is here twice: {counts}')
+            yield _no_effect((*here, "name"), f'the provider "{provider.name}" is here twice: {effect}')
         seen.add(provider.name)
         given = [kind for kind in kinds if getattr(provider, kind) is not None]
         if len(given) != 1:
-            yield _useless(here, f"exactly one kind of provider is needed, not {' and '.join(given) or 'none'}")
+            yield _no_effect(here, f"exactly one kind of provider is needed, not {' and '.join(given) or 'none'}")
         for kind in given:
             if kind in _REMOTE:
                 yield from _remote(kind, getattr(provider, kind).service, getattr(provider, kind).port, here)
         if provider.envoyFileAccessLog is not None:
-            yield from _line(layout_of(provider.envoyFileAccessLog.logFormat), (*here, "envoyFileAccessLog"))
+            yield from _log_format(layout_of(provider.envoyFileAccessLog.logFormat), (*here, "envoyFileAccessLog"))
         yield from _collected_logs(provider, here)
         authorizer = authorizer_of(provider)
         if authorizer is not None:
             kind = "envoyExtAuthzGrpc" if provider.envoyExtAuthzHttp is None else "envoyExtAuthzHttp"
             for name, why in mistakes(authorizer):
-                yield _useless(
+                yield _no_effect(
                     (*here, kind, name),
                     f"{why}; until you correct it, policies that use this provider deny all requests",
                 )
 
 
-def _line(form: AccessLog, path: Path, field: str = "logFormat") -> Iterator[Problem]:
+def _log_format(form: AccessLog, path: Path, field: str = "logFormat") -> Iterator[Problem]:
     fault = log_format_error(form)
     if not fault:
         return
@@ -265,7 +266,7 @@ def _collected_logs(provider: ExtensionProvider, path: Path) -> Iterator[Problem
     """The data for access log services."""
     if (otel := provider.envoyOtelAls) is not None and otel.logFormat is not None:
         here = (*path, "envoyOtelAls")
-        yield from _line(AccessLog(layout=otel.logFormat.text or ""), here)
+        yield from _log_format(AccessLog(layout=otel.logFormat.text or ""), here)
         for name, form in attributes_of(otel.logFormat):
             if fault := log_format_error(AccessLog(layout=form)):
                 why = f"{fault}; logs do not contain it"
@@ -281,15 +282,17 @@ def _collected_logs(provider: ExtensionProvider, path: Path) -> Iterator[Problem
 def _remote(kind: str, service: str, port: int, path: Path) -> Iterator[Problem]:
     """``[namespace/]host`` and a port."""
     space, slash, host = service.rpartition("/")
-    named = [] if kind in _COLLECTORS and fields.is_address(host) else fields.fqdn(host, ())
+    named = [] if kind in _COLLECTORS and is_ip(host) else fields.fqdn(host, ())
     found = [*named, *fields.port(port, ())]
     if slash:
         found += fields.namespace(space, ())
     if found:
-        yield _useless((*path, kind), f'"{service}" with port {port} is not a service and its port: {found[0].message}')
+        yield _no_effect(
+            (*path, kind), f'"{service}" with port {port} is not a service and its port: {found[0].message}'
+        )
 
 
-def _useless(path: Path, message: str) -> Problem:
+def _no_effect(path: Path, message: str) -> Problem:
     return warning(path, message, code=FIELD_WITHOUT_EFFECT)
 
 
@@ -312,7 +315,7 @@ def mesh_networks(networks: MeshNetworks, path: Path) -> Iterator[Problem]:
 def _gateway(gateway: IstioNetworkGateway, path: Path) -> Iterator[Problem]:
     if gateway.registryServiceName is not None:
         yield from fields.fqdn(gateway.registryServiceName, (*path, "registryServiceName"))
-    if gateway.address is not None and not fields.is_address(gateway.address):
+    if gateway.address is not None and not is_ip(gateway.address):
         yield from fields.fqdn(gateway.address, (*path, "address"))
     yield from fields.port(gateway.port, (*path, "port"))
 
@@ -331,10 +334,12 @@ def validate_proxy_config(document: Document) -> Iterator[Problem]:
     for name, value in config.environmentVariables.items():
         here = (*path, "environmentVariables", name)
         if not name:
-            yield warning(here, "the name of the variable is empty", code="MD0005")
+            yield warning(here, "the name of the variable is empty", code=FIELD_WITHOUT_EFFECT)
         if len(value) > LONGEST_VARIABLE:
             yield error(here, f"the value is longer than {LONGEST_VARIABLE}")
     if config.image is not None and config.image.imageType not in IMAGE_TYPES:
         yield warning(
-            (*path, "image", "imageType"), f'"{config.image.imageType}" is not one of Istio\'s images', code="MD0005"
+            (*path, "image", "imageType"),
+            f'"{config.image.imageType}" is not one of Istio\'s images',
+            code=FIELD_WITHOUT_EFFECT,
         )

@@ -10,13 +10,8 @@ from meshd.config.extensions.registry import MESHD_KINDS
 from meshd.config.kinds.kubernetes import ConfigMap, Endpoints, EndpointSlice, Service
 from meshd.config.kinds.mixer import (
     AdapterInfo,
-    Denier,
     Handler,
     Instance,
-    ListChecker,
-    ListEntry,
-    QuotaInstance,
-    RedisQuota,
     Rule,
     Template,
 )
@@ -24,33 +19,34 @@ from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.entries import ServiceEntry, WorkloadEntry, WorkloadGroup
 from meshd.config.kinds.networking.proxies import Gateway, ProxyConfig, Sidecar
 from meshd.config.kinds.networking.virtual_service import VirtualService
-from meshd.config.kinds.problems import Level, Problem, error
-from meshd.config.kinds.security import AuthorizationPolicy, PeerAuthentication, RequestAuthentication
+from meshd.config.kinds.problems import MOST_ERRORS, Level, Problem, error
+from meshd.config.kinds.security import DRY_RUN, AuthorizationPolicy, PeerAuthentication, RequestAuthentication
 from meshd.config.kinds.telemetry import Telemetry
 from meshd.config.validation import (
     destination_rule,
     extensions,
     fields,
+    gateway,
     gateway_api,
+    kubernetes,
     mesh,
     mixer,
-    proxies,
     security,
     services,
+    sidecar,
     telemetry,
     virtual_service,
 )
-from meshd.config.validation.security import DRY_RUN
 from meshd.config.yaml.document import Document
 
 VALIDATORS: dict[type, Callable[[Document], Iterator[Problem]]] = {
     VirtualService: virtual_service.validate,
     DestinationRule: destination_rule.validate,
-    Gateway: proxies.validate_gateway,
+    Gateway: gateway.validate,
     ServiceEntry: services.validate_service_entry,
     WorkloadEntry: services.validate_workload,
     WorkloadGroup: services.validate_workload_group,
-    Sidecar: proxies.validate_sidecar,
+    Sidecar: sidecar.validate,
     ProxyConfig: mesh.validate_proxy_config,
     PeerAuthentication: security.validate_peer_authentication,
     RequestAuthentication: security.validate_request_authentication,
@@ -59,14 +55,13 @@ VALIDATORS: dict[type, Callable[[Document], Iterator[Problem]]] = {
     Rule: mixer.rule,
     Handler: mixer.handler,
     Instance: mixer.instance,
-    **dict.fromkeys((Denier, ListChecker, ListEntry, QuotaInstance, RedisQuota), mixer.settings),
     **dict.fromkeys(mixer.RULES, mixer.settings),
     Template: mixer.template,
     AdapterInfo: mixer.adapter,
-    Service: services.validate_service,
+    Service: kubernetes.validate_service,
     ConfigMap: mesh.validate,
-    Endpoints: services.validate_endpoints,
-    EndpointSlice: services.validate_endpoint_slice,
+    Endpoints: kubernetes.validate_endpoints,
+    EndpointSlice: kubernetes.validate_endpoint_slice,
     **gateway_api.VALIDATORS,
     **{each.resource: each.problems for each in MESHD_KINDS},
 }
@@ -79,23 +74,20 @@ FOREIGN: dict[tuple[str, str], Callable[[Document], Iterator[Problem]]] = {
 }
 """Kinds of Istio that are kept as plain data, by group and name."""
 
-MOST_PROBLEMS = 100
-"""The maximum number of errors that are reported for one document."""
-
 
 def validate(document: Document, without_certificate: Level | None = Level.ERROR) -> tuple[Problem, ...]:
     """All findings about one document that do not depend on other documents.
 
-    ``without_certificate``: see ``Loader``.
+    ``without_certificate`` is the level of the finding for a server without a certificate; None for no finding.
     """
     found: list[Problem] = []
     if without_certificate is not Level.ERROR and isinstance(document.resource, Gateway):
         if without_certificate is not None:
-            found += proxies.servers_without_certificate(document.resource)
-        document = attrs.evolve(document, resource=proxies.with_any_certificates(document.resource))
+            found += gateway.servers_without_certificate(document.resource)
+        document = attrs.evolve(document, resource=gateway.with_any_certificates(document.resource))
     for problem in _all(document):
         found.append(problem)
-        if len(found) == MOST_PROBLEMS:
+        if len(found) == MOST_ERRORS:
             break
     return tuple(found)
 

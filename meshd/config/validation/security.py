@@ -14,6 +14,7 @@ import attrs
 from meshd.config.kinds.fields import FALSE, TRUE
 from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, FIELD_WITHOUT_EFFECT, Problem, error, warning
 from meshd.config.kinds.security import (
+    DRY_RUN,
     Action,
     AuthorizationPolicy,
     Condition,
@@ -25,13 +26,10 @@ from meshd.config.kinds.security import (
     Rule,
     Source,
 )
-from meshd.config.validation import fields as validation_fields
-from meshd.config.validation import selectors
+from meshd.config.validation import fields, selectors
 from meshd.config.yaml.document import Document, Path
 from meshd.policy.jwt.tokens import rule_token_locations
 from meshd.protocol.snapshot.filters import TokenRule
-
-# Validation of a single PeerAuthentication or RequestAuthentication.
 
 LONGEST_URI = 2048
 MOST_CLAIMS = 64
@@ -50,7 +48,7 @@ def validate_peer_authentication(document: Document) -> Iterator[Problem]:
     if not policy.portLevelMtls and document.has(ports):
         yield error(ports, "portLevelMtls is empty: remove it, or set at least one port", at_value=False)
     for number in policy.portLevelMtls:
-        yield from validation_fields.port_text(number, (*ports, number), at_value=False)
+        yield from fields.port_text(number, (*ports, number), at_value=False)
 
 
 def validate_request_authentication(document: Document) -> Iterator[Problem]:
@@ -111,9 +109,9 @@ def _jwt_rule(rule: JWTRule, path: Path) -> Iterator[Problem]:
         here = (*path, "outputClaimToHeaders", index)
         if not output.claim:
             yield error((*here, "claim"), "the name of the claim is empty")
-        for problem in validation_fields.header_name(output.header, (*here, "header"), plain=True):
+        for problem in fields.header_name(output.header, (*here, "header"), plain=True):
             yield error(problem.path, problem.message)
-    yield from validation_fields.duration(rule.timeout, (*path, "timeout"))
+    yield from fields.duration(rule.timeout, (*path, "timeout"))
 
 
 def _keys(rule: JWTRule, path: Path) -> Iterator[Problem]:
@@ -124,7 +122,7 @@ def _keys(rule: JWTRule, path: Path) -> Iterator[Problem]:
         here = (*path, "jwksUri")
         if len(rule.jwksUri) > LONGEST_URI:
             yield error(here, f"the URL is longer than {LONGEST_URI}")
-        elif reason := _why_not_web(rule.jwksUri):
+        elif reason := _why_not_url(rule.jwksUri):
             yield error(here, f'"{rule.jwksUri}" is not a valid URL for keys: {reason}')
         elif rule.jwksUri.startswith("http://"):
             yield warning(
@@ -136,7 +134,7 @@ def _keys(rule: JWTRule, path: Path) -> Iterator[Problem]:
         yield warning((*path, "jwks"), "it contains a private key, which can sign tokens: write only public keys here")
 
 
-def _why_not_web(text: str) -> str:
+def _why_not_url(text: str) -> str:
     try:
         parts = urlsplit(text)
         parts.port  # noqa: B018  raises when it is not a number within range
@@ -159,9 +157,9 @@ def _why_not_keys(text: str) -> str:
         kind = key.get("kty") if isinstance(key, dict) else None
         if not isinstance(kind, str):
             return 'a key has no "kty"'
-        if kind not in _OF_A_KEY:
-            return f'"{kind}" is not a type of key: {", ".join(_OF_A_KEY)}'
-        missing = [name for name in _OF_A_KEY[kind] if not key.get(name)]
+        if kind not in _KEY_MEMBERS:
+            return f'"{kind}" is not a type of key: {", ".join(_KEY_MEMBERS)}'
+        missing = [name for name in _KEY_MEMBERS[kind] if not key.get(name)]
         if missing:
             return f"a key of type {kind} has no {' and '.join(missing)}"
     return ""
@@ -172,7 +170,7 @@ def _keys_of(text: str) -> Any:
     return value.get("keys", [value]) if isinstance(value, dict) else None
 
 
-_OF_A_KEY: Final = {"RSA": ("n", "e"), "EC": ("crv", "x", "y"), "OKP": ("crv", "x"), "oct": ("k",)}
+_KEY_MEMBERS: Final = {"RSA": ("n", "e"), "EC": ("crv", "x", "y"), "OKP": ("crv", "x"), "oct": ("k",)}
 """The required members of a key, by its type (RFC 7518)."""
 
 
@@ -206,8 +204,6 @@ _UNESCAPED = "letters, digits and -._~!$&'()+,;=:@%"
 _LITERAL = re.compile(r"[A-Za-z0-9\-._~!$&'()+,;=:@%/]*")
 """The characters that are allowed around the operators of a template."""
 
-DRY_RUN = "istio.io/dry-run"
-"""The annotation of a policy in dry-run mode."""
 
 MOST_SERVICE_ACCOUNTS = 16
 LONGEST_SERVICE_ACCOUNT = 320
@@ -267,9 +263,9 @@ def _denies_opaque_ports(rule: Rule) -> bool:
     operations = [each.operation for each in rule.to if each.operation is not None]
     if operations:
         return not any(each.ports or each.notPorts for each in operations)
-    judged = {name for source in sources for name, values in _fields(source).items() if values}
+    used = {name for source in sources for name, values in _values_by_name(source).items() if values}
     # Istio treats trust domains as an HTTP attribute.
-    return bool(sources) and not judged.difference(_RELIES_ON_JWT, _TRUST_DOMAINS)
+    return bool(sources) and not used.difference(_RELIES_ON_JWT, _TRUST_DOMAINS)
 
 
 def _custom(rule: Rule, path: Path) -> Iterator[Problem]:
@@ -305,18 +301,18 @@ def matching(document: Document, rule: Rule, path: Path) -> Iterator[Problem]:
         yield from _condition(condition, (*path, "when", index))
 
 
-def _fields(value: Source | Operation) -> dict[str, tuple[str, ...]]:
+def _values_by_name(value: Source | Operation) -> dict[str, tuple[str, ...]]:
     return {field.name: getattr(value, field.name) for field in attrs.fields(type(value))}
 
 
 def _source(source: Source, path: Path) -> Iterator[Problem]:
-    fields = _fields(source)
-    if not any(fields.values()):
+    values = _values_by_name(source)
+    if not any(values.values()):
         yield error(path, "the source is empty: it needs at least one field", at_value=False)
-    yield from _not_empty(fields, path)
+    yield from _not_empty(values, path)
     for name in _BLOCKS:
-        for index, block in enumerate(fields[name]):
-            yield from validation_fields.subnet(block, (*path, name, index))
+        for index, block in enumerate(values[name]):
+            yield from fields.subnet(block, (*path, name, index))
     if (source.serviceAccounts or source.notServiceAccounts) and (
         source.principals or source.notPrincipals or source.namespaces or source.notNamespaces
     ):
@@ -326,28 +322,28 @@ def _source(source: Source, path: Path) -> Iterator[Problem]:
             at_value=False,
         )
     for name in ("serviceAccounts", "notServiceAccounts"):
-        yield from _service_accounts(fields[name], (*path, name))
+        yield from _service_accounts(values[name], (*path, name))
     for name in _TRUST_DOMAINS:
-        for index, domain in enumerate(fields[name]):
+        for index, domain in enumerate(values[name]):
             yield from _trust_domain(domain, (*path, name, index))
     for name in ("principals", "notPrincipals"):
-        for index, principal in enumerate(fields[name]):
+        for index, principal in enumerate(values[name]):
             if principal.startswith("spiffe://"):
                 yield warning(
                     (*path, name, index),
                     "write principals without spiffe://, because Istio does not match them otherwise",
                     code=FIELD_WITHOUT_EFFECT,
                 )
-            yield from _stars(principal, (*path, name, index))
+            yield from _inner_wildcard(principal, (*path, name, index))
 
 
 def _trust_domain(text: str, path: Path) -> Iterator[Problem]:
     if "/" in text:
         yield error(path, f'"{text}" is not a trust domain: it has no "/"')
-    yield from _one_star(text, path)
+    yield from _one_wildcard(text, path)
 
 
-def _one_star(text: str, path: Path) -> Iterator[Problem]:
+def _one_wildcard(text: str, path: Path) -> Iterator[Problem]:
     """A value that may have one ``*``, at the beginning or at the end."""
     if "*" in text[1:-1] or text.count("*") > 1:
         yield error(path, f'"{text}" may have only one "*", at the beginning or at the end')
@@ -369,26 +365,26 @@ def _service_accounts(accounts: Sequence[str], path: Path) -> Iterator[Problem]:
 
 
 def _operation(operation: Operation, path: Path) -> Iterator[Problem]:
-    fields = _fields(operation)
-    if not any(fields.values()):
+    values = _values_by_name(operation)
+    if not any(values.values()):
         yield error(path, "the operation is empty: it needs at least one field", at_value=False)
-    yield from _not_empty(fields, path)
+    yield from _not_empty(values, path)
     for name in ("ports", "notPorts"):
-        for index, text in enumerate(fields[name]):
+        for index, text in enumerate(values[name]):
             if text:
-                yield from validation_fields.port_text(text, (*path, name, index), least=0)
+                yield from fields.port_text(text, (*path, name, index), least=0)
     for name in ("paths", "notPaths"):
-        for index, text in enumerate(fields[name]):
+        for index, text in enumerate(values[name]):
             yield from _path(text, (*path, name, index))
     for name in ("methods", "notMethods", "hosts", "notHosts"):
-        for index, text in enumerate(fields[name]):
-            yield from _stars(text, (*path, name, index))
+        for index, text in enumerate(values[name]):
+            yield from _inner_wildcard(text, (*path, name, index))
 
 
 def _path(text: str, path: Path) -> Iterator[Problem]:
     """The pattern of a path: exact, ``/a*``, ``*.html``, ``*``, or a template with ``{*}`` and ``{**}``."""
     if _TEMPLATE.search(text) is None:
-        yield from _stars(text, path)
+        yield from _inner_wildcard(text, path)
         if "{" in text or "}" in text:
             yield error(path, f'"{text}" has braces, but they are only for {{*}} (one segment) and {{**}} (the rest)')
     elif reason := _why_not_template(text):
@@ -411,7 +407,7 @@ def _why_not_template(text: str) -> str:
     return ""
 
 
-def _stars(text: str, path: Path) -> Iterator[Problem]:
+def _inner_wildcard(text: str, path: Path) -> Iterator[Problem]:
     if "*" in text[1:-1] or (len(text) > 1 and text.startswith("*") and text.endswith("*")):
         yield warning(
             path,
@@ -420,8 +416,8 @@ def _stars(text: str, path: Path) -> Iterator[Problem]:
         )
 
 
-def _not_empty(fields: dict[str, tuple[str, ...]], path: Path) -> Iterator[Problem]:
-    for name, values in fields.items():
+def _not_empty(values_by_name: dict[str, tuple[str, ...]], path: Path) -> Iterator[Problem]:
+    for name, values in values_by_name.items():
         for index, value in enumerate(values):
             if not value:
                 yield error((*path, name, index), "the value is empty")
@@ -437,7 +433,7 @@ def _condition(condition: Condition, path: Path) -> Iterator[Problem]:
         yield error((*path, "key"), f'"{key}" is not an attribute of a request; known: {known}')
         return
     header = key[len(_HEADER_KEY) : -1] if key.startswith(_HEADER_KEY) else ":path"
-    if header not in _PSEUDO_HEADERS and any(validation_fields.header_name(header, ())):
+    if header not in _PSEUDO_HEADERS and any(fields.header_name(header, ())):
         why = f'requests cannot have a header with the name "{header}"'
         yield warning((*path, "key"), why, code=FIELD_WITHOUT_EFFECT)
     for name in ("values", "notValues"):
@@ -446,11 +442,11 @@ def _condition(condition: Condition, path: Path) -> Iterator[Problem]:
         for index, value in enumerate(getattr(condition, name)):
             here = (*path, name, index)
             if key in _IP_KEYS:
-                yield from validation_fields.subnet(value, here)
+                yield from fields.subnet(value, here)
             elif key == "destination.port":
-                yield from validation_fields.port_text(value, here, least=0)
+                yield from fields.port_text(value, here, least=0)
             elif key == "source.trustDomain":
-                yield from _one_star(value, here)
+                yield from _one_wildcard(value, here)
     if key.startswith("experimental."):
         why = "meshd does not support this attribute: it never matches"
         yield warning((*path, "key"), why, code=FIELD_NOT_SUPPORTED)

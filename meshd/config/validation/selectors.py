@@ -10,6 +10,7 @@ from typing import Protocol
 
 from meshd.config.kinds.fields import PolicyTargetReference, WorkloadSelector
 from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, Problem, error, warning
+from meshd.config.kinds.registry import GATEWAY_API
 from meshd.config.validation import fields
 from meshd.config.yaml.document import Path
 
@@ -17,7 +18,6 @@ LONGEST_LABEL_VALUE = 63
 MOST_LABELS = 4096
 MOST_TARGETS = 16
 
-GATEWAY_API = "gateway.networking.k8s.io"
 TARGETS = (
     (GATEWAY_API, "Gateway"),
     (GATEWAY_API, "GatewayClass"),
@@ -73,8 +73,8 @@ def unsupported_targets(policy: WorkloadPolicy, path: Path) -> Iterator[Problem]
     listed = (((*path, "targetRefs", index), each) for index, each in enumerate(policy.targetRefs))
     for where, reference in (*single, *listed):
         if reference.kind != "Gateway" and (reference.group, reference.kind) in TARGETS:
-            because = f"meshd has no waypoints, and only they apply policies for a {reference.kind}"
-            yield warning(where, f"{because}; use a selector for its workloads", code=FIELD_NOT_SUPPORTED)
+            reason = f"meshd has no waypoints, and only they apply policies for a {reference.kind}"
+            yield warning(where, f"{reason}; use a selector for its workloads", code=FIELD_NOT_SUPPORTED)
 
 
 def target(reference: PolicyTargetReference, path: Path) -> Iterator[Problem]:
@@ -89,8 +89,8 @@ def target(reference: PolicyTargetReference, path: Path) -> Iterator[Problem]:
         yield error((*path, "kind"), f'"{reference.kind}" is not one of {", ".join(TARGET_KINDS)}')
     elif (reference.group, reference.kind) not in TARGETS:
         groups = [group for group, kind in TARGETS if kind == reference.kind and group != "core"]
-        remedy = " or ".join(f'"{group}"' for group in groups)
-        yield error((*path, "group"), f'{reference.kind} is not of the group "{reference.group}": write {remedy}')
+        hint = " or ".join(f'"{group}"' for group in groups)
+        yield error((*path, "group"), f'{reference.kind} is not of the group "{reference.group}": write {hint}')
 
 
 def workload_selector(selector: WorkloadSelector | None, path: Path) -> Iterator[Problem]:
@@ -120,10 +120,10 @@ def export_to(values: Iterable[str], path: Path, own: str, *, none_allowed: bool
     listed = list(values)
     for index, value in enumerate(listed):
         here = (*path, index)
-        meant = own if value == "." else value
-        if meant in seen:
+        namespace = own if value == "." else value
+        if namespace in seen:
             yield error(here, f'"{value}" is here twice')
-        seen.add(meant)
+        seen.add(namespace)
         if value == "~":
             if not none_allowed:
                 yield error(here, '"~" is not allowed here; use "." to restrict it to its own namespace')
@@ -137,8 +137,8 @@ def export_to(values: Iterable[str], path: Path, own: str, *, none_allowed: bool
 
 def private_export(values: Sequence[str], path: Path, own: str) -> Iterator[Problem]:
     """The ``exportTo`` of a resource for workloads of its own namespace."""
-    beyond = [value for value in values if value not in (".", own)]
-    if beyond:
+    others = [value for value in values if value not in (".", own)]
+    if others:
         yield error(
-            path, f'a resource with a workloadSelector applies to its own namespace: write "." instead of "{beyond[0]}"'
+            path, f'a resource with a workloadSelector applies to its own namespace: write "." instead of "{others[0]}"'
         )

@@ -1,7 +1,4 @@
-"""Validates ServiceEntries, WorkloadEntries, WorkloadGroups, and Services and endpoints of Kubernetes. Pure.
-
-Values that Kubernetes rejects but Istio accepts cause a warning. A cluster never has such objects, but files can.
-"""
+"""Validates ServiceEntries, WorkloadEntries and WorkloadGroups. Pure."""
 
 from __future__ import annotations
 
@@ -9,8 +6,6 @@ import re
 from collections.abc import Iterator
 
 from meshd.config.kinds.fields import LabelsSelector
-from meshd.config.kinds.kubernetes import Endpoints, EndpointSlice, Service
-from meshd.config.kinds.kubernetes import ServicePort as KubernetesServicePort
 from meshd.config.kinds.networking.entries import (
     Location,
     ReadinessProbe,
@@ -21,17 +16,16 @@ from meshd.config.kinds.networking.entries import (
     WorkloadGroup,
 )
 from meshd.config.kinds.problems import FIELD_WITHOUT_EFFECT, Problem, error, warning
+from meshd.config.model.hosts import is_ip
 from meshd.config.validation import fields, selectors
 from meshd.config.yaml.document import Document, Path
-
-# Validation of a single WorkloadEntry or WorkloadGroup.
 
 UNIX = "unix://"
 
 _LONGEST = {"address": 256, "network": 2048, "locality": 2048, "serviceAccount": 253}
 """The limits of Istio's schema, in characters."""
 _MOST = {"ports": 128, "labels": 256}
-_WAYS = ("httpGet", "tcpSocket", "exec", "grpc")
+_PROBE_TYPES = ("httpGet", "tcpSocket", "exec", "grpc")
 _HEADER = re.compile(r"[-A-Za-z0-9]+")
 
 
@@ -52,7 +46,7 @@ def validate_workload_group(document: Document) -> Iterator[Problem]:
     here = (*path, "template")
     if group.template.address.startswith(UNIX):
         yield from _address(group.template, (*here, "address"), names_allowed=True)
-    yield from _rest(group.template, here)
+    yield from _workload_fields(group.template, here)
     if group.template.labels:
         why = "the labels of the group belong under metadata.labels, which overrides these"
         yield warning((*here, "labels"), why, code=FIELD_WITHOUT_EFFECT)
@@ -69,7 +63,7 @@ def workload(entry: WorkloadEntry, path: Path, *, names_allowed: bool = True) ->
     else:
         yield error(path, "an address is required: an IP address, a host name or unix://", at_value=False)
     yield from fields.labels(entry.labels, (*path, "labels"))
-    yield from _rest(entry, path)
+    yield from _workload_fields(entry, path)
 
 
 def _address(entry: WorkloadEntry, path: Path, *, names_allowed: bool) -> Iterator[Problem]:
@@ -77,7 +71,7 @@ def _address(entry: WorkloadEntry, path: Path, *, names_allowed: bool) -> Iterat
         yield from fields.socket_path(entry.address, path)
         if entry.ports:
             yield error((*path[:-1], "ports"), "a Unix socket has no ports", at_value=False)
-    elif fields.is_address(entry.address):
+    elif is_ip(entry.address):
         return
     elif names_allowed:
         yield from fields.fqdn(entry.address, path)
@@ -85,7 +79,7 @@ def _address(entry: WorkloadEntry, path: Path, *, names_allowed: bool) -> Iterat
         yield error(path, f'"{entry.address}" is not an IP address; a name needs resolution DNS')
 
 
-def _rest(entry: WorkloadEntry, path: Path) -> Iterator[Problem]:
+def _workload_fields(entry: WorkloadEntry, path: Path) -> Iterator[Problem]:
     """All fields except the address."""
     for name, number in entry.ports.items():
         here = (*path, "ports", name)
@@ -112,11 +106,11 @@ def labels_selector(selector: LabelsSelector | None, path: Path) -> Iterator[Pro
 
 
 def _probe(probe: ReadinessProbe, path: Path) -> Iterator[Problem]:
-    ways = [name for name in _WAYS if getattr(probe, name) is not None]
-    if not ways:
-        yield error(path, f"the type of the probe is missing: {', '.join(_WAYS)}", at_value=False)
-    elif len(ways) > 1:
-        yield error(path, f"{' and '.join(ways)} cannot both be given: choose one", at_value=False)
+    types = [name for name in _PROBE_TYPES if getattr(probe, name) is not None]
+    if not types:
+        yield error(path, f"the type of the probe is missing: {', '.join(_PROBE_TYPES)}", at_value=False)
+    elif len(types) > 1:
+        yield error(path, f"{' and '.join(types)} cannot both be given: choose one", at_value=False)
     if probe.httpGet is not None:
         here = (*path, "httpGet")
         yield from fields.port(probe.httpGet.port, (*here, "port"))
@@ -329,95 +323,3 @@ def _endpoints(entry: ServiceEntry, path: Path) -> Iterator[Problem]:
         for name in endpoint.ports:
             if name not in names:
                 yield error((*here, "ports", name), f'the entry has no port "{name}"', at_value=False)
-
-
-# Validation of a single Service, Endpoints or EndpointSlice: only the rules that the mesh needs.
-
-DISTRIBUTIONS = ("PreferClose", "PreferSameZone", "PreferSameNode")
-
-SERVICE_NAME = "kubernetes.io/service-name"
-"""The label that connects an EndpointSlice with its Service."""
-
-
-def validate_service(document: Document) -> Iterator[Problem]:
-    """Ports, addresses, the external name."""
-    service: Service = document.resource
-    path: Path = ("spec",)
-    if service.type == "ExternalName":
-        if service.externalName:
-            yield from fields.host_or_address(service.externalName, (*path, "externalName"))
-        else:
-            yield error(path, "ExternalName needs externalName", at_value=False)
-    elif not service.ports and service.clusterIP != "None":
-        yield _refused_by_kubernetes(path, "there are no ports: clients cannot connect to it")
-    yield from _kubernetes_ports(service.ports, (*path, "ports"))
-    yield from fields.labels(service.selector, (*path, "selector"))
-    for name, addresses in (("clusterIP", (service.clusterIP,)), ("clusterIPs", service.clusterIPs)):
-        for index, address in enumerate(addresses):
-            if address not in ("", "None") and not fields.is_address(address):
-                at: Path = (*path, name) if name == "clusterIP" else (*path, name, index)
-                yield error(at, f'"{address}" is not an IP address')
-    near = service.trafficDistribution
-    if near and near not in DISTRIBUTIONS:
-        known = ", ".join(DISTRIBUTIONS)
-        yield _refused_by_kubernetes((*path, "trafficDistribution"), f'"{near}" is not one of {known}')
-    policy = service.internalTrafficPolicy
-    if policy not in ("", "Cluster", "Local"):
-        yield _refused_by_kubernetes((*path, "internalTrafficPolicy"), f'"{policy}" is not one of Cluster, Local')
-
-
-def _refused_by_kubernetes(path: Path, message: str) -> Problem:
-    return warning(path, f"{message}; Kubernetes rejects it", code=FIELD_WITHOUT_EFFECT)
-
-
-def _kubernetes_ports(ports: tuple[KubernetesServicePort, ...], path: Path) -> Iterator[Problem]:
-    names: set[str] = set()
-    numbers: set[tuple[int, str]] = set()
-    for index, port in enumerate(ports):
-        here = (*path, index)
-        yield from fields.port(port.port, (*here, "port"))
-        if isinstance(port.targetPort, int):
-            yield from fields.port(port.targetPort, (*here, "targetPort"))
-        if len(ports) > 1 and not port.name:
-            yield _refused_by_kubernetes(here, "if there are several ports, each needs a name")
-        if port.name and port.name in names:
-            yield _refused_by_kubernetes((*here, "name"), f'the port name "{port.name}" is here twice')
-        if (port.port, port.protocol) in numbers:
-            yield error((*here, "port"), f"port {port.port} is here twice")
-        names.add(port.name)
-        numbers.add((port.port, port.protocol))
-
-
-def validate_endpoints(document: Document) -> Iterator[Problem]:
-    """Addresses and ports."""
-    endpoints: Endpoints = document.resource
-    for index, subset in enumerate(endpoints.subsets):
-        here: Path = ("subsets", index)
-        for name in ("addresses", "notReadyAddresses"):
-            for at, address in enumerate(getattr(subset, name)):
-                if not fields.is_address(address.ip):
-                    yield error((*here, name, at, "ip"), f'"{address.ip}" is not an IP address')
-        for at, port in enumerate(subset.ports):
-            yield from fields.port(port.port, (*here, "ports", at, "port"))
-
-
-def validate_endpoint_slice(document: Document) -> Iterator[Problem]:
-    """Addresses, ports and the label that names the Service."""
-    endpoints: EndpointSlice = document.resource
-    if SERVICE_NAME not in document.labels:
-        why = f"without the label {SERVICE_NAME} it belongs to no Service"
-        yield warning(("metadata",), why, code=FIELD_WITHOUT_EFFECT)
-    if not endpoints.addressType:
-        yield _refused_by_kubernetes((), "the addressType is missing: for example IPv4")
-    elif endpoints.addressType not in ("IPv4", "IPv6", "FQDN"):
-        yield error(("addressType",), f'"{endpoints.addressType}" is not IPv4, IPv6 or FQDN', at_value=False)
-    for index, endpoint in enumerate(endpoints.endpoints):
-        for at, address in enumerate(endpoint.addresses):
-            here: Path = ("endpoints", index, "addresses", at)
-            if endpoints.addressType == "FQDN":
-                yield from fields.fqdn(address, here)
-            elif not fields.is_address(address):
-                yield error(here, f'"{address}" is not an IP address')
-    for index, port in enumerate(endpoints.ports):
-        if port.port:
-            yield from fields.port(port.port, ("ports", index, "port"))

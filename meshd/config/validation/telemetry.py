@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, Problem, error, warning
+from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, FIELD_WITHOUT_EFFECT, Problem, error, warning
 from meshd.config.kinds.telemetry import (
+    METRIC_NAMES,
     AccessLogging,
     CustomTag,
     Metrics,
@@ -20,22 +21,6 @@ from meshd.config.validation import fields, selectors
 from meshd.config.yaml.document import Document, Path
 from meshd.policy.checks import LABELS, expression_error
 from meshd.telemetry.cel.parser import why_not_expression
-
-_CUSTOM = frozenset(
-    [
-        "requests_total",
-        "request_duration_milliseconds",
-        "request_bytes",
-        "response_bytes",
-        "tcp_connections_opened_total",
-        "tcp_connections_closed_total",
-        "tcp_sent_bytes_total",
-        "tcp_received_bytes_total",
-        "request_messages_total",
-        "response_messages_total",
-    ]
-)
-"""The values of ``customMetric``: Istio's metrics with their names in Prometheus."""
 
 _TAGS = {"literal": "value", "environment": "name", "header": "name", "formatter": "value"}
 """The types of custom tags, and the field that each type must have."""
@@ -79,8 +64,7 @@ def _tracing(tracing: Tracing, path: Path) -> Iterator[Problem]:
 
 def _tag(tag: CustomTag, path: Path) -> Iterator[Problem]:
     given = [kind for kind in _TAGS if getattr(tag, kind) is not None]
-    if len(given) > 1:
-        yield error(path, f"{' and '.join(given)} cannot both be given: choose one", at_value=False)
+    yield from fields.at_most_one(given, path)
     for kind in given:
         field = _TAGS[kind]
         if not getattr(getattr(tag, kind), field):
@@ -109,7 +93,7 @@ def _override(override: MetricsOverrides, path: Path) -> Iterator[Problem]:
     if match is not None and match.metric is not None and match.customMetric is not None:
         yield error((*path, "match"), "metric and customMetric cannot both be given: choose one", at_value=False)
     if match is not None:
-        yield from _counted(match, (*path, "match"))
+        yield from _known_metric(match, (*path, "match"))
     for name, tag in override.tagOverrides.items():
         here = (*path, "tagOverrides", name)
         if not name:
@@ -121,17 +105,21 @@ def _override(override: MetricsOverrides, path: Path) -> Iterator[Problem]:
         elif tag.operation is TagOperation.REMOVE and tag.value:
             yield error((*here, "value"), "a value must not be set when operation is REMOVE; it is for UPSERT only")
         elif tag.value and (reason := why_not_expression(tag.value)):
-            yield warning((*here, "value"), f'"{tag.value}" is not a CEL expression: {reason}', code="MD0005")
+            yield warning(
+                (*here, "value"), f'"{tag.value}" is not a CEL expression: {reason}', code=FIELD_WITHOUT_EFFECT
+            )
         elif tag.value and (reason := expression_error(tag.value)):
             message = f"the label is always unknown, because meshd cannot evaluate this: {reason}"
             yield warning((*here, "value"), message, code=FIELD_NOT_SUPPORTED)
         elif tag.operation is TagOperation.REMOVE and name not in LABELS:
-            yield warning(here, f"Istio's metrics have no label {name}, so it cannot be removed", code="MD0005")
+            yield warning(
+                here, f"Istio's metrics have no label {name}, so it cannot be removed", code=FIELD_WITHOUT_EFFECT
+            )
 
 
-def _counted(match: MetricSelector, path: Path) -> Iterator[Problem]:
+def _known_metric(match: MetricSelector, path: Path) -> Iterator[Problem]:
     """The metric must exist."""
-    if match.customMetric and match.customMetric.removeprefix("istio_") not in _CUSTOM:
+    if match.customMetric and f"istio_{match.customMetric.removeprefix('istio_')}" not in METRIC_NAMES.values():
         message = f"there is no metric {match.customMetric}, and a Telemetry cannot create one: it can only change Istio's metrics"
         yield warning((*path, "customMetric"), message, code=FIELD_NOT_SUPPORTED)
 
@@ -147,4 +135,4 @@ def _access_logging(logging: AccessLogging, path: Path) -> Iterator[Problem]:
         message = (
             "a filter applies only to the providers of the same entry, and there are none (as in Istio): add them here"
         )
-        yield warning((*path, "filter"), message, code="MD0005")
+        yield warning((*path, "filter"), message, code=FIELD_WITHOUT_EFFECT)

@@ -28,6 +28,7 @@ from meshd.config.kinds.networking.virtual_service import (
 )
 from meshd.config.kinds.problems import FIELD_WITHOUT_EFFECT, Problem, error, warning
 from meshd.config.model import hosts
+from meshd.config.model.hosts import is_ip
 from meshd.config.validation import fields, selectors
 from meshd.config.validation.matches import (
     gateway_names,
@@ -39,8 +40,6 @@ from meshd.config.validation.matches import (
 )
 from meshd.config.yaml.document import Document, Path
 from meshd.net.http.h2.frames import CODES as HTTP2_CODES
-
-# Validation of the destinations of routes and mirrors.
 
 
 def destinations(routes: Sequence[HTTPRouteDestination | RouteDestination], path: Path) -> Iterator[Problem]:
@@ -104,7 +103,7 @@ GRPC_CODES = (
     *("PERMISSION_DENIED", "RESOURCE_EXHAUSTED", "FAILED_PRECONDITION", "ABORTED", "OUT_OF_RANGE", "UNIMPLEMENTED"),
     *("INTERNAL", "UNAVAILABLE", "DATA_LOSS", "UNAUTHENTICATED"),
 )
-"""The HTTP/2 error codes by number."""
+"""gRPC's status codes, each at the index of its number."""
 
 SMALLEST_SHARE = 0.0001
 """The smallest percentage, because Envoy counts in millionths."""
@@ -130,7 +129,7 @@ def fault_injection(fault: HTTPFaultInjection, path: Path) -> Iterator[Problem]:
 
 def _delay(delay: Delay, path: Path) -> Iterator[Problem]:
     if delay.exponentialDelay is not None:
-        yield _ours((*path, "exponentialDelay"))
+        yield _rejected_by_istio((*path, "exponentialDelay"))
         if delay.fixedDelay is not None:
             yield error(path, "fixedDelay and exponentialDelay cannot both be given: choose one", at_value=False)
     elif delay.fixedDelay is None:
@@ -140,7 +139,7 @@ def _delay(delay: Delay, path: Path) -> Iterator[Problem]:
     yield from fields.percent(delay.percentage, (*path, "percentage", "value"), least=SMALLEST_SHARE)
     yield from fields.percent(delay.percent, (*path, "percent"))
     if delay.percentage is None and delay.percent is None:
-        yield _never(path)
+        yield _without_percentage(path)
 
 
 def _abort(abort: Abort, path: Path) -> Iterator[Problem]:
@@ -150,7 +149,7 @@ def _abort(abort: Abort, path: Path) -> Iterator[Problem]:
     elif not given:
         yield warning(path, "without httpStatus or grpcStatus there is no abort")
     if abort.http2Error is not None:
-        yield _ours((*path, "http2Error"))
+        yield _rejected_by_istio((*path, "http2Error"))
         if http2_error(abort.http2Error) < 0:
             message = f'"{abort.http2Error}" is not an HTTP/2 error code such as REFUSED_STREAM'
             yield error((*path, "http2Error"), message)
@@ -160,14 +159,14 @@ def _abort(abort: Abort, path: Path) -> Iterator[Problem]:
         yield error((*path, "grpcStatus"), f'"{abort.grpcStatus}" is not a gRPC status such as UNAVAILABLE')
     yield from fields.percent(abort.percentage, (*path, "percentage", "value"), least=SMALLEST_SHARE)
     if abort.percentage is None:
-        yield _never(path)
+        yield _without_percentage(path)
 
 
-def _ours(path: Path) -> Problem:
+def _rejected_by_istio(path: Path) -> Problem:
     return warning(path, "meshd supports this field; Istio has it but rejects documents that set it")
 
 
-def _never(path: Path) -> Problem:
+def _without_percentage(path: Path) -> Problem:
     return warning(
         path, "without a percentage it has no effect: add percentage: {value: 100}", code=FIELD_WITHOUT_EFFECT
     )
@@ -389,12 +388,12 @@ def validate(document: Document) -> Iterator[Problem]:
             yield error(here, "a tls route needs a match with sniHosts", at_value=False)
         for at, attributes in enumerate(tls.match):
             yield from _tls_match(attributes, service, (*here, "match", at))
-        yield from _opaque(tls.route, here)
+        yield from _stream_destinations(tls.route, here)
     for index, tcp in enumerate(service.tcp):
         here = (*path, "tcp", index)
         for at, match in enumerate(tcp.match):
             yield from only_errors(_l4_match(match, (*here, "match", at)))
-        yield from _opaque(tcp.route, here)
+        yield from _stream_destinations(tcp.route, here)
     yield from selectors.export_to(service.exportTo, (*path, "exportTo"), document.namespace)
 
 
@@ -419,7 +418,7 @@ def _hosts(service: VirtualService, path: Path) -> Iterator[Problem]:
     sni = not in_mesh and any(match.sniHosts for route in service.tls for match in route.match)
     for index, host in enumerate(service.hosts):
         here = (*path, index)
-        if fields.is_address(host):
+        if is_ip(host):
             pass
         elif sni:
             yield from fields.sni_host(host, here)
@@ -446,7 +445,7 @@ def _claims(route: HTTPRoute, path: Path) -> Iterator[Problem]:
                     )
 
 
-def _opaque(routes: Sequence[RouteDestination], path: Path) -> Iterator[Problem]:
+def _stream_destinations(routes: Sequence[RouteDestination], path: Path) -> Iterator[Problem]:
     if not routes:
         yield error(path, "there is no destination: set route", at_value=False)
     yield from destinations(routes, (*path, "route"))
@@ -457,7 +456,7 @@ def _tls_match(match: TLSMatchAttributes, service: VirtualService, path: Path) -
         yield error((*path, "sniHosts"), "there are no sniHosts")
     for index, sni in enumerate(match.sniHosts):
         here = (*path, "sniHosts", index)
-        if fields.is_address(sni):
+        if is_ip(sni):
             yield warning(here, f"{sni} is an IP address: TLS clients do not send one as SNI", at_value=True)
             continue
         yield from (fields.wildcard_host(sni, here) if MESH in service.gateways else fields.sni_host(sni, here))

@@ -17,8 +17,6 @@ from meshd.config.kinds.conversion import describe
 from meshd.config.kinds.problems import KIND_NOT_SUPPORTED, NO_OBJECT, Problem, error, warning
 from meshd.config.yaml.document import Path
 
-# Characters that look like the characters of YAML but are different ones.
-
 SPACES: Final = {
     "\u00a0": "no-break space",
     "\u00ad": "soft hyphen",
@@ -45,19 +43,19 @@ _COLON = re.compile(r"\s*[\w.-]+\uff1a")
 _ACTION = re.compile(r"\{\{-?\s*(?:[.$]|(?:include|template|tpl|toYaml|quote|default)\s)")
 
 
-def may_hold_any(source: bytes | str) -> bool:
+def may_have_lookalikes(source: bytes | str) -> bool:
     """Whether a text may contain such characters or a template; a quick check before the detailed one."""
     if isinstance(source, str):
         return not source.isascii() or "{{" in source
     return not source.isascii() or b"{{" in source or b"\0" in source
 
 
-def out_of_place(line: str) -> str:
+def lookalike_hint(line: str) -> str:
     """How to correct a line that is invalid YAML because of such a character; "" if it has none."""
     if line.isascii():
         return ""
     if found := _SPACE.search(line):
-        return f"replace the {_named(found[0])} with a normal space"
+        return f"replace the {_character_name(found[0])} with a normal space"
     if _DASH.match(line):
         return 'start list items with a normal hyphen "-"'
     if _COLON.match(line):
@@ -65,41 +63,39 @@ def out_of_place(line: str) -> str:
     return 'replace the typographic quotes with normal ones (")' if _QUOTED.search(line) else ""
 
 
-def remarks(value: Any, path: Path) -> Iterator[Problem]:
+def lookalike_warnings(value: Any, path: Path) -> Iterator[Problem]:
     """Warnings for characters in keys and values that the author probably did not intend."""
     if isinstance(value, dict):
         for key, each in value.items():
             here = (*path, key)
-            if found := out_of_place(key):
+            if found := lookalike_hint(key):
                 yield warning(here, f"this key contains a character that looks like another one; {found}")
-            yield from remarks(each, here)
+            yield from lookalike_warnings(each, here)
     elif isinstance(value, list):
         for index, each in enumerate(value):
-            yield from remarks(each, (*path, index))
-    elif isinstance(value, str) and (wrong := _wrong_with(value)):
-        yield warning(path, wrong, at_value=True)
+            yield from lookalike_warnings(each, (*path, index))
+    elif isinstance(value, str) and (message := _text_warning(value)):
+        yield warning(path, message, at_value=True)
 
 
-def _wrong_with(text: str) -> str:
+def _text_warning(text: str) -> str:
     if "{{" in text and _ACTION.search(text):
         return "this looks like a template without its values: meshd uses the text unchanged"
     if text.isascii():
         return ""
     if _AT_AN_END.match(text) and (found := _SPACE.search(text)):
-        return f"this text contains a {_named(found[0])}; remove it, or replace it with a normal space"
+        return f"this text contains a {_character_name(found[0])}; remove it, or replace it with a normal space"
     if _QUOTED.fullmatch(text):
         return 'this text contains typographic quotes; replace them with normal ones (")'
     return ""
 
 
-def _named(character: str) -> str:
+def _character_name(character: str) -> str:
     return f"{SPACES[character]} (U+{ord(character):04X})"
 
 
-# YAML files of other tools in a configuration directory: charts, values, workflows, playbooks.
-
 KUSTOMIZE: Final = "kustomize.config.k8s.io"
-_OF_OBJECTS: Final = frozenset({"kind", "metadata", "spec"})
+_OBJECT_FIELDS: Final = frozenset({"kind", "metadata", "spec"})
 _KUSTOMIZATION: Final = frozenset({"resources", "bases", "components"})
 _CHANGES: Final = frozenset(
     {
@@ -125,13 +121,13 @@ _CHANGES: Final = frozenset(
 """Fields with which a kustomization changes the files that it names."""
 
 
-def about(value: Any) -> tuple[Problem, ...]:
+def object_problems(value: Any) -> tuple[Problem, ...]:
     """The reason why a document is not an object; () for a document that has a kind."""
     if isinstance(value, list):
         if not any(isinstance(each, dict) and _could_be_an_object(each) for each in value):
-            return (_none(value),)
-        remedy = 'put its items under "items" of a "kind: List"'
-        return (error((), f"expected an object with apiVersion and kind, found a list; {remedy}"),)
+            return (_not_an_object(value),)
+        hint = 'put its items under "items" of a "kind: List"'
+        return (error((), f"expected an object with apiVersion and kind, found a list; {hint}"),)
     if not isinstance(value, dict):
         return (error((), f"expected an object with apiVersion and kind, found {describe(value)}"),)
     if value.get("kind") and value.get("apiVersion"):
@@ -142,26 +138,26 @@ def about(value: Any) -> tuple[Problem, ...]:
             for name in ("apiVersion", "kind")
             if not value.get(name)
         )
-    changed = about_kustomization(value) if value.keys() & _KUSTOMIZATION else None
-    return (changed or _none(value),)
+    changed = kustomization_problem(value) if value.keys() & _KUSTOMIZATION else None
+    return (changed or _not_an_object(value),)
 
 
 def _could_be_an_object(value: dict[str, Any]) -> bool:
-    if not value or any(key.lower() in _OF_OBJECTS for key in value):
+    if not value or any(key.lower() in _OBJECT_FIELDS for key in value):
         return True
     # The description of a chart has an apiVersion too, and always a version.
     return "apiVersion" in value and "version" not in value
 
 
-def about_kustomization(value: dict[str, Any]) -> Problem | None:
+def kustomization_problem(value: dict[str, Any]) -> Problem | None:
     """A warning that meshd ignores the changes of a kustomization; None if it changes nothing."""
     changes = sorted(value.keys() & _CHANGES)
     if not changes:
         return None
-    said = f"meshd reads the files without the changes of this kustomization ({', '.join(changes)})"
-    return warning((), f"{said}: apply the output of `kustomize build` instead", code=KIND_NOT_SUPPORTED)
+    message = f"meshd reads the files without the changes of this kustomization ({', '.join(changes)})"
+    return warning((), f"{message}: apply the output of `kustomize build` instead", code=KIND_NOT_SUPPORTED)
 
 
-def _none(value: Any) -> Problem:
+def _not_an_object(value: Any) -> Problem:
     without = "a kind" if isinstance(value, dict) and "apiVersion" in value else "apiVersion and kind"
     return error((), f"this is not a mesh object: {describe(value)} without {without}", at_value=False, code=NO_OBJECT)

@@ -31,10 +31,10 @@ from meshd.config.kinds.problems import (
     Level,
     Problem,
     any_error,
-    condensed,
-    discreet,
+    condense,
     error,
     info,
+    redact_secrets,
     warning,
 )
 from meshd.config.kinds.registry import (
@@ -57,8 +57,6 @@ from meshd.config.yaml.document import Document, Key, Origin, Path
 from meshd.config.yaml.parser import DEFAULT_LIMITS, Limits, Tree, parse
 from meshd.config.yaml.positions import Node, Positions, mark
 from meshd.text import printable, read_text
-
-# The common fields of all documents: kind, name, namespace, status.
 
 ENVELOPE = frozenset({"apiVersion", "kind", "metadata", "status"})
 
@@ -87,19 +85,19 @@ def body_of(kind: Kind, value: dict[str, Any]) -> tuple[Any, Path]:
     return {name: each for name, each in value.items() if name not in ENVELOPE}, ()
 
 
-def key_of(kind: Kind, value: dict[str, Any], otherwise: str) -> Key | None:
+def key_of(kind: Kind, value: dict[str, Any], default_namespace: str) -> Key | None:
     """The identity of an object, even if the rest of it is broken."""
     metadata = value.get("metadata")
     if not isinstance(metadata, dict):
         return None
     name = metadata.get("name") or (metadata.get("generateName") if kind.resource is UntypedResource else None)
-    namespace = metadata.get("namespace") or otherwise
+    namespace = metadata.get("namespace") or default_namespace
     if not isinstance(name, str) or not isinstance(namespace, str) or not name:
         return None
     return Key(kind.group, kind.name, namespace if kind.namespaced else "", name)
 
 
-def name_of(kind: str, value: dict[str, Any], otherwise: str) -> str:
+def name_of(kind: str, value: dict[str, Any], default_namespace: str) -> str:
     """The name of an object in messages, ``VirtualService default/reviews``; only the kind if it has no name."""
     metadata = value.get("metadata")
     name = metadata.get("name") if isinstance(metadata, dict) else None
@@ -107,10 +105,10 @@ def name_of(kind: str, value: dict[str, Any], otherwise: str) -> str:
         return printable(kind)
     assert isinstance(metadata, dict)
     namespace = metadata.get("namespace")
-    return printable(f"{kind} {namespace if isinstance(namespace, str) and namespace else otherwise}/{name}")
+    return printable(f"{kind} {namespace if isinstance(namespace, str) and namespace else default_namespace}/{name}")
 
 
-def about_metadata(kind: Kind, metadata: Metadata | None) -> Iterator[Problem]:
+def _metadata_problems(kind: Kind, metadata: Metadata | None) -> Iterator[Problem]:
     """Errors in names and timestamps."""
     if metadata is None:
         return
@@ -146,7 +144,7 @@ def status_of(kind: Kind, value: dict[str, Any]) -> Map[str, Any]:
     return freeze(status) if read and isinstance(status, dict) else Map()
 
 
-# Conversion of text to documents, from YAML to resources.
+# Conversion of YAML text to documents.
 
 
 @attrs.frozen
@@ -193,9 +191,9 @@ class _Text:
         return read_text(self.source).split("\n")
 
     @cached_property
-    def suspect(self) -> bool:
+    def may_have_lookalikes(self) -> bool:
         """Whether the text may contain characters that look like others."""
-        return hints.may_hold_any(self.source)
+        return hints.may_have_lookalikes(self.source)
 
 
 class Loader:
@@ -232,8 +230,8 @@ class Loader:
         """
         parsed = parse(source, self.limits)
         self._settings.forget()
-        whole = _Text(file, source)
-        found = [loaded for tree in parsed.trees for loaded in self._objects(tree, whole)]
+        text = _Text(file, source)
+        found = [loaded for tree in parsed.trees for loaded in self._objects(tree, text)]
         for mistake in parsed.mistakes:
             problem = Problem(SYNTAX_ERROR, Level.ERROR, (), str(mistake))
             found.append(Loaded(Origin(file, mistake.line, mistake.column), problems=(problem,)))
@@ -252,23 +250,23 @@ class Loader:
         origin = Origin(file, 1, 1)
         document = Document.of(resource, SETTINGS_NAME, namespace=SETTINGS_NAMESPACE, origin=origin, marks=marks)
         usable = None if any_error(problems) else document
-        return Loaded(origin, usable, document.key, str(document.key), tuple(condensed(problems)), marks)
+        return Loaded(origin, usable, document.key, str(document.key), tuple(condense(problems)), marks)
 
-    def _objects(self, tree: Tree, whole: _Text) -> Iterator[Loaded]:
+    def _objects(self, tree: Tree, text: _Text) -> Iterator[Loaded]:
         value = tree.value
         if isinstance(value, dict) and is_list(value):
             for index, item in enumerate(value["items"]):
                 line, column = tree.marks.locate(("items", index), value=True)
                 inner = Positions(marks_of_item(tree.marks, index))
-                yield self._object(item, inner, Origin(whole.file, line, column), whole)
+                yield self._object(item, inner, Origin(text.file, line, column), text)
             return
-        yield self._object(value, tree.marks, Origin(whole.file, *tree.place), whole)
+        yield self._object(value, tree.marks, Origin(text.file, *tree.place), text)
 
-    def _object(self, value: Any, marks: Positions, origin: Origin, whole: _Text) -> Loaded:
+    def _object(self, value: Any, marks: Positions, origin: Origin, text: _Text) -> Loaded:
         def refused(*problems: Problem, named: str = "") -> Loaded:
             return Loaded(origin, named=named, problems=problems, marks=marks)
 
-        if problems := hints.about(value):
+        if problems := hints.object_problems(value):
             return refused(*problems)
         api_version, kind_name = value["apiVersion"], value["kind"]
         for name in ("apiVersion", "kind"):
@@ -277,59 +275,63 @@ class Loader:
         group, _, version = api_version.rpartition("/")
         kind = self._kinds.get((group, kind_name))
         if kind is None:
-            changed = hints.about_kustomization(value) if group == hints.KUSTOMIZE else None
-            problem = changed or self._about_kind(group, version, kind_name)
+            changed = hints.kustomization_problem(value) if group == hints.KUSTOMIZE else None
+            problem = changed or self._unknown_kind_problem(group, version, kind_name)
             if (group, kind_name) in UNSUPPORTED_PROTECTIONS or (
                 is_attached_kind(group, kind_name) and _is_attached(value)
             ):
                 kind = Kind(group, (version,), kind_name, UntypedResource, in_spec=False, noted=problem.message)
-                loaded = self._known(kind, api_version, value, marks, origin)
+                loaded = self._load_known(kind, api_version, value, marks, origin)
                 return attrs.evolve(loaded, problems=(problem, *loaded.problems))
-            return self._misnamed(value, problem, marks, origin)
+            return self._load_unknown(value, problem, marks, origin)
         if version not in kind.versions and kind.resource is not UntypedResource:
             known = ", ".join(f"{kind.group}/{each}" if kind.group else each for each in kind.versions)
             problem = error(("apiVersion",), f"{kind_name} has no version {version}; known: {known}")
-            return self._misnamed(value, problem, marks, origin)
-        loaded = self._known(kind, api_version, value, marks, origin)
-        if kind.in_spec and kind.resource is not UntypedResource and whole.suspect:
+            return self._load_unknown(value, problem, marks, origin)
+        loaded = self._load_known(kind, api_version, value, marks, origin)
+        if kind.in_spec and kind.resource is not UntypedResource and text.may_have_lookalikes:
             # Labels have their own check, and annotations may have any value.
             left_out = ("status", "metadata") if isinstance(value.get("metadata"), dict) else ("status",)
-            remarks = hints.remarks({name: each for name, each in value.items() if name not in left_out}, ())
-            loaded = attrs.evolve(loaded, problems=(*loaded.problems, *condensed(list(remarks))))
+            warnings = hints.lookalike_warnings(
+                {name: each for name, each in value.items() if name not in left_out}, ()
+            )
+            loaded = attrs.evolve(loaded, problems=(*loaded.problems, *condense(list(warnings))))
         if kind.resource is ConfigMap and loaded.document is not None and holds_settings(loaded.document.name):
-            return self._with_settings(loaded, loaded.document, whole)
+            return self._with_settings(loaded, loaded.document, text)
         return loaded
 
-    def _misnamed(self, value: dict[str, Any], problem: Problem, marks: Positions, origin: Origin) -> Loaded:
+    def _load_unknown(self, value: dict[str, Any], problem: Problem, marks: Positions, origin: Origin) -> Loaded:
         """An object of an unknown kind or version. If a protecting kind was meant, it has the key of that kind."""
         loaded = Loaded(origin, named=name_of(value["kind"], value, self.namespace), problems=(problem,), marks=marks)
-        meant = (
+        candidates = (
             kind
             for kind in self._kinds.values()
             if (kind.name in PROTECTING_KINDS or (kind.group, kind.name) in ACCESS_KINDS)
             and (kind.name == value["kind"] or f'"{kind.name}"?' in problem.message)
         )
-        kind = next(meant, None) if problem.level is Level.ERROR else None
+        kind = next(candidates, None) if problem.level is Level.ERROR else None
         if kind is None:
             return attrs.evolve(loaded, creates=_created_secret(value, self.namespace))
         corrected = {**value, "apiVersion": kind.api_version, "kind": kind.name}
         return attrs.evolve(loaded, key=key_of(kind, value, self.namespace), value=corrected)
 
-    def _with_settings(self, loaded: Loaded, document: Document, whole: _Text) -> Loaded:
+    def _with_settings(self, loaded: Loaded, document: Document, text: _Text) -> Loaded:
         assert document.marks is not None
-        resource, marks, problems = self._settings.read(document.resource, document.marks, whole.lines)
+        resource, marks, problems = self._settings.read(document.resource, document.marks, text.lines)
         usable = None if any_error(problems) else attrs.evolve(document, resource=resource, marks=marks)
-        said = (*loaded.problems, *condensed(problems))
-        return attrs.evolve(loaded, document=usable, problems=said, marks=marks)
+        all_problems = (*loaded.problems, *condense(problems))
+        return attrs.evolve(loaded, document=usable, problems=all_problems, marks=marks)
 
-    def _known(self, kind: Kind, api_version: str, value: dict[str, Any], marks: Positions, origin: Origin) -> Loaded:
+    def _load_known(
+        self, kind: Kind, api_version: str, value: dict[str, Any], marks: Positions, origin: Origin
+    ) -> Loaded:
         problems: list[Problem] = []
         metadata, found = self._converter.structure(value.get("metadata"), Metadata, ("metadata",))
         problems += found
-        problems += about_metadata(kind, metadata)
+        problems += _metadata_problems(kind, metadata)
         key = key_of(kind, value, self.namespace)
         body, path = body_of(kind, value)
-        problems += self._about_top(kind, value)
+        problems += self._unknown_top_fields(kind, value)
         resource, found = self._resource(kind, body, path)
         problems += found
         document = shell = readable = None
@@ -355,7 +357,7 @@ class Loader:
                 )
                 readable = attrs.evolve(document, resource=part) if part is not None else None
                 document = None
-        problems = condensed(discreet(kind, problems))
+        problems = condense(redact_secrets(kind, problems))
         named = str(key) if key is not None else name_of(kind.name, value, self.namespace)
         return Loaded(origin, document, key, named, tuple(problems), marks, shell, readable, value)
 
@@ -370,15 +372,15 @@ class Loader:
         assert loaded.marks is not None
         group, name = loaded.key.group, loaded.key.kind
         kind = self._kinds.get((group, name)) or Kind(group, (), name, UntypedResource, in_spec=False)
-        return self._known(kind, value["apiVersion"], value, loaded.marks, loaded.origin)
+        return self._load_known(kind, value["apiVersion"], value, loaded.marks, loaded.origin)
 
     def _resource(self, kind: Kind, body: Any, path: Path) -> tuple[Any, tuple[Problem, ...]]:
         if kind.resource is UntypedResource:
-            return UntypedResource(freeze(body)), () if kind.noted else (_about_foreign(kind),)
+            return UntypedResource(freeze(body)), () if kind.noted else (_untyped_kind_problem(kind),)
         resource, problems = self._converter.structure(body, kind.resource, path)
         return resource, problems if kind.supported else (_no_effect(kind.name), *problems)
 
-    def _about_top(self, kind: Kind, value: dict[str, Any]) -> Iterator[Problem]:
+    def _unknown_top_fields(self, kind: Kind, value: dict[str, Any]) -> Iterator[Problem]:
         """Errors for fields beside ``metadata`` that do not belong to the kind."""
         if not kind.in_spec:
             return
@@ -387,33 +389,33 @@ class Loader:
                 known = {*ENVELOPE, "spec"}
                 yield error((name,), f"unknown field{suggestion(name, known)}", at_value=False)
 
-    def _about_kind(self, group: str, version: str, name: str) -> Problem:
+    def _unknown_kind_problem(self, group: str, version: str, name: str) -> Problem:
         """The finding for a kind that meshd does not know."""
         if group in OLD_SECURITY:
-            said = f"the kind {name} is from Istio 1.4, and meshd does not carry it out: convert it to a current kind with `meshd convert`"
-            return warning(("kind",), said, code=KIND_NOT_SUPPORTED)
+            message = f"the kind {name} is from Istio 1.4, and meshd does not carry it out: convert it to a current kind with `meshd convert`"
+            return warning(("kind",), message, code=KIND_NOT_SUPPORTED)
         if group in NOT_YET_GROUPS:
             return _no_effect(name)
         groups = sorted({kind.api_version for kind in (*KINDS, *FOREIGN_KINDS) if kind.name == name})
         if groups and (not group or "istio" in group or "meshd" in group):
             return error(("apiVersion",), f"{name} does not belong to {group or version}; write {' or '.join(groups)}")
-        ours = {each for owner, each in self._kinds if owner == group}
+        known_kinds = {each for owner, each in self._kinds if owner == group}
         if group == MESHD and name not in TEST_KINDS:
-            return error(("kind",), f"unknown kind {name} in {group}{suggestion(name, ours | TEST_KINDS)}")
-        if ours and (group.endswith("istio.io") or (group == CORE and name not in CORE_KINDS)):
-            hint = suggestion(name, ours | (CORE_KINDS if group == CORE else frozenset()))
+            return error(("kind",), f"unknown kind {name} in {group}{suggestion(name, known_kinds | TEST_KINDS)}")
+        if known_kinds and (group.endswith("istio.io") or (group == CORE and name not in CORE_KINDS)):
+            hint = suggestion(name, known_kinds | (CORE_KINDS if group == CORE else frozenset()))
             if group != CORE or "did you mean" in hint:
                 return error(("kind",), f"unknown kind {name} in {group or 'v1'}{hint}")
         return info(("kind",), f"the kind {name} does not concern a mesh: meshd skips it", code=KIND_OF_NO_CONCERN)
 
 
-def _created_secret(value: dict[str, Any], otherwise: str) -> Key | None:
+def _created_secret(value: dict[str, Any], default_namespace: str) -> Key | None:
     path = SECRET_SOURCES.get((value["apiVersion"].rpartition("/")[0], value["kind"]))
     if path is None:
         return None
     plain = freeze(value)
     name = look_up(plain, *path) or look_up(plain, "metadata", "name")
-    return Key(CORE, "Secret", str(look_up(plain, "metadata", "namespace") or otherwise), str(name))
+    return Key(CORE, "Secret", str(look_up(plain, "metadata", "namespace") or default_namespace), str(name))
 
 
 def _is_attached(value: dict[str, Any]) -> bool:
@@ -430,12 +432,14 @@ def _no_effect(name: str) -> Problem:
     return warning(("kind",), f"meshd does not support the kind {name} yet: it has no effect", code=KIND_NOT_SUPPORTED)
 
 
-def _about_foreign(kind: Kind) -> Problem:
+def _untyped_kind_problem(kind: Kind) -> Problem:
     if kind.never:
         return warning(("kind",), kind.never, code=KIND_NOT_SUPPORTED)
     if kind.group.endswith("istio.io"):
-        said = f"meshd does not support the kind {kind.name} yet: it has no effect, but if it could refuse requests, "
-        return warning(("kind",), f"{said}proxies refuse all that it selects", code=KIND_NOT_SUPPORTED)
+        message = (
+            f"meshd does not support the kind {kind.name} yet: it has no effect, but if it could refuse requests, "
+        )
+        return warning(("kind",), f"{message}proxies refuse all that it selects", code=KIND_NOT_SUPPORTED)
     if kind.group == GATEWAY_API:
         return _no_effect(kind.name)
     return info(("kind",), f"the kind {kind.name} configures no proxy: only analyses read it", code=KIND_OF_NO_CONCERN)

@@ -6,14 +6,13 @@ may follow each other without a separator, as in ``kubectl``.
 The parser uses the *events* of libyaml, because the C composer of PyYAML overflows the stack on deep nesting, and
 because events have positions. The rules:
 
-- Scalars have the same meaning as in kubectl (``meshd.config.yaml.subset``).
+- Scalars have the same meaning as in kubectl (``scalars.py``).
 - Duplicate keys, tags and keys that are not scalars are errors.
 - Anchors, aliases and merge keys (``<<``) work. The content of an alias counts
   against the node limit each time it is used.
 - Bytes, depth and nodes are limited. Every error is returned as a ``Mistake``, never
   raised as an exception.
-- Simple documents are read line by line (``meshd.config.yaml.subset``),
-  which returns the same result much faster.
+- Simple documents are read line by line (``subset.py``), which returns the same result much faster.
 - Each document of a file is parsed alone, so that a mistake in one does not affect the others.
 """
 
@@ -39,10 +38,9 @@ from yaml.events import (
 
 from meshd.config.yaml.items import SplitList, split
 from meshd.config.yaml.positions import Node, Positions, mark
-from meshd.config.yaml.subset import DEEPEST, Scalar, key_text, read_usual, resolve
+from meshd.config.yaml.scalars import Scalar, key_text, resolve
+from meshd.config.yaml.subset import MAX_DEPTH, read_subset
 from meshd.text import NotText, printable, read_text
-
-# Splitting of a text into its documents, so that each can be parsed alone.
 
 _MARKER = re.compile(r"^---(?=[ \t\r\n]|\Z)", re.MULTILINE)
 _DIRECTIVE = re.compile(r"^%", re.MULTILINE)
@@ -106,22 +104,22 @@ _ACTION = re.compile(r"""[^"'#]*\{[{%]""")
 _SEPARATOR = re.compile(r"\s*(?:--|-{4,}|[–—]+|[ \t]+---)\s*")  # noqa: RUF001  what word processors make of "--"
 
 
-def explain(error: yaml.YAMLError, text: str, first_line: int) -> tuple[tuple[int, int], str, str]:
+def _explain_error(error: yaml.YAMLError, text: str, first_line: int) -> tuple[tuple[int, int], str, str]:
     """The position and the message of an error of libyaml, and how to correct it."""
-    mark_ = getattr(error, "problem_mark", None) or getattr(error, "context_mark", None)
-    if mark_ is None:
+    error_mark = getattr(error, "problem_mark", None) or getattr(error, "context_mark", None)
+    if error_mark is None:
         reason = str(error).splitlines()[0]
         position = getattr(error, "position", 0) or 0
         return (first_line + text.count("\n", 0, position) + 1, 1), f"not YAML: {reason}", ""
-    line, column = mark_.line, mark_.column
+    line, column = error_mark.line, error_mark.column
     problem = getattr(error, "problem", None) or "it cannot be read"
     context = getattr(error, "context", None)
-    began = getattr(error, "context_mark", None)
+    context_mark = getattr(error, "context_mark", None)
     message = f"not YAML: {problem}"
     if context:
         message += f" {context}"
-        if began is not None and began.line != line:
-            message += f" that begins in line {first_line + began.line + 1}"
+        if context_mark is not None and context_mark.line != line:
+            message += f" that begins in line {first_line + context_mark.line + 1}"
     lines = text.split("\n")
     here = lines[line] if line < len(lines) else ""
     # The parser often notices an omission only in the next line.
@@ -134,7 +132,7 @@ def is_template(text: str, line: int) -> bool:
     return any(_ACTION.match(each) is not None for each in text.split("\n")[max(line - 2, 0) : line])
 
 
-def twice(key: str, depth: int) -> str:
+def _duplicate_key_hint(key: str, depth: int) -> str:
     """How to correct a duplicate key in a mapping of this depth."""
     if depth == 1 and key in ("apiVersion", "kind"):
         return 'write a line "---" between two objects'
@@ -143,7 +141,7 @@ def twice(key: str, depth: int) -> str:
 
 def _hint(line: str, before: str, column: int, problem: str) -> str:
     # This module imports all kinds, and most texts have no error, so it is imported only here.
-    from meshd.config.yaml.hints import out_of_place
+    from meshd.config.yaml.hints import lookalike_hint
 
     character = line[column : column + 1]
     if "\t" in line[: len(line) - len(line.lstrip())]:
@@ -154,7 +152,7 @@ def _hint(line: str, before: str, column: int, problem: str) -> str:
         return 'write a line "---" between two documents, without spaces before it'
     if line.startswith("```"):
         return "this is Markdown around YAML: remove the lines that begin with ```"
-    if found := out_of_place(line) or out_of_place(before):
+    if found := lookalike_hint(line) or lookalike_hint(before):
         return found
     if "alias" in problem:
         return 'write a value that begins with "*" in quotes'
@@ -165,7 +163,7 @@ def _hint(line: str, before: str, column: int, problem: str) -> str:
     return ""
 
 
-# A YAML parser that returns plain values, with the line and column of every key and value.
+# The parser.
 
 _EventParser: Callable[[str], Any]
 try:
@@ -177,7 +175,7 @@ MIB = 1 << 20
 Place = tuple[int, int]
 
 
-LEAST_VALUE: Final = 4
+BYTES_PER_VALUE: Final = 4
 """Bytes of a text for each value: JSON without spaces needs about 6. So aliases cannot make a document much larger."""
 
 
@@ -196,7 +194,7 @@ class Limits:
 
     def nodes_of(self, text: str) -> int:
         """The number of values that a document with this text may have."""
-        return max(self.max_nodes, len(text) // LEAST_VALUE)
+        return max(self.max_nodes, len(text) // BYTES_PER_VALUE)
 
 
 DEFAULT_LIMITS = Limits()
@@ -234,7 +232,7 @@ class Parsed:
     mistakes: tuple[Mistake, ...] = ()
 
 
-_OF_WHOLE_DOCUMENT = ("the alias ", "the document has more than ")
+_WHOLE_DOCUMENT_MISTAKES = ("the alias ", "the document has more than ")
 """The beginnings of mistakes that can only be found in a complete document."""
 
 
@@ -259,7 +257,7 @@ def parse(source: bytes | str, limits: Limits = DEFAULT_LIMITS) -> Parsed:
     mistakes: list[Mistake] = []
     for first_line, part in parts(text):
         try:
-            trees.extend(_list(part, first_line, limits) or _document(part, first_line, limits))
+            trees.extend(_read_list(part, first_line, limits) or _read_document(part, first_line, limits))
         except _Refused as refused:
             mistake = refused.mistake
             if is_template(part, mistake.line - first_line):
@@ -282,41 +280,45 @@ def _only(mistake: Mistake) -> Parsed:
     return Parsed((), (mistake,))
 
 
-def _document(text: str, first_line: int, limits: Limits, scalars: dict[str, Any] | None = None) -> Iterable[Tree]:
+def _read_document(text: str, first_line: int, limits: Limits, scalars: dict[str, Any] | None = None) -> Iterable[Tree]:
     """The document of a text, or several if the text is JSON."""
-    if limits.max_depth > DEEPEST:
-        usual = read_usual(text, first_line, limits.nodes_of(text), scalars)
-        if usual is not None:
-            return (Tree(*usual),)
-    return _documents(text, first_line, limits)
+    if limits.max_depth > MAX_DEPTH:
+        result = read_subset(text, first_line, limits.nodes_of(text), scalars)
+        if result is not None:
+            return (Tree(*result),)
+    return _read_events(text, first_line, limits)
 
 
-def _list(text: str, first_line: int, limits: Limits) -> tuple[Tree] | None:
+def _read_list(text: str, first_line: int, limits: Limits) -> tuple[Tree] | None:
     """A document with many objects, read one by one; None if it is another document, or must be read as a whole.
 
     Raises:
         _Refused: an object is not valid.
     """
-    found = split(text) if limits.max_depth > DEEPEST else None
-    if found is None:
+    split_list = split(text) if limits.max_depth > MAX_DEPTH else None
+    if split_list is None:
         return None
-    inside = attrs.evolve(limits, max_depth=limits.max_depth - 2)
+    item_limits = attrs.evolve(limits, max_depth=limits.max_depth - 2)
     scalars: dict[str, Any] = {}
     items: list[Tree] = []
     nodes = 0
     try:
-        before = list(_document(found.before, first_line, limits, scalars))
-        after = list(_document(found.after.text, first_line + found.after.line, limits, scalars))
-        for item in found.items():
-            (tree,) = _document(item.text, first_line + item.line, inside, scalars)
+        before = list(_read_document(split_list.before, first_line, limits, scalars))
+        after = list(_read_document(split_list.after.text, first_line + split_list.after.line, limits, scalars))
+        for item in split_list.items():
+            (tree,) = _read_document(item.text, first_line + item.line, item_limits, scalars)
             nodes += tree.nodes
             items.append(tree)
     except ValueError:
         return None
     except _Refused:
-        _raise_first_mistake(found.shortened(len(items)), first_line, limits)
+        _raise_first_mistake(split_list.shortened(len(items)), first_line, limits)
         return None
-    return None if nodes > limits.nodes_of(text) else _joined([*before, _listed(found, first_line, items), *after])
+    return (
+        None
+        if nodes > limits.nodes_of(text)
+        else _join_fields([*before, _items_field(split_list, first_line, items), *after])
+    )
 
 
 def _raise_first_mistake(text: str, first_line: int, limits: Limits) -> None:
@@ -327,21 +329,21 @@ def _raise_first_mistake(text: str, first_line: int, limits: Limits) -> None:
     """
     try:
         # A mistake after the end of the first document is not reported here, because that document is valid.
-        next(_documents(text, first_line, limits), None)
+        next(_read_events(text, first_line, limits), None)
     except _Refused as refused:
-        if not refused.mistake.message.startswith(_OF_WHOLE_DOCUMENT):
+        if not refused.mistake.message.startswith(_WHOLE_DOCUMENT_MISTAKES):
             raise
 
 
-def _listed(found: SplitList, first_line: int, items: list[Tree]) -> Tree:
+def _items_field(split_list: SplitList, first_line: int, items: list[Tree]) -> Tree:
     """The field ``items``."""
-    place = (first_line + found.items_line + 1, 1)
-    first = (first_line + found.first_line + 1, found.indentation + 1)
+    place = (first_line + split_list.items_line + 1, 1)
+    first = (first_line + split_list.first_line + 1, split_list.indentation + 1)
     children: dict[str, Node] = {"items": (mark(place, first), [tree.marks.root for tree in items])}
     return Tree({"items": [tree.value for tree in items]}, Positions((mark(place, place), children)), place)
 
 
-def _joined(fields: list[Tree]) -> tuple[Tree] | None:
+def _join_fields(fields: list[Tree]) -> tuple[Tree] | None:
     """One document with the fields of several. None if it would not be valid."""
     value: dict[str, Any] = {}
     children: dict[str, Node] = {}
@@ -359,7 +361,7 @@ def _joined(fields: list[Tree]) -> tuple[Tree] | None:
     return (Tree(value, Positions((mark(place, place), children)), place),)
 
 
-def _documents(text: str, first_line: int, limits: Limits) -> Iterator[Tree]:
+def _read_events(text: str, first_line: int, limits: Limits) -> Iterator[Tree]:
     try:
         parser = _EventParser(text)
         while True:
@@ -371,13 +373,13 @@ def _documents(text: str, first_line: int, limits: Limits) -> Iterator[Tree]:
                 if tree.value is not None:
                     yield tree
     except yaml.YAMLError as error:
-        raise _Refused(*explain(error, text, first_line)) from error
+        raise _Refused(*_explain_error(error, text, first_line)) from error
     except UnicodeEncodeError as error:
         raise _Refused((first_line + 1, 1), "the text has a character that UTF-8 cannot encode") from error
 
 
 @attrs.define
-class _Open:
+class _Collection:
     """A collection that is being read. ``key`` is the key of the next value."""
 
     value: dict[str, Any] | list[Any]
@@ -407,7 +409,7 @@ class _Builder:
 
     def __init__(self, parser: Any, first_line: int, limits: Limits, max_nodes: int) -> None:
         # The only mutable state: the open collections, the anchors so far, and the number of nodes.
-        self._stack: list[_Open] = []
+        self._stack: list[_Collection] = []
         self._anchors: dict[str, _Anchor | None] = {}
         self._nodes = 0
         self._parser = parser
@@ -428,12 +430,12 @@ class _Builder:
             if isinstance(event, DocumentEndEvent):
                 assert result is not None
                 return result
-            built = self._take(event)
+            built = self._handle_event(event)
             if built is not None:
                 value, node, place = built
                 result = Tree(value, Positions(node), place, self._nodes)
 
-    def _take(self, event: Any) -> tuple[Any, Node, Place] | None:
+    def _handle_event(self, event: Any) -> tuple[Any, Node, Place] | None:
         """Process one event. Returns the root value if this event completes it."""
         kind = type(event)
         if kind is MappingEndEvent or kind is SequenceEndEvent:
@@ -451,11 +453,13 @@ class _Builder:
         return None
 
     def _close(self) -> tuple[Any, Node, Place] | None:
-        done = self._stack.pop()
-        node: Node = (mark(done.place, done.place), done.children)
-        if done.anchor is not None:
-            self._anchors[done.anchor] = _Anchor(done.value, node, self._nodes - done.nodes_before, done.height)
-        return self._add(done.value, node, done.place, done.height)
+        collection = self._stack.pop()
+        node: Node = (mark(collection.place, collection.place), collection.children)
+        if collection.anchor is not None:
+            self._anchors[collection.anchor] = _Anchor(
+                collection.value, node, self._nodes - collection.nodes_before, collection.height
+            )
+        return self._add(collection.value, node, collection.place, collection.height)
 
     def _scalar(self, event: ScalarEvent, place: Place) -> tuple[Any, Node, Place] | None:
         value: Scalar = event.value
@@ -472,7 +476,7 @@ class _Builder:
             self._anchors[event.anchor] = _Anchor(value, mark(place, place), 1, 0)
         return self._add(value, mark(place, place), place, 0)
 
-    def _key(self, top: _Open, value: Scalar, place: Place, *, plain: bool) -> None:
+    def _key(self, top: _Collection, value: Scalar, place: Place, *, plain: bool) -> None:
         if plain and value == "<<":
             top.merging = True
             top.key_place = place
@@ -484,7 +488,9 @@ class _Builder:
             assert isinstance(top.children, dict)
             first = _line(top.children[key])
             raise _Refused(
-                place, f'the key "{key}" is here twice; it is first in line {first}', twice(key, len(self._stack))
+                place,
+                f'the key "{key}" is here twice; it is first in line {first}',
+                _duplicate_key_hint(key, len(self._stack)),
             )
         top.merged.discard(key)
         top.key, top.key_place = key, place
@@ -498,7 +504,7 @@ class _Builder:
         children: dict[str, Node] | list[Node] = {} if mapping else []
         if event.anchor is not None:
             self._anchors[event.anchor] = None
-        self._stack.append(_Open(value, children, place, event.anchor, self._nodes - 1))
+        self._stack.append(_Collection(value, children, place, event.anchor, self._nodes - 1))
 
     def _alias(self, name: str, place: Place) -> tuple[Any, Node, Place] | None:
         if name not in self._anchors:
@@ -537,7 +543,7 @@ class _Builder:
             top.key = None
         return None
 
-    def _merge(self, top: _Open, value: Any, node: Node, place: Place) -> None:
+    def _merge(self, top: _Collection, value: Any, node: Node, place: Place) -> None:
         """``<<: *defaults``: keys of the mapping itself have priority, then the earlier of several sources."""
         assert isinstance(top.value, dict)
         assert isinstance(top.children, dict)

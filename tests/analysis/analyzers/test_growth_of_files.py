@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from meshd.app.config_files import load
-from meshd.config.compiler.snapshot import ResultCache, compile_snapshot
+from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.merge import EffectiveSourceSet, Merged, apply_source_set, combine
 from meshd.config.documents.version import compare

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from meshd.config.compiler.snapshot import ResultCache, compile_halves, compile_snapshot
+from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.snapshot import compile_halves, compile_snapshot
 from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes

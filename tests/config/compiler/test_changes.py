@@ -9,7 +9,8 @@ from typing import Any
 import attrs
 import pytest
 
-from meshd.config.compiler.snapshot import ResultCache, compile_snapshot
+from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, HTTPRoute, VirtualService
 from meshd.config.model.cache import IncrementalCache

@@ -7,7 +7,8 @@ from pathlib import Path
 import attrs
 import pytest
 
-from meshd.config.compiler.snapshot import ResultCache, compile_halves, compile_snapshot
+from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.snapshot import compile_halves, compile_snapshot
 from meshd.config.kinds.fields import Map
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes

@@ -40,12 +40,12 @@ def holds(fact: Condition, known: Mapping[str, Any]) -> bool:
     value = known[name].get(key[:-1]) if key else known.get(name)
     text = None if value is None else str(value).lower()
     tests = {
-        Comparison.THERE: text is not None,
+        Comparison.PRESENT: text is not None,
         Comparison.EQUAL: text in fact.values,
         Comparison.PREFIX: (text or "").startswith(fact.values or ("-",)),
         Comparison.SUFFIX: (text or "").endswith(fact.values or ("-",)),
     }
-    return tests[fact.how] is fact.holds
+    return tests[fact.comparison] is fact.holds
 
 
 def one_holds(clauses: tuple[Clause, ...], known: Mapping[str, Any]) -> bool:

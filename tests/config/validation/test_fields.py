@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.config.kinds.fields import freeze
-from meshd.config.validation.fields import Anything, Choice, Fields, Items, Text, Texts, Whole, conform
+from meshd.config.validation.shapes import Anything, Choice, Fields, Items, Text, Texts, Whole, conform
 
 SHAPE = Fields(
     {

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.config.kinds.telemetry import METRIC_NAMES
 from meshd.config.model.mixer.descriptors import Variety
-from meshd.config.model.mixer.rules import OWN
 from meshd.protocol.snapshot.root import Telemetry
 from meshd.telemetry.metrics.istio import RequestMetrics, TcpMetrics, message_families
 from meshd.telemetry.metrics.prometheus import Registry
@@ -94,4 +94,4 @@ def test_the_names_of_the_proxys_own_metrics() -> None:
     RequestMetrics(registry, Telemetry(), ())
     TcpMetrics(registry, Telemetry(), ())
     message_families(registry)
-    assert {each.name for each in registry.families if each.name.startswith("istio_")} == OWN
+    assert {each.name for each in registry.families if each.name.startswith("istio_")} == set(METRIC_NAMES.values())

@@ -9,8 +9,8 @@ import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from meshd.config.yaml.parser import DEFAULT_LIMITS, Limits, Tree, _documents, _Refused, parse
-from meshd.config.yaml.subset import read_usual
+from meshd.config.yaml.parser import DEFAULT_LIMITS, Limits, Tree, _read_events, _Refused, parse
+from meshd.config.yaml.subset import read_subset
 from tests.corpus import corpus_path
 
 USUAL = """\
@@ -47,13 +47,13 @@ spec:
 
 def authority(text: str, first_line: int = 0) -> list[Tree] | None:
     try:
-        return list(_documents(text, first_line, DEFAULT_LIMITS))
+        return list(_read_events(text, first_line, DEFAULT_LIMITS))
     except _Refused:
         return None
 
 
 def usual(text: str, first_line: int = 0) -> Tree | None:
-    found = read_usual(text, first_line, DEFAULT_LIMITS.max_nodes)
+    found = read_subset(text, first_line, DEFAULT_LIMITS.max_nodes)
     return None if found is None else Tree(*found)
 
 
@@ -141,7 +141,7 @@ def test_the_unusual_is_declined(text: str) -> None:
 def test_limits_are_the_authoritys() -> None:
     deep = "".join(f"{' ' * depth}a:\n" for depth in range(40)) + " " * 40 + "a: b"
     assert usual(deep) is None
-    assert read_usual("a: b\nc: d", 0, 5) is None
+    assert read_subset("a: b\nc: d", 0, 5) is None
     assert str(parse("a:\n  b: c", Limits(max_depth=1)).mistakes[0]) == "this is nested more than 1 levels deep"
 
 

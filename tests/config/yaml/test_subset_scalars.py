@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshd.config.yaml.subset import key_text, resolve
+from meshd.config.yaml.scalars import key_text, resolve
 
 
 @pytest.mark.parametrize(

@@ -19,12 +19,10 @@ from meshd.config.compiler.policies.selection import holds_for
 from meshd.config.kinds import security as api
 from meshd.config.kinds.security import MutualTLSMode, PeerAuthentication
 from meshd.config.model.discovery.workloads import selects
-from meshd.config.model.mesh import ROOT_NAMESPACE
 from meshd.config.model.resource import NamedResource
+from meshd.config.model.settings import ROOT_NAMESPACE
 from meshd.protocol.snapshot.filters import TokenRule, TokenRules
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
-
-# PeerAuthentication: whether a workload's port accepts plain text, mTLS, or both.
 
 Policy = NamedResource[PeerAuthentication]
 
@@ -63,7 +61,7 @@ def _selector(policy: Policy) -> tuple[tuple[str, str], ...]:
 def mode_at(
     policies: tuple[Policy, ...], namespace: str, labels: tuple[tuple[str, str], ...], port: int
 ) -> MutualTLSMode:
-    """The mode of a workload's port, which is never UNSET. See ``effective_mtls_mode``."""
+    """The mode of a workload's port, which is never UNSET."""
     return effective_mtls_mode(policies, namespace, labels, port).mode
 
 
@@ -73,7 +71,7 @@ def effective_mtls_mode(
     """The mode of a workload's port, and the policy that sets it.
 
     Args:
-        policies: The result of ``concerning`` for the namespace, the oldest first.
+        policies: The result of ``peer_authentications_for`` for the namespace, the oldest first.
         namespace: The namespace of the workload.
         labels: The labels of the workload.
         port: The application's port.
@@ -81,19 +79,19 @@ def effective_mtls_mode(
     The oldest policy of each scope counts: that of the mesh, that of the namespace, and that of the workload (with a
     matching selector). UNSET inherits the mode of the scope above, and the default is PERMISSIVE.
     """
-    decided = EffectiveMtlsMode()
+    mode = EffectiveMtlsMode()
     for chosen in (
         _first(each for each in policies if each.namespace != namespace),
         _first(each for each in policies if each.namespace == namespace and not _selector(each)),
     ):
-        decided = _after(decided, chosen)
+        mode = _inherit(mode, chosen)
     workload = _of_workload(policies, namespace, labels)
-    decided = _after(decided, workload)
+    mode = _inherit(mode, workload)
     if workload is not None:
         own = workload.resource.portLevelMtls.get(str(port))
         if own is not None and own.mode is not MutualTLSMode.UNSET:
             return EffectiveMtlsMode(own.mode, workload, f'spec.portLevelMtls["{port}"].mode')
-    return decided
+    return mode
 
 
 def ports_set(policies: tuple[Policy, ...], namespace: str, labels: tuple[tuple[str, str], ...]) -> tuple[int, ...]:
@@ -115,14 +113,12 @@ def _first(policies: Iterable[Policy]) -> Policy | None:
     return next(iter(policies), None)
 
 
-def _after(inherited: EffectiveMtlsMode, policy: Policy | None) -> EffectiveMtlsMode:
+def _inherit(inherited: EffectiveMtlsMode, policy: Policy | None) -> EffectiveMtlsMode:
     mtls = policy.resource.mtls if policy is not None else None
     if mtls is None or mtls.mode is MutualTLSMode.UNSET:
         return inherited
     return EffectiveMtlsMode(mtls.mode, policy, "spec.mtls.mode")
 
-
-# RequestAuthentications, and the conditions of policies and routes on tokens.
 
 LISTS: Final = ("permission", "scope")
 """Claims that are always lists, separated by spaces (Istio)."""
@@ -140,9 +136,9 @@ def rules_for(
 ) -> tuple[api.JWTRule, ...]:
     """The rules of all RequestAuthentications for a workload, sorted by issuer."""
     known = dict(labels)
-    holding = (policy for policy in policies if holds_for(policy, namespace, known, root_namespace))
+    applicable = (policy for policy in policies if holds_for(policy, namespace, known, root_namespace))
     return tuple(
-        sorted((rule for policy in holding for rule in policy.resource.jwtRules), key=lambda rule: rule.issuer)
+        sorted((rule for policy in applicable for rule in policy.resource.jwtRules), key=lambda rule: rule.issuer)
     )
 
 
@@ -197,8 +193,8 @@ def _public(text: str) -> str:
         data = None
     keys = data.get("keys", [data]) if isinstance(data, dict) else []
     known = [key for key in keys if isinstance(key, dict) and key.get("kty") != "oct"] if isinstance(keys, list) else []
-    shown = [{name: key[name] for name in _PUBLIC if name in key} for key in known]
-    return json.dumps({"keys": shown}, separators=(",", ":"))
+    public = [{name: key[name] for name in _PUBLIC if name in key} for key in known]
+    return json.dumps({"keys": public}, separators=(",", ":"))
 
 
 def principal_match(text: str) -> StringMatch:

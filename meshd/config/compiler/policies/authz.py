@@ -1,4 +1,4 @@
-"""Compiles AuthorizationPolicies, with trust domain aliases and with external authorization services (action CUSTOM). Pure.
+"""Compiles AuthorizationPolicies, with trust domain aliases. ``ext_authz.py`` compiles the action CUSTOM. Pure.
 
 A condition that the proxy cannot evaluate restricts access: an ALLOW rule with it never matches, and a DENY rule
 matches as if the condition were missing. If no RequestAuthentication applies to a workload, no request has a verified
@@ -7,9 +7,6 @@ them. Source: Istio's ``pilot/pkg/security/authz/{builder,model}``.
 
 After a change of the trust domain, policies for one of its names apply to the others too. Source: Istio's
 ``pilot/pkg/security/trustdomain`` (``ReplaceTrustDomainAliases``).
-
-For the action CUSTOM, a workload has one provider. If the provider cannot be used, the proxy rejects all requests
-that the policies match. Source: Istio's ``pilot/pkg/security/authz/builder/extauthz.go``.
 """
 
 from __future__ import annotations
@@ -23,29 +20,21 @@ import attrs
 from meshd.config.compiler import names
 from meshd.config.compiler.policies.authn import principal_match
 from meshd.config.compiler.policies.selection import holds_for
-from meshd.config.compiler.providers import service_access
-from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds import security as api
-from meshd.config.kinds.mesh.providers import EnvoyExternalAuthorizationHttpProvider
-from meshd.config.model.providers import Authorizer, authorizer_of, service_of, unusable_provider_reason
 from meshd.config.model.resource import NamedResource
 from meshd.policy.authz.attributes import account_pattern
-from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.filters import (
     Authorization,
     AuthorizationPolicy,
     AuthorizationRule,
     Condition,
-    ExternalAuthorization,
     Operation,
     Source,
     WatchedPolicy,
 )
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 
-# Principals with all names of the mesh's trust domain.
-
-POINTER: Final = "cluster.local"
+OWN_DOMAIN: Final = "cluster.local"
 """This trust domain in a policy always means that of the mesh, whatever its name is (Istio)."""
 
 SLASHES: Final = 4
@@ -60,10 +49,12 @@ def principals(principal: str, domains: tuple[str, ...]) -> tuple[str, ...]:
         domains: The mesh's trust domain, then its aliases.
     """
     domain, _, path = principal.partition("/")
-    if principal.count("/") != SLASHES or not (domain == POINTER or any(_means(domain, each) for each in domains)):
+    if principal.count("/") != SLASHES or not (
+        domain == OWN_DOMAIN or any(_matches_domain(domain, each) for each in domains)
+    ):
         return (principal,)
     # With a wildcard at the beginning, it already matches some of the names.
-    found = (principal if _ends(domain, each) else f"{each}/{path}" for each in domains)
+    found = (principal if _matches_suffix(domain, each) else f"{each}/{path}" for each in domains)
     return tuple(dict.fromkeys(found))
 
 
@@ -73,12 +64,12 @@ def domains(wanted: Iterable[str], own: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(found))
 
 
-def _means(pattern: str, domain: str) -> bool:
+def _matches_domain(pattern: str, domain: str) -> bool:
     prefix = pattern.endswith("*") and domain.startswith(pattern[:-1])
-    return pattern == domain or _ends(pattern, domain) or prefix
+    return pattern == domain or _matches_suffix(pattern, domain) or prefix
 
 
-def _ends(pattern: str, domain: str) -> bool:
+def _matches_suffix(pattern: str, domain: str) -> bool:
     return pattern.startswith("*") and domain.endswith(pattern[1:])
 
 
@@ -123,7 +114,7 @@ class _Never(Exception):
     """The rule can never match."""
 
 
-class _NotThis(Exception):
+class _NeverAlternative(Exception):
     """This alternative of the rule can never match; another one may."""
 
 
@@ -162,8 +153,8 @@ def compile_authorization(
         if action is api.Action.CUSTOM:
             continue
         allows = action is api.Action.ALLOW
-        writer = _Writer(policy.namespace, trust_domains, allow=allows, tcp=tcp, tokens=tokens)
-        rules = tuple(writer.rule(rule) for rule in policy.resource.rules)
+        compiler = _RuleCompiler(policy.namespace, trust_domains, allow=allows, tcp=tcp, tokens=tokens)
+        rules = tuple(compiler.rule(rule) for rule in policy.resource.rules)
         compiled = AuthorizationPolicy(names.policy(policy.namespace, policy.name), rules, policy.stands_in)
         if policy.dry_run or action is api.Action.AUDIT:
             watched.append(WatchedPolicy(action.value, compiled))
@@ -182,8 +173,8 @@ def compile_custom_policy(
     policy: NamedResource[api.AuthorizationPolicy], trust_domains: tuple[str, ...], *, tcp: bool
 ) -> AuthorizationPolicy:
     """A policy whose rules select the requests for an external authorizer (CUSTOM). In doubt, they select too many."""
-    writer = _Writer(policy.namespace, trust_domains, allow=False, tcp=tcp, tokens=False)
-    rules = tuple(writer.rule(rule) for rule in policy.resource.rules)
+    compiler = _RuleCompiler(policy.namespace, trust_domains, allow=False, tcp=tcp, tokens=False)
+    rules = tuple(compiler.rule(rule) for rule in policy.resource.rules)
     return AuthorizationPolicy(names.policy(policy.namespace, policy.name), rules)
 
 
@@ -230,7 +221,7 @@ def path_match(text: str, *, lax: bool = False) -> StringMatch:
 
 
 @attrs.frozen
-class _Writer:
+class _RuleCompiler:
     """Converts the rules of one policy."""
 
     namespace: str
@@ -264,7 +255,7 @@ class _Writer:
         for entry in entries:
             try:
                 source = self._source(entry.source or api.Source())
-            except _NotThis:
+            except _NeverAlternative:
                 continue
             if source == Source():
                 return ()
@@ -276,10 +267,10 @@ class _Writer:
     def _source(self, source: api.Source) -> Source:
         if source == api.Source():
             self._unsupported()
-        asks = self._token(source.requestPrincipals, source.notRequestPrincipals, _NotThis)
+        has_token = self._token(source.requestPrincipals, source.notRequestPrincipals, _NeverAlternative)
         return Source(
-            request_principals=tuple(map(principal_match, source.requestPrincipals)) if asks else (),
-            not_request_principals=tuple(map(principal_match, source.notRequestPrincipals)) if asks else (),
+            request_principals=tuple(map(principal_match, source.requestPrincipals)) if has_token else (),
+            not_request_principals=tuple(map(principal_match, source.notRequestPrincipals)) if has_token else (),
             principals=self._principals(source.principals),
             not_principals=self._principals(source.notPrincipals),
             service_accounts=tuple(map(self._account, source.serviceAccounts)),
@@ -429,111 +420,3 @@ def _domain(text: str) -> StringMatch:
 def _ports(texts: Iterable[str]) -> tuple[int, ...]:
     """Port numbers. A value that is not a number never matches."""
     return tuple(int(text) if text.isascii() and text.isdigit() else 0 for text in texts)
-
-
-# Action CUSTOM of AuthorizationPolicies: the external authorizer of a workload, and its cluster.
-
-TIMEOUT = 600.0
-"""The default timeout of a provider (Istio)."""
-
-
-@attrs.frozen
-class CompiledAuthorizers:
-    """The result for the CUSTOM policies of a workload."""
-
-    http: ExternalAuthorization | None = None
-    tcp: ExternalAuthorization | None = None
-    """The filter for TCP connections; only gRPC authorizers support them."""
-    clusters: tuple[Cluster, ...] = ()
-    """The clusters that the workload needs in addition to those of its routes."""
-    endpoints: tuple[EndpointGroup, ...] = ()
-
-
-def compile_external_authorization(
-    world: ProxyView,
-    policies: Iterable[NamedResource[api.AuthorizationPolicy]],
-    trust_domains: tuple[str, ...],
-    *,
-    unrouted: bool,
-) -> CompiledAuthorizers:
-    """The external authorization of one proxy.
-
-    Args:
-        world: Has the providers and their services.
-        policies: All policies of the workload.
-        trust_domains: As in ``compile_authorization``.
-        unrouted: Whether the route of a request may be selected only after the authorization.
-    """
-    custom = sorted(
-        (each for each in policies if each.resource.action is api.Action.CUSTOM),
-        key=lambda each: (each.namespace, each.name),
-    )
-    if not custom:
-        return CompiledAuthorizers()
-    providers = frozenset(each.resource.provider.name if each.resource.provider else "" for each in custom)
-    trouble = unusable_provider_reason(world.mesh, providers)
-    http, tcp = (
-        ExternalAuthorization(
-            provider=",".join(sorted(providers)),
-            policies=tuple(compile_custom_policy(each, trust_domains, tcp=opaque) for each in custom),
-            trouble=trouble,
-            unrouted=unrouted,
-        )
-        for opaque in (False, True)
-    )
-    if trouble:
-        return CompiledAuthorizers(http, tcp)
-    named = next(each for each in world.mesh.config.extensionProviders if each.name in providers)
-    authorizer = authorizer_of(named)
-    assert authorizer is not None
-    return _reached(world, authorizer, http, tcp)
-
-
-def _reached(
-    world: ProxyView, authorizer: Authorizer, http: ExternalAuthorization, tcp: ExternalAuthorization
-) -> CompiledAuthorizers:
-    service = service_of(world.mesh, authorizer)
-    way = service_access(world, service, authorizer.port)
-    cluster, own = way.cluster, way.own_ports(world)
-    http, tcp = (attrs.evolve(_with(each, authorizer, cluster, service.host), own_ports=own) for each in (http, tcp))
-    identity = world.scope.identity
-    return CompiledAuthorizers(
-        attrs.evolve(http, identity=identity) if http.grpc else http,
-        attrs.evolve(tcp, identity=identity) if http.grpc else None,
-        way.clusters,
-        way.endpoints,
-    )
-
-
-def _with(made: ExternalAuthorization, said: Authorizer, cluster: str, host: str) -> ExternalAuthorization:
-    """The filter with the settings of the provider."""
-    body = said.includeRequestBodyInCheck
-    speaks_http = isinstance(said, EnvoyExternalAuthorizationHttpProvider)
-    made = attrs.evolve(
-        made,
-        cluster=cluster,
-        host=host,
-        grpc=not speaks_http,
-        timeout=said.timeout or TIMEOUT,
-        fail_open=said.failOpen,
-        error_status=int(said.statusOnError or 403),
-        reroute=said.clearRouteCache,
-        most_body=body.maxRequestBytes if body is not None else 0,
-        partial_body=body is not None and body.allowPartialMessage,
-        raw_body=body is not None and body.packAsBytes and not speaks_http,
-    )
-    if not isinstance(said, EnvoyExternalAuthorizationHttpProvider):
-        return made
-    return attrs.evolve(
-        made,
-        path_prefix=said.pathPrefix,
-        request_headers=_names(said.includeRequestHeadersInCheck or said.includeHeadersInCheck),
-        added_headers=tuple(sorted(said.includeAdditionalHeadersInCheck.items())),
-        upstream_headers=_names(said.headersToUpstreamOnAllow),
-        allowed_headers=_names(said.headersToDownstreamOnAllow),
-        denied_headers=_names(said.headersToDownstreamOnDeny),
-    )
-
-
-def _names(texts: tuple[str, ...]) -> tuple[StringMatch, ...]:
-    return tuple(string_match(text.lower()) for text in texts)

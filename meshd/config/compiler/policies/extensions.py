@@ -45,8 +45,8 @@ class _Compiler:
     tokens: bool
 
     @property
-    def at_edge(self) -> bool:
-        return self.view.at_edge
+    def is_gateway(self) -> bool:
+        return self.view.is_gateway
 
     @property
     def path_normalization(self) -> str:

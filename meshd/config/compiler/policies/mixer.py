@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.compiler import names as compiler_names
+from meshd.config.compiler import names
 from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds import mixer as api
 from meshd.config.kinds.mixer import AdapterAuthentication, Connection, Fluentd, LogEntry, Metric, Prometheus, Stdio
@@ -19,18 +19,14 @@ from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.mixer.adapters import RemoteHandler, RemoteInstance, place_of
 from meshd.config.model.mixer.descriptors import Variety
+from meshd.config.model.mixer.metrics import buckets_of, metric_name, metrics_of_instance, mixer_full_name, safe
 from meshd.config.model.mixer.rules import (
     PERMISSION_DENIED,
     HandlerOrInstance,
     Mixer,
     accepts_instance,
-    buckets_of,
     find,
     is_broken_check,
-    metric_name,
-    metrics_of_instance,
-    mixer_full_name,
-    safe,
     with_known_values,
 )
 from meshd.config.model.resource import NamedResource
@@ -46,37 +42,35 @@ from meshd.protocol.snapshot.mixer_reports import (
 )
 from meshd.protocol.snapshot.mixer_rules import MixerAction, MixerCharge, MixerHeader, MixerLimit, MixerRule, MixerRules
 
-# External adapters of Mixer: the data for them, and a cluster for each.
-
 REMOTE_CHECK, REMOTE_QUOTA = "program", "counting program"
 """The value of ``MixerAction.adapter`` for external adapters."""
 TIMEOUT: Final = 5.0
 """Seconds. The timeout of Istio 1.4's proxies for Mixer."""
 
 
-def ask_program(
+def remote_action(
     handler: HandlerOrInstance, instance: HandlerOrInstance, charges: tuple[MixerCharge, ...], name: str
 ) -> MixerAction | None:
     """The request to an external adapter; None if it only gets reports, or if requests use none of its quota.
 
     Args:
-        handler: A handler whose settings are a ``Program``.
+        handler: A handler whose settings are a ``RemoteHandler``.
         instance: The instance.
         charges: The amounts that requests use of the quota with this name.
         name: The name of the action, for the adapter's output.
     """
     remote = remote_of(handler, instance, name)
-    question = instance.settings
-    if remote is None or question.variety not in {Variety.CHECK, Variety.CHECK_WITH_OUTPUT, Variety.QUOTA}:
+    template = instance.settings
+    if remote is None or template.variety not in {Variety.CHECK, Variety.CHECK_WITH_OUTPUT, Variety.QUOTA}:
         return None
-    counts = question.variety is Variety.QUOTA
+    counts = template.variety is Variety.QUOTA
     if counts and not charges:
         return None
     return MixerAction(
         REMOTE_QUOTA if counts else REMOTE_CHECK,
         handler.said,
         instance.said,
-        question.plan.values,
+        template.plan.values,
         charges=charges if counts else (),
         remote=remote,
     )
@@ -84,23 +78,23 @@ def ask_program(
 
 def remote_of(handler: HandlerOrInstance, instance: HandlerOrInstance, name: str = "") -> MixerRemote | None:
     """The report to an external adapter for an instance that it supports; None for built-in adapters."""
-    program, question = handler.settings, instance.settings
-    if not isinstance(program, RemoteHandler) or not isinstance(question, RemoteInstance):
+    adapter, template = handler.settings, instance.settings
+    if not isinstance(adapter, RemoteHandler) or not isinstance(template, RemoteInstance):
         return None
     return MixerRemote(
-        cluster=cluster_of(program),
-        host=program.connection.address,
-        method=question.method,
-        parts=question.plan.parts,
-        config=program.config,
-        timeout=program.connection.timeout or TIMEOUT,
+        cluster=cluster_of(adapter),
+        host=adapter.connection.address,
+        method=template.method,
+        parts=template.plan.parts,
+        config=adapter.config,
+        timeout=adapter.connection.timeout or TIMEOUT,
         name=name,
-        gives=question.variety is Variety.CHECK_WITH_OUTPUT,
-        outputs=question.outputs if name else (),
+        gives=template.variety is Variety.CHECK_WITH_OUTPUT,
+        outputs=template.outputs if name else (),
     )
 
 
-def program_of(handler: HandlerOrInstance) -> RemoteHandler | None:
+def adapter_of(handler: HandlerOrInstance) -> RemoteHandler | None:
     """The external adapter of a handler, with its connection."""
     settings = handler.settings
     if isinstance(settings, Fluentd):
@@ -108,10 +102,10 @@ def program_of(handler: HandlerOrInstance) -> RemoteHandler | None:
     return settings if isinstance(settings, RemoteHandler) else None
 
 
-def cluster_of(program: RemoteHandler) -> str:
+def cluster_of(adapter: RemoteHandler) -> str:
     """The name of a cluster that only the proxy itself uses."""
-    host, port = place_of(program.connection.address)
-    return f"adapter|{port}||{host if '.' in host or ':' in host else f'{host}.{program.namespace}'}"
+    host, port = place_of(adapter.connection.address)
+    return f"adapter|{port}||{host if '.' in host or ':' in host else f'{host}.{adapter.namespace}'}"
 
 
 @attrs.frozen
@@ -122,58 +116,61 @@ class MixerAdapterClusters:
     endpoints: tuple[EndpointGroup, ...] = ()
 
 
-def compile_adapter_clusters(world: ProxyView) -> MixerAdapterClusters:
+def compile_adapter_clusters(view: ProxyView) -> MixerAdapterClusters:
     """A cluster for each external adapter in the rules of a workload."""
-    found = {cluster.name: (cluster, group) for cluster, group in (_reached(world, each) for each in _programs(world))}
+    found = {
+        cluster.name: (cluster, group)
+        for cluster, group in (_adapter_cluster(view, each) for each in _remote_adapters(view))
+    }
     return MixerAdapterClusters(
         tuple(cluster for cluster, _ in found.values()), tuple(group for _, group in found.values())
     )
 
 
-def adapter_ports(world: ProxyView) -> tuple[int, ...]:
+def adapter_ports(view: ProxyView) -> tuple[int, ...]:
     """Whether the workload itself is the external adapter. Its own requests must not cause further requests to it."""
-    programs = [each for each in map(program_of, world.mesh.mixer.handlers) if each is not None]
-    if not programs or world.at_edge:
+    adapters = [each for each in map(adapter_of, view.mesh.mixer.handlers) if each is not None]
+    if not adapters or view.is_gateway:
         return ()
     served = set()
-    for each in programs:
+    for each in adapters:
         host, port = place_of(each.connection.address)
-        service = _find_service(world, host, each.namespace)
+        service = _find_service(view, host, each.namespace)
         served |= {(service.host, port)} if service is not None else set()
-    return tuple(each.number for each in world.targets if (each.service.host, each.port.number) in served)
+    return tuple(each.number for each in view.targets if (each.service.host, each.port.number) in served)
 
 
-def _programs(world: ProxyView) -> Iterator[RemoteHandler]:
-    mixer = world.mesh.mixer
+def _remote_adapters(view: ProxyView) -> Iterator[RemoteHandler]:
+    mixer = view.mesh.mixer
     for rule in mixer.rules:
-        if rule.namespace in {world.scope.namespace, world.mesh.root_namespace}:
+        if rule.namespace in {view.scope.namespace, view.mesh.root_namespace}:
             for action in rule.resource.actions:
                 handler = find(mixer.handlers, action.handler, rule.namespace)
-                program = program_of(handler) if handler is not None else None
-                if program is not None:
-                    yield program
+                adapter = adapter_of(handler) if handler is not None else None
+                if adapter is not None:
+                    yield adapter
 
 
-def _reached(world: ProxyView, program: RemoteHandler) -> tuple[Cluster, EndpointGroup]:
-    name, connection = cluster_of(program), program.connection
+def _adapter_cluster(view: ProxyView, adapter: RemoteHandler) -> tuple[Cluster, EndpointGroup]:
+    name, connection = cluster_of(adapter), adapter.connection
     host, port = place_of(connection.address)
-    tls = _tls(connection, host, world.client.trust_domains)
-    service = _find_service(world, host, program.namespace)
+    tls = _tls(connection, host, view.client.trust_domains)
+    service = _find_service(view, host, adapter.namespace)
     if service is None:
         cluster = Cluster(name, discovery=Discovery.DNS, http2=True, tls=tls, external=True)
         return cluster, EndpointGroup(name, (Endpoint(host, port),))
-    outbound = compiler_names.outbound_cluster(port, "", service.host)
-    own = next((each for each in world.clusters(service) if each.name == outbound), Cluster(name))
+    outbound = names.outbound_cluster(port, "", service.host)
+    own = next((each for each in view.clusters(service) if each.name == outbound), Cluster(name))
     # The other settings of the cluster are for clients of the service, and these are not.
     own = attrs.evolve(own, name=name, service="", addresses=(), headless=False, http2=True, client_protocol=False)
-    group = next((each for each in world.endpoints(service) if each.cluster == outbound), EndpointGroup(name, ()))
+    group = next((each for each in view.endpoints(service) if each.cluster == outbound), EndpointGroup(name, ()))
     return attrs.evolve(own, tls=tls or own.tls), attrs.evolve(group, cluster=name)
 
 
-def _find_service(world: ProxyView, host: str, namespace: str) -> Service | None:
+def _find_service(view: ProxyView, host: str, namespace: str) -> Service | None:
     """The service of the mesh with this name in the namespace of the handler."""
-    domain = world.mesh.domain
-    known = world.mesh.by_host
+    domain = view.mesh.domain
+    known = view.mesh.by_host
     for name in (host, f"{host}.{namespace}.svc.{domain}", f"{host}.svc.{domain}", f"{host}.{domain}"):
         if found := known.get(name):
             return _nearest(found, namespace)
@@ -186,11 +183,11 @@ def _nearest(found: Iterable[Service], namespace: str) -> Service:
 
 def _tls(connection: Connection, host: str, trust_domains: tuple[str, ...]) -> UpstreamTls | None:
     """The settings in ``authentication``; None if there are none."""
-    said: AdapterAuthentication | None = connection.authentication
-    if said is None:
+    authentication: AdapterAuthentication | None = connection.authentication
+    if authentication is None:
         return None
-    if said.mutual is not None:
-        own = said.mutual
+    if authentication.mutual is not None:
+        own = authentication.mutual
         mode = TlsMode.MUTUAL if own.clientCertificate else TlsMode.ISTIO_MUTUAL
         return UpstreamTls(
             mode,
@@ -200,8 +197,10 @@ def _tls(connection: Connection, host: str, trust_domains: tuple[str, ...]) -> U
             client_certificate=own.clientCertificate,
             private_key=own.privateKey,
         )
-    if said.tls is not None:
-        return UpstreamTls(TlsMode.SIMPLE, sni=said.tls.serverName or host, ca_certificates=said.tls.caCertificates)
+    if authentication.tls is not None:
+        return UpstreamTls(
+            TlsMode.SIMPLE, sni=authentication.tls.serverName or host, ca_certificates=authentication.tls.caCertificates
+        )
     return None
 
 
@@ -210,44 +209,44 @@ def _tls(connection: Connection, host: str, trust_domains: tuple[str, ...]) -> U
 ROLLING: Final = api.RateLimitAlgorithm.ROLLING_WINDOW
 
 
-def compile_mixer(world: ProxyView) -> MixerRules | None:
+def compile_mixer(view: ProxyView) -> MixerRules | None:
     """The rules of a workload, from its own namespace and the root namespace; None if there are none."""
-    scope, mixer, root = world.scope, world.mesh.mixer, world.mesh.root_namespace
+    scope, mixer, root = view.scope, view.mesh.mixer, view.mesh.root_namespace
     if not mixer.rules:
         return None
     own = [each for each in mixer.rules if each.namespace in {scope.namespace, root}]
-    services = tuple(_services(world))
+    services = tuple(_services(view))
     # Istio's gateways do not use quotas.
-    charges = _charges(mixer, services) if not world.at_edge else {}
+    charges = _charges(mixer, services) if not view.is_gateway else {}
     rules = [_rule(mixer, rule, charges) for rule in sorted(own, key=lambda each: (each.namespace, each.name))]
     rules = [rule for rule in rules if rule.actions or rule.request or rule.response]
     if not rules:
         return None
     service = services[0].host if services else ""
     found = MixerRules(tuple(rules), scope.labels, scope.namespace, scope.name, scope.identity, service)
-    return attrs.evolve(found, fail_open=world.config.policyCheckFailOpen, adapter_ports=adapter_ports(world))
+    return attrs.evolve(found, fail_open=view.config.policyCheckFailOpen, adapter_ports=adapter_ports(view))
 
 
-def _services(world: ProxyView) -> Iterator[Service]:
-    labels = dict(world.scope.labels)
-    for service in world.mesh.services:
-        if service.namespace == world.scope.namespace and service.selector and selects(service.selector, labels):
+def _services(view: ProxyView) -> Iterator[Service]:
+    labels = dict(view.scope.labels)
+    for service in view.mesh.services:
+        if service.namespace == view.scope.namespace and service.selector and selects(service.selector, labels):
             yield service
 
 
 def _rule(mixer: Mixer, rule: NamedResource[api.Rule], charges: dict[str, tuple[MixerCharge, ...]]) -> MixerRule:
-    said = with_known_values(mixer, rule)
+    resource = with_known_values(mixer, rule)
     return MixerRule(
         f"rule {rule.namespace}/{rule.name}",
-        said.match,
+        resource.match,
         tuple(_actions(mixer, rule, charges)),
-        tuple(map(_header, said.requestHeaderOperations)),
-        tuple(map(_header, said.responseHeaderOperations)),
+        tuple(map(_header, resource.requestHeaderOperations)),
+        tuple(map(_header, resource.responseHeaderOperations)),
     )
 
 
-def _header(said: api.HeaderOperation) -> MixerHeader:
-    return MixerHeader(said.name, said.operation.value, said.values)
+def _header(operation: api.HeaderOperation) -> MixerHeader:
+    return MixerHeader(operation.name, operation.operation.value, operation.values)
 
 
 def _actions(
@@ -261,23 +260,23 @@ def _actions(
                 reason = f"meshd cannot carry out this check of {rule}: see `meshd analyze`"
                 yield MixerAction("denier", action.handler, reference, code=PERMISSION_DENIED, message=reason)
             elif instance is not None and handler is not None and accepts_instance(handler, instance):
-                made = _action(handler, instance, charges.get(instance.name.lower(), ()), action.name)
-                if made is not None:
-                    yield made
+                compiled = _action(handler, instance, charges.get(instance.name.lower(), ()), action.name)
+                if compiled is not None:
+                    yield compiled
 
 
 def _action(
     handler: HandlerOrInstance, instance: HandlerOrInstance, charges: tuple[MixerCharge, ...], name: str
 ) -> MixerAction | None:
     """The action for an instance; None if requests use no quota, or if the adapter only reports data."""
-    asked, settings = instance.settings, handler.settings
+    template, settings = instance.settings, handler.settings
     if type(settings) not in _SETTINGS:
-        return ask_program(handler, instance, charges, name)
+        return remote_action(handler, instance, charges, name)
     values: tuple[tuple[str, str], ...] = ()
-    if isinstance(asked, api.ListEntry):
-        values = (("value", asked.value),)
-    elif isinstance(asked, api.QuotaInstance):
-        values = tuple(sorted(asked.dimensions.items()))
+    if isinstance(template, api.ListEntry):
+        values = (("value", template.value),)
+    elif isinstance(template, api.QuotaInstance):
+        values = tuple(sorted(template.dimensions.items()))
     counts = isinstance(settings, COUNTING)
     if counts and not charges:
         return None
@@ -286,10 +285,10 @@ def _action(
 
 
 def _limits(settings: api.MemQuota | api.RedisQuota, instance: HandlerOrInstance) -> Iterator[MixerLimit]:
-    names = {instance.name, f"{instance.name}.{instance.kind}.{instance.namespace}"}
-    names |= {f"{instance.name}.instance.{instance.namespace}", f"{instance.name}.{instance.namespace}"}
+    instance_names = {instance.name, f"{instance.name}.{instance.kind}.{instance.namespace}"}
+    instance_names |= {f"{instance.name}.instance.{instance.namespace}", f"{instance.name}.{instance.namespace}"}
     for limit in settings.quotas:
-        if limit.name not in names:
+        if limit.name not in instance_names:
             continue
         rolls_by = 0.0
         if isinstance(limit, api.RedisQuotaLimit) and limit.rateLimitAlgorithm is ROLLING:
@@ -306,11 +305,11 @@ def _denier(settings: api.Denier, _instance: HandlerOrInstance) -> dict[str, Any
 
 def _list(settings: api.ListChecker, _instance: HandlerOrInstance) -> dict[str, Any]:
     kind = settings.entryType.value
-    said = {"entries": settings.overrides, "entry_type": kind, "refuses_listed": settings.blacklist}
+    fields = {"entries": settings.overrides, "entry_type": kind, "refuses_listed": settings.blacklist}
     if not settings.providerUrl:
-        return said
+        return fields
     provided = {"provider": settings.providerUrl, "refresh": settings.refreshInterval, "ttl": settings.ttl}
-    return {**said, **provided, "adapter": "listchecker by URL"}
+    return {**fields, **provided, "adapter": "listchecker by URL"}
 
 
 def _memquota(settings: api.MemQuota, instance: HandlerOrInstance) -> dict[str, Any]:
@@ -395,25 +394,23 @@ _SEVERITIES: Final[Mapping[str, str]] = {
 """The default levels of ``stdio``."""
 
 
-def compile_reports(world: ProxyView) -> MixerReports | None:
+def compile_reports(view: ProxyView) -> MixerReports | None:
     """The reports for a workload, from its own namespace and the root namespace; None if there are none."""
-    if not world.mesh.mixer.rules:
+    if not view.mesh.mixer.rules:
         return None
     # All workloads of a namespace have the same reports.
-    reports = world.memo.call(_reports, world.mesh.mixer, world.scope.namespace, world.mesh.root_namespace)
-    return MixerReports(reports, _service_name(world), adapter_ports(world)) if reports else None
+    reports = view.memo.call(_reports, view.mesh.mixer, view.scope.namespace, view.mesh.root_namespace)
+    return MixerReports(reports, _service_name(view), adapter_ports(view)) if reports else None
 
 
 def _reports(mixer: Mixer, *namespaces: str) -> tuple[MixerReport, ...]:
-    said = [each for each in mixer.rules if each.namespace in namespaces]
-    made = (_report(mixer, each) for each in sorted(said, key=lambda each: (each.namespace, each.name)))
-    return tuple(each for each in made if each.metrics or each.lines or each.told or each.records)
+    rules = [each for each in mixer.rules if each.namespace in namespaces]
+    compiled = (_report(mixer, each) for each in sorted(rules, key=lambda each: (each.namespace, each.name)))
+    return tuple(each for each in compiled if each.metrics or each.lines or each.told or each.records)
 
 
-def _service_name(world: ProxyView) -> str:
-    labels = dict(world.scope.labels)
-    own = (each for each in world.mesh.services if each.namespace == world.scope.namespace and each.selector)
-    return next((each.host for each in own if selects(each.selector, labels)), "")
+def _service_name(view: ProxyView) -> str:
+    return next((each.host for each in _services(view)), "")
 
 
 def _report(mixer: Mixer, rule: NamedResource[api.Rule]) -> MixerReport:
@@ -423,7 +420,7 @@ def _report(mixer: Mixer, rule: NamedResource[api.Rule]) -> MixerReport:
         rule.resource.match,
         tuple(_metrics(pairs)),
         tuple(_lines(pairs)),
-        tuple(_told(pairs)),
+        tuple(_remote_reports(pairs)),
         tuple(_records(pairs)),
     )
 
@@ -440,15 +437,15 @@ def _pairs(mixer: Mixer, rule: NamedResource[api.Rule]) -> Iterator[tuple[Handle
 
 def _metrics(pairs: Iterable[tuple[HandlerOrInstance, HandlerOrInstance]]) -> Iterator[MixerMetric]:
     for handler, instance in pairs:
-        settings, said = handler.settings, instance.settings
-        if not isinstance(settings, Prometheus) or not isinstance(said, Metric):
+        settings, template = handler.settings, instance.settings
+        if not isinstance(settings, Prometheus) or not isinstance(template, Metric):
             continue
         for each in metrics_of_instance(settings, instance):
             yield MixerMetric(
                 metric_name(each),
                 each.kind.value,
-                str(said.value),
-                tuple((safe(name), str(said.dimensions.get(name, '""'))) for name in each.labelNames),
+                str(template.value),
+                tuple((safe(name), str(template.dimensions.get(name, '""'))) for name in each.labelNames),
                 each.description,
                 buckets_of(each),
             )
@@ -456,7 +453,7 @@ def _metrics(pairs: Iterable[tuple[HandlerOrInstance, HandlerOrInstance]]) -> It
 
 def _lines(pairs: Iterable[tuple[HandlerOrInstance, HandlerOrInstance]]) -> Iterator[MixerLine]:
     for handler, instance in pairs:
-        settings, said = handler.settings, instance.settings
+        settings, template = handler.settings, instance.settings
         if not isinstance(settings, Stdio):
             continue
         line = MixerLine(
@@ -464,32 +461,32 @@ def _lines(pairs: Iterable[tuple[HandlerOrInstance, HandlerOrInstance]]) -> Iter
             least=_level(settings.outputLevel),
             json=settings.outputAsJson,
         )
-        if isinstance(said, LogEntry):
+        if isinstance(template, LogEntry):
             levels = {**_SEVERITIES, **{word: _level(level) for word, level in settings.severityLevels.items()}}
             yield attrs.evolve(
                 line,
-                severity=said.severity,
-                timestamp=said.timestamp,
-                variables=tuple(sorted((name, str(text)) for name, text in said.variables.items())),
+                severity=template.severity,
+                timestamp=template.timestamp,
+                variables=tuple(sorted((name, str(text)) for name, text in template.variables.items())),
                 levels=tuple(sorted(levels.items())),
             )
-        elif isinstance(said, Metric):
-            dimensions = sorted((name, str(text)) for name, text in said.dimensions.items())
-            values = (("value", str(said.value)), *dimensions)
+        elif isinstance(template, Metric):
+            dimensions = sorted((name, str(text)) for name, text in template.dimensions.items())
+            values = (("value", str(template.value)), *dimensions)
             yield attrs.evolve(line, level=_level(settings.metricLevel), variables=values)
 
 
 def _records(pairs: Iterable[tuple[HandlerOrInstance, HandlerOrInstance]]) -> Iterator[MixerRecord]:
     for handler, instance in pairs:
-        settings, said, program = handler.settings, instance.settings, program_of(handler)
-        if isinstance(settings, Fluentd) and isinstance(said, LogEntry) and program is not None:
+        settings, template, adapter = handler.settings, instance.settings, adapter_of(handler)
+        if isinstance(settings, Fluentd) and isinstance(template, LogEntry) and adapter is not None:
             record = MixerRecord(
-                cluster_of(program),
+                cluster_of(adapter),
                 handler.said,
                 mixer_full_name(instance, "instance"),
-                said.severity,
-                said.timestamp,
-                tuple(sorted((name, str(text)) for name, text in said.variables.items())),
+                template.severity,
+                template.timestamp,
+                tuple(sorted((name, str(text)) for name, text in template.variables.items())),
                 settings.integerDuration,
             )
             yield attrs.evolve(
@@ -501,17 +498,17 @@ def _records(pairs: Iterable[tuple[HandlerOrInstance, HandlerOrInstance]]) -> It
             )
 
 
-def _level(said: int | str) -> str:
+def _level(level: int | str) -> str:
     """A level by its number or name; any other value is the lowest level."""
-    if isinstance(said, int):
-        return LEVELS[said] if 0 <= said < len(LEVELS) else LEVELS[0]
-    return _NAMED.get(said, LEVELS[0])
+    if isinstance(level, int):
+        return LEVELS[level] if 0 <= level < len(LEVELS) else LEVELS[0]
+    return _NAMED.get(level, LEVELS[0])
 
 
-def _told(pairs: Iterable[tuple[HandlerOrInstance, HandlerOrInstance]]) -> Iterator[MixerTold]:
+def _remote_reports(pairs: Iterable[tuple[HandlerOrInstance, HandlerOrInstance]]) -> Iterator[MixerTold]:
     for handler, instance in pairs:
-        question = instance.settings
-        if isinstance(handler.settings, RemoteHandler) and isinstance(question, RemoteInstance):
+        template = instance.settings
+        if isinstance(handler.settings, RemoteHandler) and isinstance(template, RemoteInstance):
             remote = remote_of(handler, instance)
-            if remote is not None and question.variety is Variety.REPORT:
-                yield MixerTold(remote, handler.said, question.plan.values)
+            if remote is not None and template.variety is Variety.REPORT:
+                yield MixerTold(remote, handler.said, template.plan.values)

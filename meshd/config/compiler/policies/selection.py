@@ -11,33 +11,21 @@ oldest counts. Metrics, access logs and traces have different rules for merging 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
-from meshd.config.kinds.fields import PolicyTargetReference, WorkloadSelector
+from meshd.config.kinds.fields import PolicyTargetReference
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.mesh.providers import ExtensionProvider, all_providers
+from meshd.config.kinds.registry import GATEWAY_API
 from meshd.config.kinds.telemetry import Telemetry
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.resource import NamedResource
+from meshd.config.validation.selectors import WorkloadPolicy
 
-# The workloads to which a policy applies, for kinds of ``security.istio.io`` and of meshd.
-
-GATEWAY_GROUP = "gateway.networking.k8s.io"
-
-
-class Attachable(Protocol):
-    """The common fields of these policies; those of Istio may also have ``targetRef``."""
-
-    @property
-    def selector(self) -> WorkloadSelector | None: ...
-    @property
-    def targetRefs(self) -> tuple[PolicyTargetReference, ...]: ...  # noqa: N802 - Istio's spelling
-
-
-Policy = TypeVar("Policy", bound=Attachable)
+Policy = TypeVar("Policy", bound=WorkloadPolicy)
 
 
 def holds_for(policy: NamedResource[Policy], namespace: str, labels: Mapping[str, str], root_namespace: str) -> bool:
@@ -55,7 +43,7 @@ def holds_for(policy: NamedResource[Policy], namespace: str, labels: Mapping[str
         return policy.namespace in {namespace, root_namespace} and selects(selector, labels)
     name = labels.get(GATEWAY_NAME, "")
     return policy.namespace == namespace and any(
-        (target.group, target.kind, target.name) == (GATEWAY_GROUP, "Gateway", name)
+        (target.group, target.kind, target.name) == (GATEWAY_API, "Gateway", name)
         and target.namespace in {"", namespace}
         for target in targets
     )
@@ -85,9 +73,6 @@ def policies_in_other_namespaces(mesh: Mesh, scope: ProxyAttributes) -> tuple[st
         if not holds_for(policy, scope.namespace, labels, mesh.root_namespace)
         and holds_for(policy, policy.namespace, labels, mesh.root_namespace)
     )
-
-
-# Selection of the Telemetries for a workload, and of their providers.
 
 
 def telemetries_for(

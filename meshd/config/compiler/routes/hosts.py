@@ -50,28 +50,28 @@ def readable(port: Port) -> bool:
 
 
 def compile_tables(
-    world: ProxyView, scope: SidecarScope, sniffed: Iterable[tuple[Service, int]]
+    view: ProxyView, scope: SidecarScope, sniffed: Iterable[tuple[Service, int]]
 ) -> Iterator[RouteTable]:
     """All route tables of a sidecar's outbound side.
 
     Args:
-        world: The mesh as the proxy sees it.
+        view: The mesh as the proxy sees it.
         scope: The proxy's view.
         sniffed: Services' ports with an address of their own and protocol
             detection: they get all requests to this address, whatever the Host header is.
     """
-    catch_all = unknown_hosts(world, scope.policy)
+    catch_all = unknown_hosts(view, scope.policy)
     unknown: list[VirtualHost] | None = None
     by_name: dict[str, VirtualHost] = {}
-    views = [_View(world, egress) for egress in scope.egress]
-    for number, view in sorted(_ports(views).items()):
-        hosts = list(distinct(view.hosts(number)))
+    listeners = [_EgressHosts(view, egress) for egress in scope.egress]
+    for number, egress_hosts in sorted(_ports(listeners).items()):
+        hosts = list(distinct(egress_hosts.hosts(number)))
         if number == LEGACY_PORT:
-            unknown = _nobody_s(world, hosts)
+            unknown = _without_service(view, hosts)
         by_name.update((host.name, host) for host in hosts)
         yield _table(str(number), hosts, catch_all)
     if unknown is None:
-        unknown = external_virtual_hosts(world, scope)
+        unknown = external_virtual_hosts(view, scope)
         if unknown:
             yield _table(str(LEGACY_PORT), unknown, catch_all)
     yield _table(HTTP_PROXY_TABLE, unknown, catch_all)
@@ -79,61 +79,61 @@ def compile_tables(
         yield _table(names.ALLOW_ANY_DYNAMIC_DNS, [], catch_all)
     for service, number in sniffed:
         own = by_name.get(names.virtual_host(service.host, number))
-        found = () if own is None else (world.memo.call(_alone, own),)
+        found = () if own is None else (view.memo.call(_for_all_domains, own),)
         yield RouteTable(names.virtual_host(service.host, number), found)
 
 
-def external_virtual_hosts(world: ProxyView, scope: SidecarScope) -> list[VirtualHost]:
+def external_virtual_hosts(view: ProxyView, scope: SidecarScope) -> list[VirtualHost]:
     """The virtual hosts of port 80 if no service has this port: hosts that only VirtualServices define."""
     if any(egress.port is not None and egress.port.number == LEGACY_PORT for egress in scope.egress):
         return []
-    if world.strangers is None:
+    if view.external_hosts is None:
         everywhere = [egress for egress in scope.egress if egress.port is None or egress.proxy][:1]
         rules = (bound for egress in everywhere for bound in egress.rules)
-        if all(host.lower() in world.services for bound in rules for host in bound.hosts):
+        if all(host.lower() in view.services for bound in rules for host in bound.hosts):
             everywhere = []
-        found = (distinct(_View(world, egress).hosts(LEGACY_PORT)) for egress in everywhere)
-        world.strangers = [host for hosts in found for host in _nobody_s(world, hosts)]
-    return world.strangers
+        found = (distinct(_EgressHosts(view, egress).hosts(LEGACY_PORT)) for egress in everywhere)
+        view.external_hosts = [host for hosts in found for host in _without_service(view, hosts)]
+    return view.external_hosts
 
 
-def _nobody_s(world: ProxyView, hosts: Iterable[VirtualHost]) -> list[VirtualHost]:
+def _without_service(view: ProxyView, hosts: Iterable[VirtualHost]) -> list[VirtualHost]:
     """The virtual hosts of names that are not services on any port."""
-    return [host for host in hosts if not host.service and host.name.rpartition(":")[0] not in world.services]
+    return [host for host in hosts if not host.service and host.name.rpartition(":")[0] not in view.services]
 
 
 def _table(name: str, hosts: list[VirtualHost], catch_all: VirtualHost) -> RouteTable:
     return RouteTable(name, tuple(sorted((*hosts, catch_all), key=lambda host: host.name)))
 
 
-def _alone(host: VirtualHost) -> VirtualHost:
+def _for_all_domains(host: VirtualHost) -> VirtualHost:
     return attrs.evolve(host, domains=("*",))
 
 
-def _ports(views: list[_View]) -> dict[int, _View]:
+def _ports(listeners: list[_EgressHosts]) -> dict[int, _EgressHosts]:
     """For each HTTP port, the egress listener that defines its services: one for this port, or the one for all ports."""
-    found: dict[int, _View] = {}
-    claimed: dict[int, _View] = {}
-    for view in views:
-        port = view.egress.port
-        if port is not None and not view.egress.proxy:
-            claimed.setdefault(port.number, view)
-            if readable(port) and view.egress.services:
-                found.setdefault(port.number, view)
+    found: dict[int, _EgressHosts] = {}
+    claimed: dict[int, _EgressHosts] = {}
+    for egress_hosts in listeners:
+        port = egress_hosts.egress.port
+        if port is not None and not egress_hosts.egress.proxy:
+            claimed.setdefault(port.number, egress_hosts)
+            if readable(port) and egress_hosts.egress.services:
+                found.setdefault(port.number, egress_hosts)
     # Listeners without a port have priority over those that accept requests for any service.
-    for view in sorted(views, key=lambda each: each.egress.proxy):
-        if view.egress.port is None or view.egress.proxy:
-            for service in view.egress.services:
+    for egress_hosts in sorted(listeners, key=lambda each: each.egress.proxy):
+        if egress_hosts.egress.port is None or egress_hosts.egress.proxy:
+            for service in egress_hosts.egress.services:
                 for port in service.ports:
                     if readable(port):
                         # A TCP listener with an address of its own leaves the port's other requests to this one, but
                         # still defines which services they may use (Istio).
-                        found.setdefault(port.number, claimed.get(port.number, view))
+                        found.setdefault(port.number, claimed.get(port.number, egress_hosts))
     return found
 
 
 @attrs.define
-class _Here:
+class _PortServices:
     """The services of one port, by host in lower case."""
 
     services: dict[str, Service]
@@ -157,40 +157,40 @@ class _Here:
 
 
 @attrs.define
-class _View:
+class _EgressHosts:
     """The services and rules of one egress listener."""
 
-    world: ProxyView
+    view: ProxyView
     egress: Egress
     _index: HostIndex[VisibleVirtualService] | None = attrs.field(default=None, init=False)
 
     def hosts(self, number: int) -> Iterator[VirtualHost]:
         """The virtual hosts of one port, those with the highest priority first."""
-        world = self.world
-        there = (service for service in self.egress.services if service.port(number) is not None)
-        here = _Here({service.host.lower(): service for service in there})
+        view = self.view
+        with_port = (service for service in self.egress.services if service.port(number) is not None)
+        on_port = _PortServices({service.host.lower(): service for service in with_port})
         taken: set[str] = set()
         for bound in self.egress.rules:
-            if number != LEGACY_PORT and not any(here.meets(host) for host in bound.hosts):
+            if number != LEGACY_PORT and not any(on_port.meets(host) for host in bound.hosts):
                 continue
-            unknown, services = self._split(bound, here)
+            unknown, services = self._split(bound, on_port)
             served = [service for service in services if _readable_at(service, number)]
             if not served and (number != LEGACY_PORT or not unknown):
                 continue
-            routes = world.routes(bound.rule, number)
+            routes = view.routes(bound.rule, number)
             if not routes:
                 continue
             for host in unknown:
-                yield world.memo.call(_unknown_host, host, number, world.scope.namespace, routes, world.mesh.domain)
+                yield view.memo.call(_unknown_host, host, number, view.scope.namespace, routes, view.mesh.domain)
             for service in served:
                 if service.host not in taken:
                     taken.add(service.host)
-                    yield _service_host(world, service, number, routes)
-        for service in here.services.values():
-            if service.host not in taken and _readable_at(service, number) and service.host not in world.aliases:
-                yield _service_host(world, service, number, ())
+                    yield _service_host(view, service, number, routes)
+        for service in on_port.services.values():
+            if service.host not in taken and _readable_at(service, number) and service.host not in view.aliases:
+                yield _service_host(view, service, number, ())
 
-    def _split(self, bound: VisibleVirtualService, here: _Here) -> tuple[list[str], list[Service]]:
+    def _split(self, bound: VisibleVirtualService, on_port: _PortServices) -> tuple[list[str], list[Service]]:
         """A VirtualService's hosts that are not services, and its services.
 
         Routes of the Gateway API only apply to services: for clients of their own namespace, or for all clients if
@@ -200,17 +200,17 @@ class _View:
         services: list[Service] = []
         for host in map(str.lower, bound.hosts):
             if is_wildcard(host):
-                covered = dict.fromkeys(here.index.overlapping(host))
+                covered = dict.fromkeys(on_port.index.overlapping(host))
                 services += [service for service in covered if self._most_specific(service.host) is bound]
                 if not covered:
                     unknown.append(host)
-            elif host in here.services:
-                services.append(here.services[host])
+            elif host in on_port.services:
+                services.append(on_port.services[host])
             else:
                 unknown.append(host)
         if bound.rule.gateway_api:
             owner = bound.rule.namespace
-            viewer = self.world.scope.namespace
+            viewer = self.view.scope.namespace
             return [], [each for each in services if owner in {viewer, each.namespace}]
         return unknown, services
 
@@ -226,16 +226,16 @@ def _readable_at(service: Service, number: int) -> bool:
     return port is not None and readable(port)
 
 
-def _service_host(world: ProxyView, service: Service, number: int, routes: tuple[Route, ...]) -> VirtualHost:
+def _service_host(view: ProxyView, service: Service, number: int, routes: tuple[Route, ...]) -> VirtualHost:
     if not routes:
         cluster = names.outbound_cluster(number, "", service.host)
-        hashed = cluster in world.hashed(service)
-        routes = (world.memo.call(default_route, cluster, world.retries, hashed),)
+        hashed = cluster in view.hashed(service)
+        routes = (view.memo.call(default_route, cluster, view.retries, hashed),)
     if service.session is not None:
-        routes = world.memo.call(with_session_affinity, routes, service.session)
-    also = world.aliases_of(service)
-    naming = attrs.evolve(world.naming, aliases=also) if also else world.naming
-    return world.memo.call(service_host, service, number, naming, routes)
+        routes = view.memo.call(with_session_affinity, routes, service.session)
+    also = view.aliases_of(service)
+    naming = attrs.evolve(view.naming, aliases=also) if also else view.naming
+    return view.memo.call(service_host, service, number, naming, routes)
 
 
 def service_host(service: Service, port: int, naming: Naming, routes: tuple[Route, ...]) -> VirtualHost:
@@ -298,9 +298,9 @@ def distinct(hosts: Iterable[VirtualHost]) -> Iterator[VirtualHost]:
         yield host if len(free) == len(host.domains) else attrs.evolve(host, domains=free)
 
 
-def unknown_hosts(world: ProxyView, policy: OutboundPolicy) -> VirtualHost:
+def unknown_hosts(view: ProxyView, policy: OutboundPolicy) -> VirtualHost:
     """The virtual host for unknown hosts: forward to the original destination or to the egress proxy, or reject."""
-    return world.memo.call(_catch_all, policy, egress_cluster(policy))
+    return view.memo.call(_catch_all, policy, egress_cluster(policy))
 
 
 def egress_cluster(policy: OutboundPolicy) -> str:

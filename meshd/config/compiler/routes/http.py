@@ -16,7 +16,7 @@ from typing import Final
 
 import attrs
 
-from meshd.config.compiler import names as compiler_names
+from meshd.config.compiler import names
 from meshd.config.compiler.routes.matches import ANY_PATH, Place, catches_all, concerns, route_match, string_match
 from meshd.config.compiler.routes.missing import INVALID_REFERENCES, KnownService, missing_reason
 from meshd.config.kinds.fields import Percent as ApiPercent
@@ -41,7 +41,7 @@ from meshd.config.model.discovery.services import of_rule
 from meshd.config.model.hosts import MESH, resolve
 from meshd.config.model.losses.policies import enforceable_match
 from meshd.config.model.resource import NamedResource
-from meshd.config.validation.virtual_service import http2_error
+from meshd.config.validation.virtual_service import GRPC_CODES, http2_error
 from meshd.errors import ConfigError
 from meshd.policy.headers.edits import check_operations
 from meshd.protocol.snapshot.filters import Cors, Fault, FaultAbort, FaultDelay, FilterSpec
@@ -59,8 +59,6 @@ from meshd.protocol.snapshot.route import (
     Session,
     WeightedCluster,
 )
-
-# Header operations of routes and destinations, and the host rewrite that they may contain.
 
 HOST_NAMES = frozenset({"host", ":authority"})
 
@@ -235,16 +233,16 @@ def _policy(
 
 def _conditions(text: str) -> tuple[tuple[str, ...], tuple[int, ...]]:
     """``retryOn``: names and status codes; a status code also needs ``retriable-status-codes``."""
-    names: list[str] = []
+    conditions: list[str] = []
     codes: list[int] = []
     for entry in (each.strip() for each in text.split(",")):
         if entry.isascii() and entry.isdigit():
             codes.append(int(entry))
         elif entry:
-            names.append(entry)
-    if codes and BY_STATUS not in names:
-        names.append(BY_STATUS)
-    return tuple(names), tuple(codes)
+            conditions.append(entry)
+    if codes and BY_STATUS not in conditions:
+        conditions.append(BY_STATUS)
+    return tuple(conditions), tuple(codes)
 
 
 # Conversion of a VirtualService's http rules to routes.
@@ -256,27 +254,6 @@ NO_BACKEND_STATUS: Final = 500
 """The response of the Gateway API for destinations that do not exist or that a route may not refer to."""
 
 REDIRECT_CODES: Final = frozenset({301, 302, 303, 307, 308})
-
-GRPC_STATUS: Final = (
-    "OK",
-    "CANCELLED",
-    "UNKNOWN",
-    "INVALID_ARGUMENT",
-    "DEADLINE_EXCEEDED",
-    "NOT_FOUND",
-    "ALREADY_EXISTS",
-    "PERMISSION_DENIED",
-    "RESOURCE_EXHAUSTED",
-    "FAILED_PRECONDITION",
-    "ABORTED",
-    "OUT_OF_RANGE",
-    "UNIMPLEMENTED",
-    "INTERNAL",
-    "UNAVAILABLE",
-    "DATA_LOSS",
-    "UNAUTHENTICATED",
-)
-"""gRPC's status codes, each at the index of its number."""
 
 
 @attrs.frozen
@@ -309,7 +286,7 @@ class Destinations:
         Its port is the given one, else the only port of the service, else that of the listener.
         """
         port = self._port(destination, owner, listener_port)
-        return compiler_names.outbound_cluster(port, destination.subset, self.host(destination, owner))
+        return names.outbound_cluster(port, destination.subset, self.host(destination, owner))
 
     def _port(self, destination: Destination, owner: str, listener_port: int) -> int:
         port = destination.port.number if destination.port and destination.port.number else 0
@@ -420,9 +397,9 @@ def _route(
     filters: tuple[FilterSpec, ...] = (*(() if http.fault is None else _fault(http.fault)), *cors(http.corsPolicy))
     if http.redirect is not None:
         redirect = compile_redirect(http.redirect)
-        return None if redirect is None else _answer(name, matched, redirect, changed, filters)
+        return None if redirect is None else _response_route(name, matched, redirect, changed, filters)
     if http.directResponse is not None:
-        return _answer(name, matched, _direct_response(http.directResponse), changed, filters)
+        return _response_route(name, matched, _direct_response(http.directResponse), changed, filters)
     if not http.route:
         return None
     if len(http.route) == 1:
@@ -445,7 +422,7 @@ def _route(
     )
 
 
-def _answer(
+def _response_route(
     name: str, match: RouteMatch, action: Redirect | DirectResponse, changed: Edits, filters: tuple[FilterSpec, ...]
 ) -> Route:
     return Route(name, match, action, filters, request_headers=changed.request, response_headers=changed.response)
@@ -518,20 +495,20 @@ def _rewrite(http: HTTPRoute, match: RouteMatch, header_host: str) -> tuple[Rewr
 
     A prefix rewrite without a match on the path replaces the prefix ``/``.
     """
-    asked = http.rewrite
-    if asked is None:
+    rewrite = http.rewrite
+    if rewrite is None:
         return Rewrite(host=header_host), match
-    host = asked.authority or header_host
-    if asked.uriRegexRewrite is not None and asked.uriRegexRewrite.match:
-        regex = (asked.uriRegexRewrite.match, asked.uriRegexRewrite.rewrite)
+    host = rewrite.authority or header_host
+    if rewrite.uriRegexRewrite is not None and rewrite.uriRegexRewrite.match:
+        regex = (rewrite.uriRegexRewrite.match, rewrite.uriRegexRewrite.rewrite)
         return Rewrite(regex=regex, host=host), match
-    if not asked.uri:
+    if not rewrite.uri:
         return Rewrite(host=host), match
     if match.path is None:
         match = attrs.evolve(match, path=ANY_PATH)
     if match.path is not None and match.path.kind in {MatchKind.PREFIX, MatchKind.PATH_PREFIX}:
-        return Rewrite(prefix=asked.uri, host=host), match
-    return Rewrite(full=asked.uri, host=host), match
+        return Rewrite(prefix=rewrite.uri, host=host), match
+    return Rewrite(full=rewrite.uri, host=host), match
 
 
 def compile_redirect(redirect: HTTPRedirect) -> Redirect | None:
@@ -592,5 +569,5 @@ def _abort(abort: Abort) -> FaultAbort | None:
         code = http2_error(abort.http2Error)
         return FaultAbort(percent, http2_error=code) if code >= 0 else None
     status = (abort.grpcStatus or "").upper()
-    number = GRPC_STATUS.index(status) if status in GRPC_STATUS else -1
+    number = GRPC_CODES.index(status) if status in GRPC_CODES else -1
     return FaultAbort(percent, grpc_status=number) if number >= 0 else None

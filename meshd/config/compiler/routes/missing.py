@@ -22,7 +22,7 @@ INVALID_REFERENCES: Final = {
     NOT_A_BACKEND: "the route refers to something that cannot be a backend: refer to a Service, with a port",
     NOT_SUPPORTED: "the backend reference has a filter that proxies do not support: remove the filter",
 }
-"""The reasons for the hosts with which ``gateway_api/backend_references.py`` replaces invalid references."""
+"""The reasons for the hosts with which ``gateway_api/backends.py`` replaces invalid references."""
 
 
 @attrs.frozen

@@ -36,19 +36,19 @@ class SniRoute:
 
 def tls_routes(rule: NamedResource[VirtualService], place: Place, destinations: Destinations) -> Iterator[SniRoute]:
     """The tls rules of a VirtualService for one port of one proxy, in order."""
-    ruled = BoundVirtualService(rule, place, destinations)
+    bound = BoundVirtualService(rule, place, destinations)
     for index, tls in enumerate(rule.resource.tls):
         for number, match in enumerate(tls.match):
-            if tls.route and ruled.concerns(match):
-                yield SniRoute(match.sniHosts, ruled.proxy(tls.route, "tls", index, number))
+            if tls.route and bound.concerns(match):
+                yield SniRoute(match.sniHosts, bound.proxy(tls.route, "tls", index, number))
 
 
 def tcp_route(rule: NamedResource[VirtualService], place: Place, destinations: Destinations) -> TcpProxy | None:
     """The first tcp rule of a VirtualService that applies to this proxy and port."""
-    ruled = BoundVirtualService(rule, place, destinations)
+    bound = BoundVirtualService(rule, place, destinations)
     for index, tcp in enumerate(rule.resource.tcp):
-        if tcp.route and (not tcp.match or any(ruled.concerns(match) for match in tcp.match)):
-            return ruled.proxy(tcp.route, "tcp", index)
+        if tcp.route and (not tcp.match or any(bound.concerns(match) for match in tcp.match)):
+            return bound.proxy(tcp.route, "tcp", index)
     return None
 
 
@@ -90,14 +90,14 @@ def tls_chains(
         own_names: Its server names, if the address alone does not identify it, else ().
     """
     found: dict[FilterChainMatch, FilterChain] = {}
-    for ruled in rules:
-        for index, tls in enumerate(ruled.rule.resource.tls):
+    for bound in rules:
+        for index, tls in enumerate(bound.rule.resource.tls):
             for number, match in enumerate(tls.match):
-                if not tls.route or not ruled.concerns(match):
+                if not tls.route or not bound.concerns(match):
                     continue
                 where = connection_match(match.sniHosts, match.destinationSubnets or ranges)
                 name = f"{cluster}-tls-{len(found)}"
-                found.setdefault(where, FilterChain(name, where, tcp=ruled.proxy(tls.route, "tls", index, number)))
+                found.setdefault(where, FilterChain(name, where, tcp=bound.proxy(tls.route, "tls", index, number)))
     if not found:
         chain = FilterChain(cluster, connection_match(own_names, ranges), tcp=TcpProxy(((cluster, 1),)))
         found[chain.match] = chain
@@ -110,13 +110,13 @@ def tcp_chains(
     """Bytes that a sidecar forwards: by the tcp rules up to the first one for any address, else to the service."""
     found: dict[FilterChainMatch, FilterChain] = {}
     anywhere = connection_match((), ranges)
-    for ruled in rules:
-        for index, tcp in enumerate(ruled.rule.resource.tcp):
+    for bound in rules:
+        for index, tcp in enumerate(bound.rule.resource.tcp):
             if not tcp.route:
                 continue
             subnets: list[str] = []
             for match in tcp.match:
-                if ruled.concerns(match):
+                if bound.concerns(match):
                     if not match.destinationSubnets:
                         subnets = []
                         break
@@ -126,7 +126,7 @@ def tcp_chains(
                     continue
             where = connection_match((), tuple(subnets)) if subnets else anywhere
             name = f"{cluster}-tcp-{len(found)}" if subnets else cluster
-            found.setdefault(where, FilterChain(name, where, tcp=ruled.proxy(tcp.route, "tcp", index)))
+            found.setdefault(where, FilterChain(name, where, tcp=bound.proxy(tcp.route, "tcp", index)))
             if where == anywhere:
                 return tuple(found.values())
     found.setdefault(anywhere, FilterChain(cluster, anywhere, tcp=TcpProxy(((cluster, 1),))))

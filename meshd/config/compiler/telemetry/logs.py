@@ -36,8 +36,6 @@ from meshd.policy.checks import log_format_error, usable_layout
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.root import AccessLog, BothAccessLogs, LogCollector, LogForm, LogTarget
 
-# Access log providers that are services: the data for them, and a cluster for each.
-
 Remote = EnvoyHttpGrpcV3LogProvider | EnvoyTcpGrpcV3LogProvider | EnvoyOpenTelemetryLogProvider
 
 
@@ -82,29 +80,29 @@ def log_target_of_provider(provider: ExtensionProvider) -> LogTarget:
     return LogTarget(collector=LogCollector(provider.name, LogForm.ENVOY_TCP, name, states=states))
 
 
-def reach_collectors(world: ProxyView, logs: BothAccessLogs | None) -> Logged:
+def reach_collectors(view: ProxyView, logs: BothAccessLogs | None) -> Logged:
     """Resolve the access log services, and add their clusters."""
     if logs is None:
         return Logged(logs)
     found: dict[str, CollectorCluster] = {}
 
-    def reached(target: LogTarget) -> LogTarget:
-        told = target.collector
-        if told is None:
+    def with_cluster(target: LogTarget) -> LogTarget:
+        original = target.collector
+        if original is None:
             return target
-        remote = remote_of(provider_named(told.provider, world.config) or ExtensionProvider())
+        remote = remote_of(provider_named(original.provider, view.config) or ExtensionProvider())
         assert remote is not None
-        way = found[told.provider] = find_collector_cluster(world, remote.service, remote.port, http2=True)
+        cluster = found[original.provider] = find_collector_cluster(view, remote.service, remote.port, http2=True)
         collector = attrs.evolve(
-            told,
-            cluster=way.cluster,
-            host=way.host,
-            own_ports=way.own_ports,
-            node=node_id(world.scope, world.mesh.domain),
+            original,
+            cluster=cluster.cluster,
+            host=cluster.host,
+            own_ports=cluster.own_ports,
+            node=node_id(view.scope, view.mesh.domain),
         )
         return attrs.evolve(target, collector=collector)
 
-    both = BothAccessLogs(tuple(map(reached, logs.client)), tuple(map(reached, logs.server)))
+    both = BothAccessLogs(tuple(map(with_cluster, logs.client)), tuple(map(with_cluster, logs.server)))
     return Logged(
         both,
         tuple(one for each in found.values() for one in each.clusters),
@@ -117,8 +115,6 @@ def node_id(scope: ProxyAttributes, domain: str) -> str:
     kind = "router" if scope.kind == GATEWAY else "sidecar"
     return f"{kind}~{scope.address}~{scope.name}.{scope.namespace}~{scope.namespace}.svc.{domain}"
 
-
-# The access logs of a proxy, from MeshConfig and Telemetries.
 
 OWN: Final = "/dev/stdout"
 """The usual file of Envoy's log. It means the proxy's own access log, whatever its file is."""
@@ -164,18 +160,18 @@ def _loggers(
     levels: Sequence[Sequence[AccessLogging]],
     config: MeshConfig,
     side: WorkloadMode,
-    otherwise: tuple[LogTarget, ...],
+    default: tuple[LogTarget, ...],
 ) -> tuple[LogTarget, ...]:
-    """The logs of one side; ``otherwise`` is the result if no provider for access logs is configured."""
+    """The logs of one side; ``default`` is the result if no provider for access logs is configured."""
     merged = merge_logs(levels, config.defaultProviders.accessLogging, side)
     listed = [(provider_named(name, config), merged[name]) for name in sorted(merged)]
-    keeping = [(provider, chosen) for provider, chosen in listed if provider is not None and keeps_logs(provider)]
-    if not keeping:
-        return otherwise
+    providers = [(provider, settings) for provider, settings in listed if provider is not None and keeps_logs(provider)]
+    if not providers:
+        return default
     return tuple(
-        attrs.evolve(_target(provider), condition=chosen.condition)
-        for provider, chosen in keeping
-        if not chosen.disabled
+        attrs.evolve(_target(provider), condition=settings.condition)
+        for provider, settings in providers
+        if not settings.disabled
     )
 
 
@@ -199,7 +195,7 @@ def logger_of(name: str, provider: EnvoyFileAccessLogProvider) -> LogTarget:
 
 
 @attrs.frozen
-class Chosen:
+class ProviderSettings:
     """The settings for one provider."""
 
     condition: str = ""
@@ -208,7 +204,7 @@ class Chosen:
 
 def merge_logs(
     levels: Sequence[Sequence[AccessLogging]], default: tuple[str, ...], side: WorkloadMode
-) -> dict[str, Chosen]:
+) -> dict[str, ProviderSettings]:
     """The settings of one side, by the name of the provider.
 
     Args:
@@ -217,8 +213,8 @@ def merge_logs(
         side: CLIENT or SERVER.
     """
     if not levels:
-        return dict.fromkeys(default, Chosen())
-    counting = set(default)
+        return dict.fromkeys(default, ProviderSettings())
+    active = set(default)
     # A filter applies to the providers of the same entry. If the entry inherits them, the filter has no effect (Istio).
     conditions: dict[str, str] = {}
     for level in levels:
@@ -228,16 +224,16 @@ def merge_logs(
             for entry in entries
             for provider in entry.providers
         }
-        counting = {provider.name for entry in entries for provider in entry.providers} or counting
-    found: dict[str, Chosen] = {}
+        active = {provider.name for entry in entries for provider in entry.providers} or active
+    found: dict[str, ProviderSettings] = {}
     named = default
     for entry in (entry for level in levels for entry in level):
         named = tuple(provider.name for provider in entry.providers) or named
         if _is_for(entry, side):
             for name in named:
-                if name in counting:
+                if name in active:
                     off = bool(entry.disabled)
-                    found[name] = Chosen("" if off else conditions.get(name, ""), off)
+                    found[name] = ProviderSettings("" if off else conditions.get(name, ""), off)
     return found
 
 

@@ -8,7 +8,7 @@ Source: Istio's ``pilot/pkg/model/telemetry.go`` (``mergeMetrics``).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Final
 
 import attrs
@@ -16,6 +16,7 @@ import attrs
 from meshd.config.compiler.policies.selection import provider_named
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.telemetry import (
+    METRIC_NAMES,
     IstioMetric,
     Metrics,
     MetricSelector,
@@ -29,19 +30,6 @@ from meshd.config.model.resource import NamedResource
 from meshd.protocol.snapshot.root import BothMeasures, Measures, MetricChange, Tag
 
 PREFIX: Final = "istio_"
-NAMES: Final[Mapping[IstioMetric, str]] = {
-    IstioMetric.REQUEST_COUNT: "istio_requests_total",
-    IstioMetric.REQUEST_DURATION: "istio_request_duration_milliseconds",
-    IstioMetric.REQUEST_SIZE: "istio_request_bytes",
-    IstioMetric.RESPONSE_SIZE: "istio_response_bytes",
-    IstioMetric.TCP_OPENED_CONNECTIONS: "istio_tcp_connections_opened_total",
-    IstioMetric.TCP_CLOSED_CONNECTIONS: "istio_tcp_connections_closed_total",
-    IstioMetric.TCP_SENT_BYTES: "istio_tcp_sent_bytes_total",
-    IstioMetric.TCP_RECEIVED_BYTES: "istio_tcp_received_bytes_total",
-    IstioMetric.GRPC_REQUEST_MESSAGES: "istio_request_messages_total",
-    IstioMetric.GRPC_RESPONSE_MESSAGES: "istio_response_messages_total",
-}
-"""Istio's metrics, with their names in Prometheus."""
 _SIDES: Final = (WorkloadMode.CLIENT, WorkloadMode.SERVER)
 
 
@@ -58,7 +46,7 @@ class _Side:
     disabled: bool = False
     changes: dict[str, _Change] = attrs.field(factory=dict)
 
-    def lay(self, override: MetricsOverrides) -> None:
+    def apply(self, override: MetricsOverrides) -> None:
         match = override.match or MetricSelector()
         everything = match.customMetric is None and match.metric in {None, IstioMetric.ALL_METRICS}
         if everything and override.disabled:
@@ -66,7 +54,7 @@ class _Side:
             return
         # Any other override of a metric enables all metrics again (Istio).
         self.disabled = False
-        for name in NAMES.values() if everything else (name_of(match),):
+        for name in METRIC_NAMES.values() if everything else (name_of(match),):
             change = self.changes.setdefault(name, _Change())
             if override.disabled is not None:
                 change.disabled = override.disabled
@@ -91,7 +79,7 @@ def name_of(match: MetricSelector) -> str:
     if match.customMetric is not None:
         return PREFIX + match.customMetric.removeprefix(PREFIX)
     assert match.metric is not None
-    return NAMES[match.metric]
+    return METRIC_NAMES[match.metric]
 
 
 def _tag(name: str, override: TagOverride) -> Tag:
@@ -119,22 +107,22 @@ def compile_measures(telemetries: Iterable[NamedResource[Telemetry]], config: Me
 def merge_metrics(entries: Iterable[Metrics], default: tuple[str, ...]) -> dict[str, BothMeasures]:
     """By the name of the provider."""
     entries = tuple(entries)
-    counting = default
+    active = default
     for entry in entries:
-        counting = tuple(provider.name for provider in entry.providers) or counting
+        active = tuple(provider.name for provider in entry.providers) or active
     sides = {name: {side: _Side() for side in _SIDES} for name in (() if entries else default)}
     named = default
     for entry in entries:
         named = tuple(provider.name for provider in entry.providers) or named
         for name in named:
-            if name not in counting:
+            if name not in active:
                 continue
             found = sides.setdefault(name, {side: _Side() for side in _SIDES})
             for override in entry.overrides:
                 mode = override.match.mode if override.match is not None else WorkloadMode.CLIENT_AND_SERVER
                 for side in _SIDES:
                     if mode in {side, WorkloadMode.CLIENT_AND_SERVER}:
-                        found[side].lay(override)
+                        found[side].apply(override)
     return {
         name: BothMeasures(found[WorkloadMode.CLIENT].measures(), found[WorkloadMode.SERVER].measures())
         for name, found in sides.items()

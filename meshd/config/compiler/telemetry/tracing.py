@@ -19,15 +19,13 @@ from meshd.config.kinds.mesh.proxy_config import CustomTag as ProxyTag
 from meshd.config.kinds.mesh.proxy_config import ProxyConfig, TracingServiceName
 from meshd.config.kinds.mesh.proxy_config import Tracing as ProxyTracing
 from meshd.config.kinds.telemetry import CustomTag, WorkloadMode
-from meshd.config.kinds.telemetry import Tracing as Said
+from meshd.config.kinds.telemetry import Tracing as TelemetryTracing
 from meshd.config.model.proxy import GATEWAY
 from meshd.policy.checks import log_format_error
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import AccessLog, Snapshot
 from meshd.protocol.snapshot.tracing import Naming, Propagation, Tag, TagKind, Tracing
-
-# Listeners with tracing.
 
 
 def with_tracing(listener: Listener, specification: Tracing, operations: tuple[tuple[str, str], ...]) -> Listener:
@@ -44,13 +42,11 @@ def with_tracing(listener: Listener, specification: Tracing, operations: tuple[t
     return attrs.evolve(listener, chains=tuple(map(chain, listener.chains)), default_chain=default)
 
 
-# Trace settings from Telemetries, ``defaultProviders`` or a ProxyConfig.
-
-USUAL_PERCENT: Final = 1.0
+DEFAULT_PERCENT: Final = 1.0
 """The default share of new traces, in percent (Istio's ``PILOT_TRACE_SAMPLING``)."""
-USUAL_LENGTH: Final = 256
+DEFAULT_LENGTH: Final = 256
 """The maximum length of a path in a span, in characters (Envoy)."""
-OF_PROXIES: Final = "zipkin"
+PROXY_CONFIG_PROVIDER: Final = "zipkin"
 """The name of the collector from a ProxyConfig, which has none of its own."""
 
 _NAMINGS: Final = {
@@ -66,17 +62,17 @@ class Side:
     """The trace settings of a proxy for outbound and for inbound requests."""
 
     specification: Tracing
-    reached: TraceCollectorClusters
+    target: TraceCollectorClusters
 
 
 def add_tracing_to_snapshot(
-    world: ProxyView, snapshot: Snapshot, sending: Side | None, receiving: Side | None
+    view: ProxyView, snapshot: Snapshot, sending: Side | None, receiving: Side | None
 ) -> Snapshot:
     """The proxy's own part of the snapshot, with tracing according to ``sides``.
 
     The shared part gets its tracing when it is compiled.
     """
-    used = [each.reached for each in (sending, receiving) if each is not None]
+    used = [each.target for each in (sending, receiving) if each is not None]
     if not used:
         return snapshot
     operations = tuple(
@@ -91,7 +87,7 @@ def add_tracing_to_snapshot(
         side = receiving if inbound else sending
         if side is None:
             return listener
-        return world.memo.call(with_tracing, listener, side.specification, operations if inbound else ())
+        return view.memo.call(with_tracing, listener, side.specification, operations if inbound else ())
 
     return attrs.evolve(
         snapshot,
@@ -101,63 +97,67 @@ def add_tracing_to_snapshot(
     )
 
 
-def sides(world: ProxyView) -> tuple[Side | None, Side | None]:
+def sides(view: ProxyView) -> tuple[Side | None, Side | None]:
     """The settings for requests that a proxy sends, and for those that it receives.
 
     None means no tracing. For a gateway, the first setting applies to all requests.
     """
-    scope = world.scope
-    held = telemetries_for(world.mesh.telemetries, scope.namespace, dict(scope.labels), world.mesh.root_namespace)
-    said = [each for telemetry in held for each in telemetry.resource.tracing]
-    if said or world.config.defaultProviders.tracing:
-        return _side(world, said, client=True), _side(world, said, client=False)
-    if not world.config.enableTracing:
+    scope = view.scope
+    telemetries = telemetries_for(view.mesh.telemetries, scope.namespace, dict(scope.labels), view.mesh.root_namespace)
+    entries = [each for telemetry in telemetries for each in telemetry.resource.tracing]
+    if entries or view.config.defaultProviders.tracing:
+        return _side(view, entries, client=True), _side(view, entries, client=False)
+    if not view.config.enableTracing:
         return None, None
-    return _of_proxies(world, client=True), _of_proxies(world, client=False)
+    return _side_from_proxy_config(view, client=True), _side_from_proxy_config(view, client=False)
 
 
-def merge(entries: Iterable[Said], *, client: bool) -> Said:
+def merge(entries: Iterable[TelemetryTracing], *, client: bool) -> TelemetryTracing:
     """The settings for one side: each field has the value of the last entry that sets it."""
     other = WorkloadMode.SERVER if client else WorkloadMode.CLIENT
-    found = Said()
+    found = TelemetryTracing()
     for each in entries:
         if each.match is None or each.match.mode is not other:
-            said = {field.name: getattr(each, field.name) for field in attrs.fields(Said) if field.name != "match"}
+            values = {
+                field.name: getattr(each, field.name)
+                for field in attrs.fields(TelemetryTracing)
+                if field.name != "match"
+            }
             found = attrs.evolve(
-                found, **{name: value for name, value in said.items() if value or value in (False, 0.0)}
+                found, **{name: value for name, value in values.items() if value or value in (False, 0.0)}
             )
     return found
 
 
-def _side(world: ProxyView, entries: Iterable[Said], *, client: bool) -> Side | None:
+def _side(view: ProxyView, entries: Iterable[TelemetryTracing], *, client: bool) -> Side | None:
     """The settings with a provider and Telemetries."""
-    said = merge(entries, client=client)
-    named = [each.name for each in said.providers] or list(world.config.defaultProviders.tracing)
-    provider = provider_named(named[0], world.config) if named and not said.disableSpanReporting else None
-    reached = collector_of(world, provider) if provider is not None else None
-    if provider is None or reached is None:
+    settings = merge(entries, client=client)
+    named = [each.name for each in settings.providers] or list(view.config.defaultProviders.tracing)
+    provider = provider_named(named[0], view.config) if named and not settings.disableSpanReporting else None
+    target = collector_of(view, provider) if provider is not None else None
+    if provider is None or target is None:
         return None
-    share, gateway = said.randomSamplingPercentage, world.scope.kind == GATEWAY
-    made = _base(world, reached, provider.name, said.customTags)
-    made = attrs.evolve(
-        made,
+    share, gateway = settings.randomSamplingPercentage, view.scope.kind == GATEWAY
+    tracing = _base(view, target, provider.name, settings.customTags)
+    tracing = attrs.evolve(
+        tracing,
         client=client and not gateway,
         tries=gateway,
-        propagates=not said.disableContextPropagation,
-        per_ten_thousand=made.per_ten_thousand if share is None else round(share * 100),
-        by_request_id=said.useRequestIdForTraceSampling is not False,
-        istio_tags=said.enableIstioTags is not False,
+        propagates=not settings.disableContextPropagation,
+        per_ten_thousand=tracing.per_ten_thousand if share is None else round(share * 100),
+        by_request_id=settings.useRequestIdForTraceSampling is not False,
+        istio_tags=settings.enableIstioTags is not False,
     )
     if (zipkin := provider.zipkin) is not None:
         both = zipkin.traceContextOption is TraceContextOption.USE_B3_WITH_W3C_PROPAGATION
         return Side(
             attrs.evolve(
-                made,
+                tracing,
                 propagation=Propagation.B3_AND_W3C if both else Propagation.B3,
                 long_ids=not zipkin.enable64bitTraceId,
-                longest_path=zipkin.maxTagLength or made.longest_path,
+                longest_path=zipkin.maxTagLength or tracing.longest_path,
             ),
-            reached,
+            target,
         )
     telemetry = provider.opentelemetry
     assert telemetry is not None
@@ -165,69 +165,69 @@ def _side(world: ProxyView, entries: Iterable[Said], *, client: bool) -> Side | 
     conventional = telemetry.serviceAttributeEnrichment is ServiceAttributeEnrichment.OTEL_SEMANTIC_CONVENTIONS
     return Side(
         attrs.evolve(
-            made,
-            longest_path=telemetry.maxTagLength or made.longest_path,
-            service=_conventional_name(world) if conventional else "",
+            tracing,
+            longest_path=telemetry.maxTagLength or tracing.longest_path,
+            service=_conventional_name(view) if conventional else "",
             environment=detectors is not None and detectors.environment is not None,
         ),
-        reached,
+        target,
     )
 
 
-def _of_proxies(world: ProxyView, *, client: bool) -> Side | None:
+def _side_from_proxy_config(view: ProxyView, *, client: bool) -> Side | None:
     """The settings with only a ProxyConfig: its Zipkin gets spans for requests, but not for attempts."""
-    proxies = world.own_config.defaultConfig
+    proxies = view.own_config.defaultConfig
     own = proxies.tracing or ProxyTracing()
-    reached = collector_at(world, own.zipkin.address, own.tlsSettings) if own.zipkin is not None else None
-    if reached is None:
+    target = collector_at(view, own.zipkin.address, own.tlsSettings) if own.zipkin is not None else None
+    if target is None:
         return None
-    made = _base(world, reached, OF_PROXIES, {})
+    tracing = _base(view, target, PROXY_CONFIG_PROVIDER, {})
     istio_tags = own.enableIstioTags is not False
-    return Side(attrs.evolve(made, client=client, propagation=Propagation.B3, istio_tags=istio_tags), reached)
+    return Side(attrs.evolve(tracing, client=client, propagation=Propagation.B3, istio_tags=istio_tags), target)
 
 
-def _base(world: ProxyView, reached: TraceCollectorClusters, provider: str, tags: Mapping[str, CustomTag]) -> Tracing:
+def _base(view: ProxyView, target: TraceCollectorClusters, provider: str, tags: Mapping[str, CustomTag]) -> Tracing:
     """The settings of a ProxyConfig that apply to all tracing."""
-    proxies = world.own_config.defaultConfig
+    proxies = view.own_config.defaultConfig
     own = proxies.tracing or ProxyTracing()
     # Istio treats 0, and values that are not a percentage, as unset.
-    share = own.sampling if 0 < own.sampling <= 100 else USUAL_PERCENT
+    share = own.sampling if 0 < own.sampling <= 100 else DEFAULT_PERCENT
     return Tracing(
         provider,
-        reached.collector,
+        target.collector,
         per_ten_thousand=round(share * 100),
         tags=_tags(tags or own.customTags, proxies),
-        longest_path=own.maxPathTagLength or USUAL_LENGTH,
+        longest_path=own.maxPathTagLength or DEFAULT_LENGTH,
         mesh=proxies.meshId,
         naming=_NAMINGS[proxies.tracingServiceName],
     )
 
 
-def _tags(said: Mapping[str, CustomTag | ProxyTag], proxies: ProxyConfig) -> tuple[Tag, ...]:
+def _tags(tags: Mapping[str, CustomTag | ProxyTag], proxies: ProxyConfig) -> tuple[Tag, ...]:
     """Sorted by name. A tag with an invalid format is omitted, and validation warns about it."""
-    found = (_tag(name, each, proxies.proxyMetadata) for name, each in sorted(said.items()))
+    found = (_tag(name, each, proxies.proxyMetadata) for name, each in sorted(tags.items()))
     return tuple(each for each in found if each is not None)
 
 
-def _tag(name: str, said: CustomTag | ProxyTag, metadata: Mapping[str, str]) -> Tag | None:
-    if said.literal is not None:
-        return Tag(name, TagKind.LITERAL, said.literal.value)
-    if (variable := said.environment) is not None:
+def _tag(name: str, tag: CustomTag | ProxyTag, metadata: Mapping[str, str]) -> Tag | None:
+    if tag.literal is not None:
+        return Tag(name, TagKind.LITERAL, tag.literal.value)
+    if (variable := tag.environment) is not None:
         if variable.name in metadata:
             # Istio starts proxies with their metadata as environment variables.
             return Tag(name, TagKind.LITERAL, metadata[variable.name])
         return Tag(name, TagKind.ENVIRONMENT, variable.name, variable.defaultValue)
-    if said.header is not None:
-        return Tag(name, TagKind.HEADER, said.header.name, said.header.defaultValue)
-    form = said.formatter.value if isinstance(said, CustomTag) and said.formatter is not None else ""
+    if tag.header is not None:
+        return Tag(name, TagKind.HEADER, tag.header.name, tag.header.defaultValue)
+    form = tag.formatter.value if isinstance(tag, CustomTag) and tag.formatter is not None else ""
     return Tag(name, TagKind.FORMAT, form) if form and not log_format_error(AccessLog(layout=form)) else None
 
 
-def _conventional_name(world: ProxyView) -> str:
+def _conventional_name(view: ProxyView) -> str:
     """The resource attributes, by OpenTelemetry's conventions for Kubernetes.
 
     Outside of Kubernetes, only some of them are known.
     """
-    labels = dict(world.scope.labels)
+    labels = dict(view.scope.labels)
     found = labels.get("app.kubernetes.io/instance") or labels.get("app.kubernetes.io/name")
-    return found or world.scope.name or "unknown_service"
+    return found or view.scope.name or "unknown_service"

@@ -20,8 +20,6 @@ from meshd.config.kinds.gateway_api.references import (
     SecretObjectReference,
 )
 
-# ``gateway.networking.k8s.io`` Gateway and GatewayClass: the listeners of a gateway.
-
 
 class TLSMode(StrEnum):
     """Whether TLS ends at the listener."""
@@ -212,9 +210,6 @@ class GatewayClass:
     IRRELEVANT: ClassVar[frozenset[str]] = frozenset({"description"})
 
 
-# ``gateway.networking.k8s.io`` ListenerSet: additional listeners of a Gateway, in an object of their own.
-
-
 @attrs.frozen
 class ParentGatewayReference:
     """The Gateway that gets these listeners. It must allow them (``allowedListeners``)."""
@@ -231,9 +226,6 @@ class ListenerSet:
 
     parentRef: ParentGatewayReference
     listeners: tuple[Listener, ...]
-
-
-# ``gateway.networking.k8s.io`` BackendTLSPolicy: TLS to a Service.
 
 
 @attrs.frozen

@@ -13,8 +13,6 @@ import attrs
 
 from meshd.config.kinds.fields import Duration, Int32, Labels, Map, Natural, Range
 
-# Types that the kinds of the Gateway API share: references and header changes.
-
 GROUP = "gateway.networking.k8s.io"
 
 NO_EXTENSIONS: Final = "meshd supports no filters of other vendors, so it answers requests that need one with 500"
@@ -198,9 +196,6 @@ class LabelSelector:
 
     matchLabels: Labels = Map()
     matchExpressions: tuple[LabelSelectorRequirement, ...] = ()
-
-
-# ``gateway.networking.k8s.io`` ReferenceGrant: permission to refer to objects of this namespace.
 
 
 @attrs.frozen

@@ -26,8 +26,6 @@ from meshd.config.kinds.gateway_api.references import (
     Weight,
 )
 
-# ``gateway.networking.k8s.io`` HTTPRoute: routes for HTTP requests, at a Gateway or within the mesh.
-
 
 class PathMatchType(StrEnum):
     """``PathPrefix`` compares whole segments: ``/foo`` is a prefix of ``/foo/bar`` and not of ``/foobar``."""
@@ -94,7 +92,7 @@ class PathModifierType(StrEnum):
 
 
 class RedirectScheme(StrEnum):
-    """The target of a redirect."""
+    """The scheme of a redirect."""
 
     HTTP = "http"
     HTTPS = "https"
@@ -213,7 +211,7 @@ class HTTPBackendRef:
 
     @property
     def object(self) -> BackendObjectReference:
-        """A reference to an object."""
+        """The reference without its weight and filters."""
         return BackendObjectReference(self.name, self.group, self.kind, self.namespace, self.port)
 
 

@@ -26,8 +26,6 @@ from meshd.config.kinds.networking.destination_rule import (
 )
 from meshd.config.kinds.networking.virtual_service import HTTPRetry
 
-# ``MeshConfig``, with Istio's defaults: the settings of the whole mesh.
-
 
 class IngressControllerMode(StrEnum):
     """``MeshConfig.IngressControllerMode``: which Ingress objects have an effect. UNSPECIFIED is STRICT."""

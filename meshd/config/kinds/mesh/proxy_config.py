@@ -16,8 +16,6 @@ from meshd.config.kinds.networking.destination_rule import ClientTLSSettings, Tc
 from meshd.config.kinds.networking.entries import ReadinessProbe
 from meshd.config.kinds.networking.proxies import ProxyImage
 
-# ``ProxyConfig.tracing``: the old settings for traces, from before the kind Telemetry.
-
 
 @attrs.frozen
 class Address:

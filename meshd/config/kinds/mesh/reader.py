@@ -36,7 +36,7 @@ def holds_settings(name: str) -> bool:
 
 
 @attrs.frozen
-class _Read:
+class _Settings:
     """The settings of one text; the same text is read only once."""
 
     value: Any = None
@@ -52,7 +52,7 @@ class SettingsReader:
         self._limits = limits
         self._converter = Converter(protobuf=True)
         # The only mutable state besides that of the converter: the texts that were read since the last ``forget``.
-        self._known: dict[tuple[str, str], _Read] = {}
+        self._known: dict[tuple[str, str], _Settings] = {}
 
     def forget(self) -> None:
         """Forget the texts of the last file.
@@ -76,19 +76,19 @@ class SettingsReader:
             the texts in it, and all problems.
         """
         problems: list[Problem] = []
-        made: dict[str, Any] = {}
+        settings: dict[str, Any] = {}
         for name in SETTINGS:
             text = resource.data.get(name)
             if text is None:
                 continue
             read = self._read(name, text)
             path: Path = ("data", name)
-            move = _move(text, marks.locate(path, value=True), lines)
-            if move is not None and read.root is not None:
-                marks = _grafted(marks, name, _moved(read.root, move, marks.locate(path)))
-            made[name] = read.value
+            shift = _block_offset(text, marks.locate(path, value=True), lines)
+            if shift is not None and read.root is not None:
+                marks = _replace_data_node(marks, name, _shift(read.root, shift, marks.locate(path)))
+            settings[name] = read.value
             problems += read.problems
-        return attrs.evolve(resource, **made), marks, problems
+        return attrs.evolve(resource, **settings), marks, problems
 
     def from_file(self, text: str, name: str) -> tuple[ConfigMap, Positions, list[Problem]]:
         """The ConfigMap for settings that are a whole file.
@@ -102,26 +102,26 @@ class SettingsReader:
         marks = Positions((top, {"data": (top, {name: top if read.root is None else read.root})}))
         return ConfigMap(Map({name: text}), **{name: read.value}), marks, list(read.problems)
 
-    def _read(self, name: str, text: str) -> _Read:
+    def _read(self, name: str, text: str) -> _Settings:
         known = self._known.get((name, text))
         if known is None:
-            known = self._known[name, text] = self._read_anew(name, text)
+            known = self._known[name, text] = self._parse(name, text)
         return known
 
-    def _read_anew(self, name: str, text: str) -> _Read:
+    def _parse(self, name: str, text: str) -> _Settings:
         path: Path = ("data", name)
         parsed = parse(text, self._limits)
         if parsed.mistakes:
-            return _Read(problems=tuple(_mistake(path, mistake) for mistake in parsed.mistakes))
+            return _Settings(problems=tuple(_mistake(path, mistake) for mistake in parsed.mistakes))
         if len(parsed.trees) > 1:
-            return _Read(problems=(error(path, "there is more than one document; keep only one"),))
+            return _Settings(problems=(error(path, "there is more than one document; keep only one"),))
         if not parsed.trees:
-            return _Read(SETTINGS[name]())
+            return _Settings(SETTINGS[name]())
         tree = parsed.trees[0]
         if not isinstance(tree.value, dict):
-            return _Read(problems=(error(path, f"expected settings, found {describe(tree.value)}"),))
+            return _Settings(problems=(error(path, f"expected settings, found {describe(tree.value)}"),))
         value, problems = self._converter.structure(tree.value, SETTINGS[name], path)
-        return _Read(value, problems, tree.marks.root)
+        return _Settings(value, problems, tree.marks.root)
 
 
 def _mistake(path: Path, mistake: Mistake) -> Problem:
@@ -129,20 +129,20 @@ def _mistake(path: Path, mistake: Mistake) -> Problem:
     return Problem(SYNTAX_ERROR, Level.ERROR, path, f"{where}: {mistake}", at_value=True)
 
 
-def _moved(node: Node, move: tuple[int, int], key: tuple[int, int] | None = None) -> Node:
+def _shift(node: Node, shift: tuple[int, int], key: tuple[int, int] | None = None) -> Node:
     """The same marks, moved by some lines and columns; ``key`` replaces the position of the root's key."""
     packed = node if isinstance(node, int) else node[0]
-    key_place, value_place = ((line + move[0], column + move[1]) for line, column in places(packed))
+    key_place, value_place = ((line + shift[0], column + shift[1]) for line, column in places(packed))
     moved = mark(key or key_place, value_place)
     if isinstance(node, int):
         return moved
     children = node[1]
     if isinstance(children, dict):
-        return moved, {name: _moved(each, move) for name, each in children.items()}
-    return moved, [_moved(each, move) for each in children]
+        return moved, {name: _shift(each, shift) for name, each in children.items()}
+    return moved, [_shift(each, shift) for each in children]
 
 
-def _grafted(marks: Positions, name: str, node: Node) -> Positions:
+def _replace_data_node(marks: Positions, name: str, node: Node) -> Positions:
     """The marks with another node for the key ``name`` of ``data``; the other nodes are shared."""
     root = marks.root
     assert not isinstance(root, int)
@@ -153,7 +153,7 @@ def _grafted(marks: Positions, name: str, node: Node) -> Positions:
     return Positions((root[0], {**root[1], "data": (data[0], {**data[1], name: node})}))
 
 
-def _move(text: str, place: tuple[int, int], lines: Sequence[str]) -> tuple[int, int] | None:
+def _block_offset(text: str, place: tuple[int, int], lines: Sequence[str]) -> tuple[int, int] | None:
     """The distance of a literal block (``|``) from the start of the file, in lines and columns.
 
     None for any other text, because its lines differ from those of the file.

@@ -11,8 +11,6 @@ import attrs
 
 from meshd.config.kinds.fields import Labels, LabelsSelector, Map, Natural, UInt32, full_names
 
-# ``networking.istio.io`` WorkloadEntry: the address of one workload.
-
 
 @attrs.frozen
 class WorkloadEntry:
@@ -25,9 +23,6 @@ class WorkloadEntry:
     locality: str = ""
     weight: UInt32 = 0
     serviceAccount: str = ""
-
-
-# ``networking.istio.io`` ServiceEntry: services that are in no registry.
 
 
 class Location(StrEnum):
@@ -73,9 +68,6 @@ class ServiceEntry:
     workloadSelector: LabelsSelector | None = None
     exportTo: tuple[str, ...] = ()
     subjectAltNames: tuple[str, ...] = ()
-
-
-# ``networking.istio.io`` WorkloadGroup: common settings of workloads that register themselves.
 
 
 @attrs.frozen

@@ -16,8 +16,6 @@ from meshd.config.kinds.fields import Labels, LabelsSelector, Map, Natural, UInt
 from meshd.config.kinds.networking.destination_rule import ConnectionPoolSettings
 from meshd.config.kinds.networking.virtual_service import Destination
 
-# ``networking.istio.io`` Gateway: the listeners of a gateway.
-
 
 @attrs.frozen
 class Port:
@@ -105,9 +103,6 @@ class Gateway:
     selector: Labels = Map()
 
 
-# ``networking.istio.io`` Sidecar: the inbound ports and the visible services of one proxy.
-
-
 class CaptureMode(StrEnum):
     """How a listener gets its traffic.
 
@@ -178,9 +173,6 @@ class Sidecar:
     egress: tuple[IstioEgressListener, ...] = ()
     inboundConnectionPool: ConnectionPoolSettings | None = None
     outboundTrafficPolicy: OutboundTrafficPolicy | None = None
-
-
-# ``networking.istio.io`` ProxyConfig: settings of the proxy processes.
 
 
 @attrs.frozen

@@ -30,7 +30,7 @@ ACCOUNTS: Final = "alpha.istio.io/kubernetes-serviceaccounts"
 """Annotation of a Service: service accounts of its own namespace, separated by commas."""
 IDENTITIES: Final = "alpha.istio.io/canonical-serviceaccounts"
 """The same with full identities."""
-MOST_TOLD: Final = 3
+MOST_NAMED: Final = 3
 """The maximum number of services that one message names."""
 MOST_TEXT: Final = 2048
 """The maximum length of the message in characters."""
@@ -83,24 +83,26 @@ class Servers:
                 # For a service that no document declares, only the name is known.
                 names = {(SERVICE_LABEL, name), (SERVICE_LABEL, labels.get("app", name))}
                 for pair in {*labels.items(), *names}:
-                    said = _Group(name, account, {**labels, pair[0]: pair[1]})
-                    self._groups.setdefault((namespace, *pair), []).append(said)
+                    entry = _Group(name, account, {**labels, pair[0]: pair[1]})
+                    self._groups.setdefault((namespace, *pair), []).append(entry)
         # The only mutable state besides caches.
         self.guards: list[RestrictedService] = []
 
     def of(self, service: Service, document: Document) -> list[Workload]:
         """The workloads that a service selects, without those that may not serve it."""
         found = self.index.select(service.namespace, service.selector)
-        accounts = dict(self._said(service, document, found)) if service.selector else {}
+        accounts = dict(self._allowed_accounts(service, document, found)) if service.selector else {}
         if not accounts:
             return found
-        guard = RestrictedService(service.host, service.namespace, service.selector, accounts)
-        self.guards.append(guard)
-        return [each for each in found if not each.registered or guard.admits(each.service_account)]
+        restriction = RestrictedService(service.host, service.namespace, service.selector, accounts)
+        self.guards.append(restriction)
+        return [each for each in found if not each.registered or restriction.admits(each.service_account)]
 
-    def _said(self, service: Service, document: Document, found: Iterable[Workload]) -> Iterator[tuple[str, str]]:
+    def _allowed_accounts(
+        self, service: Service, document: Document, found: Iterable[Workload]
+    ) -> Iterator[tuple[str, str]]:
         where = f"{document.kind} {document.namespace}/{document.name}"
-        for account in _named(document):
+        for account in _declared_accounts(document):
             yield account, where
         for group in self._groups.get((service.namespace, *service.selector[0]), ()):
             if selects(service.selector, group.labels):
@@ -113,7 +115,7 @@ class Servers:
                 yield f"{each.namespace}/{each.service_account}", source
 
 
-def _named(document: Document) -> Iterator[str]:
+def _declared_accounts(document: Document) -> Iterator[str]:
     """The service accounts that the service's own document names."""
     if isinstance(document.resource, ServiceEntry):
         yield from _of_identities(document.resource.subjectAltNames)
@@ -137,8 +139,8 @@ class RestrictedServiceIndex:
 
     def __init__(self, guards: Iterable[RestrictedService] = ()) -> None:
         self._by_label: dict[tuple[str, str, str], list[RestrictedService]] = {}
-        for guard in guards:
-            self._by_label.setdefault((guard.namespace, *guard.selector[0]), []).append(guard)
+        for restriction in guards:
+            self._by_label.setdefault((restriction.namespace, *restriction.selector[0]), []).append(restriction)
 
     def refusal(self, namespace: str, account: str, labels: Mapping[str, str]) -> str:
         """The services that select a registered workload but do not accept its account.
@@ -146,9 +148,9 @@ class RestrictedServiceIndex:
         The text has the reason and the fix; it is "" if there are no such services.
         """
         refused = [
-            guard.refusal(account)
+            restriction.refusal(account)
             for pair in labels.items()
-            for guard in self._by_label.get((namespace, *pair), ())
-            if selects(guard.selector, labels) and not guard.admits(account)
+            for restriction in self._by_label.get((namespace, *pair), ())
+            if selects(restriction.selector, labels) and not restriction.admits(account)
         ]
-        return "; ".join(sorted(refused)[:MOST_TOLD])[:MOST_TEXT]
+        return "; ".join(sorted(refused)[:MOST_NAMED])[:MOST_TEXT]

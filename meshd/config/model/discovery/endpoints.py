@@ -11,10 +11,7 @@ from meshd.config.kinds.fields import Map, look_up
 from meshd.config.kinds.kubernetes import Endpoints, EndpointSlice
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.model.cache import IncrementalCache, replace_objects
-from meshd.config.model.discovery import services as service_rules
-from meshd.config.model.discovery import workloads as workload_rules
 from meshd.config.model.discovery.accounts import RestrictedServiceIndex, Servers
-from meshd.config.model.discovery.duplicates import merge_services_by_visibility, precedence
 from meshd.config.model.discovery.kubernetes import (
     Pods,
     backends_of_endpoints,
@@ -26,8 +23,28 @@ from meshd.config.model.discovery.kubernetes import (
 from meshd.config.model.discovery.localities import CLUSTER, DISTRIBUTION
 from meshd.config.model.discovery.membership import ProxyServiceIndex
 from meshd.config.model.discovery.networks import ADDRESSES, Networks, located, networks_of
-from meshd.config.model.discovery.services import Service, Source
-from meshd.config.model.discovery.workloads import Backends, Workload, WorkloadIndex
+from meshd.config.model.discovery.services import (
+    Service,
+    Source,
+    from_kubernetes,
+    from_service_entry,
+    merge_services_by_visibility,
+    precedence,
+)
+from meshd.config.model.discovery.workloads import (
+    CLOSED_IN,
+    SERVICE_NAME,
+    Backends,
+    Workload,
+    WorkloadIndex,
+    backends_of_entry,
+    backends_of_names,
+    backends_of_workloads,
+    from_document,
+    join,
+    selects,
+    without_closed,
+)
 from meshd.config.model.hosts import DOMAIN, service_host
 from meshd.config.model.proxy import Groups
 from meshd.config.model.settings import settings_of
@@ -49,9 +66,9 @@ OF_SERVICES: Final = (
 """The kinds of documents from which services and their workloads are created."""
 
 MOST_REASONS: Final = 3
-"""The documents about one service."""
+"""The maximum number of reasons why a service has no endpoints."""
 
-_SILENT: Final[Map[str, str]] = Map()
+_NO_ANNOTATIONS: Final[Map[str, str]] = Map()
 """The annotations of a namespace without any: always the same object, so that ``IncrementalCache`` recognizes it."""
 
 
@@ -62,7 +79,7 @@ def _networks(kinds: Mapping[str, Sequence[Document]], home: str) -> Networks:
         kinds.get("Service", ()),
         namespaces=kinds.get("Namespace", ()),
         home=home,
-        known=next((each.resource.data for each in maps if each.name == ADDRESSES), _SILENT),
+        known=next((each.resource.data for each in maps if each.name == ADDRESSES), _NO_ANNOTATIONS),
         gateways=kinds.get("Gateway", ()),
         nodes=kinds["Node"],
     )
@@ -71,21 +88,22 @@ def _networks(kinds: Mapping[str, Sequence[Document]], home: str) -> Networks:
 def _workloads(
     entries: Iterable[Document],
     cluster: Mapping[str, list[Document]],
-    kept: IncrementalCache,
+    cache: IncrementalCache,
     networks: Networks,
     home: str,
 ) -> tuple[Workload, ...]:
     """All workloads. ``cluster`` has the pods and nodes."""
-    running = located(_pods(cluster["Pod"], cluster["Node"], kept), networks, home, kept)
-    known = unite((kept.call(workload_rules.from_document, each) for each in entries), running)
-    written = located((each for each in known if not each.pod), networks, home, kept)
+    running = located(_pods(cluster["Pod"], cluster["Node"], cache), networks, home, cache)
+    known = unite((cache.call(from_document, each) for each in entries), running)
+    written = located((each for each in known if not each.pod), networks, home, cache)
     return (*written, *(each for each in known if each.pod))
 
 
-def _pods(pods: Iterable[Document], nodes: Iterable[Document], kept: IncrementalCache) -> list[Workload]:
-    places = {node.name: kept.call(place_of_node, node) for node in nodes}
+def _pods(pods: Iterable[Document], nodes: Iterable[Document], cache: IncrementalCache) -> list[Workload]:
+    places = {node.name: cache.call(place_of_node, node) for node in nodes}
     return [
-        kept.call(from_pod, pod, places.get(str(look_up(pod.resource.content, "spec", "nodeName")), "")) for pod in pods
+        cache.call(from_pod, pod, places.get(str(look_up(pod.resource.content, "spec", "nodeName")), ""))
+        for pod in pods
     ]
 
 
@@ -108,24 +126,24 @@ class ServiceRegistry:
 
 
 def build_service_registry(
-    config: MeshConfig, home: str, kept: IncrementalCache, *documents: Document
+    config: MeshConfig, home: str, cache: IncrementalCache, *documents: Document
 ) -> ServiceRegistry:
     """The services and workloads of ``documents`` of the kinds ``OF_SERVICES``."""
-    kept.turn()
+    cache.turn()
     kinds: dict[str, list[Document]] = {"Pod": [], "Node": []}
     for each in documents:
         kinds.setdefault(each.kind, []).append(each)
     networks = _networks(kinds, home)
-    workloads = _workloads(kinds.get("WorkloadEntry", ()), kinds, kept, networks, home)
+    workloads = _workloads(kinds.get("WorkloadEntry", ()), kinds, cache, networks, home)
     index = WorkloadIndex(workloads)
     groups: Groups = {(each.namespace, each.name): each.resource for each in kinds.get("WorkloadGroup", ())}
     servers = Servers(index, groups)
     pods = Pods.of((each for each in workloads if each.pod), home)
-    services, backends = _services(kinds, config, kept, servers, pods)
+    services, backends = _services(kinds, config, cache, servers, pods)
     return ServiceRegistry(
         services,
         backends,
-        _unwell(services, backends, index),
+        _unhealthy_reasons(services, backends, index),
         networks,
         groups,
         RestrictedServiceIndex(servers.guards),
@@ -138,44 +156,48 @@ def build_service_registry(
     )
 
 
-def update_workload_addresses(served: ServiceRegistry, news: Replaced[Any]) -> ServiceRegistry | None:
+def update_workload_addresses(registry: ServiceRegistry, replacements: Replaced[Any]) -> ServiceRegistry | None:
     """The same after changes in the addresses of written workloads; None if more may have changed.
 
     Their labels and accounts are the same, so the selectors and permissions are too. Only the endpoints of the
     affected services are computed again.
     """
-    if served.home or served.unwell or served.networks.clusters or served.networks.blocks:
+    if registry.home or registry.unwell or registry.networks.clusters or registry.networks.blocks:
         return None
     pairs = []
-    for old, new in news:
+    for old, new in replacements:
         if not (isinstance(old, Document) and old.kind == "WorkloadEntry" == new.kind):
             return None
-        was, now = workload_rules.from_document(old), workload_rules.from_document(new)
-        same = attrs.evolve(was, address=now.address, ports=now.ports, weight=now.weight)
-        if same != now or was.cluster or CLUSTER in was.labels:
+        before, after = from_document(old), from_document(new)
+        same = attrs.evolve(before, address=after.address, ports=after.ports, weight=after.weight)
+        if same != after or before.cluster or CLUSTER in before.labels:
             return None
-        pairs.append((was, now))
-    documents = replace_objects(served.documents, news)
+        pairs.append((before, after))
+    documents = replace_objects(registry.documents, replacements)
     if documents is None:
         return None
     # There are thousands of entries, and the index already has their labels.
     others = [each for each in documents if each.kind != "WorkloadEntry"]
     if any(each.kind in ("Pod", "Node") for each in others):
         return None
-    concerned = {(each.host, each.namespace) for _, now in pairs for each in _selecting(served.services, now)}
+    affected = {(each.host, each.namespace) for _, after in pairs for each in _selecting(registry.services, after)}
     kinds: dict[str, list[Document]] = {}
     for each in others:
-        if each.kind not in ("Service", "ServiceEntry") or not concerned.isdisjoint(_declared_by(each)):
+        if each.kind not in ("Service", "ServiceEntry") or not affected.isdisjoint(_declared_by(each)):
             kinds.setdefault(each.kind, []).append(each)
-    index = served.index.moved(pairs)
-    _, found = _services(kinds, served.config, IncrementalCache(), Servers(index, served.groups), Pods())
-    fresh = {key: found[key] for key in concerned}
-    if not all(any(listed for _, listed in each) for each in fresh.values()):
+    index = registry.index.moved(pairs)
+    _, found = _services(kinds, registry.config, IncrementalCache(), Servers(index, registry.groups), Pods())
+    updated = {key: found[key] for key in affected}
+    if not all(any(listed for _, listed in each) for each in updated.values()):
         # Another finding explains why a service has no endpoints.
         return None
-    backends = {**served.backends, **fresh}
+    backends = {**registry.backends, **updated}
     return attrs.evolve(
-        served, backends=backends, serving=served.serving.moved(backends, concerned), documents=documents, index=index
+        registry,
+        backends=backends,
+        serving=registry.serving.moved(backends, affected),
+        documents=documents,
+        index=index,
     )
 
 
@@ -189,7 +211,7 @@ def _selects(service: Service, workload: Workload) -> bool:
     return (
         service.namespace == workload.namespace
         and bool(service.selector)
-        and workload_rules.selects(service.selector, workload.labels)
+        and selects(service.selector, workload.labels)
     )
 
 
@@ -201,51 +223,47 @@ def _declared_by(document: Document) -> set[tuple[str, str]]:
 
 
 def _services(
-    kinds: dict[str, list[Document]], config: MeshConfig, kept: IncrementalCache, servers: Servers, pods: Pods
+    kinds: dict[str, list[Document]], config: MeshConfig, cache: IncrementalCache, servers: Servers, pods: Pods
 ) -> tuple[tuple[Service, ...], dict[tuple[str, str], Backends]]:
     slices: dict[tuple[str, str], list[EndpointSlice]] = {}
     for each in kinds.get("EndpointSlice", ()):
-        name = each.labels.get(workload_rules.SERVICE_NAME, "")
+        name = each.labels.get(SERVICE_NAME, "")
         slices.setdefault((each.namespace, name), []).append(each.resource)
     endpoints: dict[tuple[str, str], Endpoints] = {
         (each.namespace, each.name): each.resource for each in kinds.get("Endpoints", ())
     }
     declared: dict[tuple[str, str], list[tuple[Service, Backends]]] = {}
-    around = {each.name: each.annotations for each in kinds.get("Namespace", ()) if DISTRIBUTION in each.annotations}
+    namespace_annotations = {
+        each.name: each.annotations for each in kinds.get("Namespace", ()) if DISTRIBUTION in each.annotations
+    }
     for document in kinds.get("Service", ()):
-        own_namespace = around.get(document.namespace, _SILENT)
-        service = kept.call(
-            service_rules.from_kubernetes, document, config.defaultServiceExportTo, DOMAIN, own_namespace
-        )
+        defaults = namespace_annotations.get(document.namespace, _NO_ANNOTATIONS)
+        service = cache.call(from_kubernetes, document, config.defaultServiceExportTo, DOMAIN, defaults)
         own = (document.namespace, document.name)
         backends = _kubernetes_backends(
-            document, service, slices.get(own) or endpoints.get(own), servers, pods, kept=kept
+            document, service, slices.get(own) or endpoints.get(own), servers, pods, cache=cache
         )
         declared.setdefault((service.host, service.namespace), []).append((service, backends))
     for document in kinds.get("ServiceEntry", ()):
-        own_namespace = around.get(document.namespace, _SILENT)
-        found = kept.call(service_rules.from_service_entry, document, config.defaultServiceExportTo, own_namespace)
+        defaults = namespace_annotations.get(document.namespace, _NO_ANNOTATIONS)
+        found = cache.call(from_service_entry, document, config.defaultServiceExportTo, defaults)
         for service in found:
-            backends = workload_rules.backends_of_entry(
-                service, document.resource, document, servers.of(service, document)
-            )
-            declared.setdefault((service.host, service.namespace), []).append(
-                (service, workload_rules.join((backends,)))
-            )
+            backends = backends_of_entry(service, document.resource, document, servers.of(service, document))
+            declared.setdefault((service.host, service.namespace), []).append((service, join((backends,))))
     services = [
         service for found in declared.values() for service in merge_services_by_visibility(each for each, _ in found)
     ]
     backends_of = {
-        key: found[0][1] if len(found) == 1 else workload_rules.join(backends for _, backends in found)
+        key: found[0][1] if len(found) == 1 else join(backends for _, backends in found)
         for key, found in declared.items()
     }
     for host, namespace in declared:
-        if closed := servers.index.select(namespace, ((workload_rules.CLOSED_IN, host),)):
-            backends_of[host, namespace] = workload_rules.without_closed(backends_of[host, namespace], closed)
+        if closed := servers.index.select(namespace, ((CLOSED_IN, host),)):
+            backends_of[host, namespace] = without_closed(backends_of[host, namespace], closed)
     return tuple(sorted(services, key=lambda each: (each.seniority, each.host))), backends_of
 
 
-def _unwell(
+def _unhealthy_reasons(
     services: Iterable[Service], backends: Mapping[tuple[str, str], Backends], index: WorkloadIndex
 ) -> dict[tuple[str, str], str]:
     found: dict[tuple[str, str], str] = {}
@@ -265,28 +283,28 @@ def _kubernetes_backends(
     servers: Servers,
     pods: Pods,
     *,
-    kept: IncrementalCache,
+    cache: IncrementalCache,
 ) -> Backends:
     """The endpoints of a service. ``listed``: its endpoints from the cluster, in one of their two forms."""
     spec = document.resource
     if service.source is Source.DNS:
-        return workload_rules.join((workload_rules.backends_of_names(service, (spec.externalName,)),))
+        return join((backends_of_names(service, (spec.externalName,)),))
     # For pods, the cluster decides about endpoints and ports. Without a cluster, the sidecars do.
     selected = [
         each for each in servers.of(service, document) if not each.pod or (each.inbound_port and listed is None)
     ]
     if listed is None:
-        return kept.call(_reached, service, *selected)
-    parts = [workload_rules.backends_of_workloads(service, selected)]
+        return cache.call(_selected_backends, service, *selected)
+    parts = [backends_of_workloads(service, selected)]
     if isinstance(listed, Endpoints):
         parts.append(backends_of_endpoints(service, listed, pods, not_ready=spec.publishNotReadyAddresses))
     else:
         parts.append(backends_of_slices(service, listed, pods))
-    return workload_rules.join(parts)
+    return join(parts)
 
 
-def _reached(service: Service, *workloads: Workload) -> Backends:
-    return workload_rules.join((workload_rules.backends_of_workloads(service, workloads),))
+def _selected_backends(service: Service, *workloads: Workload) -> Backends:
+    return join((backends_of_workloads(service, workloads),))
 
 
 def by_host_of(services: Iterable[Service]) -> dict[str, tuple[Service, ...]]:

@@ -30,8 +30,6 @@ from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import TLS_MODE, Backend, Backends, Workload, in_order, selects
 from meshd.config.yaml.document import Document, Path
 
-# The workloads that documents describe: pods, pod templates and WorkloadEntries.
-
 GATEWAY_LABELS: Final = Map({"app": "istio-ingressgateway", "istio": "ingressgateway"})
 GATEWAY_NAMESPACE: Final = "istio-system"
 GATEWAY_ACCOUNT: Final = "istio-ingressgateway-service-account"
@@ -131,7 +129,7 @@ class PodFacts:
         found: dict[str, list[KnownWorkload]] = {}
         for each in self.everything:
             found.setdefault(each.namespace, []).append(each)
-        return {namespace: tuple(all_of_it) for namespace, all_of_it in found.items()}
+        return {namespace: tuple(workloads) for namespace, workloads in found.items()}
 
     @cached_property
     def _by_label(self) -> dict[tuple[str, str], list[KnownWorkload]]:
@@ -206,9 +204,9 @@ OLD_ZONE: Final = "failure-domain.beta.kubernetes.io/zone"
 _TEMPLATE: Final = ("pod-template-hash", "rollouts-pod-template-hash")
 """Labels whose value is in the name of a pod, between the name of its Deployment or Rollout and the random part."""
 _REVISION: Final = "controller-revision-hash"
-_DRAWN: Final = re.compile(r"-(?:[a-z0-9]{5}|\d+)$")
+_POD_SUFFIX: Final = re.compile(r"-(?:[a-z0-9]{5}|\d+)$")
 """The end of the name that a DaemonSet or a StatefulSet gives to a pod."""
-_SCHEDULED: Final = re.compile(r"-[0-9]{8,10}$")
+_JOB_SUFFIX: Final = re.compile(r"-[0-9]{8,10}$")
 """The end of the name that a CronJob gives to a Job. Source: Istio's ``cronJobNameRegexp``."""
 
 
@@ -237,7 +235,7 @@ def from_pod(pod: Document, place: str = "") -> Workload:
         service_account=service_account_of(spec),
         mtls=labels.get(TLS_MODE) == "istio",
         locality=locality_of(labels) or place,
-        unwell=_unwell(pod),
+        unwell=_unhealthy_reason(pod),
         node=str(look_up(spec, "nodeName") or ""),
         pod=pod.name,
         cluster=pod.cluster,
@@ -250,15 +248,15 @@ def controller_of(name: str, labels: Mapping[str, str]) -> str:
     For example, ``reviews-v1`` created ``reviews-v1-7d4b9c-x2x5q``.
     """
     if job := labels.get("batch.kubernetes.io/job-name") or labels.get("job-name"):
-        return _SCHEDULED.sub("", job)
+        return _JOB_SUFFIX.sub("", job)
     for label in _TEMPLATE:
-        made, found, _ = name.rpartition(f"-{labels[label]}-") if labels.get(label) else ("", "", "")
+        controller, found, _ = name.rpartition(f"-{labels[label]}-") if labels.get(label) else ("", "", "")
         if found:
-            return made
-    return _DRAWN.sub("", name) if _REVISION in labels else name
+            return controller
+    return _POD_SUFFIX.sub("", name) if _REVISION in labels else name
 
 
-def _unwell(pod: Document) -> str:
+def _unhealthy_reason(pod: Document) -> str:
     if pod.status.get("phase") in {"Succeeded", "Failed"}:
         return f"the pod {pod.name} has ended"
     for condition in pod.status.get("conditions") or ():
@@ -270,9 +268,9 @@ def _unwell(pod: Document) -> str:
 def _named_ports(spec: Any) -> Map[str, int]:
     """The TCP ports that the containers name. If two have the same name, the first one counts (Kubernetes)."""
     initial = look_up(spec, "initContainers") or ()
-    staying = (each for each in initial if look_up(each, "restartPolicy") == "Always")
+    sidecars = (each for each in initial if look_up(each, "restartPolicy") == "Always")
     found: dict[str, int] = {}
-    for container in (*(look_up(spec, "containers") or ()), *staying):
+    for container in (*(look_up(spec, "containers") or ()), *sidecars):
         for port in look_up(container, "ports") or ():
             name, number = look_up(port, "name"), look_up(port, "containerPort")
             if isinstance(name, str) and isinstance(number, int) and look_up(port, "protocol") in {None, "TCP"}:
@@ -311,12 +309,12 @@ def unite(entries: Iterable[Workload], pods: Iterable[Workload]) -> tuple[Worklo
         else:
             others.append(each)
     for pod in pods:
-        alike = registered.get((pod.namespace, pod.address, pod.service_account), [])
-        own = [each for each in alike if each.labels.get(CLUSTER, "") in {"", pod.labels.get(CLUSTER, "")}]
+        candidates = registered.get((pod.namespace, pod.address, pod.service_account), [])
+        own = [each for each in candidates if each.labels.get(CLUSTER, "") in {"", pod.labels.get(CLUSTER, "")}]
         others += [_with_sidecar(pod, each) for each in own] or [pod]
         for each in own:
-            alike.remove(each)
-    return (*others, *(each for alike in registered.values() for each in alike))
+            candidates.remove(each)
+    return (*others, *(each for candidates in registered.values() for each in candidates))
 
 
 def _with_sidecar(pod: Workload, sidecar: Workload) -> Workload:
@@ -331,12 +329,12 @@ def _with_sidecar(pod: Workload, sidecar: Workload) -> Workload:
 
 # Endpoints from EndpointSlices and Endpoints of Kubernetes, with their pods.
 
-_SILENT = EndpointConditions()
+_NO_CONDITIONS = EndpointConditions()
 
 
 @attrs.frozen
 class _Row:
-    """One address with its ports. ``leaving``: the pod is terminating but still serves requests."""
+    """One address with its ports. ``terminating``: the pod is terminating but still serves requests."""
 
     address: str
     ports: tuple[KubernetesPort, ...]
@@ -344,7 +342,7 @@ class _Row:
     locality: str = ""
     node: str = ""
     pod: Workload | None = None
-    leaving: bool = False
+    terminating: bool = False
     cluster: str = ""
     labels: Map[str, str] = Map()
     """The locality of an endpoint without a pod."""
@@ -357,7 +355,7 @@ def backends_of_slices(service: Service, slices: Iterable[EndpointSlice], pods: 
     no request fails while the last pods of a Deployment end.
     """
     rows = list(_one_family(service, [row for part in slices for row in _rows_of(service, part, pods)]))
-    ready = [row for row in rows if not row.leaving]
+    ready = [row for row in rows if not row.terminating]
     return _backends_of_rows(service, ready or rows)
 
 
@@ -368,8 +366,8 @@ def backends_of_endpoints(
     rows = []
     for subset in endpoints.subsets:
         for address in (*subset.addresses, *(subset.notReadyAddresses if not_ready else ())):
-            pod, waits = _pod_of(service, address.targetRef, pods)
-            if not waits:
+            pod, pod_unknown = _pod_of(service, address.targetRef, pods)
+            if not pod_unknown:
                 rows.append(_Row(address.ip, subset.ports, address.hostname, pod=pod))
     return _backends_of_rows(service, rows)
 
@@ -378,11 +376,11 @@ def _rows_of(service: Service, part: EndpointSlice, pods: Pods) -> Iterator[_Row
     cluster = part.cluster or pods.home
     labels = Map({CLUSTER: cluster}) if cluster else Map[str, str]()
     for endpoint in part.endpoints:
-        conditions = endpoint.conditions or _SILENT
+        conditions = endpoint.conditions or _NO_CONDITIONS
         ready = conditions.ready is not False
-        leaving = not ready and conditions.terminating is True and conditions.serving is not False
-        pod, waits = _pod_of(service, endpoint.targetRef, pods)
-        if waits or not (ready or leaving):
+        terminating = not ready and conditions.terminating is True and conditions.serving is not False
+        pod, pod_unknown = _pod_of(service, endpoint.targetRef, pods)
+        if pod_unknown or not (ready or terminating):
             continue
         row = _Row(
             "",
@@ -391,7 +389,7 @@ def _rows_of(service: Service, part: EndpointSlice, pods: Pods) -> Iterator[_Row
             f"/{endpoint.zone}" if endpoint.zone else "",
             endpoint.nodeName,
             pod,
-            leaving,
+            terminating,
             part.cluster,
             labels,
         )
@@ -423,11 +421,11 @@ def _backends_of_rows(service: Service, rows: list[_Row]) -> Backends:
     found = []
     for port in service.ports:
         backends = [
-            _backend(service, row, joined.port)
+            _backend(service, row, row_port.port)
             for row in rows
-            for joined in row.ports
-            if joined.port
-            and (joined.name == port.name or (len(row.ports) == 1 and not joined.name and service.only_port))
+            for row_port in row.ports
+            if row_port.port
+            and (row_port.name == port.name or (len(row.ports) == 1 and not row_port.name and service.only_port))
         ]
         found.append((port.number, in_order(backends)))
     return tuple(found)
@@ -449,16 +447,16 @@ def _backend(service: Service, row: _Row, port: int) -> Backend:
         )
     # Without traffic capture, the sidecar has an inbound port of its own, which serves only one port of the
     # application.
-    beside = pod.inbound_port > 0 and pod.app_port == port
+    has_own_port = pod.inbound_port > 0 and pod.app_port == port
     return Backend(
         row.address,
-        pod.inbound_port if beside else port,
+        pod.inbound_port if has_own_port else port,
         port,
         name=pod.name,
         namespace=pod.namespace,
         labels=pod.labels,
         service_account=pod.service_account,
-        mtls=pod.mtls or beside,
+        mtls=pod.mtls or has_own_port,
         locality=pod.locality or row.locality,
         node=pod.node or row.node,
         hostname=row.hostname,

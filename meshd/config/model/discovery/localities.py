@@ -44,12 +44,12 @@ _DISTRIBUTIONS: Final = {
 }
 
 
-def traffic_distribution(said: str, *annotated: Mapping[str, str]) -> TrafficDistribution:
+def traffic_distribution(setting: str, *annotated: Mapping[str, str]) -> TrafficDistribution:
     """The setting of a service, else of the annotations, with the service's own first. Unknown values are ignored."""
-    if said.lower() in _DISTRIBUTIONS:
-        return _DISTRIBUTIONS[said.lower()]
-    words = (annotations.get(DISTRIBUTION, "") for annotations in annotated)
-    return _DISTRIBUTIONS.get(next((word for word in words if word), "").lower(), TrafficDistribution.ANYBODY)
+    if setting.lower() in _DISTRIBUTIONS:
+        return _DISTRIBUTIONS[setting.lower()]
+    values = (annotations.get(DISTRIBUTION, "") for annotations in annotated)
+    return _DISTRIBUTIONS.get(next((value for value in values if value), "").lower(), TrafficDistribution.ANYBODY)
 
 
 def locality_of(labels: Mapping[str, str]) -> str:
@@ -57,8 +57,8 @@ def locality_of(labels: Mapping[str, str]) -> str:
     parts = [labels.get(name, "") for name in (REGION, ZONE, SUBZONE)]
     if any(parts):
         return written(parts[0], parts[1], parts[2])
-    said = next((labels[name] for name in WHOLE if labels.get(name)), "")
-    return written(*parts_of(said if "/" in said else said.replace(".", "/")))
+    label = next((labels[name] for name in WHOLE if labels.get(name)), "")
+    return written(*parts_of(label if "/" in label else label.replace(".", "/")))
 
 
 def parts_of(locality: str) -> Parts:
@@ -72,9 +72,9 @@ def written(region: str, zone: str, subzone: str) -> str:
     return f"{region}/{zone}/{subzone}".rstrip("/")
 
 
-def merge_locality_labels(said: Mapping[str, str], known: Mapping[str, str]) -> Mapping[str, str]:
+def merge_locality_labels(labels: Mapping[str, str], known: Mapping[str, str]) -> Mapping[str, str]:
     """The labels of a workload; those that only describe the locality are added to ``known``."""
-    return {**known, **said} if said.keys() <= _PLACE else said
+    return {**known, **labels} if labels.keys() <= _PLACE else labels
 
 
 def lies_in(place: Parts, rule: str) -> bool:

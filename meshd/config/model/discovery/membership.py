@@ -17,7 +17,7 @@ from meshd.config.model.discovery.services import Port, Service
 from meshd.config.model.discovery.workloads import Backends, app_port, selects
 from meshd.config.model.proxy import ProxyAttributes
 
-MOST_REMEMBERED: Final = 20_000
+MOST_CACHED: Final = 20_000
 """The maximum number of proxies in the cache."""
 
 Placed = tuple[int, Service]
@@ -61,19 +61,19 @@ class ProxyServiceIndex:
         """
         known = self._targets.get(scope)
         if known is None:
-            if len(self._targets) >= MOST_REMEMBERED:
+            if len(self._targets) >= MOST_CACHED:
                 self._targets.clear()
             candidates = self.candidates(scope.namespace, scope.labels, scope.address)
             found = tuple(
                 Target(service, port, number)
                 for service in candidates
                 for port in service.ports
-                for number in sorted(self._claimed(scope, service, port))
+                for number in sorted(self._workload_ports(scope, service, port))
             )
             known = self._targets[scope] = (frozenset((each.host, each.namespace) for each in candidates), found)
         return known[1]
 
-    def _claimed(self, scope: ProxyAttributes, service: Service, port: Port) -> set[int]:
+    def _workload_ports(self, scope: ProxyAttributes, service: Service, port: Port) -> set[int]:
         """The workload's ports that serve a service's port, by its selector and by its endpoints."""
         found = set()
         if service.selector and selects(service.selector, dict(scope.labels)):
@@ -82,8 +82,8 @@ class ProxyServiceIndex:
                 found.add(served)
         if scope.address:
             for backend in dict(self._backends[service.host, service.namespace]).get(port.number, ()):
-                mine = not scope.app_ports or backend.app_port in scope.app_ports
-                if backend.host == scope.address and mine:
+                is_served = not scope.app_ports or backend.app_port in scope.app_ports
+                if backend.host == scope.address and is_served:
                     found.add(backend.app_port)
         return found
 
@@ -98,22 +98,22 @@ class ProxyServiceIndex:
         return [service for _, service in sorted(found.items(), key=lambda each: each[0])]
 
     def moved(
-        self, backends: Mapping[tuple[str, str], Backends], concerned: Collection[tuple[str, str]]
+        self, backends: Mapping[tuple[str, str], Backends], affected: Collection[tuple[str, str]]
     ) -> ProxyServiceIndex:
         """The same services after changes in the endpoints of these (by host and namespace)."""
         after = ProxyServiceIndex(self._services, backends)
-        reached = {(namespace, host) for name, namespace in concerned for host in _hosts(backends[name, namespace])}
+        addresses = {(namespace, host) for name, namespace in affected for host in _hosts(backends[name, namespace])}
         after._targets = {
             scope: known
             for scope, known in self._targets.items()
-            if known[0].isdisjoint(concerned) and (scope.namespace, scope.address) not in reached
+            if known[0].isdisjoint(affected) and (scope.namespace, scope.address) not in addresses
         }
         if self._found is not None:
             by_address = {**self._found.by_address}
             for placed in self._found.places:
                 service = placed[1]
                 key = (service.host, service.namespace)
-                if key in concerned:
+                if key in affected:
                     for host in _hosts(self._backends[key]):
                         at = (service.namespace, host)
                         by_address[at] = tuple(each for each in by_address[at] if each[0] != placed[0])

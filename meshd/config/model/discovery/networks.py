@@ -36,11 +36,9 @@ from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.discovery.localities import CLUSTER, NETWORK
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import Backend, Backends, Workload
-from meshd.config.model.hosts import DOMAIN, covers, is_wildcard
+from meshd.config.model.hosts import DOMAIN, covers, is_ip, is_wildcard
 from meshd.config.model.secrets import value_of
 from meshd.config.yaml.document import Document
-
-# The networks of a mesh. Workloads of different networks reach each other only through gateways.
 
 GATEWAY_PORT: Final = 15443
 """The port of the gateways between networks in Istio's installation."""
@@ -71,7 +69,7 @@ class Networks:
     """Address ranges (CIDR) with their network, the smallest first."""
     clusters: tuple[tuple[str, str], ...] = ()
     """Clusters that are in one network, with this network; "" is the cluster of the control plane."""
-    nearer: tuple[tuple[tuple[str, str], tuple[NetworkGateway, ...]], ...] = ()
+    by_cluster: tuple[tuple[tuple[str, str], tuple[NetworkGateway, ...]], ...] = ()
     """The gateways that a cluster has to another network, by cluster and network."""
 
     def __bool__(self) -> bool:
@@ -79,20 +77,20 @@ class Networks:
 
     def ways_into(self, network: str, cluster: str = "") -> tuple[NetworkGateway, ...]:
         """The gateways to a network: those in the cluster of the workload, if there are any."""
-        own = (ways for (name, owner), ways in self.nearer if (name, owner) == (network, cluster))
-        return next(own, ()) or next((ways for name, ways in self.gateways if name == network), ())
+        own = (entries for (name, owner), entries in self.by_cluster if (name, owner) == (network, cluster))
+        return next(own, ()) or next((entries for name, entries in self.gateways if name == network), ())
 
     @property
     def scale(self) -> int:
         """The factor for weights, so that each can be divided among the gateways of its network."""
-        return math.lcm(*(len(ways) for _, ways in (*self.gateways, *self.nearer)))
+        return math.lcm(*(len(entries) for _, entries in (*self.gateways, *self.by_cluster)))
 
     def network_of(self, labels: Mapping[str, str], address: str, cluster: str = "") -> str:
         """The network of a workload; "" if it is unknown."""
-        if said := labels.get(NETWORK, ""):
-            return said
-        if self.clusters and (said := next((name for owner, name in self.clusters if owner == cluster), "")):
-            return said
+        if network := labels.get(NETWORK, ""):
+            return network
+        if self.clusters and (network := next((name for owner, name in self.clusters if owner == cluster), "")):
+            return network
         return _in_block(self.blocks, address) if self.blocks and address else ""
 
 
@@ -110,7 +108,7 @@ def _in_block(blocks: tuple[tuple[str, str], ...], address: str) -> str:
 
 
 def networks_of(
-    said: MeshNetworks | None,
+    settings: MeshNetworks | None,
     services: Iterable[Document],
     *,
     namespaces: Iterable[Document] = (),
@@ -122,7 +120,7 @@ def networks_of(
     """The networks from the mesh's settings, the clusters' system namespaces and the Services of gateways.
 
     Args:
-        said: The settings.
+        settings: The settings.
         services: The Services of all clusters.
         namespaces: The namespaces of all clusters.
         home: The name of the control plane's cluster.
@@ -131,9 +129,9 @@ def networks_of(
         gateways: Gateways of the Gateway API.
         nodes: The nodes of all clusters.
     """
-    networks = said.networks if said is not None else Map[str, Any]()
-    ways: dict[tuple[str, str], set[NetworkGateway]] = {}
-    named: dict[str, list[_Named]] = {}
+    networks = settings.networks if settings is not None else Map[str, Any]()
+    entries: dict[tuple[str, str], set[NetworkGateway]] = {}
+    named: dict[str, list[_GatewayService]] = {}
     blocks: list[tuple[str, str]] = []
     clusters: dict[str, str] = {}
     for name, network in networks.items():
@@ -144,31 +142,31 @@ def networks_of(
         for gateway in network.gateways:
             if gateway.address:
                 found = ((address, gateway.port) for address in _addresses(gateway.address, known))
-                ways.setdefault((name, ""), set()).update(found)
+                entries.setdefault((name, ""), set()).update(found)
             elif gateway.registryServiceName:
                 # If the control plane's cluster has no configured name, any registry name can mean it.
                 owners = listed if home else listed and listed | {""}
-                named.setdefault(gateway.registryServiceName, []).append(_Named(name, gateway.port, owners))
+                named.setdefault(gateway.registryServiceName, []).append(_GatewayService(name, gateway.port, owners))
     clusters |= dict(_by_namespace(namespaces))
-    for service in _everywhere(services):
-        for network_name, port in _entered_by(service, named):
-            found = ((address, port) for each in _outside(service) for address in _addresses(each, known))
-            ways.setdefault((network_name, service.cluster), set()).update(found)
-            ways[network_name, service.cluster].update(_at_nodes(service, port, nodes))
+    for service in _of_all_clusters(services):
+        for network_name, port in _networks_of_service(service, named):
+            found = ((address, port) for each in _external_addresses(service) for address in _addresses(each, known))
+            entries.setdefault((network_name, service.cluster), set()).update(found)
+            entries[network_name, service.cluster].update(_at_nodes(service, port, nodes))
     for gateway in gateways:
-        for place, port in _listening(gateway):
+        for place, port in _listener_addresses(gateway):
             found = ((address, port) for address in _addresses(place, known))
-            ways.setdefault((gateway.labels[NETWORK], gateway.cluster), set()).update(found)
+            entries.setdefault((gateway.labels[NETWORK], gateway.cluster), set()).update(found)
     return Networks(
-        _by_network(ways),
+        _by_network(entries),
         tuple(sorted(blocks, key=lambda each: (-_parsed(each[0]).prefixlen, each))),
         tuple(sorted(clusters.items())),
-        _by_cluster(ways),
+        _by_cluster(entries),
     )
 
 
 @attrs.frozen
-class _Named:
+class _GatewayService:
     """A gateway that MeshNetworks names as a Service, in these clusters or in any."""
 
     network: str
@@ -176,7 +174,7 @@ class _Named:
     clusters: frozenset[str]
 
 
-def _everywhere(documents: Iterable[Document]) -> Iterator[Document]:
+def _of_all_clusters(documents: Iterable[Document]) -> Iterator[Document]:
     for document in documents:
         yield document
         yield from document.elsewhere
@@ -184,31 +182,33 @@ def _everywhere(documents: Iterable[Document]) -> Iterator[Document]:
 
 def _by_namespace(namespaces: Iterable[Document]) -> Iterator[tuple[str, str]]:
     """The networks of clusters from the labels of their system namespaces; Istio's namespace has priority over meshd's."""
-    found = [each for each in _everywhere(namespaces) if each.name in SYSTEM_NAMESPACES and each.labels.get(NETWORK)]
+    found = [
+        each for each in _of_all_clusters(namespaces) if each.name in SYSTEM_NAMESPACES and each.labels.get(NETWORK)
+    ]
     for each in sorted(found, key=lambda each: SYSTEM_NAMESPACES.index(each.name), reverse=True):
         yield each.cluster, each.labels[NETWORK]
 
 
 def _by_network(
-    ways: Mapping[tuple[str, str], set[NetworkGateway]],
+    entries: Mapping[tuple[str, str], set[NetworkGateway]],
 ) -> tuple[tuple[str, tuple[NetworkGateway, ...]], ...]:
     together: dict[str, set[NetworkGateway]] = {}
-    for (network, _), found in ways.items():
+    for (network, _), found in entries.items():
         together.setdefault(network, set()).update(found)
     return tuple((network, tuple(sorted(found))) for network, found in sorted(together.items()) if found)
 
 
 def _by_cluster(
-    ways: Mapping[tuple[str, str], set[NetworkGateway]],
+    entries: Mapping[tuple[str, str], set[NetworkGateway]],
 ) -> tuple[tuple[tuple[str, str], tuple[NetworkGateway, ...]], ...]:
     """Only for networks with gateways in several clusters; for others, all gateways are the same."""
     owners: dict[str, int] = {}
-    for (network, _), found in ways.items():
+    for (network, _), found in entries.items():
         owners[network] = owners.get(network, 0) + bool(found)
-    return tuple((at, tuple(sorted(found))) for at, found in sorted(ways.items()) if found and owners[at[0]] > 1)
+    return tuple((at, tuple(sorted(found))) for at, found in sorted(entries.items()) if found and owners[at[0]] > 1)
 
 
-def _entered_by(service: Document, named: Mapping[str, list[_Named]]) -> Iterator[tuple[str, int]]:
+def _networks_of_service(service: Document, named: Mapping[str, list[_GatewayService]]) -> Iterator[tuple[str, int]]:
     """The networks whose gateway a Service is, and its port."""
     label = service.labels.get(NETWORK, "")
     if not label:
@@ -216,22 +216,22 @@ def _entered_by(service: Document, named: Mapping[str, list[_Named]]) -> Iterato
             if not each.clusters or service.cluster in each.clusters:
                 yield each.network, each.port
         return
-    said = service.labels.get(PORT_LABEL, "")
-    port = int(said) if said.isascii() and said.isdigit() else GATEWAY_PORT
+    text = service.labels.get(PORT_LABEL, "")
+    port = int(text) if text.isascii() and text.isdigit() else GATEWAY_PORT
     spec: KubernetesService = service.resource
     if any(each.port == port for each in spec.ports):
         yield label, port
 
 
-def _outside(service: Document) -> Iterator[str]:
+def _external_addresses(service: Document) -> Iterator[str]:
     """The addresses and names with which other networks reach a Service."""
     spec: KubernetesService = service.resource
     yield from spec.externalIPs
     balancer = service.status.get("loadBalancer")
     listed = balancer.get("ingress") if isinstance(balancer, Map) else None
     for each in listed if isinstance(listed, tuple) else ():
-        if isinstance(each, Map) and (said := each.get("ip") or each.get("hostname")):
-            yield str(said)
+        if isinstance(each, Map) and (address := each.get("ip") or each.get("hostname")):
+            yield str(address)
 
 
 def _at_nodes(service: Document, port: int, nodes: Iterable[Document]) -> Iterator[NetworkGateway]:
@@ -254,7 +254,7 @@ def _addresses_of(node: Document) -> Iterable[str]:
     listed = node.status.get("addresses") or ()
     by_type: dict[str, list[str]] = {}
     for each in listed if isinstance(listed, tuple) else ():
-        if isinstance(each, Map) and _is_address(str(each.get("address"))):
+        if isinstance(each, Map) and is_ip(str(each.get("address"))):
             by_type.setdefault(str(each.get("type")), []).append(str(each["address"]))
     return by_type.get("ExternalIP") or by_type.get("InternalIP") or ()
 
@@ -269,15 +269,15 @@ def is_network_gateway_listener(listener: Listener, labels: Mapping[str, str]) -
     )
 
 
-def _listening(gateway: Document) -> Iterator[tuple[str, int]]:
+def _listener_addresses(gateway: Document) -> Iterator[tuple[str, int]]:
     """The addresses of a Gateway that is an entry into a network."""
     for listener in gateway.resource.listeners if gateway.labels.get(NETWORK) else ():
         if is_network_gateway_listener(listener, gateway.labels):
             yield from ((each.value, listener.port) for each in gateway.resource.addresses if each.value)
 
 
-def _addresses(said: str, known: Mapping[str, str]) -> Iterable[str]:
-    return (said,) if _is_address(said) else known.get(said, "").split()
+def _addresses(address: str, known: Mapping[str, str]) -> Iterable[str]:
+    return (address,) if is_ip(address) else known.get(address, "").split()
 
 
 def names_of_gateways(documents: Iterable[Document]) -> frozenset[str]:
@@ -285,20 +285,12 @@ def names_of_gateways(documents: Iterable[Document]) -> frozenset[str]:
     found: set[str] = set()
     for document in documents:
         if document.kind == "Service" and NETWORK in document.labels:
-            found.update(_outside(document))
+            found.update(_external_addresses(document))
         elif document.kind == "Gateway" and document.key.group == GATEWAY_API:
-            found.update(said for said, _ in _listening(document))
-        elif document.kind == "ConfigMap" and (said := getattr(document.resource, "meshNetworks", None)) is not None:
-            found.update(gateway.address or "" for each in said.networks.values() for gateway in each.gateways)
-    return frozenset(each for each in found if each and not _is_address(each))
-
-
-def _is_address(text: str) -> bool:
-    try:
-        ipaddress.ip_address(text)
-    except ValueError:
-        return False
-    return True
+            found.update(value for value, _ in _listener_addresses(document))
+        elif document.kind == "ConfigMap" and (value := getattr(document.resource, "meshNetworks", None)) is not None:
+            found.update(gateway.address or "" for each in value.networks.values() for gateway in each.gateways)
+    return frozenset(each for each in found if each and not is_ip(each))
 
 
 def _is_block(text: str) -> bool:
@@ -321,42 +313,46 @@ Services = tuple[Service, ...]
 Endpoints = Mapping[tuple[str, str], Backends]
 
 
-def located(workloads: Iterable[Workload], networks: Networks, home: str, kept: IncrementalCache) -> Iterator[Workload]:
+def located(
+    workloads: Iterable[Workload], networks: Networks, home: str, cache: IncrementalCache
+) -> Iterator[Workload]:
     """Workloads with the labels of their cluster and network.
 
     Args:
         workloads: The workloads.
         networks: The networks of the mesh.
         home: The name of the control plane's cluster; "" if it is in none.
-        kept: See ``Mesh.of``.
+        cache: The results for the previous mesh.
     """
-    tells = bool(networks.clusters or networks.blocks)
+    has_networks = bool(networks.clusters or networks.blocks)
     for each in workloads:
         # The cluster of a pod is known; a sidecar sends its cluster when it registers.
         named = each.cluster or ("" if each.pod else each.labels.get(CLUSTER, "")) or home
-        network = networks.network_of(each.labels, each.address, "" if named == home else named) if tells else ""
+        network = networks.network_of(each.labels, each.address, "" if named == home else named) if has_networks else ""
         if named or network:
-            yield kept.call(_placed, each, intern(named), intern(network), home)
+            yield cache.call(_with_location, each, intern(named), intern(network), home)
         else:
             yield each
 
 
-def _placed(workload: Workload, cluster: str, network: str, home: str) -> Workload:
+def _with_location(workload: Workload, cluster: str, network: str, home: str) -> Workload:
     known = {name: value for name, value in ((CLUSTER, cluster), (NETWORK, network)) if value}
     return attrs.evolve(workload, labels=Map({**workload.labels, **known}), cluster="" if cluster == home else cluster)
 
 
 def is_local(host: str, settings: Iterable[ServiceSettings]) -> bool:
     """Whether each cluster only uses its own endpoints for a service: the most specific pattern that matches decides."""
-    said = [
+    patterns = [
         (pattern, each.settings is not None and each.settings.clusterLocal)
         for each in settings
         for pattern in each.hosts
     ]
-    open_ones = [pattern for pattern, local in said if not local]
-    usual = [(each, True) for each in LOCAL if not any(covers(each, pattern) for pattern in open_ones)]
+    global_patterns = [pattern for pattern, local in patterns if not local]
+    defaults = [(each, True) for each in LOCAL if not any(covers(each, pattern) for pattern in global_patterns)]
     found = [
-        (not is_wildcard(pattern), len(pattern), local) for pattern, local in (*usual, *said) if covers(pattern, host)
+        (not is_wildcard(pattern), len(pattern), local)
+        for pattern, local in (*defaults, *patterns)
+        if covers(pattern, host)
     ]
     return max(found, default=(False, 0, False))[2]
 
@@ -371,20 +367,20 @@ def as_seen_from(
     to its port.
     """
     own = {address for each in services for address in each.addresses_in(cluster)}
-    seen = tuple(_at_home(each, cluster, own) for each in services)
-    called = {**backends}
+    seen = tuple(_with_own_addresses(each, cluster, own) for each in services)
+    visible_backends = {**backends}
     for service in services:
         key = (service.host, service.namespace)
         if service.registry and is_local(service.host, settings):
-            called[key] = tuple(
+            visible_backends[key] = tuple(
                 (port, tuple(each for each in listed if each.cluster == cluster)) for port, listed in backends[key]
             )
         elif service.headless:
-            called[key] = tuple((port, _named_once(listed, cluster)) for port, listed in backends[key])
-    return seen, called
+            visible_backends[key] = tuple((port, _unique_hostnames(listed, cluster)) for port, listed in backends[key])
+    return seen, visible_backends
 
 
-def _named_once(listed: tuple[Backend, ...], cluster: str) -> tuple[Backend, ...]:
+def _unique_hostnames(listed: tuple[Backend, ...], cluster: str) -> tuple[Backend, ...]:
     """Both clusters may have a ``db-0`` of a headless service; the name then means the one of the client's cluster."""
     own = {each.hostname for each in listed if each.cluster == cluster} - {""}
     return tuple(
@@ -392,22 +388,22 @@ def _named_once(listed: tuple[Backend, ...], cluster: str) -> tuple[Backend, ...
     )
 
 
-def _at_home(service: Service, cluster: str, own: set[str]) -> Service:
+def _with_own_addresses(service: Service, cluster: str, own: set[str]) -> Service:
     if not service.everywhere:
         return service
     addresses = service.addresses_in(cluster)
     if not addresses and service.addresses:
-        addresses = tuple(each for each in service.addresses if each not in own) or (_made_up(service.host),)
+        addresses = tuple(each for each in service.addresses if each not in own) or (_unused_address(service.host),)
     return service if addresses == service.addresses else attrs.evolve(service, addresses=addresses)
 
 
-def _made_up(host: str) -> str:
+def _unused_address(host: str) -> str:
     """An address besides those that the proxies' DNS allocates (``proxy/capture/records.py``).
 
     The same host always gets the same address.
     """
-    drawn = crc32(host.encode())
-    return f"240.241.{drawn >> 8 & 255}.{drawn & 255}"
+    digest = crc32(host.encode())
+    return f"240.241.{digest >> 8 & 255}.{digest & 255}"
 
 
 # Remote clusters from Secrets, as ``istioctl create-remote-secret`` writes them.

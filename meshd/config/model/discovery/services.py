@@ -1,7 +1,12 @@
-"""Services from Kubernetes Services and ServiceEntries, with the protocols of their ports and their session persistence. Pure.
+"""Services from Kubernetes Services and ServiceEntries, with their ports and session persistence. Pure.
 
 A ``Service`` comes from a Kubernetes Service or from one host of a ServiceEntry. Its endpoints are separate
 (``workloads.py``), because they change often and most parts of the compiler do not need them.
+
+Several declarations of one host in a namespace, such as two ServiceEntries, become one service with the ports of all.
+Each port has only the addresses of the declarations that contain it. Clients that see fewer of them, because of
+``exportTo``, use another service. Source: Istio's ``SidecarScope.appendSidecarServices``, which merges ports, and
+``buildSidecarOutboundListeners``, which creates listeners for each declaration.
 
 Source for session persistence: Istio's ``pilot/pkg/networking/util/util.go``
 (``MaybeBuildStatefulSessionFilterConfig``) and the Gateway API's GEP-1619. Istio only reads the labels if
@@ -12,7 +17,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
 from typing import Final
 
@@ -33,8 +38,6 @@ from meshd.config.model.hosts import DOMAIN, service_host, visible
 from meshd.config.yaml.document import Document
 from meshd.protocol.snapshot.route import Session
 
-# Session persistence, from the labels of services and from rules of the Gateway API.
-
 COOKIE: Final = "istio.io/persistent-session"
 """Label of a service: the name of the cookie. (Istio reads a path after a colon, but labels cannot contain colons.)"""
 HEADER: Final = "istio.io/persistent-session-header"
@@ -51,23 +54,23 @@ def of_labels(labels: Mapping[str, str]) -> Session | None:
     return Session(cookie=cookie) if cookie else Session(header=header.lower())
 
 
-def named(said: SessionPersistence, route: str, rule: int) -> SessionPersistence:
+def named(session: SessionPersistence, route: str, rule: int) -> SessionPersistence:
     """The same with a name.
 
     If a rule sets none, its generated name is the same at all proxies, and different from those of other rules.
     """
-    if said.sessionName:
-        return said
+    if session.sessionName:
+        return session
     own = hashlib.sha256(f"{route} {rule}".encode()).hexdigest()[:10]
-    return attrs.evolve(said, sessionName=f"session-{own}")
+    return attrs.evolve(session, sessionName=f"session-{own}")
 
 
-def of_rule(said: SessionPersistence) -> Session:
+def of_rule(session: SessionPersistence) -> Session:
     """The session settings of a rule of the Gateway API, after ``named``."""
-    name, lifetime = said.sessionName or "", said.absoluteTimeout or 0.0
-    if said.type is SessionPersistenceType.HEADER:
-        return Session(header=(said.header.name if said.header is not None else name).lower(), lifetime=lifetime)
-    cookie = said.cookie or said.cookieConfig or CookieConfig()
+    name, lifetime = session.sessionName or "", session.absoluteTimeout or 0.0
+    if session.type is SessionPersistenceType.HEADER:
+        return Session(header=(session.header.name if session.header is not None else name).lower(), lifetime=lifetime)
+    cookie = session.cookie or session.cookieConfig or CookieConfig()
     return Session(
         cookie=cookie.name or name,
         path=cookie.path or "/",
@@ -155,14 +158,14 @@ _BY_APP_PROTOCOL: Final = {
 }
 
 
-def protocol_of(number: int, name: str, said: str = "") -> Protocol:
+def protocol_of(number: int, name: str, declared: str = "") -> Protocol:
     """The protocol of a port: from ``appProtocol``, else from its name, else it is detected.
 
     In both, only the part before the first ``-`` counts, so ``http-admin`` is HTTP. Istio's own kinds have the field
     ``protocol`` instead, and there the name does not count: pass none.
     """
-    word = (said or name).lower()
-    if said and word in _BY_APP_PROTOCOL:
+    word = (declared or name).lower()
+    if declared and word in _BY_APP_PROTOCOL:
         return _BY_APP_PROTOCOL[word]
     if word.startswith("grpc-web"):
         return Protocol.GRPC_WEB
@@ -170,8 +173,8 @@ def protocol_of(number: int, name: str, said: str = "") -> Protocol:
     return _BY_NAME.get(word.partition("-")[0], unknown)
 
 
-def _alone(name: str, said: str = "") -> str:
-    word = (said or name).lower().partition("-")[0]
+def _server_first_protocol(name: str, declared: str = "") -> str:
+    word = (declared or name).lower().partition("-")[0]
     return word if word in {"mongo", "mysql"} else ""
 
 
@@ -184,7 +187,7 @@ class Port:
     protocol: Protocol
     target: int | str
     alone: str = ""
-    """Whether it is ``mongo`` or ``mysql``. If its address also had a port with another protocol, the proxy would have
+    """``mongo``, ``mysql`` or "". If its address also had a port with another protocol, the proxy would have
     to detect the protocol, which these do not support."""
     any_version: bool = False
     """Whether it is HTTP, and clients know the version."""
@@ -245,7 +248,7 @@ class Service:
     everywhere: tuple[tuple[str, tuple[str, ...]], ...] = ()
     """Its addresses in each cluster that has it, if this is not only the control plane's cluster."""
     places: tuple[tuple[int, tuple[str, ...]], ...] = ()
-    """See ``addresses_at``, by port; () if all ports have all addresses."""
+    """The addresses of each port; () if all ports have all addresses."""
 
     def addresses_in(self, cluster: str) -> tuple[str, ...]:
         """The addresses that a cluster has assigned."""
@@ -289,11 +292,14 @@ def hidden_host_reason(services: Sequence[Service], viewer: str, default: tuple[
 
 
 def from_kubernetes(
-    document: Document, export_to: tuple[str, ...] = (), domain: str = DOMAIN, around: Map[str, str] = Map()
+    document: Document,
+    export_to: tuple[str, ...] = (),
+    domain: str = DOMAIN,
+    namespace_annotations: Map[str, str] = Map(),
 ) -> Service:
     """The service for a Kubernetes Service. Proxies do not handle its UDP and SCTP ports.
 
-    ``export_to`` and the annotations of its namespace (``around``) are the defaults.
+    ``export_to`` and the annotations of its namespace (``namespace_annotations``) are the defaults.
     """
     spec: KubernetesService = document.resource
     alias = spec.type == "ExternalName"
@@ -311,7 +317,7 @@ def from_kubernetes(
         selector=() if alias else tuple(sorted(spec.selector.items())),
         seniority=document.seniority,
         translates_ports=UNTRANSLATED not in document.labels,
-        near=traffic_distribution(spec.trafficDistribution, document.annotations, around),
+        near=traffic_distribution(spec.trafficDistribution, document.annotations, namespace_annotations),
         # Kubernetes applies the policy only to the address of a Service.
         same_node=spec.internalTrafficPolicy == "Local" and not alias and spec.clusterIP != HEADLESS,
         session=of_labels(document.labels),
@@ -324,7 +330,7 @@ def from_kubernetes(
 def _kubernetes_port(port: KubernetesPort) -> Port:
     protocol = protocol_of(port.port, port.name, port.appProtocol)
     target = port.port if port.targetPort is None else port.targetPort
-    alone = _alone(port.name, port.appProtocol)
+    alone = _server_first_protocol(port.name, port.appProtocol)
     return Port(port.port, port.name, protocol, target, alone, any_version=port.appProtocol == ANY_HTTP)
 
 
@@ -355,9 +361,9 @@ _SOURCES: Final = {
 
 
 def from_service_entry(
-    document: Document, export_to: tuple[str, ...] = (), around: Map[str, str] = Map()
+    document: Document, export_to: tuple[str, ...] = (), namespace_annotations: Map[str, str] = Map()
 ) -> tuple[Service, ...]:
-    """One service for each host of a ServiceEntry; ``export_to`` and ``around`` as in ``from_kubernetes``."""
+    """One service for each host of a ServiceEntry; ``export_to`` and ``namespace_annotations`` as in ``from_kubernetes``."""
     spec: ServiceEntry = document.resource
     races = document.annotations.get(CONNECT_STRATEGY, "").upper() == RACE
     selector = tuple(sorted(spec.workloadSelector.labels.items())) if spec.workloadSelector else ()
@@ -367,7 +373,7 @@ def from_service_entry(
             port.name,
             protocol_of(port.number, "", port.protocol),
             port.targetPort or port.number,
-            _alone("", port.protocol),
+            _server_first_protocol("", port.protocol),
         )
         for port in spec.ports
         if port.protocol.upper() != "UDP"
@@ -387,10 +393,53 @@ def from_service_entry(
             registry=False,
             seniority=(document.seniority[0], host, document.namespace),
             translates_ports=UNTRANSLATED not in document.labels,
-            near=traffic_distribution("", document.annotations, around),
+            near=traffic_distribution("", document.annotations, namespace_annotations),
             logical=spec.resolution is Resolution.DNS_ROUND_ROBIN or (spec.resolution is Resolution.DNS and races),
             dynamic=spec.resolution is Resolution.DYNAMIC_DNS,
             session=of_labels(document.labels),
         )
         for host in spec.hosts
+    )
+
+
+def precedence(service: Service) -> tuple[bool, tuple[str, str, str], str]:
+    """A sort key: the service that represents a host first. That is the Kubernetes Service, else the oldest."""
+    return (not service.registry, service.seniority, service.host)
+
+
+def merge_services_by_visibility(services: Iterable[Service]) -> tuple[Service, ...]:
+    """One service for each group of namespaces that sees the same declarations of a host."""
+    services = tuple(sorted(services, key=precedence))
+    if len({each.export_to for each in services}) < 2:
+        return (merge_declarations(services),)
+    return tuple(_by_viewer(services))
+
+
+def _by_viewer(services: tuple[Service, ...]) -> Iterator[Service]:
+    owner = services[0].namespace
+    namespaces = (owner if entry == "." else entry for each in services for entry in each.export_to)
+    for viewer in (*dict.fromkeys(entry for entry in namespaces if entry not in {"*", "~"}), "*"):
+        # No namespace has the name "*": it stands for namespaces that only see declarations for all.
+        seen = tuple(each for each in services if visible(each.export_to, owner, viewer))
+        if seen:
+            yield attrs.evolve(merge_declarations(seen), export_to=(viewer,))
+
+
+def merge_declarations(services: tuple[Service, ...]) -> Service:
+    """One service from several: the settings of the first one, the ports and addresses of all."""
+    first, *others = sorted(services, key=precedence)
+    if not others:
+        return first
+    ports = {port.number: port for service in reversed([first, *others]) for port in service.ports}
+    places: dict[int, dict[str, None]] = {}
+    for service in (first, *others):
+        for port in service.ports:
+            places.setdefault(port.number, {}).update(dict.fromkeys(service.addresses or (ANYWHERE,)))
+    addresses = tuple(dict.fromkeys(address for each in (first, *others) for address in each.addresses))
+    same_everywhere = all(set(each) == set(addresses or (ANYWHERE,)) for each in places.values())
+    return attrs.evolve(
+        first,
+        ports=tuple(ports[number] for number in places),
+        addresses=addresses,
+        places=() if same_everywhere else tuple((number, tuple(each)) for number, each in places.items()),
     )

@@ -60,7 +60,7 @@ class Workload:
     cluster: str = ""
     """Its cluster; "" for that of the control plane."""
     last_choice: bool = False
-    """See ``LAST_CHOICE``."""
+    """Whether it gets requests only if its service or subset has no other endpoint."""
 
     @property
     def registered(self) -> bool:
@@ -92,7 +92,7 @@ class Backend:
     cluster: str = ""
     """As in ``Workload``: two clusters may each have a workload with this address."""
     last_choice: bool = False
-    """See ``LAST_CHOICE``."""
+    """Whether it gets requests only if its service or subset has no other endpoint."""
 
 
 Backends = tuple[tuple[int, tuple[Backend, ...]], ...]
@@ -115,11 +115,11 @@ def from_document(document: Document) -> Workload:
         found = attrs.evolve(found, cluster=document.cluster)
     if annotations.get(LAST_CHOICE, "") in TRUE:
         found = attrs.evolve(found, last_choice=True)
-    unwell = _unwell(document) if annotations.get(HEALTH_CHECKED, "") in TRUE else ""
+    unwell = _unhealthy_reason(document) if annotations.get(HEALTH_CHECKED, "") in TRUE else ""
     return attrs.evolve(found, unwell=unwell) if unwell else found
 
 
-def _unwell(document: Document) -> str:
+def _unhealthy_reason(document: Document) -> str:
     for condition in document.status.get("conditions") or ():
         if isinstance(condition, Map) and condition.get("type") == HEALTHY:
             return "" if condition.get("status") == "True" else str(condition.get("message") or "its probe fails")
@@ -142,7 +142,7 @@ def _workload(
     hostname: str = "",
 ) -> Workload:
     merged = Map({**entry.labels, **labels, **({NETWORK: entry.network} if entry.network else {})})
-    said = merged.get(TLS_MODE)
+    tls_mode = merged.get(TLS_MODE)
     return Workload(
         name=name,
         namespace=namespace,
@@ -151,7 +151,7 @@ def _workload(
         labels=merged,
         service_account=entry.serviceAccount,
         # A workload with an identity is in the mesh, unless its label excludes it.
-        mtls=said == "istio" if said is not None else bool(entry.serviceAccount),
+        mtls=tls_mode == "istio" if tls_mode is not None else bool(entry.serviceAccount),
         weight=entry.weight or 1,
         locality=entry.locality or locality_of(merged),
         inbound_port=inbound_port,
@@ -182,11 +182,11 @@ class WorkloadIndex:
         """The same with new versions of some workloads whose labels did not change."""
         found = WorkloadIndex(())
         found._by_label = {**self._by_label}
-        for was, now in pairs:
-            for key, value in was.labels.items():
-                at = (was.namespace, key, value)
+        for old, new in pairs:
+            for key, value in old.labels.items():
+                at = (old.namespace, key, value)
                 found._by_label[at] = [
-                    now if each.name == was.name and each == was else each for each in found._by_label[at]
+                    new if each.name == old.name and each == old else each for each in found._by_label[at]
                 ]
         return found
 

@@ -25,8 +25,6 @@ from meshd.config.kinds.registry import NETWORKING
 from meshd.config.model.hosts import service_host
 from meshd.config.yaml.document import Document
 
-# Permissions to refer to objects of other namespaces.
-
 
 @attrs.frozen
 class Referrer:
@@ -74,8 +72,6 @@ def _covers(grant: ReferenceGrant, referrer: Referrer, target: Target) -> bool:
         for each in grant.to
     )
 
-
-# Conversion of references to Services and hosts to destinations of routes.
 
 NOT_PERMITTED: Final = "not-permitted.invalid"
 """The destination for a reference into another namespace without a ReferenceGrant there."""

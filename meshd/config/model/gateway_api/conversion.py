@@ -44,8 +44,6 @@ from meshd.config.model.resource import NamedResource
 from meshd.config.yaml.document import Document
 from meshd.protocol.snapshot.matches import single_secrets
 
-# Conversion of BackendTLSPolicies to DestinationRules that only contain TLS settings.
-
 IGNORED: Final = "istio.io/ignore-policy-attachment"
 """Annotation of a policy: with ``true``, other controllers handle it."""
 SYSTEM: Final = "System"
@@ -85,7 +83,7 @@ def resolve_policy_targets(
         for index, target in enumerate(document.resource.targetRefs):
             before = taken.setdefault((document.namespace, target), document)
             if before is document:
-                yield _aim(document, index, target, known, domain)
+                yield _resolve_target(document, index, target, known, domain)
             else:
                 fault = f"the older {before.kind} {before.namespace}/{before.name} has the same target"
                 yield ResolvedPolicyTarget(document, index, fault=fault, reason="Conflicted")
@@ -98,7 +96,7 @@ _KINDS: Final = {
 }
 
 
-def _aim(
+def _resolve_target(
     policy: Document,
     index: int,
     target: LocalPolicyTargetReferenceWithSectionName,
@@ -134,23 +132,23 @@ def backend_rules(
     """A rule for each host of each target, in the namespace of the service."""
     return tuple(
         NamedResource(
-            aim.policy.kind,
-            aim.policy.namespace,
-            aim.policy.name,
-            _rule(host, aim),
-            aim.policy.seniority,
+            target.policy.kind,
+            target.policy.namespace,
+            target.policy.name,
+            _rule(host, target),
+            target.policy.seniority,
             gateway_api=True,
         )
-        for aim in (resolve_policy_targets(policies, others, domain) if policies else ())
-        for host in aim.hosts
+        for target in (resolve_policy_targets(policies, others, domain) if policies else ())
+        for host in target.hosts
     )
 
 
-def _rule(host: str, aim: ResolvedPolicyTarget) -> DestinationRule:
-    tls = _settings(aim.policy.resource.validation, aim.policy.namespace)
-    if not aim.port:
+def _rule(host: str, target: ResolvedPolicyTarget) -> DestinationRule:
+    tls = _settings(target.policy.resource.validation, target.policy.namespace)
+    if not target.port:
         return DestinationRule(host, TrafficPolicy(tls=tls))
-    port = PortTrafficPolicy(PortSelector(aim.port), tls=tls)
+    port = PortTrafficPolicy(PortSelector(target.port), tls=tls)
     return DestinationRule(host, TrafficPolicy(portLevelSettings=(port,)))
 
 
@@ -180,9 +178,6 @@ def authorities(validation: BackendTLSPolicyValidation, namespace: str) -> str:
     return f"{CONFIG_MAP}{namespace}/{next(iter(asked), f'{validation.wellKnownCACertificates}/none')}"
 
 
-# Conversion of all objects of the Gateway API to VirtualServices and Gateways.
-
-
 @attrs.frozen
 class Translated:
     """The result of the conversion."""
@@ -209,21 +204,21 @@ def translate(
     if not kinds:
         return Translated()
     grants = Grants(kinds.get("ReferenceGrant", ()))
-    requests, streams = _together(kinds, "HTTPRoute", "GRPCRoute"), _together(kinds, "TLSRoute", "TCPRoute")
+    requests, streams = _oldest_first(kinds, "HTTPRoute", "GRPCRoute"), _oldest_first(kinds, "TLSRoute", "TCPRoute")
     entries = {(each.namespace, each.name): each.resource.hosts for each in others.get("ServiceEntry", ())}
     exported = config.defaultVirtualServiceExportTo
-    inside, outside = Backends(grants, domain, enforced=False), Backends(grants, domain, enforced=True)
-    at = listeners_of(kinds, others.get("Namespace", ()))
+    mesh_backends, gateway_backends = Backends(grants, domain, enforced=False), Backends(grants, domain, enforced=True)
+    listeners = listeners_of(kinds, others.get("Namespace", ()))
     return Translated(
         (
-            *sidecar_http_virtual_services(requests, entries, inside, exported),
-            *sidecar_tcp_virtual_services(streams, entries, inside, exported),
-            *gateway_http_virtual_services(requests, at, outside),
-            *gateway_tcp_virtual_services(streams, at, outside),
+            *sidecar_http_virtual_services(requests, entries, mesh_backends, exported),
+            *sidecar_tcp_virtual_services(streams, entries, mesh_backends, exported),
+            *gateway_http_virtual_services(requests, listeners, gateway_backends),
+            *gateway_tcp_virtual_services(streams, listeners, gateway_backends),
         ),
-        tuple(place.made() for place in at),
+        tuple(place.made() for place in listeners),
         backend_rules(kinds.get("BackendTLSPolicy", ()), others, domain),
-        _secrets(at, config.rootNamespace),
+        _secrets(listeners, config.rootNamespace),
     )
 
 
@@ -250,7 +245,7 @@ def parents_of(kinds: Mapping[str, Sequence[Document]], namespaces: Sequence[Doc
     )
 
 
-def _together(kinds: Mapping[str, Sequence[Document]], *names: str) -> tuple[Document, ...]:
+def _oldest_first(kinds: Mapping[str, Sequence[Document]], *names: str) -> tuple[Document, ...]:
     """Documents of several kinds, the oldest first, then by namespace and name (Gateway API)."""
     found = (document for name in names for document in kinds.get(name, ()))
     return tuple(sorted(found, key=lambda each: (each.seniority[0], each.namespace, each.name)))

@@ -53,13 +53,11 @@ from meshd.config.kinds.networking.virtual_service import (
     RegexRewrite,
     UnmatchedPreflights,
 )
-from meshd.config.kinds.networking.virtual_service import HTTPRoute as Http
+from meshd.config.kinds.networking.virtual_service import HTTPRoute as IstioHTTPRoute
 from meshd.config.model.discovery.services import named
 from meshd.config.model.gateway_api.backends import NOT_SUPPORTED, Backends, Referrer
 from meshd.config.model.losses.loss import Loss, accepts, closure_reason
 from meshd.config.yaml.document import Document
-
-# Conversion of the filters of a rule to settings of a VirtualService's route.
 
 WHOLE_PATH: Final = "^/.*$"
 
@@ -87,22 +85,30 @@ def merge_route_filters(
 
 
 def _with_filter(
-    found: RouteFilterSettings, each: HTTPRouteFilter, backends: Backends, referrer: Referrer
+    found: RouteFilterSettings, route_filter: HTTPRouteFilter, backends: Backends, referrer: Referrer
 ) -> RouteFilterSettings:
     # Validation ensures that a filter has the field of its type.
-    if each.requestHeaderModifier is not None or each.responseHeaderModifier is not None:
+    if route_filter.requestHeaderModifier is not None or route_filter.responseHeaderModifier is not None:
         before = found.headers or Headers()
-        request = before.request if each.requestHeaderModifier is None else _operations(each.requestHeaderModifier)
-        response = before.response if each.responseHeaderModifier is None else _operations(each.responseHeaderModifier)
+        request = (
+            before.request
+            if route_filter.requestHeaderModifier is None
+            else _operations(route_filter.requestHeaderModifier)
+        )
+        response = (
+            before.response
+            if route_filter.responseHeaderModifier is None
+            else _operations(route_filter.responseHeaderModifier)
+        )
         return attrs.evolve(found, headers=Headers(request, response))
-    if each.requestRedirect is not None:
-        return attrs.evolve(found, redirect=_redirect(each.requestRedirect))
-    if each.urlRewrite is not None:
-        return attrs.evolve(found, rewrite=_rewrite(each.urlRewrite))
-    if each.cors is not None:
-        return attrs.evolve(found, cors=_cors(each.cors))
-    if each.requestMirror is not None:
-        mirror = backends.mirror(each.requestMirror, referrer)
+    if route_filter.requestRedirect is not None:
+        return attrs.evolve(found, redirect=_redirect(route_filter.requestRedirect))
+    if route_filter.urlRewrite is not None:
+        return attrs.evolve(found, rewrite=_rewrite(route_filter.urlRewrite))
+    if route_filter.cors is not None:
+        return attrs.evolve(found, cors=_cors(route_filter.cors))
+    if route_filter.requestMirror is not None:
+        mirror = backends.mirror(route_filter.requestMirror, referrer)
         return found if mirror is None else attrs.evolve(found, mirrors=(*found.mirrors, mirror))
     return attrs.evolve(found, usable=False)
 
@@ -128,48 +134,48 @@ def _by_name(headers: Iterable[HTTPHeader]) -> Map[str, str]:
     return Map(found)
 
 
-def _redirect(asked: HTTPRequestRedirectFilter) -> HTTPRedirect:
+def _redirect(settings: HTTPRequestRedirectFilter) -> HTTPRedirect:
     port = RedirectPortSelection.FROM_REQUEST_PORT
-    if asked.scheme is not None:
+    if settings.scheme is not None:
         port = RedirectPortSelection.FROM_PROTOCOL_DEFAULT
     full = prefix = ""
-    if asked.path is not None:
-        if asked.path.type is PathModifierType.REPLACE_FULL_PATH:
-            full = asked.path.replaceFullPath or "/"
+    if settings.path is not None:
+        if settings.path.type is PathModifierType.REPLACE_FULL_PATH:
+            full = settings.path.replaceFullPath or "/"
         else:
-            prefix = asked.path.replacePrefixMatch or "/"
+            prefix = settings.path.replacePrefixMatch or "/"
     return HTTPRedirect(
         uri=full,
         prefixRewrite=prefix,
-        authority=asked.hostname or "",
-        port=asked.port,
-        derivePort=None if asked.port is not None else port,
-        scheme="" if asked.scheme is None else asked.scheme.value,
-        redirectCode=asked.statusCode,
+        authority=settings.hostname or "",
+        port=settings.port,
+        derivePort=None if settings.port is not None else port,
+        scheme="" if settings.scheme is None else settings.scheme.value,
+        redirectCode=settings.statusCode,
     )
 
 
-def _rewrite(asked: HTTPURLRewriteFilter) -> HTTPRewrite:
-    host = asked.hostname or ""
-    if asked.path is None:
+def _rewrite(settings: HTTPURLRewriteFilter) -> HTTPRewrite:
+    host = settings.hostname or ""
+    if settings.path is None:
         return HTTPRewrite(authority=host)
-    if asked.path.type is PathModifierType.REPLACE_PREFIX_MATCH:
-        return HTTPRewrite(uri=asked.path.replacePrefixMatch or "/", authority=host)
+    if settings.path.type is PathModifierType.REPLACE_PREFIX_MATCH:
+        return HTTPRewrite(uri=settings.path.replacePrefixMatch or "/", authority=host)
     # The whole path must be replaced, so this uses a pattern. For a prefix match, ``uri`` would only replace the
     # prefix.
-    whole = (asked.path.replaceFullPath or "/").replace("\\", "\\\\")
+    whole = (settings.path.replaceFullPath or "/").replace("\\", "\\\\")
     return HTTPRewrite(authority=host, uriRegexRewrite=RegexRewrite(WHOLE_PATH, whole))
 
 
-def _cors(asked: HTTPCORSFilter) -> CorsPolicy:
+def _cors(settings: HTTPCORSFilter) -> CorsPolicy:
     """A policy that also responds to preflights of other origins, as the Gateway API requires."""
     return CorsPolicy(
-        allowOrigins=tuple(_origin(each) for each in asked.allowOrigins),
-        allowCredentials=asked.allowCredentials,
-        allowMethods=tuple(each.value for each in asked.allowMethods),
-        allowHeaders=asked.allowHeaders,
-        exposeHeaders=asked.exposeHeaders,
-        maxAge=Duration(float(asked.maxAge)),
+        allowOrigins=tuple(_origin(each) for each in settings.allowOrigins),
+        allowCredentials=settings.allowCredentials,
+        allowMethods=tuple(each.value for each in settings.allowMethods),
+        allowHeaders=settings.allowHeaders,
+        exposeHeaders=settings.exposeHeaders,
+        maxAge=Duration(float(settings.maxAge)),
         unmatchedPreflights=UnmatchedPreflights.IGNORE,
     )
 
@@ -229,9 +235,11 @@ def _filter(each: GRPCRouteFilter) -> HTTPRouteFilter:
     )
 
 
-def _backend(each: GRPCBackendRef) -> HTTPBackendRef:
-    filters = tuple(_filter(one) for one in each.filters)
-    return HTTPBackendRef(each.name, each.group, each.kind, each.namespace, each.port, each.weight, filters)
+def _backend(backend: GRPCBackendRef) -> HTTPBackendRef:
+    filters = tuple(_filter(one) for one in backend.filters)
+    return HTTPBackendRef(
+        backend.name, backend.group, backend.kind, backend.namespace, backend.port, backend.weight, filters
+    )
 
 
 # Conversion of an HTTPRoute's rules to routes of a VirtualService: one for each match.
@@ -245,10 +253,10 @@ HEADER_FILTERS: Final = frozenset({FilterType.REQUEST_HEADER_MODIFIER, FilterTyp
 
 LOST_FILTERS: Final = frozenset({"ExtensionRef", "ExternalAuth"})
 
-NOBODY: Final = HTTPDirectResponse(500)
+NO_DESTINATION: Final = HTTPDirectResponse(500)
 """The response of a rule without destinations."""
 
-EVERYTHING: Final = HTTPPathMatch()
+DEFAULT_PATH: Final = HTTPPathMatch()
 ANY_PATH: Final = StringMatch(prefix="/", segments=True)
 OF_ANY_PATH: Final = 3
 LAST: Final = 4
@@ -258,7 +266,7 @@ LAST: Final = 4
 class Rule:
     """One match of one rule, as a route of a VirtualService."""
 
-    http: Http
+    http: IstioHTTPRoute
     origin: tuple[str, int]
     """The document of the rule, and the index of the rule."""
     match: int
@@ -274,7 +282,7 @@ def http_rules(document: Document, backends: Backends) -> tuple[Rule, ...]:
         return rules_of(attrs.evolve(route, rules=tuple(map(_without_lost, route.rules))), referrer, backends)
     # The Gateway API requires the status 500 for a filter that an implementation does not support.
     refusals = {
-        loss.path[2]: attrs.evolve(NOBODY, reason=closure_reason(document, loss.what))
+        loss.path[2]: attrs.evolve(NO_DESTINATION, reason=closure_reason(document, loss.what))
         for loss in route_losses(document)
     }
     return tuple(
@@ -310,8 +318,8 @@ def rules_of(route: HTTPRoute, referrer: Referrer, backends: Backends) -> tuple[
         for at, match in enumerate(rule.matches or (HTTPRouteMatch(),)):
             # Without a path, a match of an HTTPRoute means the prefix /; a match of a GRPCRoute has no condition on the
             # path.
-            asked = (_match(match, None if referrer.kind == "GRPCRoute" else EVERYTHING),)
-            found.append(Rule(attrs.evolve(http, match=asked), (str(referrer), index), at if rule.matches else -1))
+            matches = (_match(match, None if referrer.kind == "GRPCRoute" else DEFAULT_PATH),)
+            found.append(Rule(attrs.evolve(http, match=matches), (str(referrer), index), at if rule.matches else -1))
     return tuple(found)
 
 
@@ -339,8 +347,8 @@ def at_port(rules: Iterable[Rule], port: int) -> Iterator[Rule]:
         yield attrs.evolve(rule, http=attrs.evolve(rule.http, match=matches))
 
 
-def _match(match: HTTPRouteMatch, unsaid: HTTPPathMatch | None) -> HTTPMatchRequest:
-    path = match.path or unsaid
+def _match(match: HTTPRouteMatch, default_path: HTTPPathMatch | None) -> HTTPMatchRequest:
+    path = match.path or default_path
     return HTTPMatchRequest(
         uri=None if path is None else _path(path),
         headers=_values(match.headers, lower=True),
@@ -369,29 +377,29 @@ def _values(matches: Iterable[HTTPHeaderMatch | HTTPQueryParamMatch], *, lower: 
     return Map(found)
 
 
-def _route(rule: HTTPRouteRule, index: int, referrer: Referrer, backends: Backends) -> Http:
+def _route(rule: HTTPRouteRule, index: int, referrer: Referrer, backends: Backends) -> IstioHTTPRoute:
     """The settings of a rule, without its match."""
-    effects = merge_route_filters((*rule.filters, *_of_the_only(rule.backendRefs)), backends, referrer)
-    http = Http(
+    settings = merge_route_filters((*rule.filters, *_single_backend_filters(rule.backendRefs)), backends, referrer)
+    http = IstioHTTPRoute(
         name=rule.name or f"{referrer.namespace}.{referrer.name}.{index}",
-        headers=effects.headers,
-        corsPolicy=effects.cors,
+        headers=settings.headers,
+        corsPolicy=settings.cors,
     )
-    if not effects.usable:
-        return attrs.evolve(http, directResponse=NOBODY)
-    if effects.redirect is not None:
-        return attrs.evolve(http, redirect=effects.redirect)
+    if not settings.usable:
+        return attrs.evolve(http, directResponse=NO_DESTINATION)
+    if settings.redirect is not None:
+        return attrs.evolve(http, redirect=settings.redirect)
     if not any(each.weight for each in rule.backendRefs):
-        return attrs.evolve(http, directResponse=NOBODY)
+        return attrs.evolve(http, directResponse=NO_DESTINATION)
     session = rule.sessionPersistence
     if session is not None:
         session = named(session, str(referrer), index)
-    destinations = tuple(_destinations(rule.backendRefs, referrer, backends, all_of_them=session is not None))
-    http = attrs.evolve(http, route=destinations, rewrite=effects.rewrite, mirrors=effects.mirrors, session=session)
-    return _with_times(http, rule)
+    destinations = tuple(_destinations(rule.backendRefs, referrer, backends, with_zero_weights=session is not None))
+    http = attrs.evolve(http, route=destinations, rewrite=settings.rewrite, mirrors=settings.mirrors, session=session)
+    return _with_timeouts(http, rule)
 
 
-def _of_the_only(references: Sequence[HTTPBackendRef]) -> tuple[HTTPRouteFilter, ...]:
+def _single_backend_filters(references: Sequence[HTTPBackendRef]) -> tuple[HTTPRouteFilter, ...]:
     """The filters of the only destination that can be filters of the rule instead: all except header changes."""
     if len(references) != 1:
         return ()
@@ -399,14 +407,14 @@ def _of_the_only(references: Sequence[HTTPBackendRef]) -> tuple[HTTPRouteFilter,
 
 
 def _destinations(
-    references: Sequence[HTTPBackendRef], referrer: Referrer, backends: Backends, *, all_of_them: bool
+    references: Sequence[HTTPBackendRef], referrer: Referrer, backends: Backends, *, with_zero_weights: bool
 ) -> Iterator[HTTPRouteDestination]:
     """The destinations with a weight above 0.
 
-    With ``all_of_them`` also the others, because existing sessions stay with them.
+    With ``with_zero_weights`` also the others, because existing sessions stay with them.
     """
     for each in references:
-        if not each.weight and not all_of_them:
+        if not each.weight and not with_zero_weights:
             continue
         filters = tuple(one for one in each.filters if len(references) > 1 or one.type in HEADER_FILTERS)
         headers, usable = backend_header_changes(filters, backends, referrer)
@@ -414,7 +422,7 @@ def _destinations(
         yield HTTPRouteDestination(destination, each.weight, headers)
 
 
-def _with_times(http: Http, rule: HTTPRouteRule) -> Http:
+def _with_timeouts(http: IstioHTTPRoute, rule: HTTPRouteRule) -> IstioHTTPRoute:
     """Timeouts and retries.
 
     The timeout of an attempt belongs to the retries; without retries it is the timeout of the only attempt.
@@ -423,11 +431,11 @@ def _with_times(http: Http, rule: HTTPRouteRule) -> Http:
     timeout = None
     if rule.timeouts is not None:
         timeout = rule.timeouts.request
-        each_try = rule.timeouts.backendRequest
-        if each_try is not None and retries is not None:
-            retries = attrs.evolve(retries, perTryTimeout=each_try)
-        elif each_try is not None and each_try > 0:
-            timeout = each_try
+        per_try = rule.timeouts.backendRequest
+        if per_try is not None and retries is not None:
+            retries = attrs.evolve(retries, perTryTimeout=per_try)
+        elif per_try is not None and per_try > 0:
+            timeout = per_try
     return attrs.evolve(http, timeout=timeout, retries=retries)
 
 

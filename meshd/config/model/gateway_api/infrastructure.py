@@ -30,7 +30,7 @@ CLASS_NAME: Final = f"{GROUP}/gateway-class-name"
 MANAGED: Final = "gateway.istio.io/managed"
 """The label of objects that a controller has created; it names the controller."""
 MANAGED_BY: Final = "meshd.dev-gateway-controller"
-OF_PROXY: Final = "sidecar.istio.io/"
+PROXY_PREFIX: Final = "sidecar.istio.io/"
 """The prefix of annotations of a Gateway with settings of its proxies."""
 STATUS_PORT: Final = 15021
 STATUS_PORT_NAME: Final = "status-port"
@@ -48,15 +48,15 @@ def is_deployed(gateway: Document) -> bool:
 
 def infrastructure_name(gateway: Document) -> str:
     """The name of the Service and the Deployment."""
-    return gateway.annotations.get(OVERRIDE) or _usual(gateway)
+    return gateway.annotations.get(OVERRIDE) or _default_name(gateway)
 
 
 def account(gateway: Document) -> str:
     """The service account of the proxies."""
-    return gateway.annotations.get(ACCOUNT) or _usual(gateway)
+    return gateway.annotations.get(ACCOUNT) or _default_name(gateway)
 
 
-def _usual(gateway: Document) -> str:
+def _default_name(gateway: Document) -> str:
     name = f"{gateway.name}-{gateway.resource.gatewayClassName}"
     if len(name) <= LONGEST_SERVICE_NAME and "." not in name:
         return name
@@ -87,7 +87,7 @@ def proxy_labels(gateway: Document) -> Labels:
 
 def proxy_annotations(gateway: Document) -> Labels:
     """The annotations of the proxies. Those of the Gateway itself change often, and each change would restart the proxies."""
-    settings = {name: value for name, value in gateway.annotations.items() if name.startswith(OF_PROXY)}
+    settings = {name: value for name, value in gateway.annotations.items() if name.startswith(PROXY_PREFIX)}
     return Map({**settings, **_copied(_infrastructure(gateway).annotations)})
 
 
@@ -95,8 +95,8 @@ def _infrastructure(gateway: Document) -> GatewayInfrastructure:
     return gateway.resource.infrastructure or GatewayInfrastructure()
 
 
-def _copied(said: Mapping[str, str]) -> Labels:
-    return Map({name: value for name, value in said.items() if not name.startswith(_NOT_COPIED)})
+def _copied(values: Mapping[str, str]) -> Labels:
+    return Map({name: value for name, value in values.items() if not name.startswith(_NOT_COPIED)})
 
 
 def service_ports(listeners: Iterable[Listener]) -> tuple[ServicePort, ...]:

@@ -39,8 +39,6 @@ from meshd.config.model.hosts import covers, is_wildcard, overlaps, service_host
 from meshd.config.model.resource import NamedResource
 from meshd.config.yaml.document import Document, Key
 
-# Listeners of Gateways: their conversion to Istio's Gateways, and the routes that they accept.
-
 CONTROLLER: Final = "istio.io/gateway-controller"
 UNSERVED_CLASSES: Final = frozenset({"istio-waypoint", "istio-remote", "istio-east-west"})
 """Istio's classes that are not for gateways at the edge."""
@@ -58,9 +56,9 @@ ROUTES: Final[Mapping[str, frozenset[str]]] = {
     "TCP": frozenset({"TCPRoute"}),
 }
 """The kinds of routes that a listener of each protocol can accept."""
-BY_NAME: Final = frozenset({"HTTP", "HTTPS", "TLS"})
+WITH_HOSTS: Final = frozenset({"HTTP", "HTTPS", "TLS"})
 """Protocols whose connections contain the host."""
-OF_BYTES: Final = frozenset({"TCP", "UDP"})
+WITHOUT_HOSTS: Final = frozenset({"TCP", "UDP"})
 HOSTNAME_CONFLICT: Final = "HostnameConflict"
 PROTOCOL_CONFLICT: Final = "ProtocolConflict"
 ATTACHABLE: Final = frozenset({"Gateway", "ListenerSet"})
@@ -69,8 +67,8 @@ ATTACHABLE: Final = frozenset({"Gateway", "ListenerSet"})
 
 def route_kinds(listener: Listener) -> frozenset[str]:
     """The kinds of routes that a listener can accept; none for an unknown protocol."""
-    passed = listener.tls is not None and listener.tls.mode is TLSMode.PASSTHROUGH
-    return frozenset({"TLSRoute"}) if passed else ROUTES.get(listener.protocol, frozenset())
+    passthrough = listener.tls is not None and listener.tls.mode is TLSMode.PASSTHROUGH
+    return frozenset({"TLSRoute"}) if passthrough else ROUTES.get(listener.protocol, frozenset())
 
 
 def taken_kinds(listener: Listener) -> frozenset[str]:
@@ -92,7 +90,7 @@ class Place:
     namespaces: frozenset[str] | None
     """The namespaces whose routes it accepts; None for all."""
     tls: ServerTLSSettings | None
-    rivals: tuple[str, ...]
+    other_hosts: tuple[str, ...]
     """The hosts of other listeners of this Gateway and port whose connections are distinguished by host."""
     certificate: str = ""
     """The certificate that its proxies send to backends."""
@@ -133,18 +131,20 @@ class Place:
     def hosts_of(self, hostnames: Sequence[str]) -> Iterator[str]:
         """The hosts of a route that belong to this listener, without those of a more specific listener."""
         for host in hostnames or ("*",):
-            if overlaps(self.host, host) and not self._given_away(host):
+            if overlaps(self.host, host) and not self._belongs_to_other(host):
                 yield host
 
-    def _given_away(self, host: str) -> bool:
+    def _belongs_to_other(self, host: str) -> bool:
         if not is_wildcard(self.host):
             return False
-        return any(len(each) >= len(self.host) and each != self.host and covers(each, host) for each in self.rivals)
+        return any(
+            len(each) >= len(self.host) and each != self.host and covers(each, host) for each in self.other_hosts
+        )
 
     @property
     def apart(self) -> bool:
         """Whether a less specific listener would otherwise get the requests for its hosts."""
-        return any(covers(each, self.host) for each in self.rivals)
+        return any(covers(each, self.host) for each in self.other_hosts)
 
     def made(self) -> NamedResource[Gateway]:
         """The Gateway that it becomes."""
@@ -159,7 +159,7 @@ class Place:
             self.name,
             Gateway((server,), SELECTOR),
             owner.seniority,
-            annotations=_whose(self.gateway, self.certificate),
+            annotations=_proxy_annotations(self.gateway, self.certificate),
             gateway_api=True,
             http_origins=((f"{owner.kind} {owner.namespace}/{owner.name}", self.index),),
         )
@@ -245,12 +245,12 @@ def merge_listener_sets(
     for owner in (gateway, *allowed):
         for index, listener in enumerate(owner.resource.listeners):
             before = (holder.resource.listeners[at] for holder, at in accepted)
-            rival = next((each for each in before if listeners_conflict(each, listener)), None)
-            if rival is None:
+            conflicting = next((each for each in before if listeners_conflict(each, listener)), None)
+            if conflicting is None:
                 accepted.append((owner, index))
             else:
-                alike = rival.protocol == listener.protocol and listener.protocol not in OF_BYTES
-                lost[owner.key, index] = HOSTNAME_CONFLICT if alike else PROTOCOL_CONFLICT
+                same_protocol = conflicting.protocol == listener.protocol and listener.protocol not in WITHOUT_HOSTS
+                lost[owner.key, index] = HOSTNAME_CONFLICT if same_protocol else PROTOCOL_CONFLICT
     return MergedListeners(tuple(accepted), lost)
 
 
@@ -259,12 +259,12 @@ def listeners_conflict(one: Listener, other: Listener) -> bool:
     if one.port != other.port:
         return False
     protocols = {one.protocol, other.protocol}
-    if protocols <= BY_NAME:
+    if protocols <= WITH_HOSTS:
         return (one.hostname or "*") == (other.hostname or "*")
-    return protocols <= BY_NAME | OF_BYTES or len(protocols) == 1
+    return protocols <= WITH_HOSTS | WITHOUT_HOSTS or len(protocols) == 1
 
 
-def _alike(one: Listener, other: Listener) -> bool:
+def _can_share_port(one: Listener, other: Listener) -> bool:
     """Whether listeners can share a port: those of the same protocol, and all with TLS."""
     return one.protocol == other.protocol or {one.protocol, other.protocol} == {"HTTPS", "TLS"}
 
@@ -280,13 +280,13 @@ def _places(
             continue
         tls = tls_of(listener, owner, gateway, grants) if secure else None
         usable = listener.protocol in ROUTES and not (secure and tls is None)
-        rivals = tuple(
+        other_hosts = tuple(
             each.hostname or "*"
             for other, each in enumerate(listeners)
-            if other != at and each.port == listener.port and _alike(each, listener)
+            if other != at and each.port == listener.port and _can_share_port(each, listener)
         )
         allowed = _allowed(listener.allowedRoutes, owner.namespace, namespaces)
-        yield Place(gateway, owner, index, allowed, tls, rivals, certificate, usable)
+        yield Place(gateway, owner, index, allowed, tls, other_hosts, certificate, usable)
 
 
 def _allowed(allowed: AllowedRoutes, own: str, namespaces: Mapping[str, Labels]) -> frozenset[str] | None:
@@ -327,16 +327,16 @@ def _holds(requirement: LabelSelectorRequirement, labels: Mapping[str, str]) -> 
             return False
 
 
-def _whose(gateway: Document, certificate: str) -> Map[str, str]:
+def _proxy_annotations(gateway: Document, certificate: str) -> Map[str, str]:
     """The proxies that serve a Gateway: the workloads of the Services in its addresses, else those with its name."""
-    shown = {GATEWAY_NAME: gateway.name, GATEWAY_NAMESPACE: gateway.namespace}
+    values = {GATEWAY_NAME: gateway.name, GATEWAY_NAMESPACE: gateway.namespace}
     if certificate:
-        shown[BACKEND_CERTIFICATE] = certificate
+        values[BACKEND_CERTIFICATE] = certificate
     if decided_own_proxies(gateway):
-        shown[OWN_PROXIES] = "true"
+        values[OWN_PROXIES] = "true"
     if services := gateway_service_hosts(gateway):
-        shown[GATEWAY_SERVICE] = ",".join(services)
-    return Map(shown)
+        values[GATEWAY_SERVICE] = ",".join(services)
+    return Map(values)
 
 
 def gateway_service_hosts(gateway: Document) -> tuple[str, ...]:

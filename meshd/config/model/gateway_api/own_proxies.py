@@ -90,7 +90,7 @@ class Proxies:
         documents: Mapping[str, Iterable[Document]],
         mesh: Mesh,
     ) -> None:
-        """Prepare the evaluation.
+        """Index the documents.
 
         Args:
             serving: The Gateways that any running proxy serves.

@@ -31,8 +31,6 @@ from meshd.config.model.hosts import MESH, covers, narrower, service_host
 from meshd.config.model.resource import NamedResource
 from meshd.config.yaml.document import Document
 
-# Collection of all routes for one host and listener, to build one VirtualService.
-
 
 @attrs.define
 class VirtualServiceBuilder:
@@ -63,9 +61,6 @@ class VirtualServiceBuilder:
             http_origins=tuple(rule.origin for rule in rules),
             http_matches=tuple(rule.match for rule in rules),
         )
-
-
-# Routes with a Gateway as parent.
 
 
 def parent_gateway(parent: ParentReference) -> bool:
@@ -101,11 +96,11 @@ def gateway_http_virtual_services(
     """The VirtualServices of gateways for HTTPRoutes and GRPCRoutes, the oldest first: one for each listener and host."""
     found: dict[tuple[str, str], VirtualServiceBuilder] = {}
     for document in routes:
-        mine = attached_listeners(document, places)
-        rules = http_rules(document, backends) if mine else ()
+        attached = attached_listeners(document, places)
+        rules = http_rules(document, backends) if attached else ()
         if not rules:
             continue
-        for place in mine:
+        for place in attached:
             for host in dict.fromkeys(place.hosts_of(document.resource.hostnames)):
                 found.setdefault((place.bound, host), VirtualServiceBuilder(document, host, place.bound)).rules.extend(
                     rules
@@ -150,9 +145,6 @@ def _gateway_stream(document: Document, place: Place, backends: Backends) -> Vir
     return attrs.evolve(empty, tcp=tuple(TCPRoute((), each) for each in targets))
 
 
-# Routes with a Service or a ServiceEntry as parent, for requests that sidecars send.
-
-
 def parent_service(parent: ParentReference) -> bool:
     """Whether a parent is a service of the mesh."""
     return (parent.group, parent.kind) in {("", "Service"), ("core", "Service"), (NETWORKING, "ServiceEntry")}
@@ -180,10 +172,10 @@ def sidecar_http_virtual_services(
         rules = http_rules(document, backends)
         for parent in dict.fromkeys(parents):
             port = parent.port or 0
-            mine = tuple(at_port(rules, port)) if port else rules
+            port_rules = tuple(at_port(rules, port)) if port else rules
             for host in _hosts(parent, document.namespace, entries, backends.domain):
                 key = (document.namespace, port, host)
-                found.setdefault(key, VirtualServiceBuilder(document, host, MESH, port)).rules.extend(mine)
+                found.setdefault(key, VirtualServiceBuilder(document, host, MESH, port)).rules.extend(port_rules)
     return (each.made(export_to) for each in found.values())
 
 

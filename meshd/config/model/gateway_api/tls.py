@@ -29,8 +29,6 @@ from meshd.config.model.gateway_api.backends import Grants, Referrer, Target
 from meshd.config.model.secrets import CA_SUFFIX, secret_at, value_of
 from meshd.config.yaml.document import Document
 
-# Conversion of the TLS settings of the Gateway API's listeners to those of Istio's servers.
-
 TERMINATE_MODE: Final = "gateway.istio.io/tls-terminate-mode"
 CIPHER_SUITES: Final = "gateway.istio.io/tls-cipher-suites"
 OPTIONS: Final = frozenset({TERMINATE_MODE, CIPHER_SUITES, LISTENER_MODE})
@@ -78,8 +76,8 @@ def tls_of(listener: Listener, owner: Document, gateway: Document, grants: Grant
     if tls is None:
         return None
     if tls.mode is TLSMode.PASSTHROUGH:
-        between = is_network_gateway_listener(listener, owner.labels)
-        return ServerTLSSettings(mode=ServerTLSmode.AUTO_PASSTHROUGH if between else ServerTLSmode.PASSTHROUGH)
+        between_networks = is_network_gateway_listener(listener, owner.labels)
+        return ServerTLSSettings(mode=ServerTLSmode.AUTO_PASSTHROUGH if between_networks else ServerTLSmode.PASSTHROUGH)
     asked = tls.options.get(TERMINATE_MODE, "")
     mode = MODES.get(asked, ServerTLSmode.SIMPLE)
     suites = tuple(each.strip() for each in tls.options.get(CIPHER_SUITES, "").split(",") if each.strip())
@@ -96,16 +94,18 @@ def tls_of(listener: Listener, owner: Document, gateway: Document, grants: Grant
     if validation is None:
         return found
     authorities = authorities_at(validation, gateway, grants)
-    return None if authorities is None else _checked(found, validation, authorities)
+    return None if authorities is None else _with_client_validation(found, validation, authorities)
 
 
-def _checked(settings: ServerTLSSettings, validation: FrontendTLSValidation, authorities: str) -> ServerTLSSettings:
+def _with_client_validation(
+    settings: ServerTLSSettings, validation: FrontendTLSValidation, authorities: str
+) -> ServerTLSSettings:
     """The mode of a listener; it has priority over that of its Gateway."""
-    mode, anyone = settings.mode, False
+    mode, insecure = settings.mode, False
     if mode is ServerTLSmode.SIMPLE:
-        anyone = validation.mode is FrontendValidationMode.ALLOW_INSECURE_FALLBACK
-        mode = ServerTLSmode.OPTIONAL_MUTUAL if anyone else ServerTLSmode.MUTUAL
-    return attrs.evolve(settings, mode=mode, caCertCredentialName=authorities, insecureSkipVerify=anyone or None)
+        insecure = validation.mode is FrontendValidationMode.ALLOW_INSECURE_FALLBACK
+        mode = ServerTLSmode.OPTIONAL_MUTUAL if insecure else ServerTLSmode.MUTUAL
+    return attrs.evolve(settings, mode=mode, caCertCredentialName=authorities, insecureSkipVerify=insecure or None)
 
 
 def certificates_of(listener: Listener, owner: Document, grants: Grants) -> Iterator[str]:
@@ -153,8 +153,6 @@ def authorities_name(reference: ObjectReference, namespace: str) -> str | None:
     return f"{schemes[reference.kind]}{reference.namespace or namespace}/{reference.name}{CA_SUFFIX}"
 
 
-# Errors in the references of the Gateway API's objects.
-
 NOT_PERMITTED: Final = "RefNotPermitted"
 
 
@@ -167,8 +165,6 @@ class Fault:
     whole: bool = False
     """Whether the whole object has no effect, and not only the reference."""
 
-
-# Checks of the certificates that a Gateway and its listeners refer to.
 
 BAD_CERTIFICATE: Final = "InvalidCertificateRef"
 BAD_AUTHORITY: Final = "InvalidCACertificateRef"

@@ -139,8 +139,6 @@ def _extension_protects(name: str, settings: Any) -> bool:
     return extension not in HARMLESS or bool(protection(settings))
 
 
-# Lua scripts.
-
 _READS: Final = frozenset(
     """
     headers trailers get getAtIndex getNumValues add metadata streamInfo connection protocol ssl timestamp

@@ -72,7 +72,7 @@ class Reach(Enum):
 
 
 def ingress_losses(document: Document) -> Iterator[Loss]:
-    """The losses of an Ingress that meshd serves. ``routing/kubernetes_ingress.py`` refuses its requests."""
+    """The losses of an Ingress that meshd serves. ``routing/ingress.py`` refuses its requests."""
     for name, reach in reaches(document.annotations):
         protects = reach is not Reach.NOTHING
         yield Loss(("metadata", "annotations", name), f"the annotation {name}", protects, instead=INSTEAD)

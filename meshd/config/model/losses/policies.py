@@ -11,7 +11,7 @@ import attrs
 from meshd.config.kinds.fields import TRUE, Map, look_up
 from meshd.config.kinds.mesh.config import OutboundTrafficPolicyMode
 from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, HTTPRoute
-from meshd.config.kinds.security import Action, AuthorizationPolicy
+from meshd.config.kinds.security import DRY_RUN, Action, AuthorizationPolicy
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
 from meshd.config.model.hosts import DOMAIN, service_host
 from meshd.config.model.losses.envoy_values import FIRST_ERROR_STATUS
@@ -35,7 +35,6 @@ from meshd.config.model.losses.loss import (
     text,
 )
 from meshd.config.model.losses.targets import Targets, references_of
-from meshd.config.validation.security import DRY_RUN
 from meshd.config.yaml.document import Document
 from meshd.protocol.snapshot.matches import Direction
 
@@ -106,7 +105,7 @@ def pseudo_header_losses(document: Document) -> Iterator[Loss]:
 
 
 def invalid_losses(document: Document, targets: Targets) -> Iterator[Loss]:
-    """The substitute for an invalid resource (``configuration/invalid_policy_substitute.py``)."""
+    """The substitute for an invalid resource (``documents/substitute.py``)."""
     if document.kind in ("Sidecar", "ConfigMap"):
         selections = targets.select(document, OUTBOUND, UNKNOWN_HOSTS)
         yield Loss(("spec",), "REGISTRY_ONLY", selections=selections)

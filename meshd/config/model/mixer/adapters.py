@@ -35,8 +35,6 @@ from meshd.policy.mixer.language.protobuf import write, write_value
 from meshd.policy.mixer.language.values import VOCABULARY, ValueType
 from meshd.protocol.snapshot.mixer_reports import MixerOutput, MixerPart
 
-# The conversion of a template's instance to the message for its adapter.
-
 POLICY: Final = ".istio.policy.v1beta1."
 """Message types that contain one value and are written as this value."""
 _WHOLE: Final = frozenset(
@@ -89,10 +87,10 @@ def plan(template: Template, params: Any, name: str, path: Path) -> tuple[Plan, 
         The plan, which is unusable if there are problems; and the problems.
     """
     planner = _Planner(template)
-    said = {key: each for key, each in params.items() if key != "name"} if isinstance(params, Mapping) else params
-    planner.message(f".{template.package}.{INSTANCE}", said if said is not None else {}, path)
+    values = {key: each for key, each in params.items() if key != "name"} if isinstance(params, Mapping) else params
+    planner.message(f".{template.package}.{INSTANCE}", values if values is not None else {}, path)
     planner.constant(write("string", NAME, name))
-    return Plan(tuple(_joined(planner.parts)), tuple(planner.values)), tuple(planner.problems)
+    return Plan(tuple(_join_constants(planner.parts)), tuple(planner.values)), tuple(planner.problems)
 
 
 def outputs(template: Template) -> tuple[MixerOutput, ...]:
@@ -117,19 +115,19 @@ def _outputs(template: Template, message: Message) -> Iterator[MixerOutput]:
             yield MixerOutput(each.number, each.name, written, kind.value)
 
 
-def _joined(parts: Iterable[MixerPart]) -> Iterator[MixerPart]:
+def _join_constants(parts: Iterable[MixerPart]) -> Iterator[MixerPart]:
     """Adjacent constants combined into one."""
-    held = b""
+    data = b""
     for part in parts:
         if part.kind == "raw":
-            held += b64decode(part.text)
+            data += b64decode(part.text)
             continue
-        if held:
-            yield _raw(held)
-            held = b""
+        if data:
+            yield _raw(data)
+            data = b""
         yield part
-    if held:
-        yield _raw(held)
+    if data:
+        yield _raw(data)
 
 
 def _raw(data: bytes) -> MixerPart:
@@ -155,71 +153,71 @@ class _Planner:
         """Add constant bytes."""
         self.parts.append(_raw(data))
 
-    def message(self, name: str, said: Any, path: Path) -> None:
+    def message(self, name: str, values: Any, path: Path) -> None:
         """Add the fields of a message."""
         message = self._template.messages.get(name)
         if message is None:
-            self._wrong(path, f"the template's descriptor lacks the message {name[1:]}: create it again with mixgen")
+            self._report(path, f"the template's descriptor lacks the message {name[1:]}: create it again with mixgen")
             return
-        if not isinstance(said, Mapping):
-            self._wrong(path, f"expected a mapping, found {_described(said)}")
+        if not isinstance(values, Mapping):
+            self._report(path, f"expected a mapping, found {_describe(values)}")
             return
-        for key, value in said.items():
+        for key, value in values.items():
             here = (*path, key)
             found = message.find(key)
             if found is None:
                 names = [each.name for each in message.fields if each.name != "name"]
-                self._wrong(here, f"the template has no such field{suggestion(key, names)}")
+                self._report(here, f"the template has no such field{suggestion(key, names)}")
             elif value is not None:
                 self._field(found, value, here)
 
-    def _wrong(self, path: Path, why: str) -> None:
+    def _report(self, path: Path, why: str) -> None:
         self.problems.append(error(path, why))
 
-    def _field(self, said: Field, value: Any, path: Path) -> None:
-        held = self._template.messages.get(said.type) if said.kind == "message" else None
-        if held is not None and held.entry:
-            self._map(said, held, value, path)
-        elif not said.repeated:
-            self._one(said, said.number, value, path)
+    def _field(self, field: Field, value: Any, path: Path) -> None:
+        message = self._template.messages.get(field.type) if field.kind == "message" else None
+        if message is not None and message.entry:
+            self._map(field, message, value, path)
+        elif not field.repeated:
+            self._one(field, field.number, value, path)
         elif not isinstance(value, tuple | list):
-            self._wrong(path, f"expected a list, found {_described(value)}")
+            self._report(path, f"expected a list, found {_describe(value)}")
         else:
-            if said.packed:
-                self.parts.append(MixerPart("open", said.number))
+            if field.packed:
+                self.parts.append(MixerPart("open", field.number))
             for index, each in enumerate(value):
-                self._one(said, 0 if said.packed else said.number, each, (*path, index))
-            if said.packed:
+                self._one(field, 0 if field.packed else field.number, each, (*path, index))
+            if field.packed:
                 self.parts.append(MixerPart("close"))
 
-    def _map(self, said: Field, entry: Message, value: Any, path: Path) -> None:
+    def _map(self, field: Field, entry: Message, value: Any, path: Path) -> None:
         if not isinstance(value, Mapping):
-            self._wrong(path, f"expected a mapping, found {_described(value)}")
+            self._report(path, f"expected a mapping, found {_describe(value)}")
             return
         key_field, value_field = sorted(entry.fields, key=lambda each: each.number)
         if key_field.kind != "string":
-            self._wrong(path, f"meshd does not support maps with {key_field.kind} keys")
+            self._report(path, f"meshd does not support maps with {key_field.kind} keys")
             return
         for key, each in sorted(value.items()):
-            self.parts.append(MixerPart("open", said.number))
+            self.parts.append(MixerPart("open", field.number))
             self.constant(write("string", key_field.number, key))
             self._one(value_field, value_field.number, each, (*path, key))
             self.parts.append(MixerPart("close"))
 
-    def _one(self, said: Field, number: int, value: Any, path: Path) -> None:
+    def _one(self, field: Field, number: int, value: Any, path: Path) -> None:
         """Add one value, or one item of a list."""
-        if said.kind == "message" and not said.type.startswith(POLICY):
+        if field.kind == "message" and not field.type.startswith(POLICY):
             self.parts.append(MixerPart("open", number))
-            self.message(said.type, value, path)
+            self.message(field.type, value, path)
             self.parts.append(MixerPart("close"))
-        elif said.kind == "message":
-            self._held(said.type.removeprefix(POLICY), number, value, path)
-        elif said.kind == "enum":
-            self._enum(said, number, value, path)
-        elif said.kind in _SCALARS:
-            self._scalar(said.kind, number, value, path)
+        elif field.kind == "message":
+            self._policy_value(field.type.removeprefix(POLICY), number, value, path)
+        elif field.kind == "enum":
+            self._enum(field, number, value, path)
+        elif field.kind in _SCALARS:
+            self._scalar(field.kind, number, value, path)
         else:
-            self._wrong(path, f"meshd does not support fields of type {said.kind}")
+            self._report(path, f"meshd does not support fields of type {field.kind}")
 
     def _scalar(self, kind: str, number: int, value: Any, path: Path) -> None:
         text = _unquoted(value) if isinstance(value, str) else None
@@ -236,10 +234,10 @@ class _Planner:
         if fits[_SCALARS[kind]]:
             self.constant(write(kind, number, int(plain) if _SCALARS[kind] is ValueType.INT64 else plain))
         else:
-            self._wrong(path, f"expected {kind}, found {_described(value)}")
+            self._report(path, f"expected {kind}, found {_describe(value)}")
 
-    def _enum(self, said: Field, number: int, value: Any, path: Path) -> None:
-        names = self._template.enums.get(said.type, ())
+    def _enum(self, field: Field, number: int, value: Any, path: Path) -> None:
+        names = self._template.enums.get(field.type, ())
         known: dict[str | int, int] = {**dict(names), **{each: each for _, each in names}}
         plain = _unquoted(value) if isinstance(value, str) else value
         if plain is None:
@@ -248,17 +246,17 @@ class _Planner:
         elif isinstance(plain, str | int | float) and plain in known:
             self.constant(write("enum", number, known[plain]))  # type: ignore[index]
         else:
-            self._wrong(path, f"expected one of {', '.join(name for name, _ in names)}, found {_described(value)}")
+            self._report(path, f"expected one of {', '.join(name for name, _ in names)}, found {_describe(value)}")
 
-    def _held(self, kind: str, number: int, value: Any, path: Path) -> None:
+    def _policy_value(self, kind: str, number: int, value: Any, path: Path) -> None:
         """Add a value of a type of ``istio.policy.v1beta1``."""
         if kind != "Value":
             if kind not in _HOLDERS:
-                self._wrong(path, f"meshd does not support fields of type {kind}")
+                self._report(path, f"meshd does not support fields of type {kind}")
             elif isinstance(value, str):
                 self._expression(MixerPart(kind, number), value, (_HOLDERS[kind],), path)
             else:
-                self._wrong(path, f"expected an expression, found {_described(value)}")
+                self._report(path, f"expected an expression, found {_describe(value)}")
             return
         text = _unquoted(value) if isinstance(value, str) else None
         if text is not None:
@@ -271,18 +269,18 @@ class _Planner:
             # Mixer reads every YAML number as a DOUBLE.
             self.constant(write_value(number, ValueType.DOUBLE, value))
         else:
-            self._wrong(path, f"expected an expression, found {_described(value)}")
+            self._report(path, f"expected an expression, found {_describe(value)}")
 
     def _expression(self, step: MixerPart, text: str, wanted: tuple[ValueType, ...], path: Path) -> None:
         try:
             found = compile_expression(text, VOCABULARY)
-        except ConfigError as wrong:
-            self._wrong(path, f"{wrong.path}: {wrong.message}")
+        except ConfigError as cause:
+            self._report(path, f"{cause.path}: {cause.message}")
             return
         if found.type not in wanted:
-            self._wrong(path, f"the expression has the type {found.type} and must be {' or '.join(wanted)}")
+            self._report(path, f"the expression has the type {found.type} and must be {' or '.join(wanted)}")
         elif len(self.values) >= MOST:
-            self._wrong(path, f"an instance has at most {MOST} values")
+            self._report(path, f"an instance has at most {MOST} values")
         else:
             key = str(len(self.values))
             self.values.append((key, text))
@@ -295,7 +293,7 @@ def _is_whole(value: Any) -> bool:
     return whole and not isinstance(value, bool) and -(2**63) <= value < 2**64
 
 
-def _described(value: Any) -> str:
+def _describe(value: Any) -> str:
     if isinstance(value, Mapping):
         return "a mapping"
     return "a list" if isinstance(value, tuple) else describe(value)
@@ -330,7 +328,7 @@ class RemoteHandler:
     namespace: str
     """The namespace of the handler, where short names are resolved."""
     config: str
-    """See ``MixerRemote``."""
+    """The encoded settings for the adapter."""
     templates: tuple[Name, ...]
 
 
@@ -364,35 +362,35 @@ class RemoteAdapterIndex:
         """The usable handlers and instances, each as the values of a ``HandlerOrInstance``."""
         handlers = [(each, "handler", self.handler(each)[0]) for each in self._handlers]
         instances = [(each, "instance", self.instance(each)[0]) for each in self._instances]
-        return _found(handlers), _found(instances)
+        return _usable(handlers), _usable(instances)
 
-    def handler(self, said: ResourceLike) -> tuple[RemoteHandler | None, tuple[Problem, ...]]:
+    def handler(self, document: ResourceLike) -> tuple[RemoteHandler | None, tuple[Problem, ...]]:
         """The result for a handler, and its problems."""
-        reference = said.resource.adapter
-        adapter = _find(self._adapters, reference, "adapter", said.namespace)
+        reference = document.resource.adapter
+        adapter = _find(self._adapters, reference, "adapter", document.namespace)
         if adapter is None:
             return None, (_missing("adapter", reference),)
         info = self._adapters[adapter]
         named = [(name, _find(self._templates, name, "template", adapter[0])) for name in info.templates]
-        lost = next((name for name, found in named if found is None), None)
-        if lost is not None:
-            why = f'its adapter "{reference}" needs the template "{lost}", which is missing or invalid'
+        missing = next((name for name, found in named if found is None), None)
+        if missing is not None:
+            why = f'its adapter "{reference}" needs the template "{missing}", which is missing or invalid'
             return None, (error(("spec", "adapter"), f"{why}: apply the document that mixgen creates for it"),)
         try:
-            config = "" if info.sessionBased else encode_settings(info.config, thaw(said.resource.params))
-        except ConfigError as wrong:
-            return None, (error(_PARAMS, wrong.message),)
+            config = "" if info.sessionBased else encode_settings(info.config, thaw(document.resource.params))
+        except ConfigError as cause:
+            return None, (error(_PARAMS, cause.message),)
         templates = tuple(found for _, found in named if found is not None)
-        return RemoteHandler(said.resource.connection, said.namespace, config, templates), ()
+        return RemoteHandler(document.resource.connection, document.namespace, config, templates), ()
 
-    def instance(self, said: ResourceLike) -> tuple[RemoteInstance | None, tuple[Problem, ...]]:
+    def instance(self, document: ResourceLike) -> tuple[RemoteInstance | None, tuple[Problem, ...]]:
         """The result for an instance, and its problems."""
-        reference = said.resource.template
-        name = _find(self._templates, reference, "template", said.namespace)
+        reference = document.resource.template
+        name = _find(self._templates, reference, "template", document.namespace)
         if name is None:
             return None, (_missing("template", reference),)
         template = self._templates[name]
-        planned, problems = plan(template, said.resource.params, full_name(said, "instance"), _PARAMS)
+        planned, problems = plan(template, document.resource.params, full_name(document, "instance"), _PARAMS)
         if problems:
             return None, problems
         return RemoteInstance(name, template.variety, template.method, planned, outputs(template)), ()
@@ -413,9 +411,9 @@ def place_of(address: str) -> tuple[str, int]:
     return (host, number) if host and 0 < number <= HIGHEST_PORT else (address, 0)
 
 
-def full_name(said: ResourceLike, kind: str) -> str:
+def full_name(document: ResourceLike, kind: str) -> str:
     """The full name in Istio: ``keyval.instance.istio-system``."""
-    return f"{said.name}.{kind}.{said.namespace}"
+    return f"{document.name}.{kind}.{document.namespace}"
 
 
 def _is_remote(resource: Any, compiled: str) -> bool:
@@ -431,10 +429,10 @@ def _templates(documents: Iterable[ResourceLike]) -> Iterator[tuple[Name, Templa
             continue
 
 
-def _found(made: Iterable[tuple[ResourceLike, str, Any]]) -> list[tuple[Any, ...]]:
+def _usable(results: Iterable[tuple[ResourceLike, str, Any]]) -> list[tuple[Any, ...]]:
     return [
-        (said.name, said.namespace, kind, settings, full_name(said, kind))
-        for said, kind, settings in made
+        (document.name, document.namespace, kind, settings, full_name(document, kind))
+        for document, kind, settings in results
         if settings is not None
     ]
 

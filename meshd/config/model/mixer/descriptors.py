@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import re
 from base64 import b64decode, b64encode
-from binascii import Error as NotBase64
 from collections.abc import Iterable, Iterator, Mapping
 from enum import IntEnum
 from functools import lru_cache
@@ -30,7 +29,7 @@ VARIETY, TEMPLATE_NAME = 72295727, 72295888
 """Options of a template's file. Source: ``mixer/adapter/model/v1beta1/extensions.proto``."""
 INSTANCE, OUTPUT, SETTINGS = "InstanceMsg", "OutputMsg", "Params"
 _UNKNOWN: Final = re.compile(r'Message type "([^"]*)" has no field named "([^"]*)".*\[(.*)\]', re.DOTALL)
-KEPT: Final = 64
+CACHE_SIZE: Final = 64
 """The number of cached descriptors. Each is needed repeatedly, and reading one takes 5 ms."""
 MIB: Final = 1024 * 1024
 LARGEST: Final = 4 * MIB
@@ -52,7 +51,7 @@ class Field:
     """A field of a message."""
 
     name: str
-    also: str
+    json_name: str
     """Its name in JSON."""
     number: int
     kind: str
@@ -73,7 +72,7 @@ class Message:
 
     def find(self, name: str) -> Field | None:
         """A field by one of its two names."""
-        return next((each for each in self.fields if name in {each.name, each.also}), None)
+        return next((each for each in self.fields if name in {each.name, each.json_name}), None)
 
 
 @attrs.frozen
@@ -90,7 +89,7 @@ class Template:
     enums: Map[str, tuple[tuple[str, int], ...]] = attrs.field(repr=False)
 
 
-@lru_cache(maxsize=KEPT)
+@lru_cache(maxsize=CACHE_SIZE)
 def read_template(text: str) -> Template:
     """A template's descriptor.
 
@@ -137,7 +136,7 @@ def _files(text: str) -> FileDescriptorSet:
         raise ConfigError(f"it has more than {LARGEST} characters")
     try:
         return FileDescriptorSet.FromString(b64decode(text, validate=True))
-    except (NotBase64, ValueError, DecodeError) as error:
+    except (ValueError, DecodeError) as error:
         raise ConfigError("it is not a FileDescriptorSet in base64: create it with mixgen") from error
 
 
@@ -157,9 +156,9 @@ class _Structure:
         self.enums: dict[str, tuple[tuple[str, int], ...]] = {}
         for file in files.file:
             root = f".{file.package}" if file.package else ""
-            self._add(root, file, new=file.syntax == "proto3")
+            self._add(root, file, proto3=file.syntax == "proto3")
 
-    def _add(self, root: str, holder: Any, *, new: bool) -> None:
+    def _add(self, root: str, holder: Any, *, proto3: bool) -> None:
         for enum in holder.enum_type:
             self.enums[f"{root}.{enum.name}"] = tuple((each.name, each.number) for each in enum.value)
         inner: Iterable[DescriptorProto] = (
@@ -167,16 +166,16 @@ class _Structure:
         )
         for message in inner:
             name = f"{root}.{message.name}"
-            self._found[name] = (message, new)
-            self._add(name, message, new=new)
+            self._found[name] = (message, proto3)
+            self._add(name, message, proto3=proto3)
 
     def reachable(self, names: tuple[str, ...]) -> Iterator[tuple[str, Message]]:
         """These messages, and the messages of their fields."""
         waiting, seen = [name for name in names if name in self._found], set(names)
         while waiting:
             name = waiting.pop()
-            message, new = self._found[name]
-            fields = tuple(_field(each, new=new) for each in message.field)
+            message, proto3 = self._found[name]
+            fields = tuple(_field(each, proto3=proto3) for each in message.field)
             yield name, Message(fields, message.options.map_entry)
             for each in fields:
                 if each.type in self._found and each.type not in seen:
@@ -184,20 +183,20 @@ class _Structure:
                     waiting.append(each.type)
 
 
-def _field(said: FieldDescriptorProto, *, new: bool) -> Field:
-    kind = said.Type.Name(said.type).removeprefix("TYPE_").lower()
-    repeated = said.label == said.LABEL_REPEATED
+def _field(descriptor: FieldDescriptorProto, *, proto3: bool) -> Field:
+    kind = descriptor.Type.Name(descriptor.type).removeprefix("TYPE_").lower()
+    repeated = descriptor.label == descriptor.LABEL_REPEATED
     scalar = kind not in {"string", "bytes", "message", "group"}
-    packed = said.options.packed if said.options.HasField("packed") else new
+    packed = descriptor.options.packed if descriptor.options.HasField("packed") else proto3
     # Descriptors that were not created by a tool may lack the second name.
-    first, *rest = said.name.split("_")
+    first, *rest = descriptor.name.split("_")
     camel = first + "".join(each.capitalize() for each in rest)
     return Field(
-        said.name,
-        said.json_name or camel,
-        said.number,
+        descriptor.name,
+        descriptor.json_name or camel,
+        descriptor.number,
         kind,
-        said.type_name,
+        descriptor.type_name,
         repeated=repeated,
         packed=repeated and scalar and packed,
     )
@@ -236,15 +235,15 @@ def encode_settings(config: str, params: Mapping[str, Any] | None) -> str:
     try:
         ParseDict(dict(params or {}), message)
     except ParseError as error:
-        raise ConfigError(_worded(str(error))) from error
+        raise ConfigError(_shorten_error(str(error))) from error
     data = field(1, f"type.googleapis.com/{name}".encode()) + field(2, message.SerializeToString(deterministic=True))
     return b64encode(data).decode()
 
 
-def _worded(said: str) -> str:
+def _shorten_error(message: str) -> str:
     """A shorter version of the library's error message."""
-    unknown = _UNKNOWN.search(said)
+    unknown = _UNKNOWN.search(message)
     if unknown is None:
-        return " ".join(said.split())
+        return " ".join(message.split())
     known = ", ".join(re.findall(r"'(\w+)'", unknown[3])) or "none"
     return f'the adapter has no setting "{unknown[2]}" in {unknown[1]}, whose fields are: {known}'

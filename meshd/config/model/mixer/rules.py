@@ -1,38 +1,31 @@
-"""Rules of Mixer with their handlers and instances, and the Prometheus metrics that they define. Pure.
+"""Rules of Mixer with their handlers and instances. Pure.
 
-Source: Istio 1.4, ``SupportedTemplates`` in ``mixer/adapter/metadata`` for the instances that a handler accepts, and
-``mixer/adapter/prometheus`` for the metrics.
+Source for the instances that a handler accepts: ``SupportedTemplates`` in ``mixer/adapter/metadata`` of Istio 1.4.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import pairwise
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import attrs
 
 from meshd.config.kinds.conversion import Converter
-from meshd.config.kinds.fields import Map
+from meshd.config.kinds.fields import thaw
 from meshd.config.kinds.mixer import (
     CheckNothing,
     Denier,
-    ExponentialBuckets,
     Fluentd,
     Handler,
     HeaderOperation,
     Instance,
-    LinearBuckets,
     ListChecker,
     ListEntry,
     LogEntry,
     MemQuota,
     Metric,
-    MetricKind,
     Operation,
     Prometheus,
-    PrometheusMetric,
     QuotaInstance,
     QuotaSpec,
     QuotaSpecBinding,
@@ -54,8 +47,6 @@ from meshd.config.yaml.document import Path
 from meshd.errors import ConfigError
 from meshd.policy.mixer.language.compiler import compile_expression
 from meshd.policy.mixer.language.values import VOCABULARY, ValueType
-
-# The policies of Istio 1.4: rules combined with their handlers and instances.
 
 ADAPTERS: Final[Mapping[str, type]] = {
     "denier": Denier,
@@ -106,32 +97,27 @@ OF_MIXER: Final = ("rule", "handler", *ADAPTERS, "instance", *TEMPLATES, "QuotaS
 _CONVERTER: Final = Converter()
 
 
-def read_params(made_of: Handler | Instance, path: Path = ("spec", "params")) -> tuple[Any, str, tuple[Problem, ...]]:
+def read_params(resource: Handler | Instance, path: Path = ("spec", "params")) -> tuple[Any, str, tuple[Problem, ...]]:
     """The settings in ``params``.
 
     Returns:
         The settings, or None if they cannot be used; the name of the adapter or template; and all problems.
     """
     known, name = (
-        (ADAPTERS, made_of.compiledAdapter) if isinstance(made_of, Handler) else (TEMPLATES, made_of.compiledTemplate)
+        (ADAPTERS, resource.compiledAdapter)
+        if isinstance(resource, Handler)
+        else (TEMPLATES, resource.compiledTemplate)
     )
     cls = known.get(name)
     if cls is None:
         return None, name, ()
-    settings, problems = _CONVERTER.structure(_thaw(made_of.params), cls, path)
+    settings, problems = _CONVERTER.structure(thaw(resource.params), cls, path)
     return settings, name, problems
-
-
-def _thaw(value: Any) -> Any:
-    """The plain data, as it was read."""
-    if isinstance(value, Map):
-        return {key: _thaw(each) for key, each in value.items()}
-    return [_thaw(each) for each in value] if isinstance(value, tuple) else value
 
 
 @attrs.frozen
 class HandlerOrInstance:
-    """A handler or an instance. ``said`` is its name in Istio: ``denier.default``."""
+    """A handler or an instance. ``buckets`` is its name in Istio: ``denier.default``."""
 
     name: str
     namespace: str
@@ -201,7 +187,7 @@ def unusable(path: Path, what: str, name: str, known: Iterable[str]) -> Problem:
 
 # The templates that each of Mixer's adapters supports.
 
-_TAKEN: Final[Mapping[type, tuple[type, ...]]] = {
+_ACCEPTED_TEMPLATES: Final[Mapping[type, tuple[type, ...]]] = {
     Denier: (CheckNothing, ListEntry, QuotaInstance),
     ListChecker: (ListEntry,),
     MemQuota: (QuotaInstance,),
@@ -214,10 +200,10 @@ _TAKEN: Final[Mapping[type, tuple[type, ...]]] = {
 
 def accepts_instance(handler: HandlerOrInstance, instance: HandlerOrInstance) -> bool:
     """Whether a handler's adapter supports the template of an instance; it does not get other instances."""
-    program, question = handler.settings, instance.settings
-    if isinstance(program, RemoteHandler):
-        return isinstance(question, RemoteInstance) and question.template in program.templates
-    return isinstance(question, _TAKEN.get(type(program), ()))
+    adapter, template = handler.settings, instance.settings
+    if isinstance(adapter, RemoteHandler):
+        return isinstance(template, RemoteInstance) and template.template in adapter.templates
+    return isinstance(template, _ACCEPTED_TEMPLATES.get(type(adapter), ()))
 
 
 def is_broken_check(mixer: Mixer, handler_name: str, instance_name: str, namespace: str) -> bool:
@@ -227,8 +213,8 @@ def is_broken_check(mixer: Mixer, handler_name: str, instance_name: str, namespa
         return False
     kinds = {name.split(".")[1] for name in (handler_name, instance_name) if "." in name}
     kinds |= {each.kind for each in (handler, instance) if each is not None}
-    asked = instance.settings if instance is not None else None
-    remote = isinstance(asked, RemoteInstance) and asked.variety in {Variety.CHECK, Variety.CHECK_WITH_OUTPUT}
+    settings = instance.settings if instance is not None else None
+    remote = isinstance(settings, RemoteInstance) and settings.variety in {Variety.CHECK, Variety.CHECK_WITH_OUTPUT}
     return remote or not kinds.isdisjoint(CHECKING)
 
 
@@ -240,8 +226,8 @@ FIELDS: Final = ("requestHeaderOperations", "responseHeaderOperations")
 def vocabulary_for(mixer: Mixer, rule: ResourceLike) -> Mapping[str, ValueType]:
     """The known attributes, including the outputs of the rule's adapters."""
     found = dict(VOCABULARY)
-    said: Rule = rule.resource
-    for action in said.actions:
+    resource: Rule = rule.resource
+    for action in resource.actions:
         handler = find(mixer.handlers, action.handler, rule.namespace)
         for reference in action.instances if action.name else ():
             instance = find(mixer.instances, reference, rule.namespace)
@@ -254,12 +240,12 @@ def vocabulary_for(mixer: Mixer, rule: ResourceLike) -> Mapping[str, ValueType]:
 
 def invalid_header_values(mixer: Mixer, rule: ResourceLike) -> Iterator[tuple[Path, str]]:
     """Header values that use unknown outputs, each with the reason."""
-    said: Rule = rule.resource
-    if not any(".output." in text for field in FIELDS for each in getattr(said, field) for text in each.values):
+    resource: Rule = rule.resource
+    if not any(".output." in text for field in FIELDS for each in getattr(resource, field) for text in each.values):
         return
     known = vocabulary_for(mixer, rule)
     for field in FIELDS:
-        for index, operation in enumerate(getattr(said, field)):
+        for index, operation in enumerate(getattr(resource, field)):
             for place, text in enumerate(operation.values):
                 try:
                     compile_expression(text, known)
@@ -269,127 +255,21 @@ def invalid_header_values(mixer: Mixer, rule: ResourceLike) -> Iterator[tuple[Pa
 
 def with_known_values(mixer: Mixer, rule: ResourceLike) -> Rule:
     """A rule without such values, as in Istio; proxies would reject an expression that they cannot evaluate."""
-    said: Rule = rule.resource
-    lost = {path for path, _ in invalid_header_values(mixer, rule)}
-    if not lost:
-        return said
-    request, response = (tuple(_kept(getattr(said, field), field, lost)) for field in FIELDS)
-    return attrs.evolve(said, requestHeaderOperations=request, responseHeaderOperations=response)
+    resource: Rule = rule.resource
+    invalid = {path for path, _ in invalid_header_values(mixer, rule)}
+    if not invalid:
+        return resource
+    request, response = (tuple(_valid_operations(getattr(resource, field), field, invalid)) for field in FIELDS)
+    return attrs.evolve(resource, requestHeaderOperations=request, responseHeaderOperations=response)
 
 
-def _kept(operations: tuple[HeaderOperation, ...], field: str, lost: set[Path]) -> Iterator[HeaderOperation]:
+def _valid_operations(
+    operations: tuple[HeaderOperation, ...], field: str, invalid: set[Path]
+) -> Iterator[HeaderOperation]:
     for index, each in enumerate(operations):
         values = tuple(
-            text for place, text in enumerate(each.values) if ("spec", field, index, "values", place) not in lost
+            text for place, text in enumerate(each.values) if ("spec", field, index, "values", place) not in invalid
         )
         # Without a value to replace it, the header stays unchanged.
         if values or each.operation is Operation.REMOVE or not each.values:
             yield attrs.evolve(each, values=values)
-
-
-# Metrics of the adapter ``prometheus`` of Istio 1.4.
-
-NAMESPACE: Final = "istio"
-OWN: Final = frozenset(
-    {
-        "istio_requests_total",
-        "istio_request_duration_milliseconds",
-        "istio_request_bytes",
-        "istio_response_bytes",
-        "istio_request_messages_total",
-        "istio_response_messages_total",
-        "istio_tcp_connections_opened_total",
-        "istio_tcp_connections_closed_total",
-        "istio_tcp_received_bytes_total",
-        "istio_tcp_sent_bytes_total",
-    }
-)
-"""Metrics that every proxy reports without configuration, with the current labels."""
-MOST_BUCKETS: Final = 200
-DEFAULT_BUCKETS: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
-"""The default buckets in seconds, as in the Prometheus client for Go."""
-_NAME: Final = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]*")
-_RENAMED: Final = str.maketrans({"/": "_", ".": "_", " ": "_", "-": None})
-
-
-class Named(Protocol):
-    """A handler or an instance."""
-
-    @property
-    def name(self) -> str: ...
-    @property
-    def namespace(self) -> str: ...
-    @property
-    def said(self) -> str: ...
-
-
-def mixer_full_name(part: Named, kind: str) -> str:
-    """The full name of a handler or instance: ``doublerequestcount.instance.istio-system``."""
-    short = part.said == f"{part.name}.{part.namespace}"
-    return f"{part.name}.{kind}.{part.namespace}" if short else part.said
-
-
-def safe(name: str) -> str:
-    """A name with the characters that Prometheus allows."""
-    return name.removeprefix("/").translate(_RENAMED)
-
-
-def metric_name(metric: PrometheusMetric) -> str:
-    """The name of the metric in Prometheus."""
-    return f"{safe(metric.namespace) or NAMESPACE}_{safe(metric.name or metric.instanceName)}"
-
-
-def metrics_of_instance(settings: Prometheus, instance: Named) -> Iterator[PrometheusMetric]:
-    """The valid metrics that use an instance."""
-    for each in settings.metrics:
-        if each.instanceName == mixer_full_name(instance, "instance") and not any(mistakes(each)):
-            yield each
-
-
-def buckets_of(metric: PrometheusMetric) -> tuple[float, ...]:
-    """The upper bounds of a metric's buckets; () if it has none."""
-    if metric.kind is not MetricKind.DISTRIBUTION:
-        return ()
-    said = metric.buckets
-    if said is None:
-        return DEFAULT_BUCKETS
-    if said.explicitBuckets is not None:
-        return said.explicitBuckets.bounds
-    if said.linearBuckets is not None:
-        return tuple(_linear(said.linearBuckets))
-    return tuple(_exponential(said.exponentialBuckets)) if said.exponentialBuckets is not None else DEFAULT_BUCKETS
-
-
-def _linear(said: LinearBuckets) -> Iterator[float]:
-    for index in range(min(said.numFiniteBuckets, MOST_BUCKETS) + 1):
-        yield said.offset + said.width * index
-
-
-def _exponential(said: ExponentialBuckets) -> Iterator[float]:
-    bound = said.scale
-    for _ in range(min(said.numFiniteBuckets, MOST_BUCKETS) + 1):
-        yield bound
-        bound *= said.growthFactor
-
-
-def mistakes(metric: PrometheusMetric) -> Iterator[tuple[str, str]]:
-    """Errors in a metric: fields, each with the reason."""
-    if metric.kind is MetricKind.UNSPECIFIED:
-        yield "kind", "a metric needs a kind: COUNTER, GAUGE or DISTRIBUTION"
-    if not metric.instanceName:
-        yield (
-            "instanceName",
-            "a metric needs the full name of its instance, such as requestcount.instance.istio-system",
-        )
-    name = metric_name(metric)
-    if not _NAME.fullmatch(name):
-        yield "name", f'"{name}" is not a valid metric name: use letters, digits and _'
-    for label in metric.labelNames:
-        if not _NAME.fullmatch(safe(label)) or safe(label) == "le":
-            yield "labelNames", f'"{label}" is not a valid label name: use letters, digits and _'
-    if len(set(map(safe, metric.labelNames))) < len(metric.labelNames):
-        yield "labelNames", "two labels have the same name"
-    bounds = buckets_of(metric)
-    rising = all(one < other for one, other in pairwise(bounds))
-    if metric.kind is MetricKind.DISTRIBUTION and not (bounds and rising and len(bounds) <= MOST_BUCKETS):
-        yield "buckets", f"the bounds must increase, and there must be at most {MOST_BUCKETS}"

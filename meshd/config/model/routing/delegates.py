@@ -47,10 +47,10 @@ def merge_delegates(rules: Iterable[Rule], domain: str) -> tuple[Rule, ...]:
     return tuple(_merged(rule, delegates, domain) for rule in listed if rule.resource.hosts)
 
 
-def update_merged_delegates(merged: tuple[Rule, ...], news: Replaced[Rule]) -> tuple[Rule, ...] | None:
+def update_merged_delegates(merged: tuple[Rule, ...], replacements: Replaced[Rule]) -> tuple[Rule, ...] | None:
     """The same after changes of rules that neither are delegates nor have any; None if other rules changed."""
-    alone = all(each.resource.hosts and not is_root(each.resource) for each in chain.from_iterable(news))
-    return replace_objects(merged, news) if alone else None
+    alone = all(each.resource.hosts and not is_root(each.resource) for each in chain.from_iterable(replacements))
+    return replace_objects(merged, replacements) if alone else None
 
 
 def is_root(rule: VirtualService) -> bool:
@@ -71,9 +71,9 @@ def _merged(root: Rule, delegates: dict[tuple[str, str], Rule], domain: str) -> 
         delegate = delegates.get((route.delegate.namespace or root.namespace, route.delegate.name))
         if delegate is None or not visible(delegate.export_to, delegate.namespace, root.namespace):
             continue
-        outer = _in_full(route, root.namespace, domain)
+        outer = _with_full_names(route, root.namespace, domain)
         for at, own in enumerate(delegate.resource.http):
-            merged = merge_route(outer, _in_full(own, delegate.namespace, domain))
+            merged = merge_route(outer, _with_full_names(own, delegate.namespace, domain))
             if merged is not None:
                 routes.append(merged)
                 origins.append((str(delegate), at))
@@ -85,14 +85,14 @@ def merge_route(root: HTTPRoute, own: HTTPRoute) -> HTTPRoute | None:
     matches = merge_matches(root.match, own.match)
     if matches is None:
         return None
-    taken = {name: getattr(root, name) for name in INHERITED if getattr(own, name) is None}
+    inherited = {name: getattr(root, name) for name in INHERITED if getattr(own, name) is None}
     return attrs.evolve(
         own,
         name=_joined(root.name, own.name),
         match=matches,
         delegate=None,
         mirrors=own.mirrors or root.mirrors,
-        **taken,
+        **inherited,
     )
 
 
@@ -119,11 +119,11 @@ def _merged_match(root: HTTPMatchRequest, own: HTTPMatchRequest) -> HTTPMatchReq
         scheme=own.scheme or root.scheme,
         method=own.method or root.method,
         authority=own.authority or root.authority,
-        headers=_over(root.headers, own.headers),
-        withoutHeaders=_over(root.withoutHeaders, own.withoutHeaders),
-        queryParams=_over(root.queryParams, own.queryParams),
+        headers=_merge_maps(root.headers, own.headers),
+        withoutHeaders=_merge_maps(root.withoutHeaders, own.withoutHeaders),
+        queryParams=_merge_maps(root.queryParams, own.queryParams),
         port=own.port or root.port,
-        sourceLabels=_over(root.sourceLabels, own.sourceLabels),
+        sourceLabels=_merge_maps(root.sourceLabels, own.sourceLabels),
         sourceNamespace=own.sourceNamespace or root.sourceNamespace,
         gateways=own.gateways or root.gateways,
         statPrefix=own.statPrefix or root.statPrefix,
@@ -167,7 +167,7 @@ def _outside(root: StringMatch | None, own: StringMatch | None) -> bool:
     return True
 
 
-def _in_full(route: HTTPRoute, namespace: str, domain: str) -> HTTPRoute:
+def _with_full_names(route: HTTPRoute, namespace: str, domain: str) -> HTTPRoute:
     """The route with all names in full, because it moves to a VirtualService of another namespace."""
 
     def full(destination: Destination) -> Destination:
@@ -189,5 +189,5 @@ def _joined(root: str, own: str) -> str:
     return "-".join(name for name in (root, own) if name)
 
 
-def _over(root: Map[str, Value], own: Map[str, Value]) -> Map[str, Value]:
+def _merge_maps(root: Map[str, Value], own: Map[str, Value]) -> Map[str, Value]:
     return Map({**root, **own}) if root else own

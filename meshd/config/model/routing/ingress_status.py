@@ -6,7 +6,6 @@ in ``istio-system``. The gateway of meshd's chart has another name and namespace
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
@@ -17,6 +16,7 @@ from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.model.discovery.kubernetes import is_istiod
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.gateway_api.infrastructure import balancer_addresses
+from meshd.config.model.hosts import is_ip
 from meshd.config.model.routing.ingress import NAMESPACE, controllers, gateway_selector, is_ours
 from meshd.config.yaml.document import Document
 
@@ -36,7 +36,7 @@ class IngressStatus:
 
     def written(self, before: Mapping[str, Any], _now: str) -> dict[str, Any]:
         """The complete status, as the API server stores it."""
-        entries = [{"ip" if _is_ip(each) else "hostname": each} for each in self.addresses]
+        entries = [{"ip" if is_ip(each) else "hostname": each} for each in self.addresses]
         return {**before, "loadBalancer": {"ingress": entries} if entries else {}}
 
 
@@ -108,11 +108,3 @@ def _of_nodes(pods: Iterable[Document], nodes: Iterable[Document]) -> set[str]:
         for each in node.status.get("addresses") or ()
         if look_up(each, "type") == "ExternalIP"
     }
-
-
-def _is_ip(address: str) -> bool:
-    try:
-        ipaddress.ip_address(address)
-    except ValueError:
-        return False
-    return True

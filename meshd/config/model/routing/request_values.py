@@ -34,13 +34,13 @@ def why_no_path(value: str, mode: str, *, prefix: bool = False, ignore_case: boo
         return 'clients do not send the "#" and the text after it'
     found = _ENCODED.search(value)
     if found:
-        better = _normal(quote(value, safe=VISIBLE), mode)
-        return f'clients encode {_named(found[0])} in a path; write "{better}"'
+        correct = _normal(quote(value, safe=VISIBLE), mode)
+        return f'clients encode {_describe_character(found[0])} in a path; write "{correct}"'
     # A path that begins with the text may continue with any character.
     after = "x" if prefix else ""
-    better = _normal(value + after, mode)
-    same = better.lower() == (value + after).lower() if ignore_case else better == value + after
-    return "" if same else f'proxies normalize paths before they compare them; write "{better.removesuffix(after)}"'
+    correct = _normal(value + after, mode)
+    same = correct.lower() == (value + after).lower() if ignore_case else correct == value + after
+    return "" if same else f'proxies normalize paths before they compare them; write "{correct.removesuffix(after)}"'
 
 
 def encoded_in_paths(value: str) -> str:
@@ -60,8 +60,8 @@ def why_no_query(value: str, *, name: bool = False) -> str:
     found = _ENCODED.search(value) or re.search("[#&=]" if name else "[#&]", value)
     if found is None:
         return ""
-    better = quote(value, safe="".join(each for each in VISIBLE if each not in "#&="))
-    return f'clients encode {_named(found[0])} in a query, and proxies compare it without decoding; write "{better}"'
+    correct = quote(value, safe="".join(each for each in VISIBLE if each not in "#&="))
+    return f'clients encode {_describe_character(found[0])} in a query, and proxies compare it without decoding; write "{correct}"'
 
 
 def why_no_host(value: str) -> str:
@@ -73,7 +73,7 @@ def why_no_host(value: str) -> str:
     return "proxies remove the dot at the end of a host" if value.endswith(".") else ""
 
 
-def _named(character: str) -> str:
+def _describe_character(character: str) -> str:
     if character == " ":
         return "spaces"
     return f'"{character}"' if character.isprintable() else "control characters"

@@ -117,24 +117,24 @@ def _merged(
     for rule in found:
         selector = rule.resource.workloadSelector
         if selector is None:
-            same = chosen is not None and _audience(chosen) == _audience(rule)
+            same = chosen is not None and _export_set(chosen) == _export_set(rule)
             chosen = chosen if same else rule
         elif rule.namespace == viewer and all(labels.get(key) == value for key, value in selector.matchLabels.items()):
             chosen = rule
             break
     if chosen is None:
         return ()
-    return (chosen, *(rule for rule in found if rule is not chosen and _joins(rule, chosen)))
+    return (chosen, *(rule for rule in found if rule is not chosen and _merges_with(rule, chosen)))
 
 
-def _joins(rule: NamedResource[DestinationRule], chosen: NamedResource[DestinationRule]) -> bool:
+def _merges_with(rule: NamedResource[DestinationRule], chosen: NamedResource[DestinationRule]) -> bool:
     own, wanted = rule.resource.workloadSelector, chosen.resource.workloadSelector
     if own is not None:
         return own == wanted
-    return wanted is not None or _audience(rule) == _audience(chosen)
+    return wanted is not None or _export_set(rule) == _export_set(chosen)
 
 
-def _audience(rule: NamedResource[DestinationRule]) -> frozenset[str]:
+def _export_set(rule: NamedResource[DestinationRule]) -> frozenset[str]:
     return frozenset(rule.export_to or ("*",))
 
 
@@ -164,10 +164,10 @@ def virtual_services(mesh: Mesh, viewer: str, gateway: str = MESH) -> tuple[Visi
         for rule in mesh.virtual_services
         if gateway in gateways_of(rule) and visible(rule.export_to, rule.namespace, viewer)
     ]
-    return tuple(sorted(found, key=lambda bound: _publicity(bound.rule, viewer)))
+    return tuple(sorted(found, key=lambda bound: _visibility_rank(bound.rule, viewer)))
 
 
-def _publicity(rule: NamedResource[VirtualService], viewer: str) -> int:
+def _visibility_rank(rule: NamedResource[VirtualService], viewer: str) -> int:
     if not rule.export_to or "*" in rule.export_to:
         return 2 if rule.gateway_api and rule.namespace == viewer else 3
     return 0 if rule.namespace == viewer else 1

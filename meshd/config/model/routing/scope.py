@@ -28,7 +28,7 @@ HTTP_PROXY = "HTTP_PROXY"
 
 EVERYTHING = IstioEgressListener(hosts=("*/*",))
 
-SPOKEN = {"HTTP": Protocol.HTTP, "HTTP2": Protocol.HTTP2, "GRPC": Protocol.GRPC, "GRPC-WEB": Protocol.GRPC_WEB} | {
+PROTOCOLS = {"HTTP": Protocol.HTTP, "HTTP2": Protocol.HTTP2, "GRPC": Protocol.GRPC, "GRPC-WEB": Protocol.GRPC_WEB} | {
     "HTTPS": Protocol.HTTPS,
     "TLS": Protocol.TLS,
     "TCP": Protocol.TCP,
@@ -47,7 +47,7 @@ class Egress:
     services: tuple[Service, ...]
     """The services by host, without those that lack the port."""
     rules: tuple[VisibleVirtualService, ...]
-    """The services in the order of their priority for a host."""
+    """The VirtualServices in the order of their priority for a host."""
     port: Port | None = None
     bind: str = ""
     bound: bool = False
@@ -116,7 +116,7 @@ def scope_of(
         destinations: The full host names of a VirtualService's destinations.
     """
     seen = tuple(each for each in mesh.services if visible(each.export_to, each.namespace, namespace))
-    seen = tuple(sorted(seen, key=_rights))
+    seen = tuple(sorted(seen, key=_priority))
     listeners = sidecar.resource.egress if sidecar is not None else ()
     egress = tuple(_egress(each, namespace, seen, rules) for each in listeners or (EVERYTHING,))
     services: dict[str, Service] = {}
@@ -125,9 +125,9 @@ def scope_of(
             services[service.host] = _joined(services.get(service.host), service)
         for bound in listener.rules:
             for host in destinations(bound.rule):
-                sent = mesh.service(host, namespace)
-                if sent is not None:
-                    services.setdefault(host, sent)
+                destination = mesh.service(host, namespace)
+                if destination is not None:
+                    services.setdefault(host, destination)
     return SidecarScope(sidecar, egress, tuple(services.values()), policy_of(mesh.config, sidecar))
 
 
@@ -135,10 +135,10 @@ def policy_of(config: MeshConfig, sidecar: NamedResource[Sidecar] | None) -> Out
     """What a sidecar does with requests to unknown hosts."""
     own = sidecar.resource.outboundTrafficPolicy if sidecar is not None else None
     if own is None:
-        said = config.outboundTrafficPolicy
-        if said.mode is OutboundTrafficPolicyMode.ALLOW_ANY_DYNAMIC_DNS:
-            return OutboundPolicy(dynamic=True, tls=said.tls)
-        return OutboundPolicy(said.mode is not OutboundTrafficPolicyMode.REGISTRY_ONLY)
+        default = config.outboundTrafficPolicy
+        if default.mode is OutboundTrafficPolicyMode.ALLOW_ANY_DYNAMIC_DNS:
+            return OutboundPolicy(dynamic=True, tls=default.tls)
+        return OutboundPolicy(default.mode is not OutboundTrafficPolicyMode.REGISTRY_ONLY)
     if own.mode is SidecarMode.REGISTRY_ONLY or sidecar is None:
         return OutboundPolicy(allow_any=False)
     proxy = own.egressProxy
@@ -162,16 +162,16 @@ def _egress(
     rules: tuple[VisibleVirtualService, ...],
 ) -> Egress:
     imports = Imports.of(listener.hosts, namespace)
-    said = listener.port
-    protocol = said.protocol.upper() if said is not None else ""
+    declared = listener.port
+    protocol = declared.protocol.upper() if declared is not None else ""
     port = None
-    if said is not None:
-        port = Port(said.number, said.name, SPOKEN.get(protocol, Protocol.AUTO), said.number)
+    if declared is not None:
+        port = Port(declared.number, declared.name, PROTOCOLS.get(protocol, Protocol.AUTO), declared.number)
     proxy = protocol == HTTP_PROXY
     only = port.number if port is not None and not proxy else 0
-    brought = (service for service in services if imports.service(service))
+    imported = (service for service in services if imports.service(service))
     return Egress(
-        services=tuple(_one_of_each_host(_with_port(brought, only), namespace)),
+        services=tuple(_one_of_each_host(_with_port(imported, only), namespace)),
         rules=tuple(bound for bound in rules if imports.rule(bound)),
         port=port,
         bind=listener.bind,
@@ -197,10 +197,10 @@ def _one_of_each_host(services: Iterable[Service], namespace: str) -> list[Servi
         other = found.get(service.host)
         if other is None or _rank(service, namespace) < _rank(other, namespace):
             found[service.host] = service
-    return sorted(found.values(), key=_rights)
+    return sorted(found.values(), key=_priority)
 
 
-def _rights(service: Service) -> tuple[bool, tuple[str, str, str], str]:
+def _priority(service: Service) -> tuple[bool, tuple[str, str, str], str]:
     """A sort key: the service with the highest priority for an address and port first.
 
     Services that are not exported to all come first, then older ones (Istio).
@@ -242,14 +242,14 @@ class Imports:
 
     @property
     def everything(self) -> bool:
-        """Whether the listener imports nothing."""
+        """Whether the listener imports all hosts."""
         return "*" in self.listed.get("*", ()) and not self.excluded
 
     def service(self, service: Service) -> bool:
         """Whether a service is imported, by its own name or by a wildcard."""
         return self.everything or (
-            _under(self.listed, service.namespace, service.host)
-            and not _under(self.excluded, service.namespace, service.host)
+            _covered(self.listed, service.namespace, service.host)
+            and not _covered(self.excluded, service.namespace, service.host)
         )
 
     def rule(self, bound: VisibleVirtualService) -> bool:
@@ -257,12 +257,14 @@ class Imports:
         if self.everything:
             return True
         owner = bound.rule.namespace
-        return any(_meets(self.listed, owner, host) and not _under(self.excluded, owner, host) for host in bound.hosts)
+        return any(
+            _overlaps_any(self.listed, owner, host) and not _covered(self.excluded, owner, host) for host in bound.hosts
+        )
 
 
-def _under(hosts: Mapping[str, tuple[str, ...]], owner: str, host: str) -> bool:
+def _covered(hosts: Mapping[str, tuple[str, ...]], owner: str, host: str) -> bool:
     return any(covers(each, host) for each in (*hosts.get(owner, ()), *hosts.get("*", ())))
 
 
-def _meets(hosts: Mapping[str, tuple[str, ...]], owner: str, host: str) -> bool:
+def _overlaps_any(hosts: Mapping[str, tuple[str, ...]], owner: str, host: str) -> bool:
     return any(overlaps(each, host) for each in (*hosts.get(owner, ()), *hosts.get("*", ())))

@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from meshd.config.compiler.policies.selection import telemetries_for
-from meshd.config.compiler.telemetry.metrics import NAMES, compile_measures
+from meshd.config.compiler.telemetry.metrics import compile_measures
 from meshd.config.kinds.mesh.config import DefaultProviders, MeshConfig
+from meshd.config.kinds.telemetry import METRIC_NAMES
 from meshd.config.model.mesh import Mesh
 from meshd.protocol.snapshot.root import BothMeasures, Measures, MetricChange, Tag
 from tests.config.model.documents import documents
@@ -30,7 +31,7 @@ def everything(*, count: tuple[Tag, ...] = COMMON) -> Measures:
     return Measures(
         changes=tuple(
             MetricChange(name, tags=count if name == "istio_requests_total" else COMMON)
-            for name in sorted(NAMES.values())
+            for name in sorted(METRIC_NAMES.values())
         )
     )
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.config.compiler.snapshot import ResultCache, compile_snapshot
+from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.cluster import Discovery, Endpoint, TlsMode

@@ -4,8 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.config.model.discovery.duplicates import merge
-from meshd.config.model.discovery.services import Port, Protocol, Service, Source, from_kubernetes, protocol_of
+from meshd.config.model.discovery.services import (
+    Port,
+    Protocol,
+    Service,
+    Source,
+    from_kubernetes,
+    merge_declarations,
+    protocol_of,
+)
 from meshd.config.model.mesh import Mesh
 from tests.config.model.documents import documents
 
@@ -123,10 +130,10 @@ def test_one_host_declared_twice_is_called_where_each_declaration_says() -> None
         ports = (Port(number, "p", Protocol.TCP, number),)
         return Service("h", name, "default", ports, addresses=addresses, seniority=("~", "default", name))
 
-    apart = merge((service("a", 80, "10.0.0.1"), service("b", 81, "10.0.0.2"), service("c", 81)))
+    apart = merge_declarations((service("a", 80, "10.0.0.1"), service("b", 81, "10.0.0.2"), service("c", 81)))
     assert apart.addresses == ("10.0.0.1", "10.0.0.2")
     assert (apart.addresses_at(80), apart.addresses_at(81)) == (("10.0.0.1",), ("10.0.0.2", ""))
-    assert merge((service("a", 80, "10.0.0.1"), service("b", 81, "10.0.0.1"))).places == ()
+    assert merge_declarations((service("a", 80, "10.0.0.1"), service("b", 81, "10.0.0.1"))).places == ()
 
 
 def test_who_sees_fewer_declarations_of_a_host_calls_another_service() -> None:
@@ -159,8 +166,10 @@ def test_one_host_declared_twice_has_the_ports_of_both_and_the_word_of_the_first
         Port(80, "t", Protocol.TCP, 8),
         Port(81, "o", Protocol.TCP, 81),
     )
-    merged = merge((service("b", tcp, other), service("a", http)))
+    merged = merge_declarations((service("b", tcp, other), service("a", http)))
     assert merged.name == "a"
     assert merged.ports == (http, other)
-    assert merge((service("a", http), service("z", tcp, registry=True))).name == "z"
-    assert merge((service("a", http), service("b", tcp))) == merge((service("b", tcp), service("a", http)))
+    assert merge_declarations((service("a", http), service("z", tcp, registry=True))).name == "z"
+    assert merge_declarations((service("a", http), service("b", tcp))) == merge_declarations(
+        (service("b", tcp), service("a", http))
+    )

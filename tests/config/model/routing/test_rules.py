@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.config.model.hosts import gateway_name
 from meshd.config.model.mesh import Mesh
-from meshd.config.model.routing.rules import DestinationRules, HostIndex, gateway_name, virtual_services
+from meshd.config.model.routing.rules import DestinationRules, HostIndex, virtual_services
 from tests.config.model.documents import documents
 
 SERVICE = """

@@ -7,7 +7,6 @@ for each controller, and each controller changes only its own entry.
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
@@ -16,6 +15,7 @@ import attrs
 from meshd.config.kinds.fields import Map, thaw
 from meshd.config.kinds.gateway_api.references import GROUP, ParentReference
 from meshd.config.model.gateway_api.annotations import OWN_PROXIES
+from meshd.config.model.hosts import is_ip
 from meshd.config.yaml.document import Document
 
 OWN_CONTROLLER: Final = "meshd.dev/gateway-controller"
@@ -47,10 +47,10 @@ def condition_in_status(document: Document, name: str) -> Mapping[str, Any]:
 
 def decided_own_proxies(gateway: Document) -> bool | None:
     """Whether a Gateway has its own proxies, according to its status (``config/model/gateway_api/own_proxies.py``); None without a decision."""
-    said = condition_in_status(gateway, OWN_PROXIES)
-    if said.get("status") == "True":
+    condition = condition_in_status(gateway, OWN_PROXIES)
+    if condition.get("status") == "True":
         return True
-    return False if said.get("reason") == "NotDeployed" else None
+    return False if condition.get("reason") == "NotDeployed" else None
 
 
 @attrs.frozen
@@ -132,12 +132,12 @@ class ResourceStatus:
         found = []
         for parent, conditions in wanted:
             reference = _reference(parent)
-            was = next((each.get("conditions") or () for each in known if each.get(name) == reference), ())
+            previous = next((each.get("conditions") or () for each in known if each.get(name) == reference), ())
             found.append(
                 {
                     name: reference,
                     "controllerName": OWN_CONTROLLER,
-                    "conditions": self._conditions(conditions, was, now),
+                    "conditions": self._conditions(conditions, previous, now),
                 }
             )
         return others + found
@@ -148,10 +148,10 @@ class ResourceStatus:
         known = {each.get("type"): each for each in before}
         found = []
         for condition in wanted:
-            was = known.pop(condition.type, {})
+            previous = known.pop(condition.type, {})
             value = "True" if condition.holds else "False"
             # The time changes only with the status of the condition, not with its reason.
-            since = was.get("lastTransitionTime", now) if was.get("status") == value else now
+            since = previous.get("lastTransitionTime", now) if previous.get("status") == value else now
             found.append(
                 {
                     "type": condition.type,
@@ -167,15 +167,11 @@ class ResourceStatus:
 
 def _reference(parent: ParentReference) -> dict[str, Any]:
     """The status as the API server stores it: with its defaults, and without empty fields."""
-    said = {name: getattr(parent, name) for name in ("namespace", "sectionName", "port")}
+    optional = {name: getattr(parent, name) for name in ("namespace", "sectionName", "port")}
     return {"group": parent.group, "kind": parent.kind, "name": parent.name} | {
-        name: value for name, value in said.items() if value is not None
+        name: value for name, value in optional.items() if value is not None
     }
 
 
 def _address(text: str) -> dict[str, str]:
-    try:
-        ipaddress.ip_address(text)
-    except ValueError:
-        return {"type": "Hostname", "value": text}
-    return {"type": "IPAddress", "value": text}
+    return {"type": "IPAddress" if is_ip(text) else "Hostname", "value": text}

@@ -3,6 +3,9 @@
 As in Istio, the last of several errors in the references of a route is reported, unless one of them disables the
 whole route; then that one is reported.
 
+A BackendTLSPolicy has one entry for each Gateway whose routes lead to one of its Services (``PolicyStatus`` of the
+Gateway API, and GEP-713 for conflicts).
+
 Source: Istio's ``pilot/pkg/config/kube/gateway`` (``buildListener``, ``referenceAllowed``, ``createRouteStatus``;
 ``convertHTTPRoute``, ``convertGRPCRoute`` and ``buildDestination`` in ``conversion.go``; ``conditions.go`` for the
 choice of the reasons) and ``gatewaycommon/conversion.go``.
@@ -10,7 +13,7 @@ choice of the reasons) and ``gatewaycommon/conversion.go``.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import attrs
@@ -18,8 +21,9 @@ import attrs
 from meshd.config.kinds.gateway_api.gateway import Listener
 from meshd.config.kinds.gateway_api.references import LocalObjectReference, ParentReference
 from meshd.config.kinds.registry import GATEWAY_API, NETWORKING
+from meshd.config.model.gateway_api.annotations import CONFIG_MAP
 from meshd.config.model.gateway_api.backends import Grants, Reference, Referrer, Target
-from meshd.config.model.gateway_api.conversion import parents_of
+from meshd.config.model.gateway_api.conversion import ResolvedPolicyTarget, parents_of, resolve_policy_targets
 from meshd.config.model.gateway_api.features import SUPPORTED_FEATURES
 from meshd.config.model.gateway_api.listeners import (
     ROUTES,
@@ -38,7 +42,6 @@ from meshd.config.model.gateway_api.own_proxies import (
     Proxies,
 )
 from meshd.config.model.gateway_api.routes import parent_gateway, parent_service
-from meshd.config.model.gateway_api.status.backends import PolicyContext, backend_policy_statuses
 from meshd.config.model.gateway_api.status.conditions import (
     INSECURE_MODE,
     OWN_CONTROLLER,
@@ -51,12 +54,14 @@ from meshd.config.model.gateway_api.tls import (
     BAD_AUTHORITY_KIND,
     NOT_PERMITTED,
     Fault,
+    Secrets,
     accepts_invalid_certificates,
     backend_fault,
     listener_fault,
 )
 from meshd.config.model.hosts import overlaps, service_host
 from meshd.config.model.mesh import Mesh
+from meshd.config.model.secrets import secret_at, value_of
 from meshd.config.yaml.document import Document
 
 INSECURE: Final = Condition(
@@ -71,11 +76,11 @@ NO_HOSTNAME: Final = "NoMatchingListenerHostname"
 NOT_ALLOWED: Final = "NotAllowedByListeners"
 UNSUPPORTED: Final = "UnsupportedProtocol"
 
-NEAREST: Final = ("", NOT_ALLOWED, NO_HOSTNAME, NO_PARENT)
+REASON_ORDER: Final = ("", NOT_ALLOWED, NO_HOSTNAME, NO_PARENT)
 """The reasons, from the closest to an accepted route to the farthest. If several listeners reject a route, the closest
 one counts."""
 
-WORDS: Final = {
+MESSAGES: Final = {
     NO_PARENT: "no usable listener has this name and port",
     NO_HOSTNAME: "no listener has one of its hostnames",
     NOT_ALLOWED: "no listener for its hostnames accepts a {kind} of the namespace {namespace} (allowedRoutes)",
@@ -86,12 +91,12 @@ WORDS: Final = {
 class ListenerResult:
     """The conditions of a listener, and whether it can be served."""
 
-    standing: ListenerStatus
+    status: ListenerStatus
     valid: bool
 
 
 def evaluate_listener(
-    listener: Listener, *, fault: Fault | None, conflict: str, of_a_set: bool, served: bool, routes: int
+    listener: Listener, *, fault: Fault | None, conflict: str, in_listener_set: bool, served: bool, routes: int
 ) -> ListenerResult:
     """The status of a listener.
 
@@ -99,7 +104,7 @@ def evaluate_listener(
         listener: The listener as its author wrote it.
         fault: The error in its certificates.
         conflict: The reason why another listener has its port; "" if there is no conflict.
-        of_a_set: Whether it belongs to a ListenerSet.
+        in_listener_set: Whether it belongs to a ListenerSet.
         served: Whether a proxy serves its Gateway.
         routes: The number of attached routes.
     """
@@ -108,13 +113,13 @@ def evaluate_listener(
     conditions: tuple[Condition, ...]
     if conflict:
         message = "another listener uses its port for the same host or for another protocol"
-        refused_by = (Condition(each, conflict, message, holds=False) for each in ("Accepted", "Programmed"))
-        conditions = (*refused_by, Condition("Conflicted", conflict, message))
+        rejections = (Condition(each, conflict, message, holds=False) for each in ("Accepted", "Programmed"))
+        conditions = (*rejections, Condition("Conflicted", conflict, message))
         valid = False
     else:
-        without = of_a_set and listener.tls is None and listener.protocol in {"HTTPS", "TLS"}
-        valid = fault is None and listener.protocol in ROUTES and not without
-        conditions = tuple(_conditions(listener, fault, without=without, served=served))
+        lacks_tls = in_listener_set and listener.tls is None and listener.protocol in {"HTTPS", "TLS"}
+        valid = fault is None and listener.protocol in ROUTES and not lacks_tls
+        conditions = tuple(_conditions(listener, fault, lacks_tls=lacks_tls, served=served))
     if asked and len(kinds) != len(asked):
         wrong = Condition(
             "ResolvedRefs", "InvalidRouteKinds", "it cannot accept all kinds of routes that it lists", holds=False
@@ -123,10 +128,10 @@ def evaluate_listener(
     return ListenerResult(ListenerStatus(listener.name, tuple(sorted(kinds)), routes, conditions), valid)
 
 
-def _conditions(listener: Listener, fault: Fault | None, *, without: bool, served: bool) -> Iterator[Condition]:
+def _conditions(listener: Listener, fault: Fault | None, *, lacks_tls: bool, served: bool) -> Iterator[Condition]:
     if listener.protocol not in ROUTES:
         yield refused(UNSUPPORTED, f"meshd does not serve {listener.protocol}")
-    elif without:
+    elif lacks_tls:
         yield refused(UNSUPPORTED, f"{listener.protocol} needs a tls section")
     elif fault is not None and fault.reason in {BAD_AUTHORITY, BAD_AUTHORITY_KIND, NOT_PERMITTED}:
         yield refused("NoValidCACertificate", fault.message)
@@ -134,7 +139,7 @@ def _conditions(listener: Listener, fault: Fault | None, *, without: bool, serve
         yield Condition("Accepted", "Accepted", "the listener is valid")
     yield Condition("Conflicted", "NoConflicts", "it has no conflict with other listeners", holds=False)
     yield resolved_refs_condition(fault)
-    if fault is not None or without:
+    if fault is not None or lacks_tls:
         yield Condition("Programmed", "Invalid", "it has no usable certificate", holds=False)
     elif served:
         yield Condition("Programmed", "Programmed", "a gateway serves it")
@@ -156,10 +161,10 @@ def refused(reason: str, message: str) -> Condition:
 
 def accepted_by(places: Iterable[Place], route: Document, parent: ParentReference) -> Condition:
     """The condition of a route for one parent. It is accepted if any listener of the parent accepts it."""
-    why = min((not_attached_reason(place, route, parent) for place in places), key=NEAREST.index)
+    why = min((not_attached_reason(place, route, parent) for place in places), key=REASON_ORDER.index)
     if not why:
         return Condition("Accepted", "Accepted", "the route is in force")
-    return refused(why, WORDS[why].format(kind=route.kind, namespace=route.namespace))
+    return refused(why, MESSAGES[why].format(kind=route.kind, namespace=route.namespace))
 
 
 def not_attached_reason(place: Place, route: Document, parent: ParentReference) -> str:
@@ -180,8 +185,8 @@ BAD_KIND: Final = "InvalidKind"
 BAD_DESTINATION: Final = "InvalidDestination"
 BAD_FILTER: Final = "InvalidFilter"
 
-OF_HEADERS: Final = ("requestHeaderModifier", "responseHeaderModifier")
-KNOWN: Final = (*OF_HEADERS, "requestRedirect", "requestMirror", "urlRewrite", "cors")
+HEADER_FILTERS: Final = ("requestHeaderModifier", "responseHeaderModifier")
+SUPPORTED_FILTERS: Final = (*HEADER_FILTERS, "requestRedirect", "requestMirror", "urlRewrite", "cors")
 """The supported types of filters."""
 SERVICES: Final = frozenset({("", "Service"), ("core", "Service"), ("multicluster.x-k8s.io", "ServiceImport")})
 
@@ -204,7 +209,7 @@ class References:
         filters = getattr(rule, "filters", ())
         mirrors: Fault | None = None
         for each in filters:
-            if not _is_any(each, KNOWN):
+            if not _is_any(each, SUPPORTED_FILTERS):
                 yield Fault(BAD_FILTER, f"meshd has no filter {each.type}", whole=True)
             elif each.requestMirror is not None:
                 found = self._of_reference(each.requestMirror.backendRef, referrer, enforced)
@@ -216,7 +221,7 @@ class References:
             if each.weight:
                 yield self._of_reference(each, referrer, enforced)
                 for one in getattr(each, "filters", ()):
-                    if not _is_any(one, OF_HEADERS):
+                    if not _is_any(one, HEADER_FILTERS):
                         yield Fault(
                             BAD_FILTER, f"a filter {one.type} is not possible for a single destination", whole=True
                         )
@@ -284,18 +289,18 @@ def resource_statuses(
     gateways = {
         (each.namespace, each.name): each for each in kinds.get("Gateway", ()) if each.resource.gatewayClassName in ours
     }
-    judge = _Judge(kinds, others, mesh, gateways, Proxies(serving, deployments, others | kinds, mesh))
+    evaluator = _Evaluator(kinds, others, mesh, gateways, Proxies(serving, deployments, others | kinds, mesh))
     accepted = Condition("Accepted", "Accepted", "meshd serves this class")
     return (
         *(ResourceStatus(each, (accepted,), features=SUPPORTED_FEATURES) for each in classes),
-        *(judge.gateway(each) for each in gateways.values()),
-        *filter(None, map(judge.listener_set, kinds.get("ListenerSet", ()))),
-        *filter(None, (judge.route(each) for kind in ROUTE_KINDS for each in kinds.get(kind, ()))),
-        *judge.backend_policies(kinds.get("BackendTLSPolicy", ())),
+        *(evaluator.gateway(each) for each in gateways.values()),
+        *filter(None, map(evaluator.listener_set, kinds.get("ListenerSet", ()))),
+        *filter(None, (evaluator.route(each) for kind in ROUTE_KINDS for each in kinds.get(kind, ()))),
+        *evaluator.backend_policies(kinds.get("BackendTLSPolicy", ())),
     )
 
 
-class _Judge:
+class _Evaluator:
     """The data for one evaluation; immutable."""
 
     def __init__(
@@ -338,7 +343,7 @@ class _Judge:
                 *service.more,
             ),
             service.addresses,
-            tuple(each.standing for each in listeners),
+            tuple(each.status for each in listeners),
             listener_sets=sum(self._is_accepted_set(each, document) for each in self._sets),
         )
 
@@ -359,13 +364,13 @@ class _Judge:
             refused = (Condition(each, "NotAllowed", message, holds=False) for each in ("Accepted", "Programmed"))
             return ResourceStatus(document, tuple(refused), listeners=())
         listeners = self._listeners(document, gateway)
-        told = tuple(each.standing for each in listeners)
+        statuses = tuple(each.status for each in listeners)
         if not any(each.valid for each in listeners):
             message = "none of its listeners can be served"
             refused = (Condition(each, NOT_VALID, message, holds=False) for each in ("Accepted", "Programmed"))
-            return ResourceStatus(document, tuple(refused), listeners=told)
+            return ResourceStatus(document, tuple(refused), listeners=statuses)
         accepted = Condition("Accepted", "Accepted", "its Gateway has accepted the listeners")
-        return ResourceStatus(document, (accepted, self._proxies.of(gateway).programmed), listeners=told)
+        return ResourceStatus(document, (accepted, self._proxies.of(gateway).programmed), listeners=statuses)
 
     def _accepted(self, gateway: Document, valid: Sequence[bool]) -> Condition:
         """A Gateway is accepted if at least one of its listeners can be served (Istio)."""
@@ -400,7 +405,7 @@ class _Judge:
                 listener,
                 fault=listener_fault(listener, owner, gateway, self._grants, self._mesh.secrets),
                 conflict=lost.get((owner.key, index), ""),
-                of_a_set=owner is not gateway,
+                in_listener_set=owner is not gateway,
                 served=served,
                 routes=sum(self._is_attached(route, places.get(index)) for route in self._routes),
             )
@@ -467,3 +472,65 @@ class _Judge:
         if (places[0].gateway.namespace, places[0].gateway.name) not in self._gateways:
             return None
         return accepted_by(places, route, parent)
+
+
+# The status of BackendTLSPolicies.
+
+NO_AUTHORITY: Final = "NoValidCACertificate"
+
+Callers = Mapping[tuple[str, str], Collection[tuple[str, str]]]
+"""The Gateways whose routes lead to a Service, both by namespace and name."""
+
+
+@attrs.frozen
+class PolicyContext:
+    """What the status of a policy depends on: Services and ServiceEntries by kind, CA certificates, and routes."""
+
+    others: Mapping[str, Sequence[Document]]
+    secrets: Secrets
+    domain: str
+    callers: Callers
+
+
+def backend_policy_statuses(policies: Sequence[Document], context: PolicyContext) -> Iterator[ResourceStatus]:
+    """The status of each policy that applies to a Gateway of meshd, or did so before."""
+    targets: dict[tuple[str, str], list[ResolvedPolicyTarget]] = {}
+    for target in resolve_policy_targets(policies, context.others, context.domain):
+        targets.setdefault((target.policy.namespace, target.policy.name), []).append(target)
+    for policy in policies:
+        own = targets.get((policy.namespace, policy.name), [])
+        conditions = tuple(_policy_conditions(policy, own, context.secrets))
+        services = (each for each in policy.resource.targetRefs if each.kind == "Service")
+        gateways = {gateway for each in services for gateway in context.callers.get((policy.namespace, each.name), ())}
+        ancestors = tuple(
+            (ParentReference(name, namespace=namespace), conditions) for namespace, name in sorted(gateways)
+        )
+        had = any(each.get("controllerName") == OWN_CONTROLLER for each in policy.status.get("ancestors") or ())
+        if ancestors or had:
+            yield ResourceStatus(policy, ancestors=ancestors)
+
+
+def _policy_conditions(
+    policy: Document, targets: Sequence[ResolvedPolicyTarget], secrets: Secrets
+) -> Iterator[Condition]:
+    references = policy.resource.validation.caCertificateRefs
+    faults = [_authority_fault(each.group, each.kind, each.name, policy.namespace, secrets) for each in references]
+    fault = next(filter(None, faults), None)
+    refused = next((each for each in targets if each.fault), None)
+    if refused is not None and all(each.fault for each in targets):
+        yield Condition("Accepted", refused.reason, refused.fault, holds=False)
+    elif fault is not None and all(faults):
+        yield Condition("Accepted", NO_AUTHORITY, fault.message, holds=False)
+    else:
+        yield Condition("Accepted", "Accepted", "the gateway uses TLS for the Service")
+    yield resolved_refs_condition(fault)
+
+
+def _authority_fault(group: str, kind: str, name: str, namespace: str, secrets: Secrets) -> Fault | None:
+    """The error in a reference to the CA certificates for a backend."""
+    if group not in {"", "core"} or kind != "ConfigMap":
+        return Fault(BAD_KIND, f"CA certificates for backends must be in a ConfigMap, not in a {kind}")
+    found = secret_at(secrets, f"{CONFIG_MAP}{namespace}/{name}", namespace)
+    if found is None or "BEGIN CERTIFICATE" not in value_of(found, "ca.crt", "cacert"):
+        return Fault(BAD_AUTHORITY, f"there is no CA certificate in the ConfigMap {namespace}/{name}")
+    return None

@@ -1,0 +1,103 @@
+"""Validates Services, Endpoints and EndpointSlices, with only the rules that a mesh needs. Pure.
+
+Values that Kubernetes rejects but Istio accepts cause a warning. A cluster never has such objects, but files can.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from meshd.config.kinds.kubernetes import Endpoints, EndpointSlice, Service, ServicePort
+from meshd.config.kinds.problems import FIELD_WITHOUT_EFFECT, Problem, error, warning
+from meshd.config.model.discovery.workloads import SERVICE_NAME
+from meshd.config.model.hosts import is_ip
+from meshd.config.validation import fields
+from meshd.config.yaml.document import Document, Path
+
+# Validation of a single Service, Endpoints or EndpointSlice: only the rules that the mesh needs.
+
+DISTRIBUTIONS = ("PreferClose", "PreferSameZone", "PreferSameNode")
+
+
+def validate_service(document: Document) -> Iterator[Problem]:
+    """Ports, addresses, the external name."""
+    service: Service = document.resource
+    path: Path = ("spec",)
+    if service.type == "ExternalName":
+        if service.externalName:
+            yield from fields.host_or_address(service.externalName, (*path, "externalName"))
+        else:
+            yield error(path, "ExternalName needs externalName", at_value=False)
+    elif not service.ports and service.clusterIP != "None":
+        yield _refused_by_kubernetes(path, "there are no ports: clients cannot connect to it")
+    yield from _kubernetes_ports(service.ports, (*path, "ports"))
+    yield from fields.labels(service.selector, (*path, "selector"))
+    for name, addresses in (("clusterIP", (service.clusterIP,)), ("clusterIPs", service.clusterIPs)):
+        for index, address in enumerate(addresses):
+            if address not in ("", "None") and not is_ip(address):
+                at: Path = (*path, name) if name == "clusterIP" else (*path, name, index)
+                yield error(at, f'"{address}" is not an IP address')
+    distribution = service.trafficDistribution
+    if distribution and distribution not in DISTRIBUTIONS:
+        known = ", ".join(DISTRIBUTIONS)
+        yield _refused_by_kubernetes((*path, "trafficDistribution"), f'"{distribution}" is not one of {known}')
+    policy = service.internalTrafficPolicy
+    if policy not in ("", "Cluster", "Local"):
+        yield _refused_by_kubernetes((*path, "internalTrafficPolicy"), f'"{policy}" is not one of Cluster, Local')
+
+
+def _refused_by_kubernetes(path: Path, message: str) -> Problem:
+    return warning(path, f"{message}; Kubernetes rejects it", code=FIELD_WITHOUT_EFFECT)
+
+
+def _kubernetes_ports(ports: tuple[ServicePort, ...], path: Path) -> Iterator[Problem]:
+    names: set[str] = set()
+    numbers: set[tuple[int, str]] = set()
+    for index, port in enumerate(ports):
+        here = (*path, index)
+        yield from fields.port(port.port, (*here, "port"))
+        if isinstance(port.targetPort, int):
+            yield from fields.port(port.targetPort, (*here, "targetPort"))
+        if len(ports) > 1 and not port.name:
+            yield _refused_by_kubernetes(here, "if there are several ports, each needs a name")
+        if port.name and port.name in names:
+            yield _refused_by_kubernetes((*here, "name"), f'the port name "{port.name}" is here twice')
+        if (port.port, port.protocol) in numbers:
+            yield error((*here, "port"), f"port {port.port} is here twice")
+        names.add(port.name)
+        numbers.add((port.port, port.protocol))
+
+
+def validate_endpoints(document: Document) -> Iterator[Problem]:
+    """Addresses and ports."""
+    endpoints: Endpoints = document.resource
+    for index, subset in enumerate(endpoints.subsets):
+        here: Path = ("subsets", index)
+        for name in ("addresses", "notReadyAddresses"):
+            for at, address in enumerate(getattr(subset, name)):
+                if not is_ip(address.ip):
+                    yield error((*here, name, at, "ip"), f'"{address.ip}" is not an IP address')
+        for at, port in enumerate(subset.ports):
+            yield from fields.port(port.port, (*here, "ports", at, "port"))
+
+
+def validate_endpoint_slice(document: Document) -> Iterator[Problem]:
+    """Addresses, ports and the label that names the Service."""
+    endpoints: EndpointSlice = document.resource
+    if SERVICE_NAME not in document.labels:
+        why = f"without the label {SERVICE_NAME} it belongs to no Service"
+        yield warning(("metadata",), why, code=FIELD_WITHOUT_EFFECT)
+    if not endpoints.addressType:
+        yield _refused_by_kubernetes((), "the addressType is missing: for example IPv4")
+    elif endpoints.addressType not in ("IPv4", "IPv6", "FQDN"):
+        yield error(("addressType",), f'"{endpoints.addressType}" is not IPv4, IPv6 or FQDN', at_value=False)
+    for index, endpoint in enumerate(endpoints.endpoints):
+        for at, address in enumerate(endpoint.addresses):
+            here: Path = ("endpoints", index, "addresses", at)
+            if endpoints.addressType == "FQDN":
+                yield from fields.fqdn(address, here)
+            elif not is_ip(address):
+                yield error(here, f'"{address}" is not an IP address')
+    for index, port in enumerate(endpoints.ports):
+        if port.port:
+            yield from fields.port(port.port, ("ports", index, "port"))
