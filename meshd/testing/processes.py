@@ -236,10 +236,9 @@ class ControlProcess(Process[ControlPlane]):
         Raises:
             RuntimeError: it does not run.
         """
-        components = self.program.components
-        if components is None:
+        if not self.program.started:
             raise RuntimeError("the control plane is still starting")
-        return components
+        return self.program.components
 
     @property
     def nodes(self) -> tuple[NodeStatus, ...]:
@@ -250,7 +249,7 @@ class ControlProcess(Process[ControlPlane]):
     @property
     def findings(self) -> tuple[Finding, ...]:
         """Its findings about the configuration."""
-        return self.program.findings
+        return self.program.pipeline.findings if self.program.started else ()
 
     def token(self, service_account: str, *, namespace: str = "default", ttl: float = 600.0, node: str = "") -> str:
         """A join token, as from ``meshd token create``."""
@@ -277,7 +276,7 @@ class ControlProcess(Process[ControlPlane]):
 
     def unsettled(self, proxies: list[ProxyProcess]) -> str:
         """Why some of these proxies do not run the current configuration, "" when all do."""
-        if not self._store.clean or not self._published() or not self.program.settled:
+        if not self._store.clean or not self._published() or not self.program.pipeline.settled:
             return "the control plane has not published the store yet"
         components = self.components
         nodes = {node.key.name: node for node in components.nodes}
@@ -298,6 +297,4 @@ class ControlProcess(Process[ControlPlane]):
         return ""
 
     def _published(self) -> bool:
-        return (
-            self.running and self.program.components is not None and self.program.components.publisher.mesh is not None
-        )
+        return self.running and self.program.started and self.program.components.publisher.mesh is not None

@@ -90,7 +90,7 @@ async def test_it_is_removed(mesh: Mesh, end: str) -> None:
         (row,) = silent.rows
         mesh.clocks.leap(row.since + KEPT - mesh.wall_clock())
     await mesh.sleep(35)
-    assert [each.name for each in mesh.control.program.documents if each.name.startswith("reviews-v1")] == []
+    assert [each.name for each in mesh.control.program.pipeline.documents if each.name.startswith("reviews-v1")] == []
 
 
 async def test_a_ban_removes_it(mesh: Mesh) -> None:

@@ -6,7 +6,6 @@ import logging
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from functools import partial
-from typing import Any, Protocol
 
 import attrs
 import trio
@@ -16,14 +15,13 @@ from meshd.analysis.analyzers.registry import analyze
 from meshd.analysis.analyzers.suppression import is_suppressed_by_annotation, suppressions_from_annotations
 from meshd.app.findings import FindingLog
 from meshd.app.process import logs
-from meshd.app.process.runtime import ProcessDependencies, Work
+from meshd.app.process.runtime import Work
 from meshd.config.documents.merge import Merged
-from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document
 from meshd.control.sources import tombstones
 from meshd.control.sources.sidecars import workloads
-from meshd.control.store.apply import ChangeDependencies, ConfigurationChanger, ValidatingStore
+from meshd.control.store.apply import ValidatingStore
 from meshd.control.store.changes import Change
 from meshd.control.store.history import VersionHistory
 from meshd.control.store.plan import Held, WritableStore
@@ -36,75 +34,27 @@ REPEAT_INTERVAL = 3600.0
 """Seconds between two analyses of an unchanged configuration, because certificates expire."""
 MOST_NAMED = 5
 """Maximum number of resources in a log line."""
-READ_ONLY = "the store of this control plane is read-only for operators"
-
-
-class ControlPlaneView(Protocol):
-    """The functions of the control plane that it uses."""
-
-    @property
-    def documents(self) -> tuple[Document, ...]: ...
-
-    @property
-    def registered(self) -> tuple[Document, ...]: ...
-
-    @property
-    def settled(self) -> bool: ...
-
-    def found_in(self, documents: tuple[Document, ...], /) -> tuple[Finding, ...] | None: ...
-
-    @property
-    def unread(self) -> str: ...
-
-    def look(self) -> None: ...
-
-    def record(self, event: str, **fields: Any) -> None: ...
 
 
 @attrs.define(eq=False)
 class Changes:
-    """Created by the control plane before it reads its store."""
+    """The history of a store, and the ways to write to it."""
 
     history: VersionHistory
-    shelf: WritableStore | None = None
+    writable: WritableStore | None = None
     """The part of the store that can be changed."""
     held: Callable[[], Held] = Held
     name_of: Callable[[str], str] = str
     """Converts the file of an origin to the name of a text."""
-    keeper: ValidatingStore | None = None
+    validating: ValidatingStore | None = None
     """Writes to the store where this is a program with its own validation, in place of files."""
 
     def __attrs_post_init__(self) -> None:
         self.history.on_version = _log_version
 
-    def hear(self, documents: tuple[Document, ...]) -> None:
-        """Set the current resources."""
+    def record(self, documents: tuple[Document, ...]) -> None:
+        """Add the current resources to the history."""
         self.history.hear(documents, self.held().digests)
-
-    def changing(
-        self,
-        control_plane: ControlPlaneView,
-        deps: ProcessDependencies,
-        without_certificate: Level | None = Level.ERROR,
-    ) -> ConfigurationChanger:
-        """The functions for operators to change the configuration. ``without_certificate``: see ``Loader``."""
-        ground = ChangeDependencies(
-            shelf=self.shelf,
-            elsewhere=READ_ONLY,
-            held=self.held,
-            name_of=self.name_of,
-            documents=lambda: control_plane.documents,
-            judge=lambda before, after: findings_of_change(before, after, control_plane.found_in(before)),
-            look=control_plane.look,
-            settled=lambda: control_plane.settled,
-            record=control_plane.record,
-            work=deps.work,
-            keeper=self.keeper,
-            registered=lambda: control_plane.registered,
-            unread=lambda: control_plane.unread,
-            without_certificate=without_certificate,
-        )
-        return ConfigurationChanger(ground, self.history)
 
 
 def _log_version(version: str, change: Change | None) -> None:
@@ -176,7 +126,7 @@ def _without_position(finding: Finding) -> tuple[str, str, str, str]:
 
 @attrs.define(eq=False)
 class BackgroundAnalysis:
-    """Created by the control plane, which runs it."""
+    """Analyzes the current resources in a separate thread. Publishing does not wait for the result."""
 
     delay: Callable[[], float]
     """Seconds to wait after a change, so that the proxies get it first."""

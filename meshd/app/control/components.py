@@ -1,20 +1,19 @@
-"""Creates the components of a control plane from its settings and its state directory, also those for node agents and other trust domains."""
+"""Creates the components of a control plane from its settings and its state directory: the CA, the publisher and the API."""
 
 from __future__ import annotations
 
 import logging
-import secrets as tokens_of_chance
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from secrets import token_hex
+from typing import TYPE_CHECKING, Any
 
 import attrs
 
+from meshd.analysis.traffic.fields import ComparedParts
 from meshd.app.control.ca import open_root_rotation, open_signing, register_ca_metrics
-from meshd.app.control.compared import ComparedNameSearch
-from meshd.app.control.kubernetes.remotes import RemoteClusters
-from meshd.app.control.kubernetes.store import is_kubernetes, reviewer_of
+from meshd.app.control.kubernetes.store import is_kubernetes
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import is_etcd
 from meshd.app.pem import read_pem
@@ -42,6 +41,7 @@ from meshd.control.ca.authority import Authority
 from meshd.control.ca.bundle import Published
 from meshd.control.ca.federation import Domains, Endpoint, Fetch
 from meshd.control.ca.issuer import ControlIdentity, Issuer
+from meshd.control.ca.issuer import Review as AccountReview
 from meshd.control.ca.jwt import JwtAuthority
 from meshd.control.ca.signing.rotation import RootRotation
 from meshd.control.ca.tokens import TokenStore
@@ -55,65 +55,118 @@ from meshd.control.sources.sidecars.workloads import refusal_of
 from meshd.control.sources.tombstone_file import ServiceMemory
 from meshd.control.store.apply import ConfigurationChanger
 from meshd.errors import ConfigError, IdentityError
+from meshd.protocol.messages.calls import MOST_VALUES, ComparedNames, RecordedCalls
 from meshd.protocol.messages.proxy import CONTROL_PATH, SecretResponse
 from meshd.protocol.snapshot.encoder import Half, Joined, join
 from meshd.protocol.snapshot.filters import Quota
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE
 from meshd.telemetry.metrics.prometheus import Registry
+from meshd.telemetry.recorder.json import is_secret
 
-# Other trust domains: the control plane gets their trust bundles by HTTPS, and sends them to all proxies.
+if TYPE_CHECKING:
+    from meshd.protocol.messages.evaluation import TrafficRequest
 
+logger = logging.getLogger(__name__)
 
-def watch_domains(
-    state: Path,
-    endpoint_ids: Mapping[str, str],
-    deps: ProcessDependencies,
-    authority: Authority,
-    on_trust: Iterable[Callable[[], None]],
-) -> Domains:
-    """Other trust domains. The creator runs them.
-
-    Args:
-        state: The control plane's state directory.
-        endpoint_ids: As in ``Domains``.
-        deps: Network, clock and files.
-        authority: Gets the roots of each trust domain.
-        on_trust: Called in this order when the trusted roots change.
-    """
-
-    def take(others: FederatedTrust) -> None:
-        if authority.trust_also(others):
-            for each in on_trust:
-                each()
-
-    return Domains(state / "domains", authority.trust_domain, endpoint_ids, _bundle_fetcher(deps), take)
+NAME_SEARCH_INTERVAL = 30.0
+"""Seconds between two searches for compared names. In a large mesh, one search takes a part of a second."""
 
 
-def _bundle_fetcher(deps: ProcessDependencies) -> Fetch:
-    async def fetch(endpoint: Endpoint) -> bytes:
-        # Few meshes use other trust domains.
-        from meshd.certs.tls.clients import client_context
-        from meshd.net.clients.http import ServiceClient
-        from meshd.net.clients.service import Limits, Service, Trust
+@attrs.frozen(eq=False)
+class Components:
+    """The parts of a control plane with an open state directory."""
 
-        context = client_context(deps)
-        trust = Trust(endpoint.roots or None, spiffe_id=endpoint.spiffe_id)
-        name = f"the bundle endpoint {endpoint.url}"
-        client = ServiceClient(Service(name, endpoint.url, trust=trust, limits=Limits(body=MOST)), context)
-        try:
-            return (await client.request("GET")).body
-        finally:
-            client.close()
+    state: Path
+    """The state directory."""
+    authority: Authority
+    identity: ControlIdentity
+    audit: AuditLog
+    nodes: Nodes
+    node_file: NodeFile
+    services: ServiceMemory
+    publisher: Publisher[Any, ProxyAttributes]
+    api: ControlApi
+    api_context: ApiContext
+    secret: str = attrs.field(repr=False)
+    """The join secret of this user's own proxies on this machine."""
+    registry: Registry
+    node_agents: NodeAgentService
+    rotation: RootRotation
+    """Maintains the certificate authority."""
+    domains: Domains
+    on_trust: list[Callable[[], None]]
+    """Called when the signing root or the trusted roots change."""
 
-    return fetch
+    @property
+    def calls(self) -> RecordedCallsApi:
+        """The record of the kinds of calls."""
+        assert self.api_context.calls is not None
+        return self.api_context.calls
+
+    @property
+    def tasks(self) -> tuple[Callable[[], Awaitable[None]], ...]:
+        """Tasks that run while it is open."""
+        return (
+            self.identity.run,
+            self.nodes.run,
+            self.nodes.silent.run,
+            self.node_file.run,
+            self.services.run,
+            self.api_context.bank.run,
+            self.calls.run,
+            self.rotation.run,
+            self.domains.run,
+        )
+
+    def load(self) -> None:
+        """Load the registrations, services and calls of the last run."""
+        self.node_file.load()
+        self.services.load()
+        self.nodes.silent.load()
+        self.calls.load()
+        self.disconnect_banned()
+        self.on_trust.insert(0, self.disconnect_banned)
+
+    def disconnect_banned(self) -> None:
+        """Remove banned nodes from the registered ones, so that callers do not get their endpoints."""
+        for key in (*(node.key for node in self.nodes), *self.nodes.silent.endpoints):
+            try:
+                self.authority.bans.check(key.spiffe_id, node=key.name, look=False)
+            except IdentityError as error:
+                self.nodes.remove(key)
+                logger.warning("a node is banned", extra={"node": key.name, "why": str(error)})
 
 
-# The control plane's parts for node agents: how machines join, and which identities their workloads get.
+@attrs.frozen(kw_only=True)
+class ApiCallbacks:
+    """The functions for requests that the components cannot answer alone."""
+
+    explain: Callable[[bytes], Awaitable[bytes]]
+    evaluate: Callable[[Sequence[RecordedCalls], TrafficRequest], Awaitable[bytes]]
+    findings: Callable[[], tuple[Finding, ...]]
+    on_forgotten: Callable[[], None]
+    """Called after a lost service was removed."""
+    changer: ConfigurationChanger
+    review: AccountReview | None
+    """Verifies tokens of service accounts; None without a cluster."""
+
+
+@attrs.frozen(eq=False)
+class _Ca:
+    """The certificate authority, and the parts that decide who gets a certificate."""
+
+    authority: Authority
+    identity: ControlIdentity
+    """The certificate of the control plane itself."""
+    audit: AuditLog
+    secret: str = attrs.field(repr=False)
+    tokens: TokenStore
+    issuer: Issuer
 
 
 @attrs.frozen(eq=False)
 class NodeAgentService:
-    """The parts, and the data for other trust domains."""
+    """The parts for node agents: how machines join, and which identities their workloads get."""
 
     tokens: JwtAuthority
     workloads: Workloads
@@ -126,35 +179,196 @@ class NodeAgentService:
         return {**self.workloads.routes, **self.joining.routes, **self.published.routes}
 
 
-def open_node_agent_service(
+def open_components(
     settings: ControlSettings,
     state: Path,
     deps: ProcessDependencies,
-    *,
-    authority: Authority,
-    issuer: Issuer,
-    tokens: TokenStore,
-    audit: AuditLog,
-    publisher: Publisher[Any, ProxyAttributes],
-) -> NodeAgentService:
-    """Open the files that they need in the state directory.
+    callbacks: ApiCallbacks,
+    agreement: Agreement | None,
+) -> Components:
+    """Open the state directory and create the parts. ``agreement`` is for control planes that share the state.
 
     Raises:
-        ConfigError: the directory or a setting is not valid.
+        ConfigError: the directory, the CA or a setting is not valid.
     """
-    signer = JwtAuthority(state / "jwt", settings.trust_domain, deps.wall_clock)
+    ca = _open_ca(settings, state, deps, agreement)
+    ordered = OrderedCertificates()
+    publisher = _publisher(ordered)
+    node_agents = _open_node_agents(settings, deps, ca, publisher)
+    services = ServiceMemory(state / "services.json", callbacks.on_forgotten)
+    registry = Registry()
+    context = _api_context(
+        settings,
+        deps,
+        ca,
+        callbacks,
+        publisher=publisher,
+        ordered=ordered,
+        node_agents=node_agents,
+        services=services,
+        registry=registry,
+    )
+    register_ca_metrics(registry, ca.authority, ca.issuer)
+    on_trust = [ca.identity.renew, publisher.wake]
+    return Components(
+        state=state,
+        authority=ca.authority,
+        identity=ca.identity,
+        audit=ca.audit,
+        nodes=context.nodes,
+        node_file=NodeFile(state / "nodes.json", context.nodes),
+        services=services,
+        publisher=publisher,
+        api=ControlApi(context),
+        api_context=context,
+        secret=ca.secret,
+        registry=registry,
+        node_agents=node_agents,
+        rotation=open_root_rotation(settings, ca.authority, context.nodes, context.epoch, on_trust),
+        domains=_open_domains(settings, deps, ca.authority, on_trust),
+        on_trust=on_trust,
+    )
+
+
+def _open_ca(settings: ControlSettings, state: Path, deps: ProcessDependencies, agreement: Agreement | None) -> _Ca:
+    files.ensure_directory(state)
+    authority = open_signing(settings, state, deps.wall_clock)
+    authority.agreement = agreement or authority.agreement
+    identity = ControlIdentity(authority, deps.wall_clock, deps.rng)
+    identity.renew()
+    audit = AuditLog(state / "audit.log", deps.wall_clock)
+    secret = discovery.keep_secret(state)
+    tokens = TokenStore(state / "tokens", deps.wall_clock)
+    return _Ca(authority, identity, audit, secret, tokens, Issuer(authority, tokens, audit, local_secret=secret))
+
+
+def _api_context(
+    settings: ControlSettings,
+    deps: ProcessDependencies,
+    ca: _Ca,
+    callbacks: ApiCallbacks,
+    *,
+    publisher: Publisher[Any, ProxyAttributes],
+    ordered: OrderedCertificates,
+    node_agents: NodeAgentService,
+    services: ServiceMemory,
+    registry: Registry,
+) -> ApiContext:
+    """Everything that the handlers of the API use."""
+    state, clock = ca.authority.state, deps.wall_clock
+    # The control plane itself is an operator, too.
+    admins = frozenset({f"spiffe://{ca.authority.trust_domain}{CONTROL_PATH}"})
+    names = ComparedNameSearch(lambda: publisher.mesh, clock)
+    calls = RecordedCallsApi(state / "calls.jsonl", clock, lambda: publisher.mesh, names)
+    calls.evaluate = callbacks.evaluate
+    return ApiContext(
+        authority=ca.authority,
+        issuer=ca.issuer,
+        tokens=ca.tokens,
+        access=Access(OperatorStore(state / OPERATORS, clock), ca.issuer.is_local, admins),
+        nodes=Nodes(clock, on_scope_gone=publisher.forget, silent=SilentNodes(state / "silent.json", clock)),
+        publisher=publisher,
+        wall_clock=clock,
+        epoch=token_hex(8),
+        secrets=partial(_find_secret, publisher, ordered),
+        ordered=ordered,
+        explain=callbacks.explain,
+        findings=callbacks.findings,
+        store="" if is_kubernetes(settings.store) or is_etcd(settings.store) else str(settings.store.absolute()),
+        gone=lambda: tuple(each.host for each in services.gone),
+        forget=services.forget,
+        refusal=lambda workload: "" if publisher.mesh is None else refusal_of(publisher.mesh, workload),
+        record=ca.audit.write,
+        changing=callbacks.changer,
+        count=_request_counter(registry),
+        routes=node_agents.routes,
+        review=callbacks.review,
+        machines=node_agents.workloads.rows,
+        bank=_open_quotas(state, deps, publisher),
+        calls=calls,
+    )
+
+
+def _publisher(ordered: OrderedCertificates) -> Publisher[Any, ProxyAttributes]:
+    """All proxies share one cache: common parts are compiled, encoded and stored only once."""
+    cache = ResultCache()
+
+    def write(own: Half, shared: Half | None, scope: ProxyAttributes) -> Joined:
+        return join(own, shared, cache.encoded, scope.reads)
+
+    def compile_both(mesh: Mesh, scope: ProxyAttributes) -> tuple[Half, Half | None]:
+        own, shared = compile_halves(mesh, scope, cache)
+        return ordered.add(own, scope), shared
+
+    return Publisher(compile_both, write)
+
+
+def _find_secret(
+    publisher: Publisher[Any, ProxyAttributes], ordered: OrderedCertificates, scope: ProxyAttributes, name: str
+) -> SecretResponse | None:
+    if name.startswith(ACME_CERTIFICATE):
+        return ordered.secret(name)
+    mesh = publisher.mesh
+    return None if mesh is None else find_secret(mesh.secrets, scope, name, mesh.gateway_secrets)
+
+
+def _open_quotas(state: Path, deps: ProcessDependencies, publisher: Publisher[Any, ProxyAttributes]) -> SharedQuotas:
+    def in_force() -> tuple[Quota, ...]:
+        return (
+            () if publisher.mesh is None else tuple(map(quota.compile_quota, publisher.mesh.extensions_of(quota.Quota)))
+        )
+
+    return SharedQuotas(state / QUOTAS, deps.wall_clock, in_force)
+
+
+def _request_counter(registry: Registry) -> Callable[[str, int], None]:
+    """Counts the API's responses."""
+    answers = registry.counter("meshd_control_requests_total", "Number of API requests.", ("endpoint", "status"))
+    return lambda endpoint, status: answers.labels(endpoint, str(status)).inc()
+
+
+@attrs.define(eq=False)
+class ComparedNameSearch:
+    """Finds the headers and claims that the rules of the mesh compare, for the proxies' reports about calls."""
+
+    mesh: Callable[[], Mesh | None]
+    clock: Callable[[], float]
+    # The whole mutable state: the last result with its mesh and time.
+    _found: ComparedNames = attrs.field(default=ComparedNames(), init=False)
+    _mesh: Mesh | None = attrs.field(default=None, init=False)
+    _at: float = attrs.field(default=0.0, init=False)
+
+    def __call__(self) -> ComparedNames:
+        """The names, at most ``NAME_SEARCH_INTERVAL`` old. Values of secret headers are never recorded."""
+        mesh, now = self.mesh(), self.clock()
+        if (
+            mesh is not None
+            and mesh is not self._mesh
+            and (self._mesh is None or now >= self._at + NAME_SEARCH_INTERVAL)
+        ):
+            self._mesh, self._at = mesh, now
+            parts = ComparedParts.of(mesh)
+            headers = sorted(name for name in parts.headers if not is_secret(name))
+            self._found = ComparedNames(tuple(headers[:MOST_VALUES]), tuple(sorted(parts.claims)[:MOST_VALUES]))
+        return self._found
+
+
+def _open_node_agents(
+    settings: ControlSettings, deps: ProcessDependencies, ca: _Ca, publisher: Publisher[Any, ProxyAttributes]
+) -> NodeAgentService:
+    authority, clock = ca.authority, deps.wall_clock
+    signer = JwtAuthority(authority.state / "jwt", settings.trust_domain, clock)
     workloads = Workloads(
         authority,
         signer,
-        audit,
+        ca.audit,
         identities=lambda: None if publisher.mesh is None else publisher.mesh.workload_identities,
         changed=lambda: publisher.changed,
-        wall_clock=deps.wall_clock,
+        wall_clock=clock,
     )
-    joining = NodeAttestation(
-        issuer, tokens, audit, deps.wall_clock, _attestation_methods(settings, deps), agreement=authority.agreement
-    )
-    published = Published(state / "published-bundle.json", authority, signer, deps.wall_clock)
+    methods = _attestation_methods(settings, deps)
+    joining = NodeAttestation(ca.issuer, ca.tokens, ca.audit, clock, methods, agreement=authority.agreement)
+    published = Published(authority.state / "published-bundle.json", authority, signer, clock)
     return NodeAgentService(signer, workloads, joining, published)
 
 
@@ -192,225 +406,34 @@ def _read_node_ca(path: Path) -> str:
     return roots
 
 
-# The parts of a control plane, opened with its state directory.
+def _open_domains(
+    settings: ControlSettings, deps: ProcessDependencies, authority: Authority, on_trust: Iterable[Callable[[], None]]
+) -> Domains:
+    """Other trust domains: the control plane gets their trust bundles by HTTPS, and sends them to all proxies."""
 
-logger = logging.getLogger(__name__)
+    def update(others: FederatedTrust) -> None:
+        if authority.trust_also(others):
+            for each in on_trust:
+                each()
 
-
-@attrs.frozen(eq=False)
-class Components:
-    """The parts of a control plane with an open state directory."""
-
-    state: Path
-    """The state directory."""
-    authority: Authority
-    identity: ControlIdentity
-    audit: AuditLog
-    nodes: Nodes
-    node_file: NodeFile
-    services: ServiceMemory
-    publisher: Publisher[Any, ProxyAttributes]
-    api: ControlApi
-    api_context: ApiContext
-    secret: str = attrs.field(repr=False)
-    """The join secret of this user's own proxies on this machine."""
-    registry: Registry
-    node_agents: NodeAgentService
-    rotation: RootRotation
-    """Maintains the certificate authority."""
-    domains: Domains
-    on_trust: list[Callable[[], None]]
-    """Called when the signing root or the trusted roots change."""
-
-    @property
-    def calls(self) -> RecordedCallsApi:
-        """The record of the kinds of calls."""
-        assert self.api_context.calls is not None
-        return self.api_context.calls
-
-    @property
-    def loops(self) -> tuple[Callable[[], Awaitable[None]], ...]:
-        """Tasks that run while it is open."""
-        return (
-            self.identity.run,
-            self.nodes.run,
-            self.nodes.silent.run,
-            self.node_file.run,
-            self.services.run,
-            self.api_context.bank.run,
-            self.calls.run,
-            self.rotation.run,
-            self.domains.run,
-        )
-
-    def disconnect_banned(self) -> None:
-        """Remove banned nodes from the registered ones, so that callers do not get their endpoints."""
-        for key in (*(node.key for node in self.nodes), *self.nodes.silent.endpoints):
-            try:
-                self.authority.bans.check(key.spiffe_id, node=key.name, look=False)
-            except IdentityError as error:
-                self.nodes.remove(key)
-                logger.warning("a node is banned", extra={"node": key.name, "why": str(error)})
+    endpoint_ids = dict(settings.endpoint_ids)
+    return Domains(authority.state / "domains", authority.trust_domain, endpoint_ids, _bundle_fetcher(deps), update)
 
 
-def open_components(
-    settings: ControlSettings,
-    state: Path,
-    deps: ProcessDependencies,
-    *,
-    explain: Callable[[bytes], Awaitable[bytes]] | None = None,
-    findings: Callable[[], tuple[Finding, ...]] = tuple,
-    on_forgotten: Callable[[], None] = lambda: None,
-    changing: ConfigurationChanger | None = None,
-    remotes: RemoteClusters | None = None,
-    agreement: Agreement | None = None,
-) -> Components:
-    """Open the state directory and create the parts.
+def _bundle_fetcher(deps: ProcessDependencies) -> Fetch:
+    async def fetch(endpoint: Endpoint) -> bytes:
+        # Few meshes use other trust domains.
+        from meshd.certs.tls.clients import client_context
+        from meshd.net.clients.http import ServiceClient
+        from meshd.net.clients.service import Limits, Service, Trust
 
-    Args:
-        settings: The control plane's settings.
-        state: The state directory.
-        deps: Network, clock and files.
-        explain: As in ``ApiContext``.
-        findings: As in ``ApiContext``.
-        on_forgotten: Called after a lost service was removed.
-        changing: As in ``ApiContext``.
-        remotes: The other clusters of the mesh.
-        agreement: The agreement with control planes that share the state.
+        context = client_context(deps)
+        trust = Trust(endpoint.roots or None, spiffe_id=endpoint.spiffe_id)
+        name = f"the bundle endpoint {endpoint.url}"
+        client = ServiceClient(Service(name, endpoint.url, trust=trust, limits=Limits(body=MOST)), context)
+        try:
+            return (await client.request("GET")).body
+        finally:
+            client.close()
 
-    Raises:
-        ConfigError: the directory or the CA is not valid.
-    """
-    authority = _open_authority(settings, state, deps, agreement)
-    identity = _open_identity(authority, deps)
-    audit = AuditLog(state / "audit.log", deps.wall_clock)
-    secret = discovery.keep_secret(state)
-    tokens = TokenStore(state / "tokens", deps.wall_clock)
-    issuer = Issuer(authority, tokens, audit, local_secret=secret)
-    ordered = OrderedCertificates()
-    publisher: Publisher[Any, ProxyAttributes] = _publisher(ordered)
-    node_agents = open_node_agent_service(
-        settings, state, deps, authority=authority, issuer=issuer, tokens=tokens, audit=audit, publisher=publisher
-    )
-    nodes = Nodes(deps.wall_clock, on_scope_gone=publisher.forget, silent=_silent(state, deps))
-    services = ServiceMemory(state / "services.json", on_forgotten)
-    registry = Registry()
-    api_context = ApiContext(
-        authority=authority,
-        issuer=issuer,
-        tokens=tokens,
-        access=_access(state, deps, authority, issuer),
-        nodes=nodes,
-        publisher=publisher,
-        wall_clock=deps.wall_clock,
-        epoch=tokens_of_chance.token_hex(8),
-        secrets=partial(_find_secret, publisher, ordered),
-        ordered=ordered,
-        explain=explain,
-        findings=findings,
-        store="" if is_kubernetes(settings.store) or is_etcd(settings.store) else str(settings.store.absolute()),
-        gone=lambda: tuple(each.host for each in services.gone),
-        forget=services.forget,
-        refusal=lambda workload: "" if publisher.mesh is None else refusal_of(publisher.mesh, workload),
-        record=audit.write,
-        changing=changing,
-        count=_request_counter(registry),
-        routes=node_agents.routes,
-        review=reviewer_of(settings, deps, remotes),
-        machines=node_agents.workloads.rows,
-        bank=_open_quotas(state, deps, publisher),
-        calls=_recorded_calls(state, deps, publisher),
-    )
-    on_trust = [identity.renew, publisher.wake]
-    register_ca_metrics(registry, authority, issuer)
-    return Components(
-        state=state,
-        authority=authority,
-        identity=identity,
-        audit=audit,
-        nodes=nodes,
-        node_file=NodeFile(state / "nodes.json", nodes),
-        services=services,
-        publisher=publisher,
-        api=ControlApi(api_context),
-        api_context=api_context,
-        secret=secret,
-        registry=registry,
-        node_agents=node_agents,
-        rotation=open_root_rotation(settings, authority, nodes, api_context.epoch, on_trust),
-        domains=watch_domains(state, dict(settings.endpoint_ids), deps, authority, on_trust),
-        on_trust=on_trust,
-    )
-
-
-def _open_authority(
-    settings: ControlSettings, state: Path, deps: ProcessDependencies, agreement: Agreement | None
-) -> Authority:
-    """The certificate authority in the state directory."""
-    files.ensure_directory(state)
-    authority = open_signing(settings, state, deps.wall_clock)
-    authority.agreement = agreement or authority.agreement
-    return authority
-
-
-def _open_identity(authority: Authority, deps: ProcessDependencies) -> ControlIdentity:
-    """The certificate of the control plane itself."""
-    identity = ControlIdentity(authority, deps.wall_clock, deps.rng)
-    identity.renew()
-    return identity
-
-
-def _recorded_calls(
-    state: Path, deps: ProcessDependencies, publisher: Publisher[Any, ProxyAttributes]
-) -> RecordedCallsApi:
-    """The record of the kinds of calls."""
-    names = ComparedNameSearch(lambda: publisher.mesh, deps.wall_clock)
-    return RecordedCallsApi(state / "calls.jsonl", deps.wall_clock, lambda: publisher.mesh, names)
-
-
-def _access(state: Path, deps: ProcessDependencies, authority: Authority, issuer: Issuer) -> Access:
-    """The operators, including the control plane itself."""
-    admins = frozenset({f"spiffe://{authority.trust_domain}{CONTROL_PATH}"})
-    return Access(OperatorStore(state / OPERATORS, deps.wall_clock), issuer.is_local, admins)
-
-
-def _request_counter(registry: Registry) -> Callable[[str, int], None]:
-    """Counts the API's responses."""
-    answers = registry.counter("meshd_control_requests_total", "Number of API requests.", ("endpoint", "status"))
-    return lambda endpoint, status: answers.labels(endpoint, str(status)).inc()
-
-
-def _find_secret(
-    publisher: Publisher[Any, ProxyAttributes], ordered: OrderedCertificates, scope: ProxyAttributes, name: str
-) -> SecretResponse | None:
-    if name.startswith(ACME_CERTIFICATE):
-        return ordered.secret(name)
-    mesh = publisher.mesh
-    return None if mesh is None else find_secret(mesh.secrets, scope, name, mesh.gateway_secrets)
-
-
-def _silent(state: Path, deps: ProcessDependencies) -> SilentNodes:
-    return SilentNodes(state / "silent.json", deps.wall_clock)
-
-
-def _open_quotas(state: Path, deps: ProcessDependencies, publisher: Publisher[Any, ProxyAttributes]) -> SharedQuotas:
-    def in_force() -> tuple[Quota, ...]:
-        return (
-            () if publisher.mesh is None else tuple(map(quota.compile_quota, publisher.mesh.extensions_of(quota.Quota)))
-        )
-
-    return SharedQuotas(state / QUOTAS, deps.wall_clock, in_force)
-
-
-def _publisher(ordered: OrderedCertificates) -> Publisher[Any, ProxyAttributes]:
-    """All proxies share one cache: common parts are compiled, encoded and stored only once."""
-    cache = ResultCache()
-
-    def write(own: Half, shared: Half | None, scope: ProxyAttributes) -> Joined:
-        return join(own, shared, cache.encoded, scope.reads)
-
-    def compile_both(mesh: Mesh, scope: ProxyAttributes) -> tuple[Half, Half | None]:
-        own, shared = compile_halves(mesh, scope, cache)
-        return ordered.add(own, scope), shared
-
-    return Publisher(compile_both, write)
+    return fetch

@@ -92,7 +92,7 @@ class Explainer:
             return await self._with_config(partial(self._description, read_subject(request)))
         return await self._with_config(partial(self._answers, read(request)))
 
-    async def portrait(self, host: str, namespace: str) -> bytes:
+    async def describe_service(self, host: str, namespace: str) -> bytes:
         """A service in the format of ``analysis/describe/service.py``.
 
         Raises:

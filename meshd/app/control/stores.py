@@ -208,7 +208,9 @@ def _open_cluster(settings: ControlSettings, state: Path, deps: ProcessDependenc
     memory = RecordingMemory(LastValidResourceStore(state / "last-good"), str, history.keep_texts)
     cluster = kubernetes_store.store_of(settings, history, memory, deps)
     history.authors = cluster.source.objects.authors
-    changes = Changes(VersionHistory(history, deps.work, deps.wall_clock), keeper=cluster, held=lambda: cluster.held)
+    changes = Changes(
+        VersionHistory(history, deps.work, deps.wall_clock), validating=cluster, held=lambda: cluster.held
+    )
     return OpenStore(cluster.source, changes, cluster.source)
 
 

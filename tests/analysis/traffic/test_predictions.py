@@ -45,7 +45,7 @@ async def apply(mesh: Mesh, dice: Dice) -> tuple[MeshConfiguration, str]:
     mesh.put(text, "random.yaml")
     await mesh.settled()
     await mesh.sleep(60)
-    return MeshConfiguration.of(mesh.control.program.documents, complete=True), text
+    return MeshConfiguration.of(mesh.control.program.pipeline.documents, complete=True), text
 
 
 def check(found: list[AffectedCalls], before: Answer, after: Answer) -> None:

@@ -5,14 +5,12 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
 import trio
 
 from meshd.app.control import changes as control_changes
-from meshd.app.control import program as control_program
 from meshd.config.documents.source import SourceSet
 from meshd.control.ca.issuer import Refusal
 from meshd.errors import ConnectionLost
@@ -61,13 +59,13 @@ async def test_an_event_that_changes_nothing_costs_nothing(mesh: Mesh, analyses:
     # Proxies are told before anything is analysed.
     await mesh.sleep(1)
     publisher = mesh.control.components.publisher
-    before = (publisher.mesh, publisher.statistics(), len(analyses), mesh.control.program.documents)
+    before = (publisher.mesh, publisher.statistics(), len(analyses), mesh.control.program.pipeline.documents)
     for text in (ROUTE, ROUTE.replace("spec:", "spec:  # a comment")):
         mesh.put(text, "route.yaml")
         await mesh.settled()
         await mesh.sleep(60)
         assert (publisher.mesh, publisher.statistics(), len(analyses)) == before[:3]
-        assert mesh.control.program.documents is before[3]
+        assert mesh.control.program.pipeline.documents is before[3]
 
 
 async def test_a_line_that_moves_changes_what_is_said_and_not_what_is_done(mesh: Mesh, analyses: list[int]) -> None:
@@ -111,7 +109,7 @@ async def test_a_proxy_that_comes_is_one_change(mesh: Mesh) -> None:
     await mesh.service("reviews")
     await mesh.sleep(5)
     assert mesh.control.components.publisher.generation == before + 1
-    assert [str(each) for each in mesh.control.program.documents if each.kind == "Service"] == [
+    assert [str(each) for each in mesh.control.program.pipeline.documents if each.kind == "Service"] == [
         "Service default/reviews"
     ]
 
@@ -147,13 +145,14 @@ async def test_the_console_says_how_every_source_is(mesh: Mesh, monkeypatch: pyt
     assert b'meshd_control_source_objects{source="files"} 1\n' in page
     # What it had stays, and the others go on.
     await mesh.service("ratings")
-    assert {"reviews", "ratings"} <= {each.name for each in mesh.control.program.documents}
+    assert {"reviews", "ratings"} <= {each.name for each in mesh.control.program.pipeline.documents}
 
 
-def test_before_an_analysis_nobody_is_told_that_all_is_well(tmp_path: Path) -> None:
-    program = control_program.ControlPlane(control_program.ControlSettings(store=tmp_path))
+async def test_before_an_analysis_nobody_is_told_that_all_is_well(mesh: Mesh) -> None:
+    pipeline = mesh.control.program.pipeline
+    pipeline._analysis.across = None
     with pytest.raises(Refusal, match="not been analyzed yet") as raised:
-        program._analyzed_findings()
+        pipeline.analyzed_findings()
     assert (raised.value.status, raised.value.retry_after) == (503, 1)
 
 
@@ -181,7 +180,7 @@ async def test_a_store_that_cannot_be_read_from_the_start_is_waited_for(
     # Operators hear why, too, and at once.
     began = trio.current_time()
     with pytest.raises(Refusal, match="nobody listens"):
-        mesh.control.program._analyzed_findings()
+        mesh.control.program.pipeline.analyzed_findings()
     changes = mesh.control.components.api.questions.changes
     assert changes is not None
     with pytest.raises(Refusal, match="nobody listens"):

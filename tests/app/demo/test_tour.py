@@ -171,7 +171,7 @@ async def test_what_is_not_seen_is_said(
 async def test_a_change_that_does_not_come(
     tmp_path: Path, autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tour, "STOP_WITHIN", 2.0)
+    monkeypatch.setattr(tour, "STEP_WITHIN", 2.0)
     code, said = await toured(Play(plan(tmp_path), lag=4.0))
     assert code == 1
     assert "FAIL  a route changes: the change did not come within 2 s" in said

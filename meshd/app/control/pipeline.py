@@ -1,0 +1,228 @@
+"""The way of the configuration through the control plane.
+
+::
+
+    sources (the store, registries, registered proxies, other clusters)
+    └ SourceMerger     one set of resources
+      └ Mesh           the model, with the remembered services
+        ├ Publisher    a snapshot for each proxy
+        └ analysis     findings, in the background
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+import attrs
+import trio
+
+from meshd.app.control.changes import BackgroundAnalysis, findings_of_change, without_suppressed_findings
+from meshd.app.control.components import Components
+from meshd.app.control.kubernetes.remotes import RemoteClusters, SourceMetrics
+from meshd.app.control.settings import ControlSettings
+from meshd.app.control.stores import OpenStore
+from meshd.app.findings import FindingLog
+from meshd.app.process.runtime import ProcessDependencies, Work
+from meshd.config.documents.merge import Merged
+from meshd.config.documents.source import Source
+from meshd.config.documents.version import Change
+from meshd.config.model.cache import IncrementalCache
+from meshd.config.model.findings import Finding
+from meshd.config.model.mesh import Mesh
+from meshd.config.yaml.document import Document
+from meshd.control.ca.issuer import Refusal
+from meshd.control.registry.proxies import ProxySource
+from meshd.control.registry.status import duplicate_name_findings, findings_of, troubles_of
+from meshd.control.sources.merger import SourceMerger
+from meshd.control.sources.sidecars import workloads
+from meshd.control.sources.sidecars.merge import SidecarMergeCache
+from meshd.control.sources.supervisor import State, Supervisor
+from meshd.control.store.apply import ChangeDependencies, ConfigurationChanger
+from meshd.net.linux import own_addresses
+
+KEY_CHECK_INTERVAL = 300.0
+"""Maximum seconds between two checks for new signing keys of tokens."""
+DELAY_PER_PROXY = 0.001
+"""Seconds to wait with the analysis of a change, for each proxy that gets the change."""
+MAX_ANALYSIS_DELAY = 3.0
+READ_ONLY = "the store of this control plane is read-only for operators"
+
+
+@attrs.define(eq=False)
+class ConfigPipeline:
+    """Reads the sources, and publishes their resources.
+
+    The components of the control plane call it, and it calls them. So it is created first, and gets them by ``attach``.
+    """
+
+    store: OpenStore
+    registries: tuple[Source, ...]
+    remotes: RemoteClusters
+    on_loaded: Callable[[], None]
+    """Called after the first analysis."""
+    published: trio.Event = attrs.field(factory=trio.Event, init=False)
+    """Set when there is a configuration."""
+    model_cache: IncrementalCache = attrs.field(factory=IncrementalCache, init=False)
+    _merged: Merged = attrs.field(factory=Merged, init=False)
+    """The resources as the sources have published them."""
+    _declared: Merged = attrs.field(factory=Merged, init=False)
+    """The same, with the merged registrations of sidecars. ``_analysis`` also has the remembered services."""
+    # ``attach`` sets the other fields.
+    supervisor: Supervisor = attrs.field(init=False)
+    _components: Components = attrs.field(init=False)
+    _merger: SourceMerger = attrs.field(init=False)
+    _sidecar_cache: SidecarMergeCache = attrs.field(init=False)
+    _analysis: BackgroundAnalysis = attrs.field(init=False)
+
+    def attach(self, components: Components, deps: ProcessDependencies) -> None:
+        """Connect the sources with the components, which have loaded their files."""
+        self._components = components
+        self._sidecar_cache = SidecarMergeCache(components.services.sidecars)
+        self._analysis = BackgroundAnalysis(self._delivery_time, self.on_loaded)
+        self.store.changes.history.pause = self._delivery_time
+        store, others = self.store.source, (*self.registries, ProxySource(components.nodes))
+        # The store has the security policies, so nothing is published without it.
+        self._merger = SourceMerger(self._on_sources, required=(store.name,), expected=[each.name for each in others])
+        self.supervisor = Supervisor((store, *others), self.remotes.accept, wall_clock=deps.wall_clock, rng=deps.rng)
+        metrics = SourceMetrics.of(components.registry, self.supervisor)
+        self.remotes.serve(store.name, self._merger, self.supervisor, metrics)
+
+    def tasks(self, deps: ProcessDependencies) -> tuple[Callable[[], Awaitable[None]], ...]:
+        """The tasks that run while the control plane serves."""
+        return (
+            self.supervisor.run,
+            self._merger.run,
+            self.store.changes.history.run,
+            partial(self._analysis.run, deps.work, self.remotes.is_relevant, deps.wall_clock),
+            self._watch_proxies,
+            self._watch_keys,
+        )
+
+    def _on_sources(self, merged: Merged, change: Change) -> None:
+        # A newly listed cluster shows which objects were deleted, even if no resource has changed.
+        self._update(merged, Change.CONTENT if self.remotes.note_merge() else change)
+
+    def on_forgotten(self) -> None:
+        """Publish again, because an operator has removed a remembered service."""
+        self._update(self._merged, Change.CONTENT)
+
+    def _update(self, merged: Merged, change: Change) -> None:
+        self._merged, documents = merged, self._declared.documents
+        if change:
+            documents = self._sidecar_cache.of(merged.documents, (self._components.nodes.home, *own_addresses()))
+        self._declared = Merged(documents, merged.findings)
+        self._publish(change)
+
+    def _publish(self, change: Change) -> None:
+        """Publish the declared resources and the remembered services. The analysis follows later."""
+        components, remotes, services = self._components, self.remotes, self._components.services
+        documents = services.complete(self._declared.documents, remotes.listed()) if change else self.documents
+        if change is Change.CONTENT:
+            mesh = Mesh.of(documents, self.model_cache, jwks=components.node_agents.tokens.jwks, home=remotes.home)
+            # Trusted roots come first, because the published configuration may need them.
+            components.domains.adopt(mesh.config.caCertificates)
+            components.nodes.follow_pods(documents, remotes.home, remotes.listed)
+            components.publisher.publish(mesh)
+            self.published.set()
+            services.learn(mesh)
+            self.store.changes.record(self._declared.documents)
+        found = (*without_suppressed_findings(self._declared.findings, documents), *services.findings)
+        self._analysis.update(Merged(documents, found))
+
+    def _delivery_time(self) -> float:
+        """Seconds until all proxies have got a change."""
+        return min(DELAY_PER_PROXY * len(self._components.nodes), MAX_ANALYSIS_DELAY)
+
+    async def _watch_keys(self) -> None:
+        """Sign with a new key only after all proxies that verify tokens know it."""
+        tokens = self._components.node_agents.tokens
+        while True:
+            # The system time may change during this pause.
+            await trio.sleep(min(tokens.lasts, KEY_CHECK_INTERVAL))
+            mesh = self._components.publisher.mesh
+            if mesh is not None and mesh.jwks != tokens.jwks:
+                self._publish(Change.CONTENT)
+
+    async def _watch_proxies(self) -> None:
+        """Log once which settings the proxies of other releases do not support."""
+        log = FindingLog()
+        while True:
+            await self._components.publisher.wait_standing()
+            log.update(self._proxy_findings())
+
+    def refresh(self) -> None:
+        """Read the store now."""
+        if self.store.files is not None:
+            self.store.files.look()
+
+    @property
+    def documents(self) -> tuple[Document, ...]:
+        """The current resources, including registrations."""
+        return self._analysis.merged.documents
+
+    @property
+    def settled(self) -> bool:
+        """Whether all changes of the sources are published."""
+        reading = self.store.files is not None and self.store.files.looking
+        return not self._merger.pending and not reading
+
+    def not_ready(self) -> str:
+        """Why there is no configuration yet; "" when there is one."""
+        if self._components.publisher.mesh is not None:
+            return ""
+        return ": ".join(filter(None, ("the store has not been read yet", self._source_problem())))
+
+    def _source_problem(self) -> str:
+        """Which source fails, and why; "" when none does."""
+        status = self.supervisor.status.values()
+        return next((f"{each.name}: {each.problem}" for each in status if each.state is State.FAILING), "")
+
+    @property
+    def findings(self) -> tuple[Finding, ...]:
+        """The findings about resources, proxies, other trust domains and failed sources."""
+        domains = self._components.domains.findings
+        return (*self._analysis.findings, *self._proxy_findings(), *domains, *self.supervisor.findings)
+
+    def analyzed_findings(self) -> tuple[Finding, ...]:
+        """The findings for an operator.
+
+        Raises:
+            Refusal: there was no analysis yet, and an empty list would look like success.
+        """
+        if self._analysis.across is None:
+            problem = self._source_problem()
+            reason = self.not_ready() if problem else "the configuration has not been analyzed yet"
+            raise Refusal(503, "not_ready", reason, retry_after=0 if problem else 1)
+        return self.findings
+
+    def _proxy_findings(self) -> tuple[Finding, ...]:
+        nodes = self._components.nodes
+        named = ((f"{node.key.name}.{node.workload.namespace}", node.troubles) for node in nodes)
+        standings = map(self._components.api_context.standing, nodes)
+        return (*findings_of(standings), *troubles_of(named), *duplicate_name_findings(nodes.twins))
+
+    def create_changer(self, settings: ControlSettings, work: Work) -> ConfigurationChanger:
+        """The functions with which operators change the store."""
+        changes = self.store.changes
+        deps = ChangeDependencies(
+            shelf=changes.writable,
+            elsewhere=READ_ONLY,
+            held=changes.held,
+            name_of=changes.name_of,
+            documents=lambda: self.documents,
+            judge=lambda before, after: findings_of_change(before, after, self._analysis.of(before)),
+            look=self.refresh,
+            settled=lambda: self.settled,
+            record=self._audit,
+            work=work,
+            keeper=changes.validating,
+            registered=lambda: workloads.documents(self._components.nodes.endpoints),
+            unread=self._source_problem,
+            without_certificate=settings.without_certificate,
+        )
+        return ConfigurationChanger(deps, changes.history)
+
+    def _audit(self, event: str, **fields: Any) -> None:
+        self._components.audit.write(event, **fields)
