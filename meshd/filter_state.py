@@ -15,8 +15,6 @@ from typing import Any, Final, Protocol, TypeVar
 
 import attrs
 
-# State of filters that lasts longer than one configuration.
-
 Kept = TypeVar("Kept")
 
 
@@ -84,8 +82,7 @@ class FilterStateClaim:
 
         Args:
             key: Identifies the state: the kind of the filter, the name of its resource, and the part. It must not
-                contain
-                values that may change while the state is kept.
+                contain values that may change while the state is kept.
             make: May raise ``ConfigError``, which rejects the snapshot.
             let_go: Called when no snapshot uses the state any more. It must be quick and never raise.
             stays: Whether the state is kept when the proxy ends. Then it is released only while the proxy continues.
@@ -120,7 +117,7 @@ class FilterStateClaim:
         for key in keys:
             entry = entries.get(key)
             if entry is None:
-                continue  # The keeper has already ended.
+                continue  # The store has already ended.
             entry.claims -= 1
             if not entry.claims:
                 del entries[key]

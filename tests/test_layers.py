@@ -18,13 +18,13 @@ PACKAGE = Path(__file__).parents[1] / "meshd"
 
 # A package imports only those before it.
 ORDER = [
-    "errors", "text", "durations", "attrs_bytecode_cache", "net", "protocol", "filter_state", "callout", "exchange",
+    "errors", "text", "durations", "attrs_bytecode_cache", "net", "protocol", "filter_state", "exchange",
     "certs", "telemetry", "policy", "config", "proxy", "control", "analysis", "app", "testing", "cli",
 ]  # fmt: skip
 # What a part may import besides itself and the modules of EVERYWHERE. A module belongs to the longest name that fits.
 EVERYWHERE = "errors text durations attrs_bytecode_cache"
 PROTOCOL = "protocol.snapshot protocol.messages"
-EXCHANGE = f"exchange callout filter_state net net.http {PROTOCOL}"
+EXCHANGE = f"exchange filter_state net net.http {PROTOCOL}"
 KINDS = "config.kinds config.yaml config.extensions"
 MODEL = f"{KINDS} config.model config.validation config.documents {PROTOCOL}"
 LANGUAGES = "policy policy.mixer.language telemetry.cel"
@@ -38,8 +38,7 @@ PARTS = {
     "protocol.snapshot": "",
     "protocol.messages": "protocol.snapshot",
     "filter_state": "",
-    "callout": "net.http",
-    "exchange": "callout net net.http protocol.snapshot",
+    "exchange": "net net.http protocol.snapshot",
     "certs": "net net.http net.clients",
     "certs.acme": "certs net net.http net.clients protocol.snapshot",
     "certs.workload_api": "certs net net.http net.grpc protocol.messages",

@@ -1,4 +1,4 @@
-"""Filters that authorize, limit or change requests. `chain.py` lists them all.
+"""Filters that authorize, limit or change requests. ``chain.py`` lists them all.
 
 For users, this package exports the names for adapters (``adapter.py``).
 """

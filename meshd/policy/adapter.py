@@ -106,17 +106,11 @@ class Help(Protocol):
 
     now: Callable[[], float]
 
-    def count(self, name: str, amount: float) -> None:
-        """See ``Request.count``."""
-        ...
+    def count(self, name: str, amount: float) -> None: ...
 
-    def take(self, key: str, requests: int, seconds: float) -> bool:
-        """See ``Request.take``."""
-        ...
+    def take(self, key: str, requests: int, seconds: float) -> bool: ...
 
-    async def fetch(self, method: str, url: str, headers: Mapping[str, str], body: bytes) -> Fetched:
-        """See ``Request.fetch``."""
-        ...
+    async def fetch(self, method: str, url: str, headers: Mapping[str, str], body: bytes) -> Fetched: ...
 
 
 class Request:

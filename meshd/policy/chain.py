@@ -82,8 +82,10 @@ def _counted(made: Callable[[Any, Registry], Any]) -> Factory:
     return lambda specification, context: made(specification, context.registry)
 
 
+# These functions import their filters, so that a proxy loads only the filters that it has.
+
+
 def _authorizer(specification: ExternalAuthorization, context: FilterContext) -> Any:
-    # Only few proxies have an external authorizer.
     from meshd.policy.ext_authz.filter import ExternalAuthorizer
 
     return ExternalAuthorizer(specification, context)
@@ -96,14 +98,12 @@ def _connection_authorizer(specification: ExternalAuthorization, context: Filter
 
 
 def _tokens(specification: TokenRules, context: FilterContext) -> Any:
-    # Only few proxies verify tokens, and the library for signatures is large.
     from meshd.policy.jwt.filter import make_tokens
 
     return make_tokens(specification, context)
 
 
 def _rate_limit_service(specification: RateLimitService, context: FilterContext) -> Any:
-    # Only few proxies use such a service, and the library for its messages is large.
     from meshd.policy.limits.service import ServiceLimiter
 
     return ServiceLimiter(specification, context)
@@ -112,14 +112,12 @@ def _rate_limit_service(specification: RateLimitService, context: FilterContext)
 def _shared_limits(specification: RateLimits, context: FilterContext) -> Any:
     if not any(limit.shared for limit in specification.limits):
         return None
-    # Most proxies have no shared limits.
     from meshd.policy.limits.leases.filter import SharedLimits
 
     return SharedLimits(specification, context)
 
 
 def _mixer(specification: MixerRules, context: FilterContext) -> Any:
-    # Only few proxies have rules of Istio 1.4.
     from meshd.policy.mixer.filter import make_mixer_filter
 
     return make_mixer_filter(specification, context)
@@ -137,16 +135,15 @@ def _connection_access_list(specification: AccessLists, context: FilterContext) 
     return ConnectionAccessCheck(CompiledLists(specification, context))
 
 
-def _header_policy(specification: HeaderPolicies, context: FilterContext) -> Any:
-    from meshd.policy.headers.filter import make_header_policy
+def _header_policy(specification: HeaderPolicies, _context: FilterContext) -> Any:
+    from meshd.policy.headers.filter import HeaderRules
 
-    return make_header_policy(specification, context)
+    return HeaderRules(specification)
 
 
 def _compressor(specification: HeaderPolicies, context: FilterContext) -> Any:
     if all(rule.compression is None for rule in specification.rules):
         return None
-    # Most proxies compress nothing.
     from meshd.policy.compression.filter import Compressor
 
     return Compressor(specification, context)
@@ -155,34 +152,30 @@ def _compressor(specification: HeaderPolicies, context: FilterContext) -> Any:
 def _error_pages(specification: HeaderPolicies, _context: FilterContext) -> Any:
     if all(rule.error_page is None for rule in specification.rules):
         return None
-    # Most proxies have no such pages.
     from meshd.policy.error_pages import ErrorPages
 
     return ErrorPages()
 
 
 def _quota(specification: Quotas, context: FilterContext) -> Any:
-    from meshd.policy.limits.quota import make_quota
+    from meshd.policy.limits.quota import QuotaFilter
 
-    return make_quota(specification, context)
+    return QuotaFilter(specification, context)
 
 
 def _adapter(specification: Adapter, context: FilterContext) -> Any:
-    # Only few proxies have adapters.
     from meshd.policy.adapters.filter import make_adapter
 
     return make_adapter(specification, context)
 
 
 def _challenge(specification: ChallengeResponses, _context: FilterContext) -> Any:
-    # Only gateways need it, and only while an authority verifies a host.
     from meshd.policy.challenge import ChallengeResponder
 
     return ChallengeResponder(specification)
 
 
 def _tracer(specification: Tracing, context: FilterContext) -> Any:
-    # Only few proxies send traces.
     from meshd.telemetry.tracing.filter import make_tracer
 
     return make_tracer(specification, context.kept, context.rng)

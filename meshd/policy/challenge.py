@@ -25,8 +25,7 @@ class ChallengeResponder:
         }
 
     def request(self, exchange: Exchange) -> Reply | None:
-        """See ``HeadFilter``."""
         return self._replies.get(exchange.request.target)
 
     def response(self, exchange: Exchange, response: ResponseHead) -> None:
-        """See ``HeadFilter``: nothing changes."""
+        pass

@@ -17,8 +17,6 @@ from meshd.telemetry.logs.formatter import compile_format
 from meshd.telemetry.logs.operators import LOG_OPERATORS, OPERATOR
 from meshd.telemetry.metrics.labels import REQUEST_LABELS
 
-# Checks the CEL expressions of Telemetry resources.
-
 LABELS: Final = frozenset(REQUEST_LABELS)
 """The labels of Istio's metrics."""
 

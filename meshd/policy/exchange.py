@@ -1,4 +1,4 @@
-"""The names for writing a filter. Public; ``meshd/exchange`` defines most of them."""
+"""The names for writing a filter. Public; ``meshd/exchange.py`` defines most of them."""
 
 from meshd.exchange import (
     TOO_LARGE,

@@ -82,11 +82,9 @@ class WebBody:
         self.ended = False
 
     async def receive(self) -> bytes:
-        """See ``Body``."""
         return b"" if self.ended else self._pass_on(b"" if self._body.ended else await self._body.receive())
 
     def receive_nowait(self) -> bytes:
-        """See ``Body``."""
         return b"" if self.ended else self._pass_on(self._body.receive_nowait())
 
     def _pass_on(self, data: bytes) -> bytes:

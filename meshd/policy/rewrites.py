@@ -25,8 +25,6 @@ from meshd.protocol.snapshot.matching import host_of, port_of
 from meshd.protocol.snapshot.regex import substitute
 from meshd.protocol.snapshot.route import Redirect, Rewrite, RouteMatch
 
-# Path rewrites of routes, compiled.
-
 TargetRewrite = Callable[[bytes], bytes]
 
 _UNSAFE = re.compile(r"[^\x21\x22\x24-\x7e]")

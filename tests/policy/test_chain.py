@@ -8,8 +8,10 @@ import typing
 import pytest
 
 from meshd.errors import ConfigError
+from meshd.exchange import waits
 from meshd.policy.authz.filter import ConnectionAuthorization, RequestAuthorization
-from meshd.policy.chain import FILTERS, FilterContext, build_connection_filters, build_filters, waits
+from meshd.policy.chain import FILTERS, build_connection_filters, build_filters
+from meshd.policy.context import FilterContext
 from meshd.policy.faults import Abort, Delay
 from meshd.policy.headers.edits import HeaderEdits
 from meshd.protocol.snapshot.filters import Authorization, Fault, FaultAbort, FaultDelay, FilterSpec, HeaderEdit

@@ -8,7 +8,8 @@ import pytest
 from meshd.errors import ConfigError
 from meshd.exchange import Exchange
 from meshd.net.http.headers import Headers, ResponseHead
-from meshd.policy.chain import FilterContext, build_filters
+from meshd.policy.chain import build_filters
+from meshd.policy.context import FilterContext
 from meshd.policy.cors import CrossOrigin
 from meshd.protocol.snapshot.filters import Cors
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch

@@ -8,11 +8,10 @@ import trio
 import trio.testing
 
 from meshd.errors import ConnectionLost, Denied
-from meshd.exchange import ConnectionInfo, Reply, Response
+from meshd.exchange import ConnectionInfo, Named, Reply, Response
 from meshd.net.address import Address
 from meshd.net.http.body import NO_BODY_HERE
 from meshd.net.http.headers import RequestHead, ResponseHead
-from meshd.policy.chain import Named
 from meshd.protocol.snapshot.filters import Fault, FaultAbort, FaultDelay
 from meshd.protocol.snapshot.matches import Direction, Percent
 from meshd.protocol.snapshot.route import DirectResponse

@@ -19,8 +19,8 @@ from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Service, ServiceError, origin_of
 from meshd.net.http.headers import ResponseHead
 from meshd.net.log_limit import LogLimit
+from meshd.policy import adapter
 from meshd.policy.adapter import Answer, Fetched, Request
-from meshd.policy.adapter import Response as AnswerSeen
 from meshd.policy.adapters.loader import Source, describe_adapter_error
 from meshd.policy.adapters.memory import MIB, MOST, MemoryUsage
 from meshd.policy.adapters.watchdog import AdapterTimeout, Watchdog, WatchedCoroutine
@@ -28,8 +28,6 @@ from meshd.policy.context import FilterContext, ServiceClientContext
 from meshd.protocol.snapshot.filters import Adapter
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.telemetry.metrics.prometheus import Counter, Family
-
-# The functions of a proxy for its adapters: metrics, limits and HTTP requests.
 
 MOST_KEYS = 10_000
 """The maximum number of keys for ``take``. Beyond it, the key with the oldest use is forgotten."""
@@ -39,9 +37,9 @@ MOST_SERVERS = 32
 class Helper:
     """Implements ``Help`` for one adapter. It continues to exist when the configuration changes."""
 
-    def __init__(self, adapter: str, context: FilterContext) -> None:
+    def __init__(self, name: str, context: FilterContext) -> None:
         self.now: Callable[[], float] = context.wall_clock
-        self._adapter = adapter
+        self._adapter = name
         self._surroundings: ServiceClientContext | None = context.surroundings
         self._counts: Family[Counter] = context.registry.counter(
             "meshd_adapter_counts_total", "Values that adapters counted.", ("adapter", "name")
@@ -56,11 +54,9 @@ class Helper:
             client.close()
 
     def count(self, name: str, amount: float) -> None:
-        """See ``Request.count``."""
         self._counts.labels(self._adapter, name).inc(amount)
 
     def take(self, key: str, requests: int, seconds: float) -> bool:
-        """See ``Request.take``."""
         now = trio.current_time()
         level, since = self._levels.pop(key, (0.0, now))
         level = max(0.0, level - (now - since) * requests / seconds)
@@ -71,7 +67,6 @@ class Helper:
         return fits
 
     async def fetch(self, method: str, url: str, headers: Mapping[str, str], body: bytes) -> Fetched:
-        """See ``Request.fetch``."""
         origin = origin_of(url)
         client = self._clients.get(origin)
         if client is None:
@@ -94,8 +89,7 @@ class Helper:
             raise ConfigError("requests to servers are not possible here")
         scheme, host, port = origin
         where = f"{scheme}://{f'[{host}]' if ':' in host else host}:{port}"
-        world = client_context(given)
-        return ServiceClient(Service(f"the server at {where}", where), world)
+        return ServiceClient(Service(f"the server at {where}", where), client_context(given))
 
 
 # The filters that call adapters: one for plain functions, and one for ``async`` functions, which may wait.
@@ -165,7 +159,7 @@ class AdapterCall:
             return
         self.alarm.begin(self.specification.timeout, perf_counter())
         try:
-            code.response(AnswerSeen(response.status, response.headers, Request(exchange, self.helper)))
+            code.response(adapter.Response(response.status, response.headers, Request(exchange, self.helper)))
         except AdapterTimeout:
             self.tell(self.late)
         except Exception as error:  # noqa: BLE001 - whatever a user's code raises
@@ -288,9 +282,9 @@ def make_adapter(specification: Adapter, context: FilterContext) -> HeadFilter |
         "meshd_adapter_requests_total", "Requests by the decision of the adapter.", ("adapter", "outcome")
     )
     seconds = registry.counter("meshd_adapter_seconds_total", "Seconds that adapters needed.", ("adapter",))
-    alarm = context.kept.find("adapters' alarm", Watchdog)
+    alarm = context.kept.find("adapter watchdog", Watchdog)
     key = (Adapter, specification)
-    helper = context.kept.find((*key, "helper"), lambda: Helper(name, context), Helper.close)
+    helper = context.kept.find((*key, "services"), lambda: Helper(name, context), Helper.close)
     source: Source = context.kept.find(
         (*key, "source"),
         lambda: Source(
@@ -298,10 +292,10 @@ def make_adapter(specification: Adapter, context: FilterContext) -> HeadFilter |
         ),
     )
     appetite = context.kept.find(
-        (*key, "appetite"), lambda: MemoryUsage(context.memory, partial(source.dismiss, TOO_MUCH))
+        (*key, "memory"), lambda: MemoryUsage(context.memory, partial(source.dismiss, TOO_MUCH))
     )
     timers = context.surroundings.timers
-    limit = context.kept.find("adapters' log", lambda: LogLimit(timers))
+    limit = context.kept.find("adapter log", lambda: LogLimit(timers))
 
     def tell(why: str) -> None:
         limit.log(log, logging.ERROR, "an adapter failed", kind={"adapter": name}, extra={"error": why})

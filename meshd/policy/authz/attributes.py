@@ -16,8 +16,6 @@ from meshd.net.http.headers import RequestHead
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.matching import Predicate, compile_any, host_of
 
-# Fast comparison of service accounts, which a snapshot has as patterns for principals.
-
 _PATTERN: Final = re.compile(r"\.\+/ns/(.+)/\(\.\+/\|\)sa/(.+)\(/\.\+\)\?")
 """The pattern that the compiler writes for a service account."""
 _ESCAPED: Final = re.compile(r"\\(.)")
@@ -69,7 +67,7 @@ def compile_accounts(matches: tuple[StringMatch, ...], accounts: frozenset[bytes
 
 
 class Subject(Protocol):
-    """The attributes that rules need; an ``ControlPlaneRequest`` has them."""
+    """The attributes that rules need; an ``Exchange`` has them."""
 
     @property
     def connection(self) -> ConnectionInfo: ...
@@ -85,7 +83,7 @@ def principal(subject: Subject) -> bytes:
 
 
 def account(subject: Subject) -> bytes | None:
-    """See ``account_of_principal``."""
+    """The service account of the caller, in the form of ``account_of_principal``."""
     return account_of_principal(subject.connection.principal.encode())
 
 

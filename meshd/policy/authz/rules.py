@@ -20,15 +20,13 @@ import attrs
 
 from meshd.errors import ConfigError
 from meshd.net.http.headers import RequestHead
-from meshd.policy.authz import attributes as of
+from meshd.policy.authz import attributes
 from meshd.policy.authz.attributes import Subject, accounts_of, compile_accounts
 from meshd.policy.authz.index import FEW, NO_KEYS, Entry, Key, Keys, common_required_values, find_first
 from meshd.policy.cidr import compile_blocks
 from meshd.protocol.snapshot.filters import AuthorizationPolicy, AuthorizationRule, Condition, Operation, Source
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.matching import ELSEWHERE, Predicate, compile_any, compile_values, describe, host_of, text
-
-# The fields of authorization rules, compiled to tests.
 
 Test = Callable[[Subject], object]
 Reader = Callable[[Subject], bytes]
@@ -61,7 +59,7 @@ class Field:
     test: Test
     read: Reader
     keys: Keys = NO_KEYS
-    """See ``rule_index.Entry``. Empty if more than a few exact values can match."""
+    """See ``index.Entry``. Empty if more than a few exact values can match."""
 
     def why_not(self, subject: Subject) -> str:
         """The failed comparison."""
@@ -75,12 +73,14 @@ class Field:
 
 def source_fields(source: Source) -> Iterable[Field]:
     """The fields for the caller."""
-    yield from _strings("source principal", of.principal, source.principals, source.not_principals)
-    yield from _strings("source service account", of.principal, source.service_accounts, source.not_service_accounts)
-    yield from _strings("source trust domain", of.principal, source.trust_domains, source.not_trust_domains)
-    yield from _strings("source namespace", of.namespace, source.namespaces, source.not_namespaces)
-    yield from _blocks("source ip", of.source_ip, source.ip_blocks, source.not_ip_blocks)
-    yield from _blocks("remote ip", of.remote_ip, source.remote_ip_blocks, source.not_remote_ip_blocks)
+    yield from _strings("source principal", attributes.principal, source.principals, source.not_principals)
+    yield from _strings(
+        "source service account", attributes.principal, source.service_accounts, source.not_service_accounts
+    )
+    yield from _strings("source trust domain", attributes.principal, source.trust_domains, source.not_trust_domains)
+    yield from _strings("source namespace", attributes.namespace, source.namespaces, source.not_namespaces)
+    yield from _blocks("source ip", attributes.source_ip, source.ip_blocks, source.not_ip_blocks)
+    yield from _blocks("remote ip", attributes.remote_ip, source.remote_ip_blocks, source.not_remote_ip_blocks)
     if source.request_principals or source.not_request_principals:
         read = _request_principal()
         yield from _claims("request principal", read, source.request_principals, source.not_request_principals)
@@ -92,7 +92,7 @@ def operation_fields(operation: Operation, *, http: bool, denies: bool) -> Itera
     if http:
         yield from _hosts(operation.hosts, operation.not_hosts, denies=denies)
         yield from _methods(operation.methods, operation.not_methods, denies=denies)
-        yield from _strings("path", of.path, operation.paths, operation.not_paths)
+        yield from _strings("path", attributes.path, operation.paths, operation.not_paths)
 
 
 def condition_fields(condition: Condition, *, denies: bool) -> Iterable[Field]:
@@ -134,11 +134,15 @@ def pseudo_header_fields(condition: Condition, *, denies: bool) -> Iterable[Fiel
         yield from _strings(f"header {name}", _elsewhere(name), values, not_values)
 
 
-_IP_KEYS: Final = {"source.ip": of.source_ip, "remote.ip": of.remote_ip, "destination.ip": of.destination_ip}
+_IP_KEYS: Final = {
+    "source.ip": attributes.source_ip,
+    "remote.ip": attributes.remote_ip,
+    "destination.ip": attributes.destination_ip,
+}
 _TEXT_KEYS: Final = {
-    "source.namespace": of.namespace,
-    "source.principal": of.principal,
-    "connection.sni": of.server_name,
+    "source.namespace": attributes.namespace,
+    "source.principal": attributes.principal,
+    "connection.sni": attributes.server_name,
 }
 
 
@@ -155,8 +159,8 @@ def _exactly(read: Reader, values: tuple[StringMatch, ...]) -> Keys:
 
 
 def _compared(read: Reader, values: tuple[StringMatch, ...]) -> tuple[Predicate, Keys]:
-    if read is of.principal and (accounts := accounts_of(values)):
-        return compile_accounts(values, accounts), {of.account: accounts}
+    if read is attributes.principal and (accounts := accounts_of(values)):
+        return compile_accounts(values, accounts), {attributes.account: accounts}
     return compile_any(values), _exactly(read, values)
 
 
@@ -181,16 +185,18 @@ def _hosts(values: tuple[StringMatch, ...], not_values: tuple[StringMatch, ...],
     def on(matches: tuple[StringMatch, ...], *, refuses: bool) -> Test:
         holds = compile_any(StringMatch(match.kind, match.value.lower()) for match in matches)
         if not refuses:
-            return lambda subject: (value := of.host(subject).lower()) and holds(value)
-        return lambda subject: (value := of.host(subject).lower()) and (holds(value) or holds(host_of(value)))
+            return lambda subject: (value := attributes.host(subject).lower()) and holds(value)
+        return lambda subject: (value := attributes.host(subject).lower()) and (holds(value) or holds(host_of(value)))
 
     if values:
         exact = all(match.kind is MatchKind.EXACT for match in values)
-        keys: Keys = {of.host_alone: frozenset(host_of(match.value.encode()) for match in values)} if exact else {}
-        yield Field("host", _list(values, describe), on(values, refuses=denies), of.host, keys)
+        keys: Keys = (
+            {attributes.host_alone: frozenset(host_of(match.value.encode()) for match in values)} if exact else {}
+        )
+        yield Field("host", _list(values, describe), on(values, refuses=denies), attributes.host, keys)
     if not_values:
         test = _not(on(not_values, refuses=not denies))
-        yield Field("host", f"not {_list(not_values, describe)}", test, of.host)
+        yield Field("host", f"not {_list(not_values, describe)}", test, attributes.host)
 
 
 def _methods(values: tuple[StringMatch, ...], not_values: tuple[StringMatch, ...], *, denies: bool) -> Iterable[Field]:
@@ -214,7 +220,7 @@ def _methods(values: tuple[StringMatch, ...], not_values: tuple[StringMatch, ...
         return refused if refuses else allowed
 
     if values:
-        keys = {} if denies else _exactly(of.method, values)
+        keys = {} if denies else _exactly(attributes.method, values)
         yield Field("method", _list(values, describe), on(values, refuses=denies), _said_methods, keys)
     if not_values:
         test = _not(on(not_values, refuses=not denies))
@@ -260,7 +266,7 @@ def _ports(name: str, ports: Sequence[int], not_ports: Sequence[int]) -> Iterabl
     if ports:
         allowed = frozenset(ports)
         test: Test = lambda subject: subject.connection.destination_port in allowed  # noqa: E731
-        yield Field(name, _list(ports), test, shown, {of.destination_port: allowed})
+        yield Field(name, _list(ports), test, shown, {attributes.destination_port: allowed})
     if not_ports:
         excluded = frozenset(not_ports)
         wanted = f"not {_list(not_ports)}"
@@ -462,8 +468,7 @@ def compile_rules(policies: Iterable[AuthorizationPolicy], *, http: bool, denies
         policies: Policies with the same action.
         http: Whether the proxy reads HTTP requests.
         denies: Whether the policies deny matching requests. Otherwise, rules that need more than a TCP connection has
-            are
-            left out without ``http``.
+            are left out without ``http``.
 
     Raises:
         ConfigError: a rule is invalid.

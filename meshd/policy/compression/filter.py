@@ -115,11 +115,9 @@ class CompressedBody:
 
     @property
     def trailers(self) -> Headers | None:
-        """See ``Body``."""
         return self._body.trailers if self.ended else None
 
     async def receive(self) -> bytes:
-        """See ``Body``."""
         if self.ended:
             return b""
         if self._rest:
@@ -130,7 +128,6 @@ class CompressedBody:
         return self._next_part()
 
     def receive_nowait(self) -> bytes:
-        """See ``Body``."""
         if self.ended:
             return b""
         if not self._rest:

@@ -27,8 +27,6 @@ from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.protocol.snapshot.route import Forward
 from meshd.telemetry.metrics.prometheus import Registry
 
-# External authorization (Istio's action CUSTOM): a filter that waits for the decision of an external authorizer.
-
 ENVOY_NAME: Final = "envoy.filters.http.ext_authz"
 
 
@@ -165,7 +163,6 @@ class CustomRules:
         return f"external authorizer {self._specification.provider} (called because of {rule.policy} rule {rule.index})"
 
     def explain(self, subject: Subject, record: Recorder) -> Reply | None:
-        """See ``ExternalAuthorizer``."""
         specification = self._specification
         if subject.connection.destination_port in specification.own_ports:
             because = "CUSTOM: this workload is the provider itself, so its own requests are not checked"
@@ -268,6 +265,5 @@ class ConnectionAuthorizer:
         return None if verdict.reply is None else Denial("ext_authz_denied", f"{asked} denied the connection")
 
     def explain(self, connection: ConnectionInfo, record: Recorder) -> Denial | None:
-        """See ``ExternalAuthorizer``."""
         reply = self._asking.explain(ConnectionSubject(connection), record)
         return None if reply is None else Denial(reply.detail, reply.reason)

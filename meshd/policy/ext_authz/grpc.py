@@ -18,13 +18,12 @@ import attrs
 from meshd.exchange import Answer, ConnectionInfo, Exchange, Question, Reply
 from meshd.net.address import Address
 from meshd.net.grpc.messages import declare, decode, plain
-from meshd.net.grpc.wire import CallFailed, Code, frame, only_message, raise_for_grpc_status
+from meshd.net.grpc.wire import CallFailed, Code
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.ext_authz.http import PARTIAL
 from meshd.policy.ext_authz.result import AuthorizerHeaderEdit, HeaderAppendMode, Verdict, edit_headers
+from meshd.policy.grpc import grpc_request, response_message
 from meshd.protocol.snapshot.filters import ExternalAuthorization
-
-# The messages of Envoy's gRPC authorization service, limited to the fields that meshd uses.
 
 METHOD: Final = "/envoy.service.auth.v3.Authorization/Check"
 
@@ -103,7 +102,7 @@ class GrpcAuthorizer:
         self._clock = clock
 
     def question(self, exchange: Exchange, body: bytes, *, partial: bool | None) -> Question:
-        """See ``Form``. The authorizer gets all headers."""
+        """Create the request to the authorizer, which gets all headers."""
         request, attributes = exchange.request, self._attributes(exchange.connection)
         http = attributes.request.http
         http.id = exchange.request_id.decode("ascii", "replace")
@@ -144,21 +143,14 @@ class GrpcAuthorizer:
 
     def _call(self, attributes: Any) -> Question:
         specification = self._specification
-        body = frame(MESSAGES.CheckRequest(attributes=attributes).SerializeToString())
-        headers = Headers.of(((b"content-type", b"application/grpc"), (b"te", b"trailers")))
-        # The version makes the proxy use HTTP/2 for a port without a declared protocol.
-        head = RequestHead(
-            b"POST", METHOD.encode(), specification.host.encode(), headers, length=len(body), version="HTTP/2"
-        )
-        return Question(specification.cluster, head, body, specification.timeout, grpc=True)
+        message = MESSAGES.CheckRequest(attributes=attributes).SerializeToString()
+        return grpc_request(specification.cluster, specification.host, METHOD, message, specification.timeout)
 
-    def verdict(self, exchange: Exchange | None, answer: Answer) -> Verdict:  # noqa: ARG002 - a form's
-        """See ``Form``."""
+    def verdict(self, exchange: Exchange | None, answer: Answer) -> Verdict:  # noqa: ARG002 - required by AuthorizerProtocol
         if answer.head is None:
             return Verdict(failure=answer.failure)
         try:
-            raise_for_grpc_status(answer.head.status, answer.trailers, answer.head.headers)
-            said = decode(MESSAGES.CheckResponse, only_message(answer.body))
+            said = decode(MESSAGES.CheckResponse, response_message(answer))
         except CallFailed as error:
             return Verdict(failure=str(error))
         verdict = _understood(said)

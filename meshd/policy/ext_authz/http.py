@@ -44,7 +44,6 @@ class HttpAuthorizer:
         self._add = compile_request(HeaderOperations(set=specification.added_headers))
 
     def question(self, exchange: Exchange, body: bytes, *, partial: bool | None) -> Question:
-        """See ``Form``."""
         request, specification = exchange.request, self._specification
         told: dict[bytes, bytes] = {}
         for name, value in request.headers.items():
@@ -66,7 +65,6 @@ class HttpAuthorizer:
         return Question(specification.cluster, head, body, specification.timeout)
 
     def verdict(self, exchange: Exchange, answer: Answer) -> Verdict:
-        """See ``Form``."""
         head = answer.head
         if head is None:
             return Verdict(failure=answer.failure)

@@ -26,7 +26,6 @@ from meshd.errors import ConfigError
 from meshd.exchange import Exchange, Reply
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.validation import normalizer
-from meshd.policy.context import FilterContext
 from meshd.policy.headers.edits import (
     FRAMING,
     RequestEdit,
@@ -53,8 +52,6 @@ from meshd.protocol.snapshot.matching import (
 from meshd.protocol.snapshot.regex import substitute
 from meshd.protocol.snapshot.route import RouteMatch
 from meshd.telemetry.logs.operators import HEADER_OPERATORS, Value, parse_format
-
-# Headers that a HeaderPolicy must not change, because the mesh itself relies on them.
 
 _FRAMING: Final = "controls the message format or the connection, which each proxy decides for itself"
 _OF_REQUESTS: Final[Mapping[str, str]] = {
@@ -280,7 +277,7 @@ def _perhaps_set(operations: HeaderOperations) -> Iterable[str]:
     return (name for name, value in operations.set if "%" in value or not value.strip())
 
 
-# The filter for HeaderPolicy: the first one for requests, and the last one for responses.
+# The filter.
 
 OPERATOR: Final = re.compile(r"%[A-Z][A-Z0-9_]{2,}(?:\([^)]*\))?(?::[0-9]+)?%")
 """The syntax of operators in a path. A % can also start an encoded character, so no operator's name may begin with two
@@ -583,8 +580,3 @@ def _compiled(rule: HeaderRule, normalize: Callable[[bytes], bytes]) -> _Rule:
         return _Rule(rule, normalize)
     except ConfigError as error:
         raise ConfigError(error.message, origin=rule.resource, path=f"spec.rules[{rule.rule}]") from error
-
-
-def make_header_policy(specification: HeaderPolicies, _: FilterContext) -> HeaderRules:
-    """Create the filter."""
-    return HeaderRules(specification)

@@ -207,7 +207,7 @@ class TokenCheck:
             exchange.reroute = True
 
     def response(self, exchange: Exchange, response: ResponseHead) -> None:
-        """See ``HeadFilter``."""
+        pass
 
     def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
         """Accept every well-formed token without verifying its signature.
@@ -322,7 +322,7 @@ class FetchedTokens:
     def __init__(self, check: TokenCheck, sources: Mapping[KeySource, float]) -> None:
         self._check = check
         self._sources = sources
-        """``sources``: each source with its timeout in seconds."""
+        """Each source with its timeout in seconds."""
         self.explain = check.explain
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:

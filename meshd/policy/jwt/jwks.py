@@ -142,10 +142,10 @@ class KeySource:
         return url
 
     async def _ask(self, url: str, patience: float) -> Any:
-        world = self._world
-        given = client_context(world)
         limits = Limits(answer=patience, total=patience, body=LARGEST, connections=1)
-        client = ServiceClient(Service(f"the issuer's server at {url.partition('?')[0]}", url, limits=limits), given)
+        client = ServiceClient(
+            Service(f"the issuer's server at {url.partition('?')[0]}", url, limits=limits), client_context(self._world)
+        )
         try:
             answer = await client.request("GET", headers=(("accept", "application/json"),))
         finally:

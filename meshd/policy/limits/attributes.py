@@ -11,20 +11,20 @@ from typing import Final
 
 from meshd.errors import ConfigError
 from meshd.exchange import Exchange, client_address_key
-from meshd.policy.authz import attributes as of
+from meshd.policy.authz import attributes
 from meshd.protocol.snapshot.matching import ELSEWHERE
 
 Reader = Callable[[Exchange], bytes]
 
 PRINCIPAL: Final = "request.auth.principal"
 ATTRIBUTES: Final[Mapping[str, Reader]] = {
-    "source.principal": of.principal,
-    "source.namespace": of.namespace,
-    "source.ip": lambda exchange: client_address_key(of.source_ip(exchange)).encode(),
-    "remote.ip": lambda exchange: client_address_key(of.remote_ip(exchange)).encode(),
-    "request.path": of.path,
-    "request.method": of.method,
-    "request.host": of.host_alone,
+    "source.principal": attributes.principal,
+    "source.namespace": attributes.namespace,
+    "source.ip": lambda exchange: client_address_key(attributes.source_ip(exchange)).encode(),
+    "remote.ip": lambda exchange: client_address_key(attributes.remote_ip(exchange)).encode(),
+    "request.path": attributes.path,
+    "request.method": attributes.method,
+    "request.host": attributes.host_alone,
 }
 """The attributes without a parameter by their names."""
 BRACKETED: Final = ("request.headers[name]", "request.auth.claims[name]")

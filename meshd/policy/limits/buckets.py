@@ -35,7 +35,6 @@ class Buckets:
         self._levels = levels
 
     def left(self, key: bytes, exchange: Exchange) -> float:
-        """See ``LimitCounter``."""
         now = exchange.started
         bucket = self._levels.get(key)
         if bucket is None:
@@ -61,10 +60,8 @@ class Buckets:
         bucket = levels[key] = [0.0, now]
         return bucket
 
-    def take(self, key: bytes, exchange: Exchange) -> None:  # noqa: ARG002 - a room's
-        """See ``LimitCounter``."""
+    def take(self, key: bytes, exchange: Exchange) -> None:  # noqa: ARG002 - required by LimitCounter
         self._levels[key][0] += 1.0
 
     def wait(self, left: float) -> float:
-        """See ``LimitCounter``."""
         return max(0.0, 1.0 - left) / self._rate

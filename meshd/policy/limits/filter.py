@@ -14,12 +14,9 @@ from meshd.errors import ResponseFlag
 from meshd.exchange import Exchange, Reply
 from meshd.net.http.headers import ResponseHead
 from meshd.policy.context import FilterContext
-from meshd.policy.limits.attributes import reader_of
 from meshd.policy.limits.rules import CompiledLimit, Limits, compile_limits, policy_name, rate_limited_requests_counter
 from meshd.protocol.snapshot.filters import RateLimits
 from meshd.protocol.snapshot.matches import Recorder
-
-__all__ = ["RESOURCE_EXHAUSTED", "RateLimiter", "reader_of"]
 
 RESOURCE_EXHAUSTED: Final = 8
 """The gRPC status. The usual status for 429 is UNAVAILABLE, and clients would retry it."""

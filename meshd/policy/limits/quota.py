@@ -125,7 +125,6 @@ class QuotaFilter:
     __slots__ = ("_meters", "_refused", "_tried")
 
     def __init__(self, specification: Quotas, context: FilterContext) -> None:
-        """See ``CompiledLimit``."""
         self._meters = tuple(Meter(quota, context) for quota in specification.quotas)
         self._refused = context.registry.counter(
             "meshd_quota_refused_requests_total", "Requests refused because a quota was used up (429).", ("policy",)
@@ -165,8 +164,3 @@ class QuotaFilter:
             said = f"{'in dry run, ' if meter.quota.dry_run else ''}{meter}{f' (here {who!r})' if who else ''}"
             record(Step("filter", -1, matched=True, because=said, resource=meter.name, name="quota"))
         return None
-
-
-def make_quota(specification: Quotas, context: FilterContext) -> QuotaFilter:
-    """Create the filter."""
-    return QuotaFilter(specification, context)

@@ -18,8 +18,6 @@ from meshd.protocol.snapshot.filters import AuthorizationRule, RateLimit
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.telemetry.metrics.prometheus import Counter, Family, Registry
 
-# The metrics of rate limits, for all methods of counting.
-
 RESULT: Final = "dry_run_result"
 POLICY: Final = "dry_run_policy"
 """The name for results of a dry run in the access log, below Envoy's name for the filter."""
@@ -94,7 +92,7 @@ def counter_for(limit: RateLimit, owner: tuple[object, ...], context: FilterCont
     return Buckets(limit, context.kept.find(owner, dict))
 
 
-# Compiled rate limits: the requests to which each applies, its counters, and the decision of all together.
+# The limits.
 
 LONGEST_KEY: Final = 64
 """The maximum length in bytes of a value in a key, because clients can choose it. A longer one is replaced by its hash."""

@@ -17,11 +17,12 @@ import attrs
 from meshd.errors import ResponseFlag
 from meshd.exchange import Answer, Exchange, Next, Question, Reply, Response
 from meshd.net.grpc.messages import declare, decode, plain
-from meshd.net.grpc.wire import CallFailed, frame, only_message, raise_for_grpc_status
-from meshd.net.http.headers import Headers, RequestHead
+from meshd.net.grpc.wire import CallFailed
+from meshd.net.http.headers import Headers
 from meshd.policy.authz.rules import Rule, compile_rule
 from meshd.policy.context import FilterContext
 from meshd.policy.ext_authz.result import AuthorizerHeaderEdit, HeaderAppendMode, edit_headers
+from meshd.policy.grpc import grpc_request, response_message
 from meshd.policy.limits.attributes import Reader, reader_of
 from meshd.policy.limits.filter import RESOURCE_EXHAUSTED
 from meshd.policy.limits.rules import (
@@ -33,8 +34,6 @@ from meshd.policy.limits.rules import (
 from meshd.protocol.snapshot.filters import RateLimitDescriptor, RateLimitService
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.protocol.snapshot.route import Forward
-
-# The messages of Envoy's rate limit service, limited to the fields that meshd uses.
 
 METHOD: Final = "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit"
 
@@ -128,13 +127,9 @@ def make_rate_limit_request(specification: RateLimitService, asked: Iterable[Ent
         descriptor = message.descriptors.add()
         for key, value in entries:
             descriptor.entries.add(key=key, value=value)
-    body = frame(message.SerializeToString())
-    headers = Headers.of(((b"content-type", b"application/grpc"), (b"te", b"trailers")))
-    # The version makes the proxy use HTTP/2 for a port without a declared protocol.
-    head = RequestHead(
-        b"POST", METHOD.encode(), specification.host.encode(), headers, length=len(body), version="HTTP/2"
+    return grpc_request(
+        specification.cluster, specification.host, METHOD, message.SerializeToString(), specification.timeout
     )
-    return Question(specification.cluster, head, body, specification.timeout, grpc=True)
 
 
 def parse_rate_limit_response(answer: Answer, *, told: bool) -> Verdict:
@@ -142,8 +137,7 @@ def parse_rate_limit_response(answer: Answer, *, told: bool) -> Verdict:
     if answer.head is None:
         return Verdict(failure=answer.failure)
     try:
-        raise_for_grpc_status(answer.head.status, answer.trailers, answer.head.headers)
-        made = _understood(decode(MESSAGES.RateLimitResponse, only_message(answer.body)), told=told)
+        made = _understood(decode(MESSAGES.RateLimitResponse, response_message(answer)), told=told)
         for edits in (made.request, made.response):
             # Check the headers now, before they have any effect.
             edit_headers(Headers(), edits)

@@ -37,7 +37,6 @@ class WorkerBuckets:
         self._things: dict[bytes, int] = {}
 
     def left(self, key: bytes, exchange: Exchange) -> float:
-        """See ``LimitCounter``."""
         thing = self._things.get(key) or self._number(key)
         notes = self._notes.read(thing)
         now = exchange.started + self._notes.ahead
@@ -67,10 +66,8 @@ class WorkerBuckets:
         number = self._things[key] = int.from_bytes(digest) + 1
         return number
 
-    def take(self, key: bytes, exchange: Exchange) -> None:  # noqa: ARG002 - a room's
-        """See ``LimitCounter``."""
+    def take(self, key: bytes, exchange: Exchange) -> None:  # noqa: ARG002 - required by LimitCounter
         self._notes.write(*self._next)
 
     def wait(self, left: float) -> float:
-        """See ``LimitCounter``."""
         return max(0.0, 1.0 - left) / self._rate

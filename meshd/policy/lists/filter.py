@@ -1,4 +1,4 @@
-"""The filter for access lists: it refuses callers that are on a DENY list, or on no ALLOW list. Pure but for waiting.
+"""The filter for access lists: it refuses callers that are on a DENY list, or on no ALLOW list.
 
 A caller on any DENY list is refused. If there are ALLOW lists, a caller must be on one of them. A lookup takes as
 long in a list of ten entries as in one of a hundred thousand.
@@ -19,7 +19,7 @@ import attrs
 from meshd.errors import ConfigError
 from meshd.exchange import Ask, ConnectionInfo, Denial, Exchange, Next, Reply, Response
 from meshd.net.http.headers import ResponseHead
-from meshd.policy.authz import attributes as of
+from meshd.policy.authz import attributes
 from meshd.policy.authz.attributes import Subject
 from meshd.policy.authz.filter import ConnectionSubject
 from meshd.policy.context import FilterContext
@@ -63,11 +63,11 @@ def kind_of(by: str) -> Kind:
 def _looking(by: str, *, allows: bool) -> tuple[Find, DescribeCaller]:
     if by == "source.principal":
         return (
-            lambda members, subject: members.find(found) if (found := of.principal(subject)) else 0,
-            lambda subject: f"{by} {text(found)}" if (found := of.principal(subject)) else "",
+            lambda members, subject: members.find(found) if (found := attributes.principal(subject)) else 0,
+            lambda subject: f"{by} {text(found)}" if (found := attributes.principal(subject)) else "",
         )
     if by in ATTRIBUTES:
-        read = of.remote_ip if by == "remote.ip" else of.source_ip
+        read = attributes.remote_ip if by == "remote.ip" else attributes.source_ip
         return (
             lambda members, subject: members.find(read(subject)),
             lambda subject: f"{by} {found}" if (found := read(subject)) else "",
@@ -267,10 +267,9 @@ class AccessCheck:
         return _reply(self._gates.decide(exchange))
 
     def response(self, exchange: Exchange, response: ResponseHead) -> None:
-        """See ``HeadFilter``."""
+        pass
 
     def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
-        """See ``CompiledLists``."""
         return _reply(self._gates.explain(exchange, record))
 
 
@@ -301,7 +300,6 @@ class ConnectionAccessCheck:
         return self._gates.decide(ConnectionSubject(connection))
 
     def explain(self, connection: ConnectionInfo, record: Recorder) -> Denial | None:
-        """See ``CompiledLists``."""
         return self._gates.explain(ConnectionSubject(connection), record)
 
 

@@ -33,8 +33,6 @@ if TYPE_CHECKING:
     from meshd.telemetry.metrics.prometheus import Counter, Gauge, Registry
 
 
-# Reads the bytes of a list from a URL, or from a file in the proxy's directory for lists.
-
 SECONDS: Final = 1.0
 LOOK_EVERY: Final = 1 * SECONDS
 """The interval for checking files. A changed file is read when it has not changed since the previous check."""
@@ -68,7 +66,6 @@ class FromUrl:
         self._version: tuple[tuple[str, str], ...] = ()
 
     async def read(self) -> bytes | None:
-        """See ``Origin``."""
         # The connection is not kept, because the next request comes much later.
         client = ServiceClient(self._service, self._world)
         try:
@@ -102,7 +99,6 @@ class FromFile:
         self._seen: tuple[int, ...] = ()
 
     async def read(self) -> bytes | None:
-        """See ``Origin``."""
         if self._path is None:
             raise ConfigError("this proxy has no directory for lists; start it with --lists DIR", origin=self.name)
         try:
@@ -263,7 +259,7 @@ class ListRefresher:
 def keep_list(owner: str, place: str, refresh: float, reading: ListReader, context: FilterContext) -> Content:
     """Keep a list from a URL or a file up to date while any configuration names it.
 
-    ``context`` must have surroundings.
+    ``context.surroundings`` must be set.
     """
     given = context.surroundings
     assert given is not None

@@ -18,19 +18,17 @@ import attrs
 
 from meshd.errors import ConfigError
 from meshd.policy.lists.parser import (
-    LARGEST,
-    MIB,
     MOST,
     SLICE,
     Kind,
     Reader,
     SearchableList,
     Steps,
+    decode_list,
     numbered,
     read_list,
 )
 from meshd.protocol.snapshot.regex import search
-from meshd.text import NotText, read_text
 
 _FLOW: Final = re.compile(r"""^\s*\{?\s*["']?whitelist["']?\s*:\s*\[([^\]]*)\]\s*\}?\s*$""")
 """JSON, or YAML in one line."""
@@ -65,17 +63,8 @@ def reader_of(entry_type: str, overrides: tuple[str, ...]) -> Reader:
     return partial(_read_lines, entry_type=entry_type, overrides=overrides)
 
 
-def _text(data: bytes) -> str:
-    if len(data) > LARGEST:
-        raise ConfigError(f"has more than {LARGEST // MIB} MiB")
-    try:
-        return read_text(data)
-    except NotText as error:
-        raise ConfigError(f"line {error.place[0]}: {error}") from error
-
-
 def _read_addresses(data: bytes, overrides: tuple[str, ...]) -> Steps[SearchableList]:
-    text = _text(data)
+    text = decode_list(data)
     flow = _FLOW.match(text)
     if flow is not None:
         text = flow[1].replace(",", "\n")
@@ -89,7 +78,7 @@ def _read_lines(data: bytes, entry_type: str, overrides: tuple[str, ...]) -> Ste
     strings: dict[str, int] = {}
     expressions: list[tuple[Callable[[bytes], object], int]] = []
     number = 0
-    for number, line in _entries(_text(data), overrides):
+    for number, line in _entries(decode_list(data), overrides):
         if not number % SLICE:
             yield
         if entry_type == "REGEX":

@@ -33,8 +33,6 @@ import attrs
 from meshd.errors import ConfigError
 from meshd.text import NotText, read_text
 
-# Reads one line of a list in the formats of different programs.
-
 
 class InvalidListEntry(ConfigError):
     """A text is not a valid entry.
@@ -76,7 +74,7 @@ def parse_line_entry(line: str, kind: Kind) -> str:
     """The entry of a line; "" if it has none.
 
     Raises:
-        NoEntry: the line has two possible meanings.
+        InvalidListEntry: the line has two possible meanings.
     """
     line = line.strip()
     if not line or line[0] in "#;" or _SEPARATOR.fullmatch(line):
@@ -93,7 +91,7 @@ def read_principal(entry: str) -> str:
     """The form of a principal for comparisons.
 
     Raises:
-        NoEntry: the text is not a principal.
+        InvalidListEntry: the text is not a principal.
     """
     name = entry.removeprefix("spiffe://")
     if not name or not _PRINCIPAL.fullmatch(name):
@@ -155,7 +153,7 @@ def read_block(text: str) -> Block:
     """Read a block of addresses or a single address; bits after the prefix are ignored.
 
     Raises:
-        NoEntry: the text is not an address or a block.
+        InvalidListEntry: the text is not an address or a block.
     """
     plain = _PLAIN.fullmatch(text)
     if plain is not None:
@@ -265,7 +263,7 @@ class BlocksMaker:
         """Add one entry.
 
         Raises:
-            NoEntry: the text is not a block.
+            InvalidListEntry: the text is not a block.
         """
         six, first, prefix = read_block(text)
         runs = self._runs[six]
@@ -339,7 +337,7 @@ class ValuesMaker:
         """Add one entry.
 
         Raises:
-            NoEntry: no value can match the text.
+            InvalidListEntry: no value can match the text.
         """
         value = text.encode("utf-8", "surrogateescape")
         if len(value) > LONGEST_VALUE:
@@ -354,7 +352,6 @@ class ValuesMaker:
             self._exact.setdefault(value, line)
 
     def made(self) -> Iterator[Values | None]:
-        """See ``BlocksMaker``."""
         yield Values(self._exact, self._begin, self._end)
 
 
@@ -376,9 +373,7 @@ Steps = Generator[None, None, T]
 class ListSearcher(Protocol):
     """Searches in a list."""
 
-    def find(self, who: Any, /) -> int:
-        """See ``SearchableList``."""
-        ...
+    def find(self, who: Any, /) -> int: ...
 
 
 @attrs.frozen(eq=False)
@@ -397,6 +392,16 @@ Reader = Callable[[bytes], Steps[SearchableList]]
 """Converts the content of a list to a searchable one. May raise ``ConfigError`` if the content is invalid."""
 
 
+def decode_list(data: bytes) -> str:
+    """The text of a list. Raises ``ConfigError`` if it is too large or is not text."""
+    if len(data) > LARGEST:
+        raise ConfigError(f"has more than {LARGEST // MIB} MiB")
+    try:
+        return read_text(data)
+    except NotText as error:
+        raise ConfigError(f"line {error.place[0]}: {error}") from error
+
+
 def read_list(data: bytes, kind: Kind, *, repeats: bool = True) -> Steps[SearchableList]:
     """Read the content of a list.
 
@@ -404,18 +409,12 @@ def read_list(data: bytes, kind: Kind, *, repeats: bool = True) -> Steps[Searcha
         data: The whole content.
         kind: The type of the entries.
         repeats: Whether errors may repeat invalid text. This must be False for lists from a URL: a person who can
-            write
-            a URL must not be able to read its content. Values can be keys, so errors never repeat them.
+            write a URL must not be able to read its content. Values can be keys, so errors never repeat them.
 
     Raises:
         ConfigError: the list is invalid. The error names the first invalid lines.
     """
-    if len(data) > LARGEST:
-        raise ConfigError(f"has more than {LARGEST // MIB} MiB")
-    try:
-        text = read_text(data)
-    except NotText as error:
-        raise ConfigError(f"line {error.place[0]}: {error}") from error
+    text = decode_list(data)
     if not text.strip():
         # A failed export can create an empty file. It must not change who is admitted.
         raise ConfigError("is empty; a list without entries must contain a comment")

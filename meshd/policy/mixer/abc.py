@@ -8,6 +8,7 @@ from typing import Any
 import attrs
 
 from meshd.exchange import Exchange, Reply
+from meshd.net.grpc.wire import Code
 from meshd.policy.context import FilterContext
 from meshd.policy.mixer.language.values import EvaluationError, to_text
 from meshd.protocol.snapshot.mixer_rules import MixerAction, MixerLimit
@@ -60,6 +61,18 @@ class Adapter:
     """Whether it counts a quota. Quotas are used only if no check refuses, and only for requests with an amount."""
     waits: bool = False
     """Whether ``make`` returns an ``AskAndWait``."""
+
+
+def list_refusal(action: MixerAction, text: str, *, listed: bool) -> Refusal | None:
+    """The decision of a listchecker about a value."""
+    if listed is not action.refuses_listed:
+        return None
+    return Refusal(Code.PERMISSION_DENIED, f"{text} is {'blacklisted' if listed else 'not whitelisted'}")
+
+
+def quota_exhausted(action: MixerAction) -> Refusal:
+    """The refusal of a quota that is used up."""
+    return Refusal(Code.RESOURCE_EXHAUSTED, f"Quota is exhausted for: {action.instance.partition('.')[0]}")
 
 
 def limit_for(action: MixerAction, values: Mapping[str, str]) -> MixerLimit:

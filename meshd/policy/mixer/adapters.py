@@ -11,9 +11,18 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from meshd.errors import ConfigError
-from meshd.net.grpc.wire import Code
 from meshd.policy.cidr import compile_blocks
-from meshd.policy.mixer.abc import Adapter, AdapterContext, Ask, AskAndWait, Instance, Refusal, limit_for
+from meshd.policy.mixer.abc import (
+    Adapter,
+    AdapterContext,
+    Ask,
+    AskAndWait,
+    Instance,
+    Refusal,
+    limit_for,
+    list_refusal,
+    quota_exhausted,
+)
 from meshd.policy.mixer.language.values import to_text
 from meshd.protocol.snapshot.mixer_rules import MixerAction, MixerLimit
 from meshd.protocol.snapshot.regex import search
@@ -42,10 +51,7 @@ def make_check(action: MixerAction) -> Check:
 
     def check(values: Mapping[str, Any]) -> Refusal | None:
         text = to_text(values["value"])
-        if listed(text) is not action.refuses_listed:
-            return None
-        said = "blacklisted" if action.refuses_listed else "not whitelisted"
-        return Refusal(Code.PERMISSION_DENIED, f"{text} is {said}")
+        return list_refusal(action, text, listed=listed(text))
 
     return check
 
@@ -102,7 +108,7 @@ def _memquota(action: MixerAction, place: AdapterContext) -> Ask:
         key = "\n".join(f"{name}={value}" for name, value in values.items())
         if windows.take(key, limit, instance.amount, instance.now):
             return None
-        return Refusal(Code.RESOURCE_EXHAUSTED, f"Quota is exhausted for: {action.instance.partition('.')[0]}")
+        return quota_exhausted(action)
 
     return ask
 

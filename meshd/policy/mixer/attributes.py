@@ -22,8 +22,6 @@ from meshd.protocol.snapshot.mixer_rules import MixerRule, MixerRules
 from meshd.protocol.snapshot.names import parse_cluster_name
 from meshd.protocol.snapshot.route import Forward
 
-# The attributes of a request in Mixer's vocabulary. Each is computed when a rule needs it.
-
 Finder = Callable[["RequestAttributes"], Any]
 OUTPUTS: Final = "mixer"
 """The key in the exchange's metadata for the outputs of adapters: ``x.output.value``."""

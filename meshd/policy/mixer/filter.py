@@ -8,6 +8,7 @@ respond.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 import attrs
@@ -26,8 +27,6 @@ from meshd.policy.mixer.language.values import VOCABULARY, EvaluationError, Valu
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.protocol.snapshot.mixer_rules import MixerAction, MixerHeader, MixerRule, MixerRules
 
-# Changes of the request line by Mixer rules, which treat ``:path``, ``:authority`` and similar names as headers.
-
 LINE = frozenset((b":path", b":authority", b":method", b"host"))
 
 
@@ -35,15 +34,11 @@ def edit_line(head: RequestHead, name: bytes, value: bytes) -> bool:
     """Set a part of the request line; an invalid value changes nothing. Return False if the name is a real header."""
     if name not in LINE:
         return name.startswith(b":")
-    try:
+    # A header with a line break is also ignored.
+    with suppress(ValueError):
         edit_request(head, Verdict(request=(AuthorizerHeaderEdit(name, value, HeaderAppendMode.SET),)))
-    except ValueError:
-        # A header with a line break is also ignored.
-        return True
     return True
 
-
-# The filter for Mixer rules of Istio 1.4: first the checks, then the quotas, then the header changes.
 
 HTTP_STATUS: Final = (200, 408, 500, 400, 504, 404, 409, 403, 429, 412, 409, 400, 501, 500, 503, 500, 401)
 """The HTTP status of each gRPC code. Source: ``mixer/pkg/status``."""

@@ -18,12 +18,12 @@ from typing import Any, Final
 import attrs
 import trio
 
-from meshd.exchange import Answer, Exchange, Question, Reply
-from meshd.net.grpc.wire import CallFailed, Code, Unframer, frame, raise_for_grpc_status
-from meshd.net.http.headers import Headers, RequestHead
+from meshd.exchange import Exchange, Question, Reply
+from meshd.net.grpc.wire import CallFailed, Code
 from meshd.net.log_limit import LogLimit
 from meshd.net.protobuf import BrokenMessage, field, integer_field, read
-from meshd.policy.mixer.abc import AdapterContext, Instance, Refusal
+from meshd.policy.grpc import grpc_request, response_message
+from meshd.policy.mixer.abc import AdapterContext, Instance, Refusal, quota_exhausted
 from meshd.policy.mixer.attributes import OUTPUTS
 from meshd.policy.mixer.language.protobuf import (
     fields_of,
@@ -130,7 +130,7 @@ class AdapterClient:
         """
         message += self.config + field(DEDUPLICATION, b"%d" % next(self.numbers))
         try:
-            return message_of(await exchange.ask(make_adapter_request(self.remote, message)))
+            return response_message(await exchange.ask(make_adapter_request(self.remote, message)))
         except CallFailed as error:
             raise self.fail(str(error)) from error
 
@@ -143,29 +143,7 @@ class AdapterClient:
 
 def make_adapter_request(remote: MixerRemote, message: bytes) -> Question:
     """The request for a method of the adapter."""
-    body = frame(message)
-    headers = Headers.of(((b"content-type", b"application/grpc"), (b"te", b"trailers")))
-    head = RequestHead(
-        b"POST", remote.method.encode(), remote.host.encode(), headers, length=len(body), version="HTTP/2"
-    )
-    return Question(remote.cluster, head, body, remote.timeout, grpc=True)
-
-
-def message_of(answer: Answer) -> bytes:
-    """The message in a gRPC response.
-
-    Raises:
-        CallFailed: there is none.
-    """
-    if answer.head is None:
-        raise CallFailed(Code.UNAVAILABLE, answer.failure)
-    raise_for_grpc_status(answer.head.status, answer.trailers, answer.head.headers)
-    unframer = Unframer()
-    unframer.feed(answer.body)
-    message = unframer.next()
-    if message is None:
-        raise CallFailed(Code.INTERNAL, "the response has no message")
-    return message
+    return grpc_request(remote.cluster, remote.host, remote.method, message, remote.timeout)
 
 
 def counters_of(registry: Registry, rule: str, handler: str) -> tuple[Counter, Counter]:
@@ -246,7 +224,7 @@ def make_quota(action: MixerAction, place: AdapterContext) -> Callable[[Instance
         if granted > 0:
             # Istio 1.4's proxies also accept a part of the requested amount.
             return None
-        return Refusal(Code.RESOURCE_EXHAUSTED, f"Quota is exhausted for: {action.instance.partition('.')[0]}")
+        return quota_exhausted(action)
 
     return ask
 

@@ -14,7 +14,7 @@ from meshd.net.address import is_ip_literal
 from meshd.net.grpc.wire import Code
 from meshd.policy.lists.loader import ListReader, keep_list
 from meshd.policy.lists.mixer import reader_of
-from meshd.policy.mixer.abc import AdapterContext, AskAndWait, Instance, Refusal
+from meshd.policy.mixer.abc import AdapterContext, AskAndWait, Instance, Refusal, list_refusal
 from meshd.policy.mixer.language.values import EvaluationError, to_text
 from meshd.protocol.snapshot.mixer_rules import MixerAction
 
@@ -46,9 +46,6 @@ def make_provided_list(action: MixerAction, place: AdapterContext) -> AskAndWait
         text = to_text(instance.values["value"])
         if action.entry_type == "IP_ADDRESSES" and not is_ip_literal(text):
             return Refusal(Code.INVALID_ARGUMENT, f"{text} is not a valid IP address")
-        if bool(members.find(text)) is not action.refuses_listed:
-            return None
-        said = "blacklisted" if action.refuses_listed else "not whitelisted"
-        return Refusal(Code.PERMISSION_DENIED, f"{text} is {said}")
+        return list_refusal(action, text, listed=bool(members.find(text)))
 
     return ask

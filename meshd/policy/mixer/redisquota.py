@@ -17,10 +17,9 @@ from typing import Final
 
 from meshd.net.clients.redis import RedisClient, Script
 from meshd.net.clients.service import ServiceError
-from meshd.net.grpc.wire import Code
 from meshd.net.log_limit import LogLimit
 from meshd.policy.limits.leases.redis import open_redis
-from meshd.policy.mixer.abc import AdapterContext, AskAndWait, Instance, Refusal, limit_for
+from meshd.policy.mixer.abc import AdapterContext, AskAndWait, Instance, Refusal, limit_for, quota_exhausted
 from meshd.policy.mixer.language.values import to_text
 from meshd.protocol.snapshot.mixer_rules import MixerAction, MixerLimit
 
@@ -98,7 +97,7 @@ def make_redis_quota(action: MixerAction, place: AdapterContext) -> AskAndWait:
             return None
         if fits:
             return None
-        return Refusal(Code.RESOURCE_EXHAUSTED, f"Quota is exhausted for: {action.instance.partition('.')[0]}")
+        return quota_exhausted(action)
 
     return ask
 

@@ -21,6 +21,7 @@ from meshd.exchange import Exchange, Question
 from meshd.net.grpc.wire import CallFailed
 from meshd.net.http.headers import RequestHead
 from meshd.net.protobuf import field
+from meshd.policy.grpc import response_message
 from meshd.policy.mixer.attributes import FinishedRequestAttributes
 from meshd.policy.mixer.grpc import (
     CONFIG,
@@ -29,7 +30,6 @@ from meshd.policy.mixer.grpc import (
     SILENT,
     counters_of,
     make_adapter_request,
-    message_of,
 )
 from meshd.policy.mixer.language.compiler import Expression, compile_expression
 from meshd.policy.mixer.language.msgpack import pack
@@ -38,8 +38,6 @@ from meshd.policy.mixer.language.values import VOCABULARY, ValueType, as_json
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.mixer_reports import MixerRecord, MixerTold
 from meshd.telemetry.observers import ObserverContext
-
-# Sends reports to external adapters in batches.
 
 SECONDS: Final = 1.0
 MIB: Final = 1024 * 1024
@@ -150,7 +148,7 @@ def make_batches(told: MixerTold, rule: str, context: ObserverContext) -> Callab
         asked = b"".join(field(INSTANCE, each) for each in instances)
         number = field(DEDUPLICATION, b"%d" % next(numbers))
         try:
-            message_of(await exchange.ask(make_adapter_request(remote, asked + config + number)))
+            response_message(await exchange.ask(make_adapter_request(remote, asked + config + number)))
         except CallFailed as error:
             return str(error)
         return ""

@@ -17,7 +17,8 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
-from meshd.policy.chain import FilterContext, build_connection_filters, build_filters
+from meshd.policy.chain import build_connection_filters, build_filters
+from meshd.policy.context import FilterContext
 from meshd.protocol.snapshot.decoder import decode
 from meshd.protocol.snapshot.encoder import encode
 from meshd.proxy.http.router import Router

@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from meshd.net.clients.redis import RedisClient
 
 
-# Exchanges reports and leases with a pool in the background.
-
 log = logging.getLogger(__name__)
 
 SECONDS: Final = 1.0
@@ -44,7 +42,7 @@ LAST_PAUSE: Final = 5 * SECONDS
 """The maximum pause after failed requests. It doubles with each failure up to this value."""
 
 StartInBackground = Callable[[Callable[[], Awaitable[None]]], None]
-"""The method ``ControlPlaneRequest.beside``."""
+"""The method ``Exchange.beside``."""
 
 
 class LeaseClient:
@@ -243,7 +241,6 @@ class SharedCounter:
         self._share: HeldLease | None = None
 
     def left(self, key: bytes, exchange: Exchange) -> float:
-        """See ``LimitCounter``."""
         courier, now = self._courier, exchange.started
         share = self._share = courier.shares.touch(key.decode("latin-1"), now, 0)
         # If clients send more new values than the pool can answer in time, some shares have no response yet.
@@ -253,8 +250,7 @@ class SharedCounter:
         courier.provide(share, now, exchange.beside)
         return courier.shares.alone(share, now) if alone else 1.0 - max(1e-3, share.seconds_left(now)) * self._rate
 
-    def take(self, key: bytes, exchange: Exchange) -> None:  # noqa: ARG002 - a room's
-        """See ``LimitCounter``."""
+    def take(self, key: bytes, exchange: Exchange) -> None:  # noqa: ARG002 - required by LimitCounter
         assert self._share is not None
         if self._courier.is_alone():
             self._share.room -= 1.0
@@ -262,7 +258,6 @@ class SharedCounter:
             self._courier.take(self._share, exchange.started, exchange.beside)
 
     def wait(self, left: float) -> float:
-        """See ``LimitCounter``."""
         return max(0.0, 1.0 - left) / self._rate
 
     async def know(self, key: bytes, exchange: Exchange) -> None:

@@ -32,10 +32,6 @@ import attrs
 from meshd.errors import MeshdError
 from meshd.protocol.snapshot.limits import MOST_ASKS, Allowance, Ask, Lease
 
-# The interface of pools, which count for all proxies and give them leases.
-
-__all__ = ["MOST_ASKS", "LeaseStore", "LeaseStoreError", "NoLeaseStore"]
-
 
 class LeaseStoreError(MeshdError):
     """The pool cannot respond now. The caller tries again later."""
@@ -61,10 +57,9 @@ class LeaseStore(Protocol):
 
 
 class NoLeaseStore:
-    """The ``Pool`` of a proxy without one."""
+    """The ``LeaseStore`` of a proxy without one."""
 
-    async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:  # noqa: ARG002 - a pool's
-        """See ``Pool``."""
+    async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:  # noqa: ARG002 - required by LeaseStore
         raise LeaseStoreError("this proxy has no control plane that counts for all proxies")
 
 

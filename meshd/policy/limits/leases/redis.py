@@ -25,8 +25,6 @@ from meshd.policy.limits.leases.ledger import LeaseStoreError
 from meshd.protocol.messages.quota import period_at
 from meshd.protocol.snapshot.limits import Allowance, Ask, Lease
 
-# The Redis clients for the policies of a proxy. Policies with the same server share one connection.
-
 
 def open_redis(url: str, context: FilterContext) -> RedisClient | None:
     """Find the client of the previous configuration, or create one; None if calls are not possible, as in explanations.
@@ -148,7 +146,7 @@ return {granted, free, math.ceil(lasts), math.ceil(wait), math.floor(part * 1000
 
 
 class RedisLeaseStore:
-    """Implements ``Pool`` in Redis."""
+    """Implements ``LeaseStore`` in Redis."""
 
     def __init__(
         self,
@@ -172,7 +170,6 @@ class RedisLeaseStore:
         self._ahead: float | None = None
 
     async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:
-        """See ``Pool``."""
         self._client.keep(self._start)
         try:
             begun, end = await self._period(allowance) if allowance.period else (0, 0)

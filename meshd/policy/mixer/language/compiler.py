@@ -22,8 +22,6 @@ from meshd.policy.mixer.language.parser import Attribute, Call, Constant, Expres
 from meshd.policy.mixer.language.values import EvaluationError, ValueType, read_ip, read_timestamp
 from meshd.protocol.snapshot.regex import search
 
-# The functions of Mixer expressions and their types.
-
 _STRING, _BOOL = ValueType.STRING, ValueType.BOOL
 _TEXTS = frozenset({_STRING, ValueType.DNS_NAME, ValueType.EMAIL_ADDRESS, ValueType.URI})
 _NUMBERS = frozenset({ValueType.INT64, ValueType.DOUBLE})
@@ -110,7 +108,7 @@ SAME: Final[Mapping[ValueType, Callable[[Any, Any], bool]]] = {
 """Comparisons for types in which two different texts can mean the same value."""
 
 
-# The compiler that checks the types of a Mixer expression and turns it into a Python function.
+# The compiler.
 
 Attributes = Mapping[str, Any]
 """The attributes of a request by their names, as values of their types."""

@@ -31,8 +31,6 @@ from meshd.net.protobuf import (
 from meshd.policy.mixer.language.values import EvaluationError, ValueType
 from meshd.protocol.snapshot.mixer_reports import MixerOutput, MixerPart
 
-# An encoder for protocol buffer messages to external programs.
-
 EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 NANOSECONDS: Final = 1_000_000_000
 

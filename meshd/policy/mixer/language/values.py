@@ -22,8 +22,6 @@ from urllib.parse import SplitResult, urlsplit
 from meshd.durations import format_duration, parse_duration
 from meshd.errors import MeshdError
 
-# The types of Mixer's values and their conversion from and to JSON.
-
 
 class ValueType(StrEnum):
     """Source: ``policy/v1beta1/value_type.proto``."""

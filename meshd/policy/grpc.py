@@ -1,0 +1,28 @@
+"""Unary gRPC calls of filters to services of the mesh. Pure."""
+
+from __future__ import annotations
+
+from meshd.exchange import Answer, Question
+from meshd.net.grpc.wire import CallFailed, Code, frame, only_message, raise_for_grpc_status
+from meshd.net.http.headers import Headers, RequestHead
+
+
+def grpc_request(cluster: str, host: str, method: str, message: bytes, timeout: float) -> Question:
+    """The request that calls a method with one message."""
+    body = frame(message)
+    headers = Headers.of(((b"content-type", b"application/grpc"), (b"te", b"trailers")))
+    # The version makes the proxy use HTTP/2 for a port without a declared protocol.
+    head = RequestHead(b"POST", method.encode(), host.encode(), headers, length=len(body), version="HTTP/2")
+    return Question(cluster, head, body, timeout, grpc=True)
+
+
+def response_message(answer: Answer) -> bytes:
+    """The message in a gRPC response.
+
+    Raises:
+        CallFailed: there is none.
+    """
+    if answer.head is None:
+        raise CallFailed(Code.UNAVAILABLE, answer.failure)
+    raise_for_grpc_status(answer.head.status, answer.trailers, answer.head.headers)
+    return only_message(answer.body)
