@@ -104,7 +104,7 @@ class _Turns:
         if self._since:
             self.costs.append((now - self._since) / self._requests)
             self._at = (self._at + 1) % self._many
-        engine._in_force.adopt(self.lives[self._at])
+        engine._active.adopt(self.lives[self._at])
         self._requests, self._since = 0, time.process_time()
 
 
@@ -123,7 +123,7 @@ def main() -> None:
 
     Engine.commit = remember
     # All are still in use.
-    Engine._let_go = lambda _engine, _kept: None
+    Engine._release_state = lambda _engine, _kept: None
     Recorder.reader = record
     sys.argv[:] = ["meshd", *sys.argv[3:]]
     try:

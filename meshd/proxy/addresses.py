@@ -1,4 +1,4 @@
-"""The local addresses of the proxy: those that its listeners bind, and those of its own connections, which it must not capture.
+"""The addresses that the listeners of the proxy bind, and those of its own connections.
 
 A snapshot contains the ports of the mesh (15006, or port 80 of a gateway server). The options of the process choose
 the address on this machine: ``--inbound``, ``--outbound``, ``--bind SERVICE:PORT=ADDR``, ``--port 80=:8080``.
@@ -19,8 +19,6 @@ from meshd.errors import ConfigError
 from meshd.net import abc as net
 from meshd.net.address import Address, is_everywhere
 from meshd.protocol.snapshot.listener import Listener
-
-# The addresses to which a process binds the listeners of its snapshot.
 
 
 @attrs.frozen
@@ -81,8 +79,8 @@ class Bindings:
             if binding is None:
                 continue
             host, port = binding.address.host, binding.address.port
-            place = Address("" if is_everywhere(host) else host, port)
-            other = taken.setdefault(place, listener.name) if port else listener.name
+            address_key = Address("" if is_everywhere(host) else host, port)
+            other = taken.setdefault(address_key, listener.name) if port else listener.name
             if other != listener.name:
                 raise ConfigError(
                     f"listener {other} uses {binding.address} too: give one of them another address",
@@ -92,67 +90,59 @@ class Bindings:
         return found
 
 
-# Recognises connections of the proxy itself when the kernel captures them.
-
-SECONDS = 1.0
 REMEMBERED = 1024
-REMEMBERED_FOR = 5 * SECONDS
+REMEMBERED_FOR = 5.0
 """Seconds. A connection of the proxy that is captured arrives immediately."""
 
 
 class OwnConnections:
-    """The most recent connections of this proxy.
+    """The most recent connections of this proxy, to recognise them when the kernel captures them.
 
     Both addresses are compared, because the kernel may use one local port for several destinations.
     """
 
     def __init__(self) -> None:
         # The whole mutable state: both addresses with the time, oldest first, and how often each pair is in the list.
-        self._made: deque[tuple[float, Address, Address]] = deque()
-        self._known: dict[tuple[Address, Address], int] = {}
+        self._recent: deque[tuple[float, Address, Address]] = deque()
+        self._counts: dict[tuple[Address, Address], int] = {}
 
     def note(self, local: Address, remote: Address, now: float) -> None:
         """The proxy made a connection (``now`` is the time of trio's clock)."""
         self._forget(now)
-        self._made.append((now, local, remote))
-        self._known[local, remote] = self._known.get((local, remote), 0) + 1
+        self._recent.append((now, local, remote))
+        self._counts[local, remote] = self._counts.get((local, remote), 0) + 1
 
-    def made(self, local: Address, remote: Address, now: float) -> bool:
+    def contains(self, local: Address, remote: Address, now: float) -> bool:
         """Whether the proxy made this connection a moment ago."""
         self._forget(now)
-        return (local, remote) in self._known
+        return (local, remote) in self._counts
 
     def _forget(self, now: float) -> None:
-        made = self._made
-        while made and (len(made) >= REMEMBERED or made[0][0] < now - REMEMBERED_FOR):
-            _, local, remote = made.popleft()
-            left = self._known[local, remote] - 1
+        recent = self._recent
+        while recent and (len(recent) >= REMEMBERED or recent[0][0] < now - REMEMBERED_FOR):
+            _, local, remote = recent.popleft()
+            left = self._counts[local, remote] - 1
             if left:
-                self._known[local, remote] = left
+                self._counts[local, remote] = left
             else:
-                del self._known[local, remote]
-
-
-# The network of a proxy: it notes new connections, and uses listeners that are already bound.
+                del self._counts[local, remote]
 
 
 @attrs.define(eq=False)
 class ReservedNetwork:
-    """A network that uses listeners which are already bound (``Network``)."""
+    """A ``Network`` that records new connections, and uses listeners that are already bound."""
 
     network: net.Network
     reserved: dict[Address, net.Listener]
     own_connections: OwnConnections
-    """Called for every new outgoing connection."""
+    """Records every new outgoing connection."""
 
     async def connect(self, address: Address, *, source: str = "") -> net.Connection:
-        """See ``Network``."""
         connection = await self.network.connect(address, source=source)
         self.own_connections.note(connection.local, address, trio.current_time())
         return connection
 
     def listen(self, address: Address, *, backlog: int = 1024) -> net.Listener:
-        """See ``Network``."""
         found = self.reserved.pop(address, None) or self.network.listen(address, backlog=backlog)
         if is_everywhere(address.host):
             # This port was reserved on loopback. Nothing would accept connections there any more.

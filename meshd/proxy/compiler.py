@@ -1,38 +1,25 @@
-"""Compiles a snapshot into the listeners, filter chains and routes that the proxy runs.
+"""Compiles a snapshot into the listeners, filter chains and routes that the proxy runs (``config.py``).
 
-``compile_chain`` returns ``Next``, which calls the first filter. Neighbouring ``HeadFilter``s share one loop; each
-``Filter`` adds one ``await``. Requests pass the filters from first to last, and responses from last to first. A
-response that a filter makes itself passes this filter and those before it, like Envoy's local replies.
-
-A chain with filters that wait runs in a cancel scope, because such a wait may have to be ended. Other chains need
-none.
-
-All work that does not depend on a request is done here, when a snapshot is applied: chains of filters, routers, and
-the plan of every route.
+All work that does not depend on a request is done here, when a snapshot is applied.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, cast
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from typing import TYPE_CHECKING
 
 import attrs
-import trio
 
 from meshd.errors import ConfigError
 from meshd.exchange import (
     Answer,
     ConnectionInfo,
     Exchange,
-    Filter,
     ForConnections,
-    HeadFilter,
     Named,
     Next,
     Question,
-    Reply,
     Response,
-    waits,
 )
 from meshd.filter_state import FilterStateClaim, FilterStateStore
 from meshd.net.http.validation import normalizer
@@ -51,6 +38,7 @@ from meshd.proxy.config import (
 )
 from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.downstream.http import enter_route
+from meshd.proxy.http.chain import compile_chain
 from meshd.proxy.http.forwarder import forward
 from meshd.proxy.http.headers import RequestIds
 from meshd.proxy.http.replies import local_response
@@ -69,145 +57,36 @@ if TYPE_CHECKING:
     from meshd.protocol.snapshot.filters import FilterSpec
 
 
-# Compiles a list of filters into one function. Only filters that wait cost an ``await``.
-
-
-def compile_chain(filters: Sequence[Named], last: Next) -> Next:
-    """One function that runs ``filters`` in order around ``last``."""
-    chain = last
-    heads: list[Named] = []
-    for each in reversed(filters):
-        if waits(each.item):
-            chain = _waiting(each.name, cast("Filter", each.item), _deciding(heads, chain))
-            heads = []
-        else:
-            heads.insert(0, each)
-    chain = _deciding(heads, chain)
-    return _scoped(chain) if any(waits(each.item) for each in filters) else chain
-
-
-def _deciding(heads: Sequence[Named], after: Next) -> Next:
-    """Run neighbouring head filters before the rest of the chain."""
-    rest = list(heads)
-    while rest and getattr(rest[-1].item, "decides_only", False):
-        # These filters do not change responses, so this function need not wait for the response.
-        after = _refusing(rest.pop(), after)
-    if not rest:
-        return after
-    filters = tuple((each.name, cast("HeadFilter", each.item)) for each in rest)
-    if len(filters) == 1:
-        return _deciding_one(*filters[0], after)
-    backwards = tuple(item for _, item in reversed(filters))
-
-    async def decide(exchange: Exchange) -> Response:
-        for at, (name, item) in enumerate(filters):
-            reply = item.request(exchange)
-            if reply is not None:
-                response = _local_response(exchange, name, reply)
-                for _, passed in reversed(filters[: at + 1]):
-                    passed.response(exchange, response.head)
-                return response
-        response = await after(exchange)
-        for item in backwards:
-            item.response(exchange, response.head)
-        return response
-
-    return decide
-
-
-def _local_response(exchange: Exchange, name: str, reply: Reply) -> Response:
-    """The response of a filter. It has the headers that the route adds to all its responses, as in Envoy."""
-    exchange.answered_by = name
-    response = local_response(exchange, reply)
-    if isinstance(exchange, ProxyExchange) and exchange.entry is not None:
-        exchange.entry.edit_refusal(exchange, response.head, exchange.live.rng)
-    return response
-
-
-def _deciding_one(name: str, item: HeadFilter, after: Next) -> Next:
-    ask, amend = item.request, item.response
-
-    async def decide(exchange: Exchange) -> Response:
-        reply = ask(exchange)
-        response = await after(exchange) if reply is None else _local_response(exchange, name, reply)
-        amend(exchange, response.head)
-        return response
-
-    return decide
-
-
-def _refusing(each: Named, after: Next) -> Next:
-    name, ask = each.name, cast("HeadFilter", each.item).request
-
-    def decide(exchange: Exchange) -> Awaitable[Response]:
-        reply = ask(exchange)
-        return after(exchange) if reply is None else _refuse(exchange, name, reply)
-
-    return decide
-
-
-async def _refuse(exchange: Exchange, name: str, reply: Reply) -> Response:
-    return _local_response(exchange, name, reply)
-
-
-def _waiting(name: str, item: Filter, after: Next) -> Next:
-    async def wait(exchange: Exchange) -> Response:
-        found = await item(exchange, after)
-        return _local_response(exchange, name, found) if isinstance(found, Reply) else found
-
-    return wait
-
-
-def _scoped(chain: Next) -> Next:
-    async def scoped(exchange: Exchange) -> Response:
-        assert isinstance(exchange, ProxyExchange)
-        outer = exchange.scope
-        with trio.CancelScope() as scope:
-            exchange.scope = scope
-            if exchange.failure is not None:
-                scope.cancel()
-            try:
-                return await chain(exchange)
-            finally:
-                exchange.scope = outer
-        assert exchange.failure is not None
-        raise exchange.failure
-
-    return scoped
-
-
-# Compiles a snapshot into the values that requests and connections use (``proxy/config.py``).
-
 _BLOCK_ALL = "block_all"
 """The virtual host for unknown hosts if ``outboundTrafficPolicy`` is ``REGISTRY_ONLY``."""
 _HTTP_PROTOCOLS = frozenset(("http/1.0", "http/1.1", "h2c"))
 """The protocols that can be detected in plaintext."""
 
 
-def compile_live(
+def compile_config(
     snapshot: Snapshot,
     world: ProxyDependencies,
     request_ids: RequestIds,
-    keeper: FilterStateStore,
-    before: CompiledSnapshot | None = None,
+    store: FilterStateStore,
+    previous: CompiledSnapshot | None = None,
 ) -> CompiledSnapshot:
-    """Compile a snapshot. Routes that are equal in the version ``before`` are reused.
+    """Compile a snapshot. Routes that are equal in the version ``previous`` are reused.
 
     Args:
         snapshot: The snapshot to compile.
         world: The environment of the data plane.
         request_ids: Generates request ids.
-        keeper: Holds the state of filters. When the result is no longer used, its ``kept`` must be released.
-        before: The version that runs now.
+        store: Holds the state of filters. When the result is no longer used, its ``claim`` must be released.
+        previous: The version that runs now.
 
     Raises:
         ConfigError: the proxy cannot run the snapshot; the error names the part.
     """
-    kept = keeper.claim()
+    claim = store.claim()
     try:
-        return _compile(snapshot, world, request_ids, kept, before)
+        return _compile(snapshot, world, request_ids, claim, previous)
     except BaseException:
-        kept.release()
+        claim.release()
         raise
 
 
@@ -215,12 +94,12 @@ def _compile(
     snapshot: Snapshot,
     world: ProxyDependencies,
     request_ids: RequestIds,
-    kept: FilterStateClaim,
-    before: CompiledSnapshot | None,
+    claim: FilterStateClaim,
+    previous: CompiledSnapshot | None,
 ) -> CompiledSnapshot:
     context = FilterContext(
         world.rng,
-        kept,
+        claim,
         world.registry,
         world.others,
         world.wall_clock,
@@ -229,7 +108,7 @@ def _compile(
         world.pool,
         world.memory.used,
     )
-    router = Router.compile(snapshot.route_tables, before.router if before is not None else None)
+    router = Router.compile(snapshot.route_tables, previous.router if previous is not None else None)
     _plan_routes(router, context)
     listeners: dict[str, CompiledListener] = {}
     for listener in snapshot.listeners:
@@ -250,22 +129,22 @@ def _compile(
         resolver=world.resolver,
         request_ids=request_ids,
         node_metadata=peers.encode(telemetry.node),
-        observers=_compile_observers(snapshot, router, kept, world, counters.bugs.inc),
+        observers=_compile_observers(snapshot, router, claim, world, counters.bugs.inc),
         tcp_metrics=TcpMetrics(world.registry, telemetry, snapshot.clusters, snapshot.endpoints),
         message_metrics=MessageMetrics(world.registry, telemetry, snapshot.clusters),
         date=DateLine(world.wall_clock),
-        introduces=any(cluster.proxy_protocol for cluster in snapshot.clusters),
+        sends_proxy_protocol=any(cluster.proxy_protocol for cluster in snapshot.clusters),
         slow_bodies=lambda listener: counters.slow_bodies.labels(listener).inc(),
-        kept=kept,
+        kept=claim,
         hold_body=hold_body,
-        ask=_ask,
+        ask=_send_callout,
     )
 
 
 def _compile_observers(
     snapshot: Snapshot,
     router: Router,
-    kept: FilterStateClaim,
+    claim: FilterStateClaim,
     world: ProxyDependencies,
     on_bug: Callable[[], None],
 ) -> Observers:
@@ -275,22 +154,22 @@ def _compile_observers(
         world.registry,
         world.log_writer,
         world.wall_clock,
-        kept,
+        claim,
         world.recorder.reader(snapshot.version),
         world.backlog,
     )
-    observers = (*OBSERVERS, *_of_routes(router), *_of_mixer(snapshot), *world.observers)
+    observers = (*OBSERVERS, *_route_observers(router), *_mixer_observers(snapshot), *world.observers)
     return compile_observers(observers, context, on_bug)
 
 
-def _ask(live: CompiledSnapshot, connection: ConnectionInfo, question: Question) -> Awaitable[Answer]:
+def _send_callout(live: CompiledSnapshot, connection: ConnectionInfo, question: Question) -> Awaitable[Answer]:
     # Few proxies send such requests.
     from meshd.proxy.http.subrequests import send_callout_request
 
     return send_callout_request(live, connection, question)
 
 
-def _of_routes(router: Router) -> Iterator[Observer]:
+def _route_observers(router: Router) -> Iterator[Observer]:
     """Metrics of single routes, for routes that configure them."""
     if any(entry.route.stat_prefix for entry in router.entries()):
         # Very few proxies need this module.
@@ -299,7 +178,7 @@ def _of_routes(router: Router) -> Iterator[Observer]:
         yield Observer("route-statistics", count_routes, connections=False)
 
 
-def _of_mixer(snapshot: Snapshot) -> Iterator[Observer]:
+def _mixer_observers(snapshot: Snapshot) -> Iterator[Observer]:
     """The observer for the rules of Istio 1.4 (Mixer)."""
     if snapshot.telemetry.mixer is not None:
         # Few proxies have such rules.
@@ -329,7 +208,7 @@ def _compile_listener(
     listener: Listener, router: Router, context: FilterContext, world: ProxyDependencies
 ) -> CompiledListener:
     chains: dict[str, CompiledFilterChain] = {}
-    chosen: dict[int, CompiledFilterChain] = {}
+    chains_by_id: dict[int, CompiledFilterChain] = {}
     for chain in listener.every_chain:
         where = f"listener {listener.name}, filter chain {chain.name}"
         if (chain.http is None) == (chain.tcp is None):
@@ -346,13 +225,13 @@ def _compile_listener(
             except ConfigError as error:
                 raise ConfigError(error.message, origin=where, path=error.path, code=error.code) from error
         filters = _connection_filters(chain.filters, context)
-        chosen[id(chain)] = CompiledFilterChain(chain, filters, manager, chain.tcp)
-        chains.setdefault(chain.kind, chosen[id(chain)])
+        chains_by_id[id(chain)] = CompiledFilterChain(chain, filters, manager, chain.tcp)
+        chains.setdefault(chain.kind, chains_by_id[id(chain)])
     decides = needs_inspection(listener, listener.default_destination_port or listener.port)
     return CompiledListener(
         listener,
         chains,
-        chosen,
+        chains_by_id,
         inspects=decides or any(chain.tls is not None for chain in listener.every_chain),
         inspects_http=any(_HTTP_PROTOCOLS.intersection(chain.match.application_protocols) for chain in listener.chains),
         server_first=server_first_ports(listener),
@@ -442,10 +321,10 @@ def _plan_routes(router: Router, context: FilterContext) -> None:
 def _plan(entry: RouteEntry, route: Route, context: FilterContext) -> RoutePlan:
     mark = context.kept.mark()
     filters = _filters(route.filters, context)
-    kept = context.kept.since(mark)
+    claim = context.kept.since(mark)
     action = entry.forward
     if action is None:
-        return RoutePlan(compile_chain(filters, _direct_response), kept=kept)
+        return RoutePlan(compile_chain(filters, _direct_response), kept=claim)
     retry = RetryPlan.of(action.retry) if action.retry is not None and action.retry.attempts > 0 else None
     if retry is None and action.retry is not None and action.retry.per_try_timeout:
         retry = RetryPlan.of(action.retry)
@@ -464,5 +343,5 @@ def _plan(entry: RouteEntry, route: Route, context: FilterContext) -> RoutePlan:
         timeout=action.timeout,
         retry=retry,
         missing_cluster_status=action.missing_cluster_status,
-        kept=kept,
+        kept=claim,
     )

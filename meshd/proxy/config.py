@@ -1,9 +1,7 @@
-"""The compiled configuration that requests and connections use: listeners, filter chains, routes, and the date header of responses.
+"""The compiled configuration that requests and connections use: listeners, filter chains and routes.
 
-``proxy/compiler.py`` creates a ``CompiledSnapshot``. It does not change after the engine has committed it;
-requests that began with it also end with it. Its values do not depend on exchanges.
-
-Source of the date header: RFC 9110 section 6.6.1 requires it from servers and from proxies; Envoy adds it too.
+``compiler.py`` creates a ``CompiledSnapshot``. It does not change after the engine has committed it; requests that
+began with it also end with it. Its values do not depend on exchanges.
 """
 
 from __future__ import annotations
@@ -39,14 +37,15 @@ if TYPE_CHECKING:
     from meshd.proxy.capture.records import NameTable
 
 
-# The ``date`` header for responses that have none. Pure, except for the clock that it is given.
-
 _DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 _MONTHS = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 
 
 class DateLine:
-    """Renders the time once a second. Created with each configuration."""
+    """The ``date`` header for responses that have none, rendered once a second.
+
+    RFC 9110 section 6.6.1 requires it from servers and from proxies; Envoy adds it too.
+    """
 
     __slots__ = ("_line", "_second", "_wall_clock")
 
@@ -71,8 +70,6 @@ def http_date(second: int) -> bytes:
     day, month = _DAYS[moment.weekday()], _MONTHS[moment.month - 1]
     return f"{day}, {moment.day:02} {month} {moment.year:04} {moment:%H:%M:%S} GMT".encode()
 
-
-# A compiled snapshot: the values that requests and connections use. It is replaced as a whole.
 
 _REMEMBERED = 1024
 """Maximum number of remembered destinations that were searched among the services of the mesh."""
@@ -110,7 +107,7 @@ class CompiledListener:
     listener: Listener
     chains: Mapping[str, CompiledFilterChain]
     """The chains by ``FilterChain.kind``, for connections that last longer than a configuration."""
-    chosen: Mapping[int, CompiledFilterChain]
+    chains_by_id: Mapping[int, CompiledFilterChain]
     """The chains by the identity of the snapshot's chain, because the chains of a port may share a name (as in Istio)."""
     inspects: bool
     """Whether the first bytes matter: they select the filter chain, or contain the server name of a TLS client."""
@@ -119,7 +116,7 @@ class CompiledListener:
     explicit: bool
     """Whether this is the listener of an explicit proxy, where clients may name the destination (CONNECT)."""
     server_first: frozenset[int] = frozenset()
-    """See ``server_first_ports``."""
+    """The ports at which the server may send first."""
 
     def inspects_at(self, port: int) -> bool:
         """``inspects`` for connections that were captured on their way to this port. Servers there may send first."""
@@ -151,25 +148,25 @@ class CompiledSnapshot:
     tcp_metrics: TcpMetrics
     message_metrics: MessageMetrics
     date: DateLine
-    introduces: bool
+    sends_proxy_protocol: bool
     """Whether some clusters receive the address of the client (PROXY protocol)."""
     slow_bodies: Callable[[str], None]
     """Count a request body that arrived too slowly, by listener."""
     kept: FilterStateClaim
     """The state of filters and observers that later versions keep."""
     hold_body: Callable[[Exchange, int, bool], Awaitable[bytes | None]]
-    """See ``ControlPlaneRequest``."""
+    """Implements ``Exchange.hold_body``."""
     ask: Callable[[CompiledSnapshot, ConnectionInfo, Question], Awaitable[Answer]]
-    """See ``ControlPlaneRequest.ask``. It also works for TCP connections."""
+    """Implements ``Exchange.ask``, also for TCP connections."""
     now: Callable[[], float] = trio.current_time
     """The time on trio's clock. The engine sets the method of the clock itself, which saves three calls."""
     upstreams: dict[str, Upstream] = attrs.Factory(dict)
     beside: Callable[[Callable[[], Awaitable[None]]], None] = lambda _work: None
-    """See ``ControlPlaneRequest``. Set by the engine."""
+    """Implements ``Exchange.beside``. Set by the engine."""
     own: frozenset[Address] = frozenset()
     """The addresses on which this proxy listens."""
     _names: NameTable | None = None
-    _not_there: dict[Address, str] = attrs.Factory(dict)
+    _wrong_port_reasons: dict[Address, str] = attrs.Factory(dict)
 
     def listener_for(self, destination: Address) -> CompiledListener | None:
         """The listener for a captured outbound connection."""
@@ -187,36 +184,36 @@ class CompiledSnapshot:
             self._names = table_of(self.snapshot, self.snapshot.telemetry.node.namespace)
         return self._names
 
-    def why_not_there(self, wanted: Address) -> str:
+    def wrong_port_reason(self, wanted: Address) -> str:
         """Why a request must not be forwarded by DNS: its host is a service of the mesh without routes at this port."""
-        why = self._not_there.get(wanted)
+        why = self._wrong_port_reasons.get(wanted)
         if why is None:
-            if len(self._not_there) >= _REMEMBERED:
-                self._not_there.clear()
+            if len(self._wrong_port_reasons) >= _REMEMBERED:
+                self._wrong_port_reasons.clear()
             # Loaded here because only requests to unknown hosts need it.
             from meshd.proxy.capture.records import unreachable_port_reason
 
             namespace = self.snapshot.telemetry.node.namespace
             why = unreachable_port_reason(self.snapshot.clusters, wanted.host, wanted.port, namespace)
-            self._not_there[wanted] = why
+            self._wrong_port_reasons[wanted] = why
         return why
 
-    def why_nowhere(self, address: Address, *, dialled: bool = True) -> str:
+    def virtual_address_reason(self, address: Address, *, final: bool = True) -> str:
         """Why the proxy must not connect to an address: it is the virtual address of a service.
 
-        See ``unreachable_address_reason``.
+        ``final`` is passed on to ``unreachable_address_reason``.
         """
         if not address.host.startswith(VIRTUAL):
             return ""
         from meshd.proxy.capture.records import unreachable_address_reason
 
-        return unreachable_address_reason(self.snapshot.clusters, self.names().virtual, address, dialled=dialled)
+        return unreachable_address_reason(self.snapshot.clusters, self.names().virtual, address, final=final)
 
     def is_own(self, address: Address) -> bool:
         """Whether a connection to this address would return to this proxy."""
-        for mine in self.own:
-            if mine.port == address.port and (mine.host in ("", "0.0.0.0", "::", address.host)):  # noqa: S104
-                return mine.host == address.host or address.host.startswith("127.") or address.host == "::1"
+        for listening in self.own:
+            if listening.port == address.port and (listening.host in ("", "0.0.0.0", "::", address.host)):  # noqa: S104
+                return listening.host == address.host or address.host.startswith("127.") or address.host == "::1"
         return False
 
 

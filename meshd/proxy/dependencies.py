@@ -37,7 +37,7 @@ def ignore_problem(_resource: str, _part: str, _problem: str) -> None:
 
 @attrs.frozen(eq=False)
 class ProxyDependencies:
-    """Created by ``modes`` or by a test. It stays the same as long as the engine exists."""
+    """Created by ``app`` or by a test. It stays the same as long as the engine exists."""
 
     network: Network
     resolver: Resolver

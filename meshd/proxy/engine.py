@@ -1,9 +1,4 @@
-"""The data plane of one process: runs a snapshot, replaces it without interrupting requests, and refuses requests when memory is short.
-
-A timer reads the memory use, more often when it is high; requests have no additional cost.
-``proxy/downstream/context.py`` describes how requests are refused. The proxy accepts
-requests again when the memory is 10 % below the limit, or when no connection is open, because then no connection can
-be the cause.
+"""The data plane of one process: runs a snapshot, and replaces it without interrupting requests.
 
 ``prepare`` compiles the snapshot and binds addresses. It may fail, and then nothing that runs has changed. ``commit``
 switches in one function that does not wait. Equal parts of both snapshots are kept: a listener with the same address
@@ -17,7 +12,7 @@ configuration.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 
 import attrs
@@ -26,105 +21,25 @@ import trio
 from meshd.errors import ConfigError
 from meshd.filter_state import FilterStateClaim, FilterStateStore
 from meshd.net.address import Address
-from meshd.net.timers import Timer, Timers
 from meshd.protocol.snapshot.cluster import Endpoint
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.proxy.compiler import compile_live
+from meshd.proxy.compiler import compile_config
 from meshd.proxy.config import CompiledSnapshot, with_shared_tcp_ports
 from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.downstream.context import ActiveConfiguration, DownstreamContext
 from meshd.proxy.downstream.listeners import Acceptor, Acceptors, Sockets
 from meshd.proxy.http.headers import RequestIds
-from meshd.proxy.limits import ConnectionLimits, EngineStatistics, Memory, Readiness
+from meshd.proxy.limits import ConnectionLimits, EngineStatistics, Readiness
 from meshd.proxy.metrics import ProxyCounters
+from meshd.proxy.overload import Overload
 from meshd.proxy.tls.abc import CertificateCheck
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.clusters import Upstreams, endpoints_of
 
-# Decides when the proxy has not enough memory and refuses requests, and when it accepts them again.
-
 _log = logging.getLogger(__name__)
 
-SECONDS = 1.0
-LOOK_SELDOM = 1 * SECONDS
-LOOK_OFTEN = 0.1 * SECONDS
-QUIET = 10 * SECONDS
-"""Minimum seconds between two log messages."""
-BUSY = 0.5
-"""Share of the limit above which the memory is read often."""
-RECOVERED = 0.9
-"""Share of the limit below which requests are accepted again."""
 
-
-class Overload:
-    """Monitors the memory of the process for an engine, which creates it and calls ``start``.
-
-    Args:
-        limit: Bytes; with 0 nothing is monitored.
-        memory: The source of the numbers.
-        timers: Runs the checks.
-        connections: Returns the number of open downstream connections.
-        changed: Called when ``active`` changes.
-    """
-
-    def __init__(
-        self, limit: int, memory: Memory, timers: Timers, connections: Callable[[], int], changed: Callable[[], None]
-    ) -> None:
-        self._limit = limit
-        self._memory = memory
-        self._timers = timers
-        self._connections = connections
-        self._changed = changed
-        # The whole mutable state.
-        self.active = False
-        """Whether requests are refused."""
-        self._timer: Timer | None = None
-        self._told = -QUIET
-        self._telling = True
-
-    def start(self) -> None:
-        """Start monitoring. Idempotent."""
-        if self._limit and self._timer is None:
-            self._timer = self._timers.after(LOOK_SELDOM, self._look)
-
-    def stop(self) -> None:
-        """Stop monitoring. Idempotent."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-
-    def _look(self) -> None:
-        used = self._memory.used()
-        if not self.active and used >= self._limit and self._connections():
-            self._memory.shrink()
-            used = self._memory.used()
-            if used >= self._limit:
-                self._turn(active=True, used=used)
-        elif self.active:
-            if used >= RECOVERED * self._limit:
-                self._memory.shrink()
-                used = self._memory.used()
-            if used < RECOVERED * self._limit or not self._connections():
-                self._turn(active=False, used=used)
-        often = self.active or used >= BUSY * self._limit
-        self._timer = self._timers.after(LOOK_OFTEN if often else LOOK_SELDOM, self._look)
-
-    def _turn(self, *, active: bool, used: int) -> None:
-        self.active = active
-        now = trio.current_time()
-        # Log both the start and the end of an overload, or neither, so that frequent changes do not fill the log.
-        if active:
-            self._telling = now - self._told >= QUIET
-        if self._telling:
-            self._told = now
-            said = "not enough memory: the proxy refuses requests" if active else "the proxy accepts requests again"
-            _log.warning(said, extra={"memory": used, "limit": self._limit, "connections": self._connections()})
-        self._changed()
-
-
-# The engine runs a snapshot, and switches to the next one without interrupting exchanges.
-
-LAST_WORDS = 1.0
+FLUSH_TIMEOUT = 1.0
 """Seconds for sending the data of the last exchanges to collectors. The access log has the same time
 (``app/proxy/program.py``)."""
 
@@ -140,7 +55,7 @@ class PreparedSnapshot:
 
 
 class Engine:
-    """The data plane. Created by ``modes``; ``run`` belongs in the nursery of the process."""
+    """The data plane. Created by ``app``; ``run`` belongs in the nursery of the process."""
 
     def __init__(self, world: ProxyDependencies) -> None:
         self.world = world
@@ -148,25 +63,25 @@ class Engine:
         counters.follow_pipes(world.pipes)
         self._request_ids = RequestIds(world.rng)
         # These parts contain the state. The engine itself only stores whether it drains.
-        self._in_force = ActiveConfiguration(counters)
+        self._active = ActiveConfiguration(counters)
         self._admission = ConnectionLimits(
             world.limits,
             world.others,
             refused=lambda listener, reason: counters.refused.labels(listener, reason).inc(),
-            ended=counters.made_room.inc,
+            ended=counters.evicted.inc,
         )
-        self._acceptors = Acceptors(DownstreamContext(world, counters, self._in_force, self._admission))
+        self._acceptors = Acceptors(DownstreamContext(world, counters, self._active, self._admission))
         self._upstreams = Upstreams(world)
         self._overload = Overload(
             world.limits.memory,
             world.memory,
             world.timers,
             self.open_connections,
-            lambda: self._in_force.refuse(active=self._overload.active),
+            lambda: self._active.refuse(active=self._overload.active),
         )
         self.certificate_check = CertificateCheck(world.tls)
         """Runs in ``run``. With another data plane, that one must run it."""
-        self._kept = FilterStateStore()
+        self._filter_state = FilterStateStore()
         """The state of filters."""
         self._draining = False
         self._ended = trio.Event()
@@ -182,7 +97,7 @@ class Engine:
         if self.world.limits.connect:
             snapshot = with_shared_tcp_ports(snapshot)
         endpoints = endpoints_of(snapshot)
-        live = compile_live(snapshot, self.world, self._request_ids, self._kept, self.live)
+        live = compile_config(snapshot, self.world, self._request_ids, self._filter_state, self.live)
         try:
             sockets = self._acceptors.prepare(snapshot.listeners)
         except ConfigError:
@@ -198,7 +113,7 @@ class Engine:
     def commit(self, prepared: PreparedSnapshot) -> None:
         """Switch to the prepared snapshot immediately. Removed parts drain in the background."""
         live = prepared.live
-        before = self.live
+        previous = self.live
         # Finished exchanges that are not logged yet would keep the old configuration in memory.
         self.world.backlog.catch_up()
         self._upstreams.adopt(live.snapshot, prepared.endpoints)
@@ -207,12 +122,12 @@ class Engine:
         live.upstreams = self._upstreams.present
         live.beside = self._upstreams.beside
         live.own = frozenset(self._acceptors.addresses.values())
-        self._in_force.adopt(live)
+        self._active.adopt(live)
         self._acceptors.settle()
         self.certificate_check.look_at(live.snapshot)
-        if before is not None and not before.kept.empty:
+        if previous is not None and not previous.kept.empty:
             # Running requests of the old configuration may still use the state of its filters.
-            self.world.timers.after(self.world.limits.drain_timeout, partial(self._let_go, before.kept))
+            self.world.timers.after(self.world.limits.drain_timeout, partial(self._release_state, previous.kept))
         _log.info(
             "configuration applied",
             extra={
@@ -222,7 +137,7 @@ class Engine:
             },
         )
 
-    def _let_go(self, kept: FilterStateClaim) -> None:
+    def _release_state(self, kept: FilterStateClaim) -> None:
         # Logging the last exchanges needs the configuration with which they began.
         self.world.backlog.catch_up()
         kept.release()
@@ -243,13 +158,13 @@ class Engine:
                 await self._acceptors.run(task_status)
                 self.world.backlog.catch_up()
                 # The last exchanges have ended, but collectors have not received their data yet.
-                with trio.move_on_after(LAST_WORDS):
-                    await self._kept.finish()
+                with trio.move_on_after(FLUSH_TIMEOUT):
+                    await self._filter_state.finish()
             finally:
                 self.world.backlog.catch_up()
                 self._overload.stop()
                 self._upstreams.stop()
-                self._kept.end()
+                self._filter_state.end()
                 self.world.pipes.close()
                 upstream_nursery.cancel_scope.cancel()
                 self._ended.set()
@@ -293,7 +208,7 @@ class Engine:
     @property
     def live(self) -> CompiledSnapshot | None:
         """The configuration that was committed last."""
-        return self._in_force.live
+        return self._active.live
 
     @property
     def ready(self) -> Readiness:

@@ -1,4 +1,4 @@
-"""The limits of the data plane, and the objects that apply them to client connections. Also the memory and the readiness of the process.
+"""The limits of the data plane, the objects that apply them to client connections, and the state of an engine.
 
 Settings of a cluster or a listener override these limits. The limits of heads, bodies and streams are in
 ``net/http/limits.py``.
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from meshd.net.http.handler import Drain
     from meshd.proxy.downstream.eviction import ConnectionCapacity
 
-# Limits and timeouts of the data plane.
 
 SECONDS = 1.0
 KIB = 1024
@@ -32,7 +31,7 @@ MIB = 1024 * KIB
 
 @attrs.frozen
 class ProxyLimits:
-    """The limits of the process. Each one is an option of the commands in ``modes``."""
+    """The limits of the process. Each one is an option of the commands that start a proxy."""
 
     connections: int = 20_000
     """Connections from clients, for the whole proxy. At this number, the proxy closes idle connections. If there are
@@ -119,9 +118,6 @@ class DnsLimits:
     """Maximum time until the next query on a TCP connection."""
 
 
-# Counts the connections of each client.
-
-
 class ConnectionsByClient:
     """The connections by source. The whole mutable state is the dictionary of sources that have connections."""
 
@@ -162,9 +158,6 @@ class ConnectionsByClient:
         return len(self._open)
 
 
-# The other processes of the same proxy, as far as an engine needs them.
-
-
 class OtherWorkers(Processes, Protocol):
     """The connections of other processes. Limits apply to the whole proxy, so each process adds these numbers."""
 
@@ -176,12 +169,8 @@ class OtherWorkers(Processes, Protocol):
 class NoOtherWorkers(OneProcess):
     """``OtherWorkers`` for a proxy with a single process."""
 
-    def connections(self, listener: str) -> int:  # noqa: ARG002 - at none
-        """See ``OtherWorkers``."""
+    def connections(self, listener: str) -> int:  # noqa: ARG002
         return 0
-
-
-# Limits of connections: for the whole proxy, for a listener, and for a client.
 
 
 class ConnectionAcceptor(Protocol):
@@ -213,40 +202,42 @@ class ConnectionLimits:
         # may be ended, and those that wait for room, since the first time that a limit was reached.
         self.open = 0
         self.sources = ConnectionsByClient(limits.connections_per_source)
-        self.entrances: Sequence[ConnectionAcceptor] = ()
-        self._room: ConnectionCapacity | None = None
+        self.acceptors: Sequence[ConnectionAcceptor] = ()
+        self._capacity: ConnectionCapacity | None = None
 
-    def full(self, entrance: ConnectionAcceptor) -> str:
+    def full(self, acceptor: ConnectionAcceptor) -> str:
         """The limit that a new connection would exceed, or ""."""
         limits, others = self._limits, self._others
-        if entrance.open + others.connections(entrance.name) >= limits.connections_per_listener:
+        if acceptor.open + others.connections(acceptor.name) >= limits.connections_per_listener:
             return "listener_limit"
         return "limit" if self.open + others.connections("") >= limits.connections else ""
 
-    async def make_room(self, entrance: ConnectionAcceptor) -> bool:
+    async def make_room(self, acceptor: ConnectionAcceptor) -> bool:
         """Wait for room for one more connection, see ``ConnectionCapacity``.
 
         Later connections wait in the kernel's queue during this time.
         """
         limits = self._limits
-        reason = self.full(entrance)
+        reason = self.full(acceptor)
         own = reason == "listener_limit"
-        entrances = (entrance,) if own else self.entrances
+        acceptors = (acceptor,) if own else self.acceptors
         most = limits.connections_per_listener if own else limits.connections
-        if self._room is None:
+        if self._capacity is None:
             from meshd.proxy.downstream.eviction import ConnectionCapacity
 
-            self._room = ConnectionCapacity(limits.connection_wait, self._ended)
-        made = await self._room.wait(lambda: self.full(entrance), most, [each.drain_signal for each in entrances])
-        if not made:
-            self._refused(entrance.name, reason)
-        return made
+            self._capacity = ConnectionCapacity(limits.connection_wait, self._ended)
+        has_room = await self._capacity.wait(
+            lambda: self.full(acceptor), most, [each.drain_signal for each in acceptors]
+        )
+        if not has_room:
+            self._refused(acceptor.name, reason)
+        return has_room
 
-    def enter(self, entrance: ConnectionAcceptor, client: str | None) -> str | None:
+    def enter(self, acceptor: ConnectionAcceptor, client: str | None) -> str | None:
         """Count a new connection, unless its client has too many.
 
         Args:
-            entrance: The acceptor of the connection.
+            acceptor: The acceptor of the connection.
             client: The client address. None when a PROXY protocol header will contain it.
 
         Returns:
@@ -254,22 +245,19 @@ class ConnectionLimits:
         """
         source = self.sources.enter(client) if client is not None else ""
         if source is None:
-            self._refused(entrance.name, "source_limit")
+            self._refused(acceptor.name, "source_limit")
             return None
-        entrance.open += 1
+        acceptor.open += 1
         self.open += 1
         return source
 
-    def leave(self, entrance: ConnectionAcceptor, source: str) -> None:
+    def leave(self, acceptor: ConnectionAcceptor, source: str) -> None:
         """A connection has ended."""
-        entrance.open -= 1
+        acceptor.open -= 1
         self.open -= 1
         self.sources.leave(source)
-        if self._room is not None:
-            self._room.left()
-
-
-# Access to the memory use of the process.
+        if self._capacity is not None:
+            self._capacity.left()
 
 
 @attrs.frozen(eq=False)
@@ -278,9 +266,6 @@ class Memory:
 
     used: Callable[[], int]
     shrink: Callable[[], None]
-
-
-# The readiness and the current numbers of an engine.
 
 
 @attrs.frozen

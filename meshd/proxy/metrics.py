@@ -18,8 +18,6 @@ from meshd.proxy.upstream.breakers import Usage
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.telemetry.metrics.prometheus import Registry
 
-# The metrics of the data plane itself (CONTRACT section 8: ``meshd_...``). Labels are resolved here once.
-
 
 class ProxyCounters:
     """Metrics about connections, refusals and bugs of one engine."""
@@ -54,7 +52,7 @@ class ProxyCounters:
             "Connections that the proxy asked to end because they reached the maximum age.",
             ("listener",),
         )
-        self.made_room = registry.counter(
+        self.evicted = registry.counter(
             "meshd_downstream_idle_connections_ended_total", "Idle connections that the proxy ended to accept new ones."
         ).labels()
         self.slow_bodies = registry.counter(
@@ -73,8 +71,6 @@ class ProxyCounters:
         self._pipes.labels().follow(lambda: pipes.open)
         self._pipes_refused.labels().follow(lambda: pipes.refused)
 
-
-# The state of the circuit breakers in Envoy's format: which are open, and how many requests they refused.
 
 SERIES: Final = {
     "max_connections": ("cx_open", "upstream_cx_overflow", "connections"),

@@ -1,4 +1,4 @@
-"""Finds the endpoint for a request or connection to a host outside the mesh: its original destination, or the host that it names.
+"""Finds the endpoint for a request or connection to a host outside the mesh.
 
 For a captured connection, the endpoint is its original destination. Without capture, the endpoint is the host in the
 request, such as ``Host: example.com:8080`` at the outbound port; this module resolves the name. It refuses
@@ -57,22 +57,22 @@ def host_at(
     Raises:
         UpstreamError: the address is this proxy or a virtual address (UH), or too many destinations are in use (UO).
     """
-    came_in = upstream.cluster.captured_port or (connection.captured and connection.direction is Direction.INBOUND)
+    inbound = upstream.cluster.captured_port or (connection.captured and connection.direction is Direction.INBOUND)
     # The kernel redirects a packet before it checks the destination, so another machine can name a loopback address.
-    if came_in and is_loopback(address.host) and not is_loopback(connection.peer.host):
-        raise _nowhere(f"only programs on this machine may connect to {address}")
+    if inbound and is_loopback(address.host) and not is_loopback(connection.peer.host):
+        raise _no_upstream(f"only programs on this machine may connect to {address}")
     # A wildcard listener of this proxy receives connections to all addresses of this machine.
-    if live.is_own(address) or (came_in and live.is_own(Address("127.0.0.1", address.port))):
+    if live.is_own(address) or (inbound and live.is_own(Address("127.0.0.1", address.port))):
         without = (
             "" if connection.captured else "; without capture, the proxy does not know the destination of the client"
         )
-        raise _nowhere(f"{address} is this proxy itself{without}")
-    if why := live.why_nowhere(address):
-        raise _nowhere(why)
-    return upstream.host_for(address, capture_source(address.host) if came_in else "")
+        raise _no_upstream(f"{address} is this proxy itself{without}")
+    if why := live.virtual_address_reason(address):
+        raise _no_upstream(why)
+    return upstream.host_for(address, capture_source(address.host) if inbound else "")
 
 
-def host_found(
+def resolved_host(
     upstream: PassthroughUpstream,
     connection: ConnectionInfo,
     addresses: Sequence[str],
@@ -89,8 +89,8 @@ def host_found(
     if not host.fallbacks.issubset(addresses):
         upstream.forget_host(host)
         host = host_at(upstream, connection, first, live)
-    beside = [each for each in others if (":" in each.host) != (":" in first.host) and not live.is_own(each)]
-    host.dial = (lambda: (first, *beside)) if beside else None
+    other_family = [each for each in others if (":" in each.host) != (":" in first.host) and not live.is_own(each)]
+    host.dial = (lambda: (first, *other_family)) if other_family else None
     return host
 
 
@@ -106,7 +106,7 @@ def requested_address(exchange: ProxyExchange) -> Address:
     try:
         return parse_authority_address(exchange.request)
     except ConfigError as error:
-        raise _nowhere(str(error)) from error
+        raise _no_upstream(str(error)) from error
 
 
 def parse_authority_address(request: RequestHead) -> Address:
@@ -130,7 +130,7 @@ def dns_cluster_address(exchange: ProxyExchange, upstream: PassthroughUpstream) 
     try:
         wanted = parse_authority_address(exchange.request)
     except ConfigError as error:
-        raise _nowhere(str(error)) from error
+        raise _no_upstream(str(error)) from error
     if upstream.cluster.tls is not None and b":" not in exchange.request.authority.rpartition(b"]")[2]:
         return Address(wanted.host, 443)
     return wanted
@@ -146,7 +146,7 @@ async def host_for_server_name(
     """
     name = connection.server_name
     if not name:
-        raise _nowhere(
+        raise _no_upstream(
             "the client's TLS handshake has no server name (SNI), which the proxy needs to find the destination"
         )
     cause = "the name has no address"
@@ -154,7 +154,7 @@ async def host_for_server_name(
     with trio.move_on_after(limit) as scope:
         try:
             if addresses := await live.resolver.resolve(name):
-                return host_found(upstream, connection, addresses, upstream.cluster.port, live)
+                return resolved_host(upstream, connection, addresses, upstream.cluster.port, live)
         except ConnectionLost as error:
             cause = str(error)
     if scope.cancelled_caught:
@@ -175,10 +175,10 @@ async def passthrough_host(exchange: ProxyExchange, upstream: PassthroughUpstrea
     try:
         ip = str(ipaddress.ip_address(wanted.host))
     except ValueError:
-        if cause := live.why_not_there(wanted):
-            raise _nowhere(cause) from None
+        if cause := live.wrong_port_reason(wanted):
+            raise _no_upstream(cause) from None
         addresses = await _resolve(exchange, wanted.host, upstream)
-        return host_found(upstream, connection, addresses, wanted.port, live)
+        return resolved_host(upstream, connection, addresses, wanted.port, live)
     return host_at(upstream, connection, Address(ip, wanted.port), live)
 
 
@@ -218,5 +218,5 @@ async def _resolve(exchange: ProxyExchange, name: str, upstream: PassthroughUpst
     return addresses
 
 
-def _nowhere(cause: str) -> UpstreamError:
+def _no_upstream(cause: str) -> UpstreamError:
     return UpstreamError("no healthy upstream", ResponseFlag.NO_HEALTHY_UPSTREAM, cause=cause)

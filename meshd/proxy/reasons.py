@@ -1,4 +1,4 @@
-"""Explains why a request or connection has no destination: a wrong host, port or subset, or a blocked host. Pure.
+"""Explains why a request or connection has no destination: a wrong or blocked host, port or subset. Pure.
 
 The proxy loads this module only after a request or connection has failed. ``meshd explain`` uses the same texts.
 """
@@ -73,7 +73,7 @@ def closed_connection_reason(clusters: Iterable[Cluster], info: ConnectionInfo, 
     clusters = tuple(clusters)
     if info.listener.startswith(BIND):
         host, _, port = info.listener.removeprefix(BIND).rpartition("_")
-        return _bound(clusters, host, int(port), namespace)
+        return _bind_reason(clusters, host, int(port), namespace)
     if info.direction is Direction.INBOUND:
         return f"port {info.destination_port} is a port of this proxy itself: connect to the port of the application"
     if info.chain.startswith(OWN_PORT):
@@ -84,7 +84,7 @@ def closed_connection_reason(clusters: Iterable[Cluster], info: ConnectionInfo, 
     return _not_registered(info.server_name or str(info.local), "")
 
 
-def _bound(clusters: Iterable[Cluster], host: str, port: int, namespace: str) -> str:
+def _bind_reason(clusters: Iterable[Cluster], host: str, port: int, namespace: str) -> str:
     clusters = tuple(clusters)
     if why := unreachable_port_reason(clusters, host, port, namespace, external=True):
         return f"{why}: correct --bind {host}:{port}"
@@ -94,8 +94,8 @@ def _bound(clusters: Iterable[Cluster], host: str, port: int, namespace: str) ->
     )
 
 
-def _not_registered(host: str, alike: str) -> str:
+def _not_registered(host: str, similar: str) -> str:
     return (
-        f"{host} is not a service of the mesh{alike}, and outboundTrafficPolicy is REGISTRY_ONLY: add a ServiceEntry"
+        f"{host} is not a service of the mesh{similar}, and outboundTrafficPolicy is REGISTRY_ONLY: add a ServiceEntry"
         " for this host"
     )

@@ -12,17 +12,18 @@ from functools import partial
 
 import trio
 
-MINUTES = 60.0
-AFTER_A_BUG = 1 * MINUTES
+log = logging.getLogger(__name__)
+
+
+AFTER_A_BUG = 60.0
 """Seconds until work starts again after an unexpected failure."""
 
-log = logging.getLogger(__name__)
 
 Work = Callable[[], Awaitable[None]]
 
 
 class BackgroundTasks:
-    """Created with the proxy's environment; ``run`` belongs in a nursery of the engine."""
+    """A part of ``ProxyDependencies``; ``run`` belongs in a nursery of the engine."""
 
     def __init__(self) -> None:
         # The whole mutable state: the work with its cancel scopes, and the nursery that runs it.
@@ -34,7 +35,7 @@ class BackgroundTasks:
         scope = trio.CancelScope()
         self._work[scope] = work
         if self._nursery is not None:
-            self._nursery.start_soon(_do, scope, work)
+            self._nursery.start_soon(_run_work, scope, work)
         return partial(self._end, scope)
 
     def _end(self, scope: trio.CancelScope) -> None:
@@ -48,13 +49,13 @@ class BackgroundTasks:
             self._nursery = nursery
             try:
                 for scope, work in self._work.items():
-                    nursery.start_soon(_do, scope, work)
+                    nursery.start_soon(_run_work, scope, work)
                 await trio.sleep_forever()
             finally:
                 self._nursery = None
 
 
-async def _do(scope: trio.CancelScope, work: Work) -> None:
+async def _run_work(scope: trio.CancelScope, work: Work) -> None:
     with scope:
         while True:
             try:

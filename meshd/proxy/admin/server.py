@@ -33,13 +33,13 @@ from meshd.policy.compression.rules import choose_coding
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.engine import Engine
+from meshd.proxy.metrics import thresholds
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.endpoint import Host
 from meshd.telemetry.metrics.prometheus import Registry
 
-# A small HTTP server with a fixed table of paths, for the admin, health and metrics ports.
-
 _log = logging.getLogger(__name__)
+
 
 SECONDS = 1.0
 
@@ -84,13 +84,13 @@ class Names:
     hosts: frozenset[str] = LOOPBACK_NAMES
     addresses: bool = False
 
-    def take(self, host: str) -> bool:
+    def accepts(self, host: str) -> bool:
         """Whether this host name is accepted."""
         return host in self.hosts or (self.addresses and is_ip_literal(host))
 
 
 class SmallServer:
-    """Serves a fixed table of paths. Created by ``modes``; ``serve`` belongs in the nursery of the process."""
+    """Serves a fixed table of paths. ``serve`` belongs in the nursery of the process."""
 
     def __init__(self, routes: Mapping[str, Action], timers: Timers, *, names: Names | None = None) -> None:
         """``names``: the accepted host names; None: all."""
@@ -187,11 +187,11 @@ class SmallServer:
         if names is None:
             return ""
         host = _host_of(head.authority)
-        if not names.take(host):
+        if not names.accepts(host):
             own = ", ".join(sorted(names.hosts)) + (" or an IP address" if names.addresses else "")
             return f"this admin interface accepts only these host names: {own}"
         origin = head.headers.get(b"origin")
-        if origin is not None and not names.take(_host_of(origin.partition(b"://")[2])):
+        if origin is not None and not names.accepts(_host_of(origin.partition(b"://")[2])):
             return "pages of other origins may not use this admin interface"
         return ""
 
@@ -215,7 +215,7 @@ def _host_of(authority: bytes) -> str:
     return text.partition(":")[0].removesuffix(".")
 
 
-# The pages of the admin port (15000), the health port (15021) and the metrics port (15090): CONTRACT section 2.
+# The pages of the admin, health and metrics ports.
 
 LEVELS = ("debug", "info", "warning", "error", "critical")
 STATS = "/stats/prometheus"
@@ -285,10 +285,10 @@ class Admin:
         """The hosts with health and load: text in Envoy's format, or JSON with ``?format=json``."""
         upstreams = self.engine.upstreams
         if query.get("format") == "json":
-            return _json({"clusters": [_cluster(upstream, self._out) for upstream in upstreams.values()]})
-        return Page(_cluster_text(upstreams, self._out))
+            return _json({"clusters": [_cluster(upstream, self._ejection) for upstream in upstreams.values()]})
+        return Page(_cluster_text(upstreams, self._ejection))
 
-    def _out(self, host: Host) -> dict[str, str]:
+    def _ejection(self, host: Host) -> dict[str, str]:
         """Why a host is ejected, and until when. Empty for hosts that are not ejected."""
         if host.ejection is None:
             return {}
@@ -411,7 +411,7 @@ def _json(value: object) -> Page:
     return Page(json.dumps(value, indent=1).encode() + b"\n", content_type=_JSON)
 
 
-def _cluster(upstream: Upstream, out: Callable[[Host], dict[str, str]]) -> dict[str, object]:
+def _cluster(upstream: Upstream, ejection_of: Callable[[Host], dict[str, str]]) -> dict[str, object]:
     cluster, usage, connections = upstream.cluster, upstream.usage, _connections(upstream)
     return {
         "name": cluster.name,
@@ -420,13 +420,13 @@ def _cluster(upstream: Upstream, out: Callable[[Host], dict[str, str]]) -> dict[
         "pending": usage.pending,
         "retries": usage.retries,
         "overflows": usage.overflows,
-        "circuit_breakers": _breakers(upstream),
+        "circuit_breakers": thresholds(upstream),
         "hosts": [
             {
                 "address": host.name,
                 "healthy": host.healthy,
                 "ejected": host.ejection is not None,
-                **out(host),
+                **ejection_of(host),
                 "weight": host.weight,
                 "priority": host.endpoint.priority,
                 "active": host.active,
@@ -454,17 +454,9 @@ def _connections(upstream: Upstream) -> Counter[Host]:
     return found
 
 
-def _breakers(upstream: Upstream) -> dict[str, int]:
-    """The limits of a cluster, and which of them are reached (1)."""
-    # Loaded here because few processes need it.
-    from meshd.proxy.metrics import thresholds
-
-    return thresholds(upstream)
-
-
-def _cluster_text(upstreams: Mapping[str, Upstream], out: Callable[[Host], dict[str, str]]) -> Iterator[bytes]:
+def _cluster_text(upstreams: Mapping[str, Upstream], ejection_of: Callable[[Host], dict[str, str]]) -> Iterator[bytes]:
     for name, upstream in upstreams.items():
-        breakers = _breakers(upstream).items()
+        breakers = thresholds(upstream).items()
         yield "".join(f"{name}::default_priority::{key}::{value}\n" for key, value in breakers).encode()
         rows: list[str] = []
         connections = _connections(upstream)
@@ -483,7 +475,7 @@ def _cluster_text(upstreams: Mapping[str, Upstream], out: Callable[[Host], dict[
                 "rq_timeout": outcomes.timeouts,
                 "rq_total": outcomes.requests,
                 "health_flags": "healthy" if host.ejection is None else "/failed_outlier_check",
-                **out(host),
+                **ejection_of(host),
                 "weight": host.weight,
                 "priority": host.endpoint.priority,
                 "locality": host.endpoint.locality,

@@ -37,9 +37,8 @@ from meshd.proxy.agent.client import (
 )
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 
-# Gets the first certificate of a proxy, and renews it.
-
 log = logging.getLogger(__name__)
+
 
 EX_CONFIG = 78
 NO_TRUST = "the control plane cannot be authenticated: use --trust-bundle FILE or --ca-hash sha256:…"
@@ -94,10 +93,10 @@ class Enrolment:
         # certificate comes from this process, not from its state directory; the control plane's version of the roots;
         # and the last logged problem.
         self._trust: BootstrapTrust | None = None
-        self._asked: KeyAndRequest | None = None
+        self._pending_key: KeyAndRequest | None = None
         self._obtained = False
         self.bundle_version = ""
-        self._alarmed: tuple[Freshness, str] | None = None
+        self._logged: tuple[Freshness, str] | None = None
         # The serial number of a certificate whose root was removed, and an event that starts a renewal at once.
         self._rootless = ""
         self._renew_now = trio.Event()
@@ -105,7 +104,7 @@ class Enrolment:
     @property
     def problem(self) -> str:
         """Why the present certificate has not been renewed; "" if no renewal has failed."""
-        return self._alarmed[1] if self._alarmed is not None else ""
+        return self._logged[1] if self._logged is not None else ""
 
     def channel_trust(self) -> BootstrapTrust | None:
         """Return how the channel for certificates authenticates the control plane.
@@ -171,24 +170,24 @@ class Enrolment:
         # This single request accepts any server. The response is compared with the pin.
         channel = self._channel_to(BootstrapTrust(""))
         try:
-            reply = await channel.request(self._exchange(b"GET", "/v1/bundle"))
+            reply = await channel.request(self._request(b"GET", "/v1/bundle"))
             return _read_bundle(reply.body)
         finally:
             channel.close()
 
-    async def find_contact_problem(self, planes: ControlPlaneFailover) -> str:
+    async def find_contact_problem(self, failover: ControlPlaneFailover) -> str:
         """Return why no control plane responds, with the solution; "" if one responds.
 
         A proxy without a token needs this to report the first cause.
         """
         problem = ""
-        for _ in planes.addresses:
-            asked = planes.current
+        for _ in failover.addresses:
+            address = failover.current
             try:
                 await self._fetch_unverified()
             except (Unreachable, IdentityError) as error:
-                problem = no_response_message(asked, error)
-                planes.leave(asked)
+                problem = no_response_message(address, error)
+                failover.leave(address)
             except ControlError:
                 return ""
             else:
@@ -224,18 +223,18 @@ class Enrolment:
         async with self._world.key_maker.session() as keys:
             channel = self._channel_to(await self._configured_trust(keys))
             try:
-                await self._obtain(channel, keys, bearer=await self._prove(channel), anew=True)
+                await self._obtain(channel, keys, bearer=await self._prove(channel), replace=True)
             finally:
                 channel.close()
 
-    async def _obtain(self, channel: Channel, keys: Keys, *, bearer: str = "", anew: bool = False) -> Identity:
+    async def _obtain(self, channel: Channel, keys: Keys, *, bearer: str = "", replace: bool = False) -> Identity:
         """Get a certificate for a new key, check it, store it and use it.
 
         Args:
             channel: An authenticated channel to the control plane.
             keys: Creates the key and checks the response.
             bearer: A token, or "" to use the present certificate.
-            anew: Whether the new identity may differ from the present one.
+            replace: Whether the new identity may differ from the present one.
 
         Raises:
             Unreachable: there is no valid response.
@@ -243,30 +242,30 @@ class Enrolment:
             IdentityError: the certificate cannot be used. The present identity stays.
         """
         config = self._config
-        made = self._asked or await keys.make()
-        self._asked = made
-        asked = CertificateRequest(
-            made.csr_pem,
+        key = self._pending_key or await keys.make()
+        self._pending_key = key
+        request = CertificateRequest(
+            key.csr_pem,
             ttl=config.certificate_ttl,
             namespace=config.namespace,
             service_account=config.service_account,
         )
         headers = ((b"authorization", b"Bearer " + bearer.encode("ascii", "replace")),) if bearer else ()
-        reply = await channel.request(self._exchange(b"POST", "/v1/certificates", write(asked), headers))
+        reply = await channel.request(self._request(b"POST", "/v1/certificates", write(request), headers))
         # There was a response, so the next request uses a new key, even if this response is invalid.
-        self._asked = None
+        self._pending_key = None
         try:
             response = read(CertificateResponse, reply.body, limit=config.limits.max_message, lenient=True)
         except ConfigError as error:
             raise IdentityError(f"the control plane's response contains no valid certificate: {error}") from error
-        identity = await self._checked(keys, made, response)
+        identity = await self._checked(keys, key, response)
         present = self._holder.current
-        if present is not None and self._usable() and not anew and present.spiffe_id != identity.spiffe_id:
+        if present is not None and self._usable() and not replace and present.spiffe_id != identity.spiffe_id:
             raise IdentityError(
                 f"the new certificate is for {identity.spiffe_id}, but this proxy is {present.spiffe_id}"
             )
         self._swap(identity)
-        self._obtained, self._alarmed = True, None
+        self._obtained, self._logged = True, None
         self.bundle_version = _bundle_of(response).version
         log.info(
             "certificate obtained",
@@ -278,26 +277,26 @@ class Enrolment:
         )
         return identity
 
-    async def _checked(self, keys: Keys, made: KeyAndRequest, response: CertificateResponse) -> Identity:
+    async def _checked(self, keys: Keys, key: KeyAndRequest, response: CertificateResponse) -> Identity:
         bundle = _bundle_of(response)
-        facts = await keys.accept(made.key_pem, response.chain, bundle.pem)
-        self._check_facts(facts, response.trust_domain)
+        certificate = await keys.accept(key.key_pem, response.chain, bundle.pem)
+        self._check_certificate(certificate, response.trust_domain)
         return Identity(
-            spiffe_id=facts.spiffe_id,
+            spiffe_id=certificate.spiffe_id,
             chain_pem=response.chain,
-            key_pem=made.key_pem,
+            key_pem=key.key_pem,
             bundle_pem=bundle.pem,
-            not_before=facts.not_before,
-            not_after=facts.not_after,
-            serial=facts.serial,
+            not_before=certificate.not_before,
+            not_after=certificate.not_after,
+            serial=certificate.serial,
             crl_pem=bundle.revocations,
             foreign_pem=bundle.foreign,
             banned=bundle.banned,
         )
 
-    def _check_facts(self, facts: CertificateFacts, trust_domain: str) -> None:
+    def _check_certificate(self, certificate: CertificateFacts, trust_domain: str) -> None:
         config = self._config
-        spiffe = SpiffeId.parse(facts.spiffe_id)
+        spiffe = SpiffeId.parse(certificate.spiffe_id)
         if spiffe.trust_domain != trust_domain:
             raise IdentityError(
                 f"the certificate belongs to the trust domain {spiffe.trust_domain}, but its mesh has {trust_domain}"
@@ -310,7 +309,7 @@ class Enrolment:
                 raise IdentityError(
                     f"the certificate is for {what} {found!r}, but this proxy is configured with {wanted!r}"
                 )
-        freshness = config.rotation.freshness(facts.not_before, facts.not_after, self._world.wall_clock())
+        freshness = config.rotation.freshness(certificate.not_before, certificate.not_after, self._world.wall_clock())
         if freshness in (Freshness.EXPIRED, Freshness.NOT_YET):
             raise IdentityError(
                 "the certificate is not valid at this time: compare the clocks of this machine and the control plane"
@@ -326,7 +325,7 @@ class Enrolment:
         identity = self._holder.current
         if identity is None or version == self.bundle_version:
             return
-        reply = await channel.request(self._exchange(b"GET", "/v1/bundle"))
+        reply = await channel.request(self._request(b"GET", "/v1/bundle"))
         bundle = _read_bundle(reply.body)
         domain = SpiffeId.parse(identity.spiffe_id).trust_domain
         if bundle.trust_domain != domain:
@@ -346,15 +345,15 @@ class Enrolment:
         # A renewal may have finished in the meantime.
         identity = self._holder.current or identity
         self.bundle_version = bundle.version
-        trusting = attrs.evolve(
+        updated = attrs.evolve(
             identity,
             bundle_pem=bundle.pem,
             crl_pem=bundle.revocations,
             foreign_pem=bundle.foreign,
             banned=bundle.banned,
         )
-        if trusting != identity:
-            self._swap(trusting)
+        if updated != identity:
+            self._swap(updated)
             log.info(
                 "the trusted roots or the revocation lists have changed",
                 extra={
@@ -399,10 +398,10 @@ class Enrolment:
         before = self._holder.current
         self._holder.current = identity
         self._save(identity)
-        if before is not None and _trust_of(before) != _trust_of(identity):
+        if before is not None and trust_of(before) != trust_of(identity):
             self._holder.on_taken_back()
 
-    def _exchange(
+    def _request(
         self, method: bytes, path: str, body: bytes = b"", headers: tuple[tuple[bytes, bytes], ...] = ()
     ) -> ControlPlaneRequest:
         limits = self._config.limits
@@ -427,7 +426,7 @@ class Enrolment:
                 due, failures, self._renew_now = self._due(), 0, trio.Event()
             except (Unreachable, ControlError, IdentityError) as error:
                 failures += 1
-                remaining = self._alarm(error, failures)
+                remaining = self._log_failure(error, failures)
                 least = error.retry_after if isinstance(error, ControlError) else 0.0
                 await trio.sleep(max(rotation.retry_after(failures, remaining, rng.random()), least))
 
@@ -448,7 +447,7 @@ class Enrolment:
             return rotation.next_after(identity.not_before, identity.not_after, self._world.wall_clock(), draw)
         return rotation.renew_at(identity.not_before, identity.not_after, draw)
 
-    def _alarm(self, error: Exception, failures: int) -> float:
+    def _log_failure(self, error: Exception, failures: int) -> float:
         """Log a failed renewal, with a level for its urgency. Return the remaining seconds."""
         identity = self._holder.current
         if identity is None:
@@ -456,10 +455,10 @@ class Enrolment:
         now = self._world.wall_clock()
         freshness = self._config.rotation.freshness(identity.not_before, identity.not_after, now)
         # Log each new problem and each higher urgency once, not each attempt.
-        if (freshness, str(error)) != self._alarmed or failures == 1:
-            loud = freshness in (Freshness.ALARM, Freshness.EXPIRED)
+        if (freshness, str(error)) != self._logged or failures == 1:
+            urgent = freshness in (Freshness.ALARM, Freshness.EXPIRED)
             log.log(
-                logging.ERROR if loud else logging.WARNING,
+                logging.ERROR if urgent else logging.WARNING,
                 "the certificate has expired and cannot be renewed"
                 if freshness is Freshness.EXPIRED
                 else "renewal failed",
@@ -469,13 +468,20 @@ class Enrolment:
                     "seconds_left": max(0, int(identity.not_after - now)),
                 },
             )
-        self._alarmed = freshness, str(error)
+        self._logged = freshness, str(error)
         return identity.not_after - now
 
 
-def _trust_of(identity: Identity) -> tuple[str, ...]:
+def trust_of(identity: Identity) -> tuple[str, ...]:
     """Return everything that decides whether a peer is accepted."""
     return identity.bundle_pem, identity.foreign_pem, identity.crl_pem, identity.banned
+
+
+def with_trust_of(identity: Identity, other: Identity) -> Identity:
+    """Return an identity with the roots, revocation lists and bans of another one."""
+    return attrs.evolve(
+        identity, bundle_pem=other.bundle_pem, crl_pem=other.crl_pem, foreign_pem=other.foreign_pem, banned=other.banned
+    )
 
 
 def _read_bundle(data: bytes) -> TrustBundle:
@@ -529,7 +535,7 @@ def no_response_message(address: Address, error: Exception) -> str:
 
 
 async def join(
-    enrolment: Enrolment, channel: Channel, contact: ControlPlaneConnectionStatus, planes: ControlPlaneFailover
+    enrolment: Enrolment, channel: Channel, contact: ControlPlaneConnectionStatus, failover: ControlPlaneFailover
 ) -> None:
     """Join the mesh. If no control plane responds, wait for one.
 
@@ -538,23 +544,23 @@ async def join(
     """
     failures, refused = 0, set[Address]()
     while True:
-        asked = planes.current
+        address = failover.current
         try:
             await enrolment.join(channel)
         except Unreachable as error:
             failures += 1
-            contact.failed("join", Unreachable(no_response_message(asked, error)), failures)
+            contact.failed("join", Unreachable(no_response_message(address, error)), failures)
             await trio.sleep(contact.pause(error, failures))
         except StartError:
             # Only control planes that share the state know the token.
-            refused.add(asked)
-            if refused >= set(planes.addresses):
+            refused.add(address)
+            if refused >= set(failover.addresses):
                 raise
-            planes.leave(asked)
+            failover.leave(address)
         else:
             contact.worked("join", ANEW)
             if refused:
-                planes.go_home()
+                failover.go_home()
             return
 
 

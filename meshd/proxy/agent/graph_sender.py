@@ -21,6 +21,9 @@ from meshd.proxy.agent.client import EXPECTED, Channel, ControlPlaneRequest, fil
 if TYPE_CHECKING:
     from meshd.proxy.agent.call_sender import CallKindSender
 
+log = logging.getLogger(__name__)
+
+
 ReportedCalls = tuple[Seen, Callable[[], None]]
 """A counter, and the function to call when the control plane has it."""
 Look = Callable[[], Iterator[Sequence[ReportedCalls]]]
@@ -32,7 +35,7 @@ TIMEOUT: Final = 5.0
 
 
 class CallReportSender:
-    """Created by the agent."""
+    """Sends the counters of calls. Created by the agent."""
 
     def __init__(
         self, node: tuple[bytes, bytes], rng: Random, save_names: Callable[[bytes], None] = lambda _names: None
@@ -62,7 +65,7 @@ class CallReportSender:
         self._since = trio.current_time()
         self._due = 0.0
 
-    def heed(self, headers: Headers) -> None:
+    def read_response(self, headers: Headers) -> None:
         """Read the interval from the response to a registration."""
         value = headers.get(SIGNALS_HEADER) or b""
         self._interval = float(value) if value.isdigit() and len(value) < 6 else 0.0
@@ -92,7 +95,7 @@ class CallReportSender:
     async def finish(self, channels: Sequence[Channel]) -> None:
         """Send the last reports."""
         if self.look is not None and self._interval > 0:
-            await self._tell(channels)
+            await self._report(channels)
 
     async def until(self, event: trio.Event, seconds: float, *channels: Channel) -> bool:
         """Send reports until an event. Return whether the time was over first."""
@@ -105,14 +108,14 @@ class CallReportSender:
                 return not event.is_set()
             # The interval is random, so that proxies that started together do not report together.
             self._due = trio.current_time() + self._interval * self._rng.uniform(0.8, 1.0)
-            await self._tell(channels)
+            await self._report(channels)
 
-    async def _tell(self, channels: Sequence[Channel]) -> None:
+    async def _report(self, channels: Sequence[Channel]) -> None:
         assert self.look is not None
         found: list[ReportedCalls] = []
         now = trio.current_time()
-        for some in self.look():
-            found += some
+        for counters in self.look():
+            found += counters
             await trio.lowlevel.checkpoint()
         try:
             while found:
@@ -136,6 +139,3 @@ class CallReportSender:
         for _, done in found[:count]:
             done()
         return count
-
-
-log = logging.getLogger(__name__)

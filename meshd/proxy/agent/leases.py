@@ -20,11 +20,11 @@ GAP: Final = 0.025
 """Seconds between two requests: the control plane accepts fifty a second from each proxy."""
 TIMEOUT: Final = 2.0
 """Seconds."""
-OTHER: Final = "the control plane's response does not match the request"
+MISMATCH: Final = "the control plane's response does not match the request"
 
 
 @attrs.define(eq=False)
-class _Errand:
+class _PendingQuestion:
     question: Question
     reply: Reply | None = None
 
@@ -37,8 +37,8 @@ class ControlPool:
         self._channel = channel
         self._headers = headers
         # All mutable state: the lock for requests, the questions for the next request, and the earliest time for it.
-        self._way = trio.Lock()
-        self._waiting: list[_Errand] = []
+        self._lock = trio.Lock()
+        self._waiting: list[_PendingQuestion] = []
         self._next = 0.0
 
     def close(self) -> None:
@@ -46,44 +46,44 @@ class ControlPool:
         self._channel.close()
 
     async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:
-        """See ``Pool``.
+        """Request leases from the control plane.
 
         Raises:
             Unreachable, ControlError, IdentityError, ConfigError: there is no valid response.
 
         Cancellation: other tasks in the same request repeat their questions.
         """
-        errand = _Errand(Question(allowance.name, tuple(asks)))
-        self._waiting.append(errand)
+        pending = _PendingQuestion(Question(allowance.name, tuple(asks)))
+        self._waiting.append(pending)
         try:
-            async with self._way:
-                if errand.reply is None:
+            async with self._lock:
+                if pending.reply is None:
                     await trio.sleep_until(self._next)
-                    await self._go(errand)
+                    await self._send_batch(pending)
         finally:
-            if errand in self._waiting:
-                self._waiting.remove(errand)
-        assert errand.reply is not None
-        if errand.reply.refused or len(errand.reply.leases) != len(asks):
-            raise Unreachable(errand.reply.refused or OTHER)
-        return errand.reply.leases
+            if pending in self._waiting:
+                self._waiting.remove(pending)
+        assert pending.reply is not None
+        if pending.reply.refused or len(pending.reply.leases) != len(asks):
+            raise Unreachable(pending.reply.refused or MISMATCH)
+        return pending.reply.leases
 
-    async def _go(self, first: _Errand) -> None:
+    async def _send_batch(self, first: _PendingQuestion) -> None:
         """Send one question, together with as many others as fit."""
-        errands, size = [first], len(first.question.asks)
+        batch, size = [first], len(first.question.asks)
         for each in self._waiting:
             if each is not first and size + len(each.question.asks) <= MOST_ASKS:
-                errands.append(each)
+                batch.append(each)
                 size += len(each.question.asks)
-        body = write(LeaseRequest(tuple(each.question for each in errands)))
-        exchange = ControlPlaneRequest(b"POST", "/v1/leases", body, self._headers, 4 * MAX_MESSAGE, TIMEOUT)
+        body = write(LeaseRequest(tuple(each.question for each in batch)))
+        request = ControlPlaneRequest(b"POST", "/v1/leases", body, self._headers, 4 * MAX_MESSAGE, TIMEOUT)
         try:
-            answer = await self._channel.request(exchange)
+            answer = await self._channel.request(request)
             replies = read(LeaseResponse, answer.body, limit=4 * MAX_MESSAGE, lenient=True).replies
         finally:
             self._next = trio.current_time() + GAP
-        if len(replies) != len(errands):
-            raise Unreachable(OTHER)
-        for each, reply in zip(errands, replies, strict=True):
+        if len(replies) != len(batch):
+            raise Unreachable(MISMATCH)
+        for each, reply in zip(batch, replies, strict=True):
             each.reply = reply
             self._waiting.remove(each)

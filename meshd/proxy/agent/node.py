@@ -1,4 +1,4 @@
-"""The node agent: joins a machine to the mesh, proves which machine it is, and keeps the identities of its workloads current.
+"""The node agent: joins a machine to the mesh, and keeps the identities of its workloads current.
 
 The node agent has a certificate for the machine, not for a workload. This certificate is on disk, so that a restart
 needs no new proof. The workloads' keys are only in memory, unless the operator also wants them on disk
@@ -50,22 +50,21 @@ from meshd.proxy.agent.enrolment import Enrolment, IdentityHolder, Prove, join, 
 from meshd.proxy.agent.node_svids import NodeFile, NodeKeys, NodeTokens
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, AgentLimits
 
-# The node agent: it joins a machine to the mesh, and keeps the keys of its workloads.
-
 log = logging.getLogger(__name__)
 
-SOON = 1.0
+
+SAVE_DELAY = 1.0
 """Seconds until a change is on disk, if the keys are stored there."""
 MOST_QUICK = 5
 """The number of immediate requests for changes. Two control planes with different data would cause requests
 without end."""
-ASKING = "the request for the identities of this machine"
+POLLING = "the request for the identities of this machine"
 
 
 class NodeAgent:
     """A ``Keyring``.
 
-    Created by a mode, which calls ``load``, then ``run`` in its own nursery, and ``close`` at the end.
+    Created by ``app``, which calls ``load``, then ``run`` in its own nursery, and ``close`` at the end.
     """
 
     def __init__(
@@ -89,8 +88,8 @@ class NodeAgent:
         self._may_join = prove is not None or bool(config.token)
         self._keystore = Keystore.open(config.state_dir, world.estate) if config.state_dir is not None else None
         self._holder = IdentityHolder()
-        self._planes = ControlPlaneFailover((config.control, *config.others), config.node)
-        self._contact = ControlPlaneConnectionStatus(config, world, self._planes)
+        self._failover = ControlPlaneFailover((config.control, *config.others), config.node)
+        self._contact = ControlPlaneConnectionStatus(config, world, self._failover)
         self._keys = NodeKeys(config, world, self._contact)
         self._contexts = TlsContexts(self._holder, wall_clock=world.wall_clock)
         self._enrolment = Enrolment(
@@ -104,7 +103,7 @@ class NodeAgent:
         self._tokens = NodeTokens(self._channel(), config.limits, world.wall_clock)
         # The other mutable state: the version of the last entries, and why a stored identity was rejected.
         self._version = b""
-        self._aside = ""
+        self._ignored_reason = ""
 
     @property
     def node(self) -> str:
@@ -114,15 +113,12 @@ class NodeAgent:
 
     @property
     def held(self) -> KeyringSnapshot:
-        """See ``Keyring``."""
         return self._keys.held
 
     async def wait_change(self, seen: KeyringSnapshot) -> KeyringSnapshot:
-        """See ``Keyring``."""
         return await self._keys.wait_change(seen)
 
     async def token(self, entry: Entry, audiences: tuple[str, ...]) -> JwtIdentity:
-        """See ``Keyring``."""
         if entry not in self.held.entries:
             raise IdentityError(f"the WorkloadIdentity {entry.name} does not exist any more")
         if not self.node:
@@ -133,11 +129,9 @@ class NodeAgent:
         """Return why no workload can get an identity yet, "" if they can."""
         problem = f" ({self._contact.problem})" if self._contact.problem else ""
         if not self.node:
-            return f"this machine has not joined the mesh at {self._planes.current} yet{problem}"
+            return f"this machine has not joined the mesh at {self._failover.current} yet{problem}"
         if not self._version:
-            return (
-                f"the control plane at {self._planes.current} has not sent the identities of this machine yet{problem}"
-            )
+            return f"the control plane at {self._failover.current} has not sent the identities of this machine yet{problem}"
         return ""
 
     def first_expiry(self) -> float:
@@ -149,17 +143,18 @@ class NodeAgent:
         identity = self._keystore.load_identity() if self._keystore is not None else None
         if identity is None:
             return False
-        self._aside = self._why_not(identity)
-        if self._aside:
+        self._ignored_reason = self._identity_problem(identity)
+        if self._ignored_reason:
             log.warning(
-                "the stored identity does not match the configuration and is ignored", extra={"why": self._aside}
+                "the stored identity does not match the configuration and is ignored",
+                extra={"why": self._ignored_reason},
             )
             return False
         self._enrolment.adopt(identity)
         self._keys.trust(identity)
-        if self._file is not None and (kept := self._file.load()) is not None:
-            self._version = kept.version.encode("ascii", "replace")
-            self._keys.restore(kept.entries, dict(kept.identities), kept.jwks)
+        if self._file is not None and (stored := self._file.load()) is not None:
+            self._version = stored.version.encode("ascii", "replace")
+            self._keys.restore(stored.entries, dict(stored.identities), stored.jwks)
         return True
 
     async def run(self) -> NoReturn:
@@ -168,7 +163,7 @@ class NodeAgent:
         Raises:
             StartError: this machine cannot join, and a retry would not help.
         """
-        renewals, questions, certificates = (
+        renewals, polls, certificates = (
             self._channel(self._enrolment.channel_trust),
             self._channel(),
             self._channel(),
@@ -177,16 +172,16 @@ class NodeAgent:
             if self._holder.current is None:
                 await self._join(renewals)
             log.info(
-                "this machine has joined the mesh", extra={"node": self.node, "control": str(self._planes.current)}
+                "this machine has joined the mesh", extra={"node": self.node, "control": str(self._failover.current)}
             )
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._enrolment.run, renewals)
                 nursery.start_soon(self._keys.run, certificates)
-                nursery.start_soon(self._ask, questions)
+                nursery.start_soon(self._poll, polls)
                 if self._file is not None:
-                    nursery.start_soon(self._keep, self._file)
+                    nursery.start_soon(self._save_changes, self._file)
         finally:
-            for channel in (renewals, questions, certificates):
+            for channel in (renewals, polls, certificates):
                 channel.close()
         raise AssertionError("the loops do not end")
 
@@ -197,9 +192,9 @@ class NodeAgent:
             self._keystore.close()
 
     def _channel(self, trust: Callable[[], BootstrapTrust | None] = lambda: None) -> Channel:
-        return Channel(self._planes, self._world, self._contexts, self._config.limits, trust=trust)
+        return Channel(self._failover, self._world, self._contexts, self._config.limits, trust=trust)
 
-    def _why_not(self, identity: Identity) -> str:
+    def _identity_problem(self, identity: Identity) -> str:
         """Return why a stored identity cannot be used for this machine, "" if it can."""
         config = self._config
         try:
@@ -221,13 +216,13 @@ class NodeAgent:
 
     async def _join(self, channel: Channel) -> None:
         if not self._may_join:
-            aside = f" (a stored certificate was ignored: {self._aside})" if self._aside else ""
-            lacks = f"has no certificate{aside} and no proof of its name"
-            mend = "Create a token with `meshd token create --node NAME`, and use it with --token or --token-file"
-            if problem := await self._enrolment.find_contact_problem(self._planes):
-                raise StartError(f"{problem}. This machine also {lacks}. {mend}")
-            raise StartError(f"cannot join the mesh at {self._planes.current}: this machine {lacks}. {mend}")
-        await join(self._enrolment, channel, self._contact, self._planes)
+            ignored = f" (a stored certificate was ignored: {self._ignored_reason})" if self._ignored_reason else ""
+            lacks = f"has no certificate{ignored} and no proof of its name"
+            hint = "Create a token with `meshd token create --node NAME`, and use it with --token or --token-file"
+            if problem := await self._enrolment.find_contact_problem(self._failover):
+                raise StartError(f"{problem}. This machine also {lacks}. {hint}")
+            raise StartError(f"cannot join the mesh at {self._failover.current}: this machine {lacks}. {hint}")
+        await join(self._enrolment, channel, self._contact, self._failover)
 
     def _renewed(self, identity: Identity) -> None:
         """Handle a new certificate for this machine, or new roots."""
@@ -241,45 +236,45 @@ class NodeAgent:
             self._keystore.save_identity(identity)
         self._keys.trust(identity)
 
-    async def _keep(self, file: NodeFile) -> NoReturn:
+    async def _save_changes(self, file: NodeFile) -> NoReturn:
         while True:
             held = self.held
             file.save(held, self._version.decode("ascii", "replace"))
             await self.wait_change(held)
             # Several changes often arrive together.
-            await trio.sleep(SOON)
+            await trio.sleep(SAVE_DELAY)
 
-    async def _ask(self, channel: Channel) -> NoReturn:
+    async def _poll(self, channel: Channel) -> NoReturn:
         failures = quick = 0
         while True:
             before = trio.current_time()
             try:
-                changed = await self._ask_once(channel)
+                changed = await self._poll_once(channel)
             except EXPECTED as error:
                 failures += 1
-                self._contact.failed(ASKING, error, failures)
+                self._contact.failed(POLLING, error, failures)
                 if isinstance(error, ControlError) and error.code == "banned":
-                    self._give_up()
+                    self._drop_identities()
                 if isinstance(error, IdentityError) and not self._contact.last and self._may_join:
                     await rejoin_mesh(self._enrolment, self._contact)
                 await trio.sleep(self._contact.pause(error, failures))
                 continue
             failures = 0
-            self._contact.worked(ASKING, ANEW)
+            self._contact.worked(POLLING, ANEW)
             limits = self._config.limits
             # Pause if a control plane responds immediately without changes, or with different data each time.
             quick = quick + 1 if trio.current_time() - before < limits.poll_interval else 0
             hurry = changed and quick < MOST_QUICK
             await trio.sleep(limits.news_interval if hurry or not quick else limits.poll_interval)
 
-    def _give_up(self) -> None:
+    def _drop_identities(self) -> None:
         """This machine is banned, so its programs lose their identities."""
         if self._version:
             log.error("this machine is banned from the mesh: its programs have no identity any more")
             self._version = b""
-            self._keys.tell((), "")
+            self._keys.set_entries((), "")
 
-    async def _ask_once(self, channel: Channel) -> bool:
+    async def _poll_once(self, channel: Channel) -> bool:
         limits = self._config.limits
         wait = limits.poll_wait if self._version else 0.0
         headers = (
@@ -287,24 +282,24 @@ class NodeAgent:
             (b"prefer", b"wait=%d" % wait),
             (BUNDLE_HEADER, self._enrolment.bundle_version.encode()),
         )
-        exchange = ControlPlaneRequest(
+        request = ControlPlaneRequest(
             b"GET",
             "/v1/node/entries",
             headers=headers if self._version else (),
             limit=MAX_ENTRIES,
             timeout=limits.request_timeout + wait,
         )
-        reply = await channel.request(exchange)
+        reply = await channel.request(request)
         changed = reply.status != 304
         version = reply.headers.get(b"etag")
         if not version:
-            raise Unreachable(f"the response of {self._planes.current} has no version")
+            raise Unreachable(f"the response of {self._failover.current} has no version")
         if changed:
-            answer, aside = read_entries(reply.body)
-            for why in aside[:8]:
+            answer, ignored = read_entries(reply.body)
+            for why in ignored[:8]:
                 log.warning("an entry is ignored: this agent may be older than the control plane", extra={"why": why})
             self._version = version
-            self._keys.tell(answer.entries, answer.jwks, answer.other_jwks)
+            self._keys.set_entries(answer.entries, answer.jwks, answer.other_jwks)
             log.info(
                 "the control plane has sent the identities of this machine", extra={"entries": len(answer.entries)}
             )
@@ -312,8 +307,6 @@ class NodeAgent:
             await self._enrolment.refresh_bundle(channel, bundle.decode("ascii", "replace"))
         return changed
 
-
-# Proves the name of a machine to the control plane, without a token from an operator.
 
 Answer = Callable[[str], JoinRequest]
 """Responds to a challenge, "" if none is necessary. It may read files, because they may have been renewed. Raises
@@ -337,11 +330,11 @@ def attestation_token_getter(
         challenge = ""
         try:
             if challenged:
-                asked = ControlPlaneRequest(b"POST", "/v1/node/challenge", timeout=limits.request_timeout)
-                challenge = read(Challenge, (await channel.request(asked)).body, lenient=True).challenge
+                challenge_request = ControlPlaneRequest(b"POST", "/v1/node/challenge", timeout=limits.request_timeout)
+                challenge = read(Challenge, (await channel.request(challenge_request)).body, lenient=True).challenge
             proof = write(answer(challenge))
-            exchange = ControlPlaneRequest(b"POST", "/v1/node/join", proof, headers, timeout=limits.request_timeout)
-            return read(JoinToken, (await channel.request(exchange)).body, lenient=True).token
+            request = ControlPlaneRequest(b"POST", "/v1/node/join", proof, headers, timeout=limits.request_timeout)
+            return read(JoinToken, (await channel.request(request)).body, lenient=True).token
         except ConfigError as error:
             raise Unreachable(f"the control plane's response is invalid: {error}") from error
 

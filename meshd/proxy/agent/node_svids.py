@@ -1,4 +1,4 @@
-"""The keys, certificates and tokens (JWT-SVIDs) that the node agent holds for the workloads of its machine, and their optional copy on disk.
+"""The keys, certificates and tokens (JWT-SVIDs) that the node agent holds for the workloads of its machine.
 
 One task requests certificates, several at a time: for new entries, and for those whose certificate has reached half
 of its lifetime. Another task removes expired certificates, even if the control plane does not respond. All present
@@ -49,13 +49,13 @@ from meshd.proxy.agent.client import (
     ControlPlaneRequest,
     Unreachable,
 )
-from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, AgentLimits
-
-# Gets, renews and removes the keys of a machine's workloads. They are only in memory.
+from meshd.proxy.agent.enrolment import trust_of, with_trust_of
+from meshd.proxy.agent.settings import MIB, AgentConfig, AgentDependencies, AgentLimits
 
 log = logging.getLogger(__name__)
 
-MAX_CERTIFICATES = 4 * 1024 * 1024
+
+MAX_CERTIFICATES = 4 * MIB
 """The size limit of a response in bytes: a chain for each of ``MOST_AT_ONCE``."""
 GETTING = "the request for the certificates of workloads"
 
@@ -69,7 +69,7 @@ class _Plan:
 
 
 class NodeKeys:
-    """Created by ``NodeAgent``, which reports changes to it."""
+    """Gets, renews and removes the keys of the workloads. Created by ``NodeAgent``, which reports changes to it."""
 
     def __init__(self, config: AgentConfig, world: AgentDependencies, contact: ControlPlaneConnectionStatus) -> None:
         self._config = config
@@ -82,18 +82,17 @@ class NodeKeys:
         self._changed = trio.Event()
         self._plans: dict[str, _Plan] = {}
         self._failures = 0
-        self._trusting: Identity | None = None
+        self._node_identity: Identity | None = None
 
     async def wait_change(self, seen: KeyringSnapshot) -> KeyringSnapshot:
-        """See ``Keyring``."""
         while self.held is seen:
             await self._changed.wait()
         return self.held
 
     def trust(self, identity: Identity) -> None:
         """Use the roots and revocation lists of the machine's own certificate."""
-        before, self._trusting = self._trusting, identity
-        if before is not None and _beside(before) == _beside(identity):
+        before, self._node_identity = self._node_identity, identity
+        if before is not None and trust_of(before) == trust_of(identity):
             return
         domain = SpiffeId.parse(identity.spiffe_id).trust_domain
         own = attrs.evolve(TrustBundle.of(domain, identity.bundle_pem), revocations=identity.crl_pem)
@@ -105,32 +104,32 @@ class NodeKeys:
             bundles |= {
                 name: TrustBundle.of(name, roots) for name, roots in read_federated_roots(identity.foreign_pem).items()
             }
-        identities = {name: self._trusted(each) for name, each in self._still_good(own).items()}
+        identities = {name: self._trusted(each) for name, each in self._valid_identities(own).items()}
         lost_root = before is not None and not set(split_pem(before.bundle_pem)) <= set(own.roots)
         for name in self.held.identities.keys() - (() if lost_root else identities.keys()):
             # The certificate is replaced soon: after a change of the mesh, the end of a ban, or the removal of a root.
             self._plans[name] = _Plan()
         self._replace(attrs.evolve(self.held, trust_domain=domain, bundles=bundles, identities=identities))
 
-    def _still_good(self, own: TrustBundle) -> Mapping[str, Identity]:
+    def _valid_identities(self, own: TrustBundle) -> Mapping[str, Identity]:
         """Return the present identities that belong to this mesh and are not banned."""
-        assert self._trusting is not None
+        assert self._node_identity is not None
         before = self.held.bundles.get(self.held.trust_domain)
         if before is not None and set(before.roots).isdisjoint(own.roots):
             return {}
-        if not self._trusting.banned:
+        if not self._node_identity.banned:
             return self.held.identities
         # Only few meshes have bans.
         from meshd.certs.spiffe.federation import read_banned
 
-        banned = read_banned(self._trusting.banned)
+        banned = read_banned(self._node_identity.banned)
         return {
             name: each
             for name, each in self.held.identities.items()
             if each.spiffe_id not in banned.identities and int(each.serial, 16) not in banned.serials
         }
 
-    def tell(self, entries: tuple[Entry, ...], jwks: str, others: tuple[tuple[str, str], ...] = ()) -> None:
+    def set_entries(self, entries: tuple[Entry, ...], jwks: str, others: tuple[tuple[str, str], ...] = ()) -> None:
         """Use the entries that the control plane has sent for this machine.
 
         ``others``: key sets of other trust domains.
@@ -143,9 +142,9 @@ class NodeKeys:
             if name in present and present[name].spiffe_id == identity.spiffe_id
         }
         # An entry with new DNS names keeps its certificate until there is a new one.
-        before = {_said(entry) for entry in held.entries}
+        before = {_certificate_fields(entry) for entry in held.entries}
         self._plans = {
-            name: self._plans[name] if name in kept and _said(entry) in before else _Plan()
+            name: self._plans[name] if name in kept and _certificate_fields(entry) in before else _Plan()
             for name, entry in present.items()
         }
         keys = {**dict(others), held.trust_domain: jwks}
@@ -153,7 +152,7 @@ class NodeKeys:
 
     def restore(self, entries: tuple[Entry, ...], identities: Mapping[str, Identity], jwks: str) -> None:
         """Restore the valid data from before a restart."""
-        self.tell(entries, jwks)
+        self.set_entries(entries, jwks)
         rotation, now = self._config.rotation, self._world.wall_clock()
         # The stored data may belong to another mesh, which this machine has left.
         own = set(self.held.bundles[self.held.trust_domain].roots)
@@ -181,7 +180,7 @@ class NodeKeys:
                 if due := self._due(now)[:MOST_AT_ONCE]:
                     await self._get(channel, due)
                 else:
-                    await self._rest([plan.due for plan in self._plans.values()], now)
+                    await self._wait_until([plan.due for plan in self._plans.values()], now)
 
     def _due(self, now: float) -> list[Entry]:
         return [entry for entry in self.held.entries if self._plans[entry.name].due <= now]
@@ -193,12 +192,12 @@ class NodeKeys:
             identities = self.held.identities
             alive = {name: each for name, each in identities.items() if each.not_after > now}
             if len(alive) != len(identities):
-                gone = ", ".join(sorted(identities.keys() - alive.keys()))
-                log.error("the certificates of workloads have expired", extra={"entries": gone[:1000]})
+                expired = ", ".join(sorted(identities.keys() - alive.keys()))
+                log.error("the certificates of workloads have expired", extra={"entries": expired[:1000]})
                 self._replace(attrs.evolve(self.held, identities=alive))
-            await self._rest([each.not_after for each in alive.values()], now)
+            await self._wait_until([each.not_after for each in alive.values()], now)
 
-    async def _rest(self, moments: list[float], now: float) -> None:
+    async def _wait_until(self, moments: list[float], now: float) -> None:
         """Wait until the first of these times, or until the data changes. The wall clock may be set in the meantime."""
         seen = self.held
         with trio.move_on_after(self._config.rotation.sleep(min(moments, default=math.inf), now)):
@@ -207,16 +206,16 @@ class NodeKeys:
     async def _get(self, channel: Channel, entries: list[Entry]) -> None:
         try:
             async with self._world.key_maker.session() as keys:
-                made = [await keys.make() for _ in entries]
-                answers = await self._ask(channel, entries, made)
+                new_keys = [await keys.make() for _ in entries]
+                answers = await self._request(channel, entries, new_keys)
                 # The roots may have been replaced during the request.
                 roots = self.held.bundles[self.held.trust_domain].pem
-                taken = {}
-                for entry, key, answer in zip(entries, made, answers, strict=True):
+                accepted = {}
+                for entry, key, answer in zip(entries, new_keys, answers, strict=True):
                     try:
-                        taken[entry] = await self._accept(keys, entry, key, answer, roots)
+                        accepted[entry] = await self._accept(keys, entry, key, answer, roots)
                     except IdentityError as error:
-                        if self._put_off(entry, error) == 1:
+                        if self._postpone(entry, error) == 1:
                             log.warning(
                                 "a workload has not received a certificate",
                                 extra={"entry": entry.name, "error": str(error)},
@@ -226,25 +225,25 @@ class NodeKeys:
             self._contact.failed(GETTING, error, self._failures)
             # The same error would affect the other entries now.
             for entry in self._due(self._world.wall_clock()):
-                self._put_off(entry, error)
+                self._postpone(entry, error)
         else:
             self._failures = 0
             self._contact.worked(GETTING)
-            self._take(taken)
+            self._store(accepted)
 
-    async def _ask(
-        self, channel: Channel, entries: list[Entry], made: list[KeyAndRequest]
+    async def _request(
+        self, channel: Channel, entries: list[Entry], new_keys: list[KeyAndRequest]
     ) -> tuple[WorkloadCertificate, ...]:
-        asked = tuple(WorkloadRequest(entry.name, key.csr_pem) for entry, key in zip(entries, made, strict=True))
+        requests = tuple(WorkloadRequest(entry.name, key.csr_pem) for entry, key in zip(entries, new_keys, strict=True))
         limits = self._config.limits
-        exchange = ControlPlaneRequest(
+        request = ControlPlaneRequest(
             b"POST",
             "/v1/node/certificates",
-            write(WorkloadRequests(asked)),
+            write(WorkloadRequests(requests)),
             limit=MAX_CERTIFICATES,
             timeout=limits.request_timeout,
         )
-        reply = await channel.request(exchange)
+        reply = await channel.request(request)
         answers = read(WorkloadCertificates, reply.body, limit=MAX_CERTIFICATES, lenient=True).certificates
         if [answer.entry for answer in answers] != [entry.name for entry in entries]:
             raise IdentityError("the certificates in the control plane's response do not match the request")
@@ -260,34 +259,36 @@ class NodeKeys:
         """
         if answer.refused:
             raise IdentityError(answer.refused)
-        facts = await keys.accept(key.key_pem, answer.chain, roots)
-        if facts.spiffe_id != entry.spiffe_id:
-            raise IdentityError(f"the certificate is for {facts.spiffe_id}, but the request was for {entry.spiffe_id}")
+        certificate = await keys.accept(key.key_pem, answer.chain, roots)
+        if certificate.spiffe_id != entry.spiffe_id:
+            raise IdentityError(
+                f"the certificate is for {certificate.spiffe_id}, but the request was for {entry.spiffe_id}"
+            )
         now = self._world.wall_clock()
-        if not facts.not_before <= now < facts.not_after:
+        if not certificate.not_before <= now < certificate.not_after:
             raise IdentityError(
                 "the certificate is not valid at this time: compare the clocks of this machine and the control plane"
             )
-        return self._trusted(_identity(key, answer, facts))
+        return self._trusted(_identity(key, answer, certificate))
 
-    def _take(self, identities: Mapping[Entry, Identity]) -> None:
+    def _store(self, identities: Mapping[Entry, Identity]) -> None:
         """Store all of them together, because the sockets' tasks handle each change."""
         # In the meantime, an entry may have been removed or changed.
-        present = {_said(entry) for entry in self.held.entries}
-        taken = {entry.name: each for entry, each in identities.items() if _said(entry) in present}
-        if not taken:
+        present = {_certificate_fields(entry) for entry in self.held.entries}
+        accepted = {entry.name: each for entry, each in identities.items() if _certificate_fields(entry) in present}
+        if not accepted:
             return
         now = self._world.wall_clock()
-        for name, each in taken.items():
+        for name, each in accepted.items():
             draw = self._world.rng.uniform(-1, 1)
             self._plans[name] = _Plan(self._config.rotation.next_after(each.not_before, each.not_after, now, draw))
             log.info(
                 "a workload has received a certificate",
                 extra={"entry": name, "identity": each.spiffe_id, "not_after": utc_text(each.not_after)},
             )
-        self._replace(attrs.evolve(self.held, identities={**self.held.identities, **taken}))
+        self._replace(attrs.evolve(self.held, identities={**self.held.identities, **accepted}))
 
-    def _put_off(self, entry: Entry, error: Exception) -> int:
+    def _postpone(self, entry: Entry, error: Exception) -> int:
         """Postpone the request. Return the number of consecutive failures, 0 for a removed entry."""
         plan = self._plans.get(entry.name)
         if plan is None:
@@ -302,15 +303,9 @@ class NodeKeys:
 
     def _trusted(self, identity: Identity) -> Identity:
         """Return the identity with the roots and lists of the machine's own one."""
-        own = self._trusting
+        own = self._node_identity
         assert own is not None, "the machine has its own certificate before it gets keys for workloads"
-        return attrs.evolve(
-            identity,
-            bundle_pem=own.bundle_pem,
-            crl_pem=own.crl_pem,
-            foreign_pem=own.foreign_pem,
-            banned=own.banned,
-        )
+        return with_trust_of(identity, own)
 
     def _replace(self, held: KeyringSnapshot) -> None:
         self.held = held
@@ -318,36 +313,27 @@ class NodeKeys:
         self._changed = trio.Event()
 
 
-def _said(entry: Entry) -> tuple[str, str, tuple[str, ...]]:
+def _certificate_fields(entry: Entry) -> tuple[str, str, tuple[str, ...]]:
     """Return the fields of an entry that its certificate depends on."""
     return entry.name, entry.spiffe_id, entry.dns_names
 
 
-def _beside(identity: Identity) -> tuple[str, ...]:
-    """Return the roots, lists and bans of an identity."""
-    return identity.bundle_pem, identity.crl_pem, identity.foreign_pem, identity.banned
-
-
-def _identity(key: KeyAndRequest, answer: WorkloadCertificate, facts: CertificateFacts) -> Identity:
+def _identity(key: KeyAndRequest, answer: WorkloadCertificate, certificate: CertificateFacts) -> Identity:
     return Identity(
-        spiffe_id=facts.spiffe_id,
+        spiffe_id=certificate.spiffe_id,
         chain_pem=answer.chain,
         key_pem=key.key_pem,
         bundle_pem="",
-        not_before=facts.not_before,
-        not_after=facts.not_after,
-        serial=facts.serial,
+        not_before=certificate.not_before,
+        not_after=certificate.not_after,
+        serial=certificate.serial,
     )
 
 
-# Gets tokens (JWT-SVIDs) for a machine's workloads on request, and caches each for half of its lifetime.
-
-SECONDS = 1.0
-
 MOST = 4096
 """The highest number of cached tokens. One needs about 700 bytes."""
-LEAST_LIFE = 10 * SECONDS
-"""The shortest remaining lifetime of a token that is returned when there is no newer one."""
+LEAST_LIFE = 10.0
+"""The fewest remaining seconds of a token that is returned when there is no newer one."""
 
 FOR_ENTRY = Rate(10.0, 100.0)
 """The rate of new tokens. A program that requests many different audiences must not use up the limit of its machine."""
@@ -356,7 +342,7 @@ _Key = tuple[str, str, tuple[str, ...]]
 
 
 class NodeTokens:
-    """Created by ``NodeAgent``, which gives it its own channel."""
+    """Gets tokens on request, and caches each for half of its lifetime. It has a channel of its own."""
 
     def __init__(self, channel: Channel, limits: AgentLimits, wall_clock: Callable[[], float]) -> None:
         self._channel = channel
@@ -365,52 +351,51 @@ class NodeTokens:
         # All mutable state: the tokens, the last used one at the end; a lock, because a channel sends one request at a
         # time; and the number of new tokens by entry.
         self._tokens: OrderedDict[_Key, JwtIdentity] = OrderedDict()
-        self._turn = trio.Lock()
+        self._lock = trio.Lock()
         self._new = Buckets(FOR_ENTRY)
 
     async def get(self, entry: Entry, audiences: tuple[str, ...]) -> JwtIdentity:
-        """See ``Keyring.token``."""
         key = entry.name, entry.spiffe_id, tuple(sorted(set(audiences)))
-        if (found := self._kept(key)) is not None:
+        if (found := self._cached(key)) is not None:
             return found
-        async with self._turn:
+        async with self._lock:
             # Another task may have requested the same token while this one waited for the lock.
-            if (found := self._kept(key)) is not None:
+            if (found := self._cached(key)) is not None:
                 return found
             try:
-                made = await self._ask(entry, key[2])
+                issued = await self._request(entry, key[2])
             except (Unreachable, TokenUnavailable) as error:
                 old = self._tokens.get(key)
                 if old is not None and old.expires_at - self._wall_clock() > LEAST_LIFE:
                     return old
                 raise TokenUnavailable(str(error)) from error
-        self._tokens[key] = made
+        self._tokens[key] = issued
         self._tokens.move_to_end(key)
         if len(self._tokens) > MOST:
             self._tokens.popitem(last=False)
-        return made
+        return issued
 
     def close(self) -> None:
         """Close the channel."""
         self._channel.close()
 
-    def _kept(self, key: _Key) -> JwtIdentity | None:
+    def _cached(self, key: _Key) -> JwtIdentity | None:
         found = self._tokens.get(key)
         if found is None or self._wall_clock() >= (found.issued_at + found.expires_at) / 2:
             return None
         self._tokens.move_to_end(key)
         return found
 
-    async def _ask(self, entry: Entry, audiences: tuple[str, ...]) -> JwtIdentity:
+    async def _request(self, entry: Entry, audiences: tuple[str, ...]) -> JwtIdentity:
         if wait := self._new.take(entry.name, trio.current_time()):
             raise TokenUnavailable(f"the workload {entry.name} requests too many new tokens: try again in {wait:.1f} s")
         try:
             body = write(JwtRequest(entry.name, audiences))
         except ConfigError as error:
             raise IdentityError(error.message) from error
-        exchange = ControlPlaneRequest(b"POST", "/v1/node/jwt", body, timeout=self._limits.request_timeout)
+        request = ControlPlaneRequest(b"POST", "/v1/node/jwt", body, timeout=self._limits.request_timeout)
         try:
-            answer = read(JwtResponse, (await self._channel.request(exchange)).body, lenient=True)
+            answer = read(JwtResponse, (await self._channel.request(request)).body, lenient=True)
         except ControlError as error:
             if error.final:
                 raise IdentityError(str(error)) from error
@@ -422,9 +407,6 @@ class NodeTokens:
         return JwtIdentity(entry.spiffe_id, answer.token, float(answer.issued_at), float(answer.expires_at))
 
 
-# Stores the keys of a node agent in a private file, for machines that must start without a control plane.
-
-MIB = 1024 * 1024
 MAX_FILE = 256 * MIB
 
 
@@ -439,7 +421,7 @@ class SavedWorkloadSvids:
 
 
 class NodeFile:
-    """Reads and writes the file. ``path``: its directory exists and is private."""
+    """Stores the keys, for machines that must start without a control plane. Its directory must be private."""
 
     def __init__(self, path: Path) -> None:
         self._path = path

@@ -39,6 +39,7 @@ from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 
 log = logging.getLogger(__name__)
 
+
 SPARE = 8
 """The parts are checked for their use when an eighth of the stored ones may be unused."""
 
@@ -47,12 +48,12 @@ Apply = Callable[[Snapshot], None]
 Settled = Callable[[], Awaitable[None]]
 """Waits until every process of the proxy uses the snapshot, for a limited time."""
 
-Told = Callable[[], tuple[tuple[bytes, bytes], ...]]
+ReportHeaders = Callable[[], tuple[tuple[bytes, bytes], ...]]
 """Returns headers with additional reports. Control planes that do not know them ignore them."""
 
 
 async def settle_immediately() -> None:
-    """``EffectiveSourceSet`` for a proxy with one process."""
+    """``Settled`` for a proxy with one process."""
 
 
 @attrs.frozen
@@ -80,7 +81,7 @@ class Poller:
         apply: Apply,
         *,
         trust_domain: Callable[[], str],
-        trusts: Callable[[], str] = str,
+        bundle_version: Callable[[], str] = str,
         keystore: Keystore | None,
         settled: Settled = settle_immediately,
     ) -> None:
@@ -91,7 +92,7 @@ class Poller:
             world: Clock and randomness.
             apply: Applies a snapshot.
             trust_domain: Returns the trust domain of our certificate, "" without one.
-            trusts: Returns the version of the trusted roots.
+            bundle_version: Returns the version of the trusted roots.
             keystore: Stores the applied configuration, if there is one.
             settled: Awaited before the control plane receives the confirmation.
         """
@@ -99,7 +100,7 @@ class Poller:
         self._world = world
         self._apply = apply
         self._trust_domain = trust_domain
-        self._trusts = trusts
+        self._bundle_version = bundle_version
         self._keystore = keystore
         self._settled = settled
         # All mutable state: the applied configuration, as bytes and decoded; the rejected version; the sequence of the
@@ -110,23 +111,19 @@ class Poller:
         self.refused = ""
         self.refused_reason = ""
         self.secrets: Mapping[str, SecretMaterial] = {}
-        self.told: Told = tuple
+        self.report_headers: ReportHeaders = tuple
         self._parts: dict[str, bytes] = {}
         self._most_parts = 0
         """With more parts, unused ones are searched for."""
         self._memo = decoder.DecodeMemo()
-        self._left_aside: tuple[str, ...] = ()
+        self._ignored_parts: tuple[str, ...] = ()
         self._generation: tuple[str, int] = ("", 0)
-        self._rejected = 0
+        self.rejected = 0
+        """The number of rejected configurations, for metrics."""
         self._unsaved: bytes | None = None
         """The applied manifest, until it is on disk."""
         self._on_disk: set[str] | None = None
         self._secrets_on_disk: Mapping[str, SecretMaterial] | None = None
-
-    @property
-    def rejected(self) -> int:
-        """The number of rejected configurations, for metrics."""
-        return self._rejected
 
     def load(self) -> bool:
         """Apply the last valid configuration from the disk. Return False if there is none."""
@@ -165,21 +162,21 @@ class Poller:
         limits = self._config.limits
         known = [version for version in (self.applied, self.refused) if version]
         began = trio.current_time()
-        reply = await channel.request(self._poll_exchange(known))
+        reply = await channel.request(self._poll_request(known))
         try:
             manifest, given = apart(reply.body, reply.headers.get(NEWS_HEADER))
             reply = attrs.evolve(reply, body=manifest)
             version = self._version_of(reply)
-            changed = self._is_news(reply, version, known)
+            changed = self._is_changed(reply, version, known)
             if changed:
                 with trio.fail_after(limits.fetch_timeout):
-                    await self._take(channel, manifest, version, given)
+                    await self._update(channel, manifest, version, given)
         except trio.TooSlowError as error:
             raise Unreachable(f"the configuration did not arrive within {limits.fetch_timeout:.0f} s") from error
         except ConfigError:
-            self._rejected += 1
+            self.rejected += 1
             raise
-        self._note_generation(reply)
+        self._generation = _generation(reply)
         if version == self.applied:
             self.from_disk = False
             self.refused = self.refused_reason = ""
@@ -188,20 +185,20 @@ class Poller:
         asked, wanted = reply.headers.get(ASKED_HEADER) or b"", tuple(reply.headers.get_all(WANTED_HEADER))
         return PollResult(bundle, changed, quick, asked, wanted)
 
-    def standing(self) -> tuple[tuple[bytes, bytes], ...]:
+    def status_headers(self) -> tuple[tuple[bytes, bytes], ...]:
         """Return headers with the present version and the supported snapshot format."""
         status = PollStatus(self.applied, self.refused, self.refused_reason)
         return (FORMAT_HEADER, str(FORMAT).encode()), (STATUS_HEADER, write(status))
 
-    def _poll_exchange(self, known: list[str]) -> ControlPlaneRequest:
+    def _poll_request(self, known: list[str]) -> ControlPlaneRequest:
         limits = self._config.limits
         headers = [
             self._config.node_header,
-            *self.standing(),
-            (BUNDLE_HEADER, self._trusts().encode()),
+            *self.status_headers(),
+            (BUNDLE_HEADER, self._bundle_version().encode()),
             (TELLS_HEADER, b"requests"),
             (NEWS_HEADER, str(MOST_BYTES).encode()),
-            *self.told(),
+            *self.report_headers(),
         ]
         wait = 0.0
         if known:
@@ -219,7 +216,7 @@ class Poller:
         self._check_generation(reply)
         return version
 
-    def _is_news(self, reply: Reply, version: str, known: list[str]) -> bool:
+    def _is_changed(self, reply: Reply, version: str, known: list[str]) -> bool:
         if reply.status == 200:
             return version not in known
         if reply.status != 304 or version not in known:
@@ -233,10 +230,7 @@ class Poller:
         if epoch == self._generation[0] and count < self._generation[1]:
             raise ConfigError("the control plane sent an older configuration than before")
 
-    def _note_generation(self, reply: Reply) -> None:
-        self._generation = _generation(reply)
-
-    async def _take(self, channel: Channel, manifest: bytes, version: str, given: dict[str, bytes]) -> None:
+    async def _update(self, channel: Channel, manifest: bytes, version: str, given: dict[str, bytes]) -> None:
         try:
             parts = await self._fetch(channel, manifest, given)
             snapshot = self._decode(manifest, parts.__getitem__)
@@ -268,7 +262,7 @@ class Poller:
         await self._settled()
 
     def _refuse(self, version: str, reason: str) -> None:
-        self._rejected += 1
+        self.rejected += 1
         self.refused, self.refused_reason = version, reason[:MAX_REASON]
         log.warning("configuration refused", extra={"version": version[:12], "reason": reason})
 
@@ -282,12 +276,12 @@ class Poller:
             log.exception("a configuration cannot be read because of a bug in meshd")
             raise ConfigError(f"internal error while reading: {type(error).__name__}") from error
         self._check_mesh(snapshot)
-        if self._memo.left_aside != self._left_aside:
-            self._left_aside = self._memo.left_aside
-            if self._left_aside:
+        if self._memo.left_aside != self._ignored_parts:
+            self._ignored_parts = self._memo.left_aside
+            if self._ignored_parts:
                 log.warning(
                     "the configuration comes from a newer release; this proxy ignores the unknown parts",
-                    extra={"parts": ", ".join(self._left_aside)},
+                    extra={"parts": ", ".join(self._ignored_parts)},
                 )
         return snapshot
 
@@ -336,9 +330,7 @@ class Poller:
     async def save(self) -> None:
         """Store the applied configuration, if it is not on disk yet: first the parts, then the manifest.
 
-        Then remove unused parts.
-
-        If the disk is full, the old configuration stays complete until there is room for the new one.
+        Then remove unused parts. If the disk is full, the old configuration stays complete until there is room for the new one.
         """
         keystore, manifest = self._keystore, self._unsaved
         if keystore is None or manifest is None:
@@ -374,13 +366,13 @@ def _used(manifest: bytes, held: Callable[[str], bytes | None]) -> dict[str, byt
     """Return exactly the parts that a complete manifest uses."""
     used: dict[str, bytes] = {}
 
-    def noting(digest: str) -> bytes | None:
+    def record(digest: str) -> bytes | None:
         part = held(digest)
         if part is not None:
             used[digest] = part
         return part
 
-    decoder.wanted(manifest, noting)
+    decoder.wanted(manifest, record)
     return used
 
 

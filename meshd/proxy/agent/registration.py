@@ -25,7 +25,7 @@ from meshd.proxy.agent.client import (
     ControlPlaneRequest,
 )
 from meshd.proxy.agent.graph_sender import CallReportSender
-from meshd.proxy.agent.poller import Told
+from meshd.proxy.agent.poller import ReportHeaders
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 
 log = logging.getLogger(__name__)
@@ -36,7 +36,7 @@ class ProxySelfDescription:
     """The present registration and reports of a proxy."""
 
     registration: Callable[[], Registration]
-    told: Told
+    headers: ReportHeaders
     """Returns headers with additional reports."""
 
 
@@ -49,15 +49,15 @@ class ProxyRegistrar:
         config: AgentConfig,
         world: AgentDependencies,
         contact: ControlPlaneConnectionStatus,
-        said: ProxySelfDescription,
+        description: ProxySelfDescription,
         *,
-        join_anew: Callable[[], Awaitable[None]],
-        telling: CallReportSender,
+        rejoin: Callable[[], Awaitable[None]],
+        call_reports: CallReportSender,
         alone: bool,
     ) -> None:
         """Prepare without sending anything.
 
-        ``join_anew`` is called if the control plane does not accept our certificate.
+        ``rejoin`` is called if the control plane does not accept our certificate.
 
         If this control plane is ``alone``, reports about calls use the same connection.
         """
@@ -65,9 +65,9 @@ class ProxyRegistrar:
         self._config = config
         self._world = world
         self._contact = contact
-        self._said = said
-        self._join_anew = join_anew
-        self._telling = telling
+        self._description = description
+        self._rejoin = rejoin
+        self._call_reports = call_reports
         self._alone = alone
         # The other mutable state: whether the proxy may be registered, the format that the control plane supports, why
         # the proxy gets no requests, an event that ends the wait for the next renewal, whether a wait was ended early,
@@ -75,10 +75,10 @@ class ProxyRegistrar:
         self.registered = False
         # A proxy with a group must never be registered without it, not even briefly. Therefore begin with the newest
         # format.
-        self._reads = FORMAT if config.registration.group else FIRST
+        self._format = FORMAT if config.registration.group else FIRST
         self._refused = ""
         self._now = trio.Event()
-        self._hurried = False
+        self._renewed_early = False
         self._known = trio.Event()
 
     async def wait_known(self) -> None:
@@ -94,8 +94,8 @@ class ProxyRegistrar:
 
         There is at most one additional registration between two renewals.
         """
-        if not self._hurried:
-            self._hurried = True
+        if not self._renewed_early:
+            self._renewed_early = True
             self._now.set()
 
     async def run(self, channel: Channel) -> NoReturn:
@@ -108,11 +108,11 @@ class ProxyRegistrar:
             except EXPECTED as error:
                 failures += 1
                 self._contact.failed("registration", error, failures)
-                if not self._said.registration().group or (isinstance(error, ControlError) and error.final):
+                if not self._description.registration().group or (isinstance(error, ControlError) and error.final):
                     # An older release may have replaced the control plane.
-                    self._reads = FIRST
+                    self._format = FIRST
                 if isinstance(error, IdentityError) and not self._contact.last and self._config.token:
-                    await self._join_anew()
+                    await self._rejoin()
                 await trio.sleep(self._contact.pause(error, failures))
                 continue
             failures = 0
@@ -120,8 +120,8 @@ class ProxyRegistrar:
             # Renew after a third of the lifetime, so that two renewals may fail. The time is random, to distribute the
             # load.
             pause = ttl / 3 * self._world.rng.uniform(0.8, 1.0)
-            over = await self._telling.until(self._now, pause, *((channel,) if self._alone else ()))
-            self._hurried = self._hurried and not over
+            over = await self._call_reports.until(self._now, pause, *((channel,) if self._alone else ()))
+            self._renewed_early = self._renewed_early and not over
 
     async def register(self, channel: Channel) -> float:
         """Register once. Return the lifetime of the registration in seconds.
@@ -130,36 +130,36 @@ class ProxyRegistrar:
             Unreachable, ControlError, IdentityError, ConfigError: the proxy is not registered.
         """
         limits = self._config.limits
-        wanted = registration = self._said.registration()
-        if wanted.group and self._reads == FIRST:
+        wanted = registration = self._description.registration()
+        if wanted.group and self._format == FIRST:
             # The control plane has rejected the unknown group. Until it is upgraded, this proxy gets no requests.
             registration = attrs.evolve(wanted, group="", healthy=False)
-        exchange = ControlPlaneRequest(
+        request = ControlPlaneRequest(
             b"PUT",
             "/v1/registration",
-            write(registration, self._reads),
-            (self._config.node_header, *self._said.told()),
+            write(registration, self._format),
+            (self._config.node_header, *self._description.headers()),
             limits.max_message,
             limits.request_timeout,
         )
         before, self.registered = self.registered, True
         try:
             # If this request is cancelled, the proxy may be registered nevertheless, and must unregister.
-            reply = await channel.request(exchange)
+            reply = await channel.request(request)
         except EXPECTED:
             self.registered = before
             raise
-        self._telling.heed(reply.headers)
-        reads = format_of(reply.headers)
-        if wanted.group and reads == FIRST:
+        self._call_reports.read_response(reply.headers)
+        supported = format_of(reply.headers)
+        if wanted.group and supported == FIRST:
             raise ConfigError(
                 f"the release of the control plane at {self._address} does not support WorkloadGroups:"
                 " upgrade it, or start this proxy without --group"
             )
-        if write(wanted, reads) != exchange.body:
+        if write(wanted, supported) != request.body:
             # The control plane has another release than expected. Register again in its format.
             self._now.set()
-        self._reads = reads
+        self._format = supported
         if registration.group == wanted.group:
             self._known.set()
         answer = read(RegistrationReply, reply.body, lenient=True)
@@ -174,14 +174,14 @@ class ProxyRegistrar:
         """Unregister, if the proxy may be registered. Takes at most ``leave_timeout``, and never fails."""
         if not self.registered:
             return
-        goodbye = ControlPlaneRequest(
+        request = ControlPlaneRequest(
             b"DELETE",
             "/v1/registration",
             headers=(self._config.node_header,),
             timeout=self._config.limits.leave_timeout,
         )
         try:
-            await channel.request(goodbye)
+            await channel.request(request)
             self.registered = False
         except EXPECTED as error:
             log.info(

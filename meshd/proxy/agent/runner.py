@@ -43,9 +43,9 @@ from meshd.proxy.agent.client import (
     ControlPlaneConnectionStatus,
     ControlPlaneFailover,
 )
-from meshd.proxy.agent.enrolment import Enrolment, IdentityHolder, join, rejoin_mesh
+from meshd.proxy.agent.enrolment import EX_CONFIG, Enrolment, IdentityHolder, join, rejoin_mesh
 from meshd.proxy.agent.graph_sender import CallReportSender
-from meshd.proxy.agent.poller import Apply, Poller, PollResult, Settled, Told, settle_immediately
+from meshd.proxy.agent.poller import Apply, Poller, PollResult, ReportHeaders, Settled, settle_immediately
 from meshd.proxy.agent.registration import ProxyRegistrar, ProxySelfDescription
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, AgentStatus
 
@@ -55,6 +55,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
+
 ADDRESS_INTERVAL = 2.0
 """Seconds between two checks of the machine's address. A check asks only the kernel."""
 COUNTER_BACK_AFTER = 30.0
@@ -63,7 +64,7 @@ another one."""
 
 
 class Agent:
-    """Created by a mode, which calls ``load``, ``run`` in its own nursery, and at the end ``leave`` and ``close``."""
+    """Created by ``app``, which calls ``load``, ``run`` in its own nursery, and at the end ``leave`` and ``close``."""
 
     def __init__(
         self, config: AgentConfig, world: AgentDependencies, apply: Apply, settled: Settled = settle_immediately
@@ -74,8 +75,7 @@ class Agent:
             config: The proxy's identity, and the address of the control plane.
             world: Network, clocks, randomness, keys.
             apply: Applies a snapshot immediately, or raises ``ConfigError`` and changes nothing. Before the call, the
-                secrets
-                that the snapshot names are in ``secrets``.
+                secrets that the snapshot names are in ``secrets``.
             settled: Awaited before the control plane receives the confirmation of a snapshot.
 
         Raises:
@@ -98,7 +98,7 @@ class Agent:
             world,
             apply,
             trust_domain=self._trust_domain,
-            trusts=lambda: self._enrolment.bundle_version,
+            bundle_version=lambda: self._enrolment.bundle_version,
             keystore=self._keystore,
             settled=settled,
         )
@@ -108,11 +108,11 @@ class Agent:
         # The other mutable state: why a stored identity was rejected, whether the present one is not stored yet, the
         # proxy's registration, the present control plane, and the last errors of each loop.
         self._registration = config.registration
-        self._planes = ControlPlaneFailover((config.control, *config.others), config.node)
-        self._aside = ""
+        self._failover = ControlPlaneFailover((config.control, *config.others), config.node)
+        self._ignored_reason = ""
         self._identity_unsaved = False
-        self._contact = ControlPlaneConnectionStatus(config, world, self._planes)
-        self._registering = {each: self._registering_at(each) for each in self._planes.addresses}
+        self._contact = ControlPlaneConnectionStatus(config, world, self._failover)
+        self._registrars = {each: self._make_registrar(each) for each in self._failover.addresses}
         self._pool: ControlPool | None = None
         self.recall: FindRecordedRequests | None = None
         """Finds recorded requests for operators; None: this proxy records none."""
@@ -139,12 +139,12 @@ class Agent:
         """Return the present status of the agent."""
         identity, poller = self._holder.current, self._poller
         freshness = self._freshness(identity)
-        reason = self._unready(freshness)
+        reason = self._not_ready_reason(freshness)
         return AgentStatus(
             ready=not reason,
             reason=reason,
             node=self._config.node,
-            control=str(self._planes.current),
+            control=str(self._failover.current),
             spiffe_id=identity.spiffe_id if identity else "",
             certificate_expiry=identity.not_after if identity else 0.0,
             certificate=freshness,
@@ -155,7 +155,7 @@ class Agent:
             connected=self._contact.connected,
             last_contact=self._contact.last,
             problem=self._contact.problem,
-            control_planes=tuple(map(str, self._planes.addresses)),
+            control_planes=tuple(map(str, self._failover.addresses)),
             state=self._state,
             state_problem=self._keystore.problem if self._keystore is not None else "",
             renewal_problem=self._enrolment.problem,
@@ -169,7 +169,7 @@ class Agent:
             from meshd.proxy.agent.leases import ControlPool
 
             # All proxies use the same control plane for shared limits, independently of the one that they poll.
-            one = ControlPlaneFailover(sorted(self._planes.addresses, key=str), back_after=COUNTER_BACK_AFTER)
+            one = ControlPlaneFailover(sorted(self._failover.addresses, key=str), back_after=COUNTER_BACK_AFTER)
             self._pool = ControlPool(self._channel(at=one), (self._config.node_header,))
         return self._pool
 
@@ -180,7 +180,7 @@ class Agent:
             True if both are valid and applied, so that the proxy can serve before a control plane has responded.
         """
         identity = self._keystore.load_identity() if self._keystore else None
-        if identity is None or not self._believes(identity):
+        if identity is None or not self._accepts_stored(identity):
             return False
         self._enrolment.adopt(identity)
         if not self._poller.load():
@@ -199,36 +199,30 @@ class Agent:
         task_status.started()
         renewals = self._channel(self._enrolment.channel_trust)
         polls = self._channel()
-        told = [
-            (each, self._channel(at=ControlPlaneFailover((address,)))) for address, each in self._registering.items()
-        ]
-        signals = (
-            [self._channel(at=ControlPlaneFailover((each,))) for each in self._planes.addresses]
-            if len(told) > 1
-            else []
-        )
+        registrations = [(each, self._channel_to(address)) for address, each in self._registrars.items()]
+        signals = [self._channel_to(each) for each in self._failover.addresses] if len(registrations) > 1 else []
         try:
-            renew = await self._borrow() or partial(self._enrolment.run, renewals)
+            renew = await self._use_node_agent() or partial(self._enrolment.run, renewals)
             if self._holder.current is None:
                 await self._join(renewals)
             self.on_joined()
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(renew)
-                if len(told) > 1:
+                if len(registrations) > 1:
                     nursery.start_soon(self.telling.run, signals)
                 while True:
                     # Connections from an old address would only end with a timeout.
                     async with trio.open_nursery() as address_nursery:
-                        for registering, channel in told:
-                            address_nursery.start_soon(registering.run, channel)
+                        for registrar, channel in registrations:
+                            address_nursery.start_soon(registrar.run, channel)
                         address_nursery.start_soon(self._poll, polls)
                         await self._wait_new_address()
                         address_nursery.cancel_scope.cancel()
-                    for _, channel in told:
+                    for _, channel in registrations:
                         channel.close()
                     polls.close()
         finally:
-            for channel in (renewals, polls, *signals, *(channel for _, channel in told)):
+            for channel in (renewals, polls, *signals, *(channel for _, channel in registrations)):
                 channel.close()
         raise AssertionError("the loops do not end")
 
@@ -246,24 +240,24 @@ class Agent:
         log.info("this machine has a new address", extra={"address": address, "before": before})
         self._registration = attrs.evolve(self._registration, address=address)
 
-    def set_health(self, healthy: bool, trouble: str = "") -> None:  # noqa: FBT001 - what it is about
+    def set_health(self, healthy: bool, trouble: str = "") -> None:  # noqa: FBT001
         """Report whether the application may receive requests, and its problem, if there is one."""
         line = "".join(each if each.isprintable() else "?" for each in trouble[:MAX_REASON])
         now = attrs.evolve(self._registration, healthy=healthy, trouble=line)
         if now != self._registration:
             self._registration = now
-            for each in self._registering.values():
+            for each in self._registrars.values():
                 each.again()
 
-    def tell(self, told: Told, *, soon: bool = True) -> None:
+    def tell(self, headers: ReportHeaders, *, soon: bool = True) -> None:
         """Include these reports in every poll and registration from now on, and send them soon.
 
         A poll may be waiting, so there is an additional registration, but at most one between two renewals.
         """
-        self._poller.told = told
+        self._poller.report_headers = headers
         if not soon:
             return
-        for each in self._registering.values():
+        for each in self._registrars.values():
             each.soon()
 
     async def leave(self) -> None:
@@ -272,15 +266,15 @@ class Agent:
         Cancel ``run`` first, because its next poll would register the proxy again.
         """
         async with trio.open_nursery() as nursery:
-            for address, registering in self._registering.items():
-                nursery.start_soon(registering.leave, self._channel(at=ControlPlaneFailover((address,))))
+            for address, registrar in self._registrars.items():
+                nursery.start_soon(registrar.leave, self._channel_to(address))
 
     async def finish(self) -> None:
         """Send the last reports about calls to each control plane, after ``run`` has ended.
 
         Takes at most ``leave_timeout``, and never fails.
         """
-        channels = [self._channel(at=ControlPlaneFailover((each,))) for each in self._planes.addresses]
+        channels = [self._channel_to(each) for each in self._failover.addresses]
         with trio.move_on_after(self._config.limits.leave_timeout):
             await self.telling.finish(channels)
         for channel in channels:
@@ -297,36 +291,40 @@ class Agent:
         self, trust: Callable[[], BootstrapTrust | None] = lambda: None, *, at: ControlPlaneFailover | None = None
     ) -> Channel:
         """Create a channel that uses our certificate, or, as long as there is none, the given trust."""
-        return Channel(at or self._planes, self._world, self._contexts, self._config.limits, trust=trust)
+        return Channel(at or self._failover, self._world, self._contexts, self._config.limits, trust=trust)
 
-    def _registering_at(self, address: Address) -> ProxyRegistrar:
-        alone = len(self._planes) == 1
+    def _channel_to(self, address: Address) -> Channel:
+        """Create a channel to one control plane, without failover."""
+        return self._channel(at=ControlPlaneFailover((address,)))
+
+    def _make_registrar(self, address: Address) -> ProxyRegistrar:
+        alone = len(self._failover) == 1
         # If one of several control planes is unavailable, this is not a problem of the agent.
         contact = (
             self._contact
             if alone
             else ControlPlaneConnectionStatus(self._config, self._world, ControlPlaneFailover((address,)))
         )
-        said = ProxySelfDescription(lambda: self._registration, self._said)
+        description = ProxySelfDescription(lambda: self._registration, self._registration_headers)
         return ProxyRegistrar(
             address,
             self._config,
             self._world,
             contact,
-            said,
-            join_anew=partial(rejoin_mesh, self._enrolment, self._contact),
-            telling=self.telling,
+            description,
+            rejoin=partial(rejoin_mesh, self._enrolment, self._contact),
+            call_reports=self.telling,
             alone=alone,
         )
 
-    def _said(self) -> tuple[tuple[bytes, bytes], ...]:
+    def _registration_headers(self) -> tuple[tuple[bytes, bytes], ...]:
         """Return the additional headers of a registration.
 
         With several control planes, they include the present version, because only one control plane is polled.
         """
-        return (*self._poller.told(), *(self._poller.standing() if len(self._planes) > 1 else ()))
+        return (*self._poller.report_headers(), *(self._poller.status_headers() if len(self._failover) > 1 else ()))
 
-    def _believes(self, identity: Identity) -> bool:
+    def _accepts_stored(self, identity: Identity) -> bool:
         """Whether a stored identity matches the configuration of this proxy."""
         from meshd.proxy.agent.identity import fault_of
 
@@ -336,11 +334,11 @@ class Agent:
             config = attrs.evolve(config, trust_bundle="")
         why = fault_of(identity, config, self._world.wall_clock())
         if why:
-            self._aside = f" (a stored certificate was ignored: {why})"
+            self._ignored_reason = f" (a stored certificate was ignored: {why})"
             log.warning("the stored identity does not match the configuration and is ignored", extra={"why": why})
         return not why
 
-    async def _borrow(self) -> Callable[[], Awaitable[NoReturn]] | None:
+    async def _use_node_agent(self) -> Callable[[], Awaitable[NoReturn]] | None:
         """Get an identity from the node agent of this machine.
 
         Return the function that renews it; None if the proxy must join itself.
@@ -351,23 +349,25 @@ class Agent:
         from meshd.proxy.agent.workload_api import WorkloadApiClient
 
         enrolment = self._enrolment
-        lending = WorkloadApiClient(
+        client = WorkloadApiClient(
             self._world.lender, self._config, self._world, self._holder, lambda: bool(enrolment.bundle_version)
         )
-        if not await lending.begin(self._contact):
+        if not await client.begin(self._contact):
             return None
         if not self._poller.applied:
             self._poller.load()
-        return lending.run
+        return client.run
 
     async def _join(self, channel: Channel) -> None:
         if not self._enrolment.token:
-            lacks = f"has no certificate{self._aside} and no join token"
-            mend = "Create a token with `meshd token create`, then run the printed `meshd join` command or use --token"
-            if problem := await self._enrolment.find_contact_problem(self._planes):
-                raise StartError(f"{problem}. This proxy also {lacks}. {mend}", exit_code=78)
-            raise StartError(f"cannot join the mesh at {self._planes}: this proxy {lacks}. {mend}", exit_code=78)
-        await join(self._enrolment, channel, self._contact, self._planes)
+            lacks = f"has no certificate{self._ignored_reason} and no join token"
+            hint = "Create a token with `meshd token create`, then run the printed `meshd join` command or use --token"
+            if problem := await self._enrolment.find_contact_problem(self._failover):
+                raise StartError(f"{problem}. This proxy also {lacks}. {hint}", exit_code=EX_CONFIG)
+            raise StartError(
+                f"cannot join the mesh at {self._failover}: this proxy {lacks}. {hint}", exit_code=EX_CONFIG
+            )
+        await join(self._enrolment, channel, self._contact, self._failover)
 
     async def _poll(self, channel: Channel) -> None:
         failures = 0
@@ -375,13 +375,13 @@ class Agent:
         while True:
             await self._save_again()
             try:
-                news = await self._poller.poll(channel)
-                if news.changed:
-                    self._tell_others()
-                if news.bundle_version:
-                    await self._enrolment.refresh_bundle(channel, news.bundle_version)
-                if self.recall is not None and (news.asked or news.wanted):
-                    await self._remember(channel, news, self.recall)
+                result = await self._poller.poll(channel)
+                if result.changed:
+                    self._report_version()
+                if result.bundle_version:
+                    await self._enrolment.refresh_bundle(channel, result.bundle_version)
+                if self.recall is not None and (result.asked or result.wanted):
+                    await self._upload_records(channel, result, self.recall)
                 self._contact.worked("poll", ANEW)
                 failures = 0
             except EXPECTED as error:
@@ -389,52 +389,52 @@ class Agent:
                 self._contact.failed("poll", error, failures)
                 unknown = isinstance(error, ControlError) and error.code == "unregistered"
                 # The control plane may have been restarted or replaced. Register again on this connection.
-                if unknown and await self._introduce(channel) and failures == 1:
+                if unknown and await self._register_on(channel) and failures == 1:
                     continue
                 await trio.sleep(self._contact.pause(error, failures))
                 continue
             limits = self._config.limits
             await trio.sleep(
-                limits.poll_interval * self._world.rng.uniform(0.5, 1.5) if news.quick else limits.news_interval
+                limits.poll_interval * self._world.rng.uniform(0.5, 1.5) if result.quick else limits.news_interval
             )
 
-    def _tell_others(self) -> None:
+    def _report_version(self) -> None:
         """Soon report the present version to the control planes that are not polled.
 
         An operator may be waiting for it there.
         """
-        for address, each in self._registering.items():
-            if address != self._planes.current:
+        for address, each in self._registrars.items():
+            if address != self._failover.current:
                 each.soon()
 
     async def _wait_known(self) -> None:
         """Wait until one of the control planes has our registration."""
         async with trio.open_nursery() as nursery:
 
-            async def wait(registering: ProxyRegistrar) -> None:
-                await registering.wait_known()
+            async def wait(registrar: ProxyRegistrar) -> None:
+                await registrar.wait_known()
                 nursery.cancel_scope.cancel()
 
-            for each in self._registering.values():
+            for each in self._registrars.values():
                 nursery.start_soon(wait, each)
 
-    async def _introduce(self, channel: Channel) -> bool:
+    async def _register_on(self, channel: Channel) -> bool:
         """Register at the control plane of this channel."""
         try:
-            await self._registering[self._planes.current].register(channel)
+            await self._registrars[self._failover.current].register(channel)
         except EXPECTED as error:
             self._contact.failed("registration", error, 1)
             return False
         self._contact.worked("registration")
         return True
 
-    async def _remember(self, channel: Channel, news: PollResult, recall: FindRecordedRequests) -> None:
+    async def _upload_records(self, channel: Channel, result: PollResult, recall: FindRecordedRequests) -> None:
         # This is rarely necessary.
         from meshd.proxy.agent import uploader
 
-        if news.asked:
-            await uploader.upload_recorded_request(channel, self._config.node_header, news.asked, recall)
-        for wanted in news.wanted:
+        if result.asked:
+            await uploader.upload_recorded_request(channel, self._config.node_header, result.asked, recall)
+        for wanted in result.wanted:
             await uploader.upload_latest_requests(channel, self._config.node_header, wanted, recall)
 
     def _freshness(self, identity: Identity | None) -> str:
@@ -442,17 +442,17 @@ class Agent:
             return ""
         return self._config.rotation.freshness(identity.not_before, identity.not_after, self._world.wall_clock())
 
-    def _unready(self, freshness: str) -> str:
+    def _not_ready_reason(self, freshness: str) -> str:
         why = self._contact.problem or self._poller.refused_reason
         problem = f" ({why})" if why else ""
         if not freshness:
-            return f"the proxy has not received a certificate from {self._planes.current} yet{problem}"
+            return f"the proxy has not received a certificate from {self._failover.current} yet{problem}"
         if freshness in (Freshness.EXPIRED, Freshness.NOT_YET):
             return f"the certificate is not valid at this time{problem}"
         return (
             ""
             if self._poller.applied
-            else f"the proxy has not received a configuration from {self._planes.current} yet{problem}"
+            else f"the proxy has not received a configuration from {self._failover.current} yet{problem}"
         )
 
     def _trust_domain(self) -> str:

@@ -17,8 +17,6 @@ from meshd.net.handover import TransferableResources
 from meshd.net.timers import Timers
 from meshd.protocol.messages.proxy import NODE_HEADER, Registration
 
-# The configuration, environment and status of an agent. Values.
-
 KIB = 1024
 MIB = 1024 * KIB
 SECONDS = 1.0
@@ -33,7 +31,7 @@ class AgentLimits:
     request_timeout: float = 15 * SECONDS
     """For a whole request, without the waiting time of a poll."""
     poll_wait: float = 30 * SECONDS
-    """The requested waiting time of a poll (CONTRACT: ``Prefer: wait=30``)."""
+    """The requested waiting time of a poll (``Prefer: wait=30``)."""
     poll_interval: float = 1 * SECONDS
     """The shortest time between two polls with immediate responses and no news. It limits the load that a faulty
     control plane can cause."""
@@ -138,9 +136,6 @@ class AgentStatus:
     """Why the last write to it has failed."""
     renewal_problem: str = ""
     """Why the last renewal of the certificate has failed."""
-
-
-# The node agent of this machine, which may provide the identity of a proxy.
 
 
 @attrs.frozen(eq=False)

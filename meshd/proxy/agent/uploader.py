@@ -30,7 +30,7 @@ async def upload_recorded_request(
     Args:
         channel: The channel to the control plane.
         node: The header with the node's name.
-        asked: The value of ``proxy_agent_messages.ASKED_HEADER``.
+        asked: The value of ``ASKED_HEADER``.
         recall: Finds recorded requests.
 
     Raises:
@@ -51,7 +51,7 @@ async def upload_recorded_request(
 async def upload_latest_requests(
     channel: Channel, node: tuple[bytes, bytes], asked: bytes, recall: FindRecordedRequests
 ) -> None:
-    """Respond to a question about the last requests: the value of ``proxy_agent_messages.WANTED_HEADER``. Otherwise as ``tell``."""
+    """Respond to a question about the last requests. ``asked`` is the value of ``WANTED_HEADER``."""
     try:
         wanted = read(TapQuestion, asked)
     except ConfigError:

@@ -11,7 +11,6 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import NoReturn
 
-import attrs
 import trio
 
 from meshd.certs.renewal import Freshness
@@ -24,12 +23,13 @@ from meshd.net.grpc.wire import CallFailed, Code
 from meshd.net.http.h2.client import H2ClientConnection, connect_h2
 from meshd.net.http.limits import HttpLimits
 from meshd.proxy.agent.client import ControlPlaneConnectionStatus, Unreachable
-from meshd.proxy.agent.enrolment import IdentityHolder
+from meshd.proxy.agent.enrolment import IdentityHolder, with_trust_of
 from meshd.proxy.agent.identity import fault_of
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, NodeAgentSocket
 from meshd.proxy.agent.svid_decoder import read_svids
 
 log = logging.getLogger(__name__)
+
 
 IDENTITY = "the request to the node agent"
 """The name of this request in the agent's problems."""
@@ -92,7 +92,7 @@ class WorkloadApiClient:
         config: AgentConfig,
         world: AgentDependencies,
         holder: IdentityHolder,
-        told: Callable[[], bool] = lambda: False,
+        has_roots: Callable[[], bool] = lambda: False,
     ) -> None:
         """Prepare without sending anything.
 
@@ -101,15 +101,15 @@ class WorkloadApiClient:
             config: The proxy's configuration.
             world: Clock and randomness.
             holder: Receives the identity.
-            told: Whether a control plane has sent trusted roots. These take precedence, because they include bans.
+            has_roots: Whether a control plane has sent trusted roots. These take precedence, because they include bans.
         """
-        self._told = told
+        self._has_roots = has_roots
         self._lender = lender
         self._config = config
         self._world = world
         self._holder = holder
         # All mutable state: the urgency of the last logged problem, and the number of consecutive failures.
-        self._alarmed: Freshness | None = None
+        self._logged: Freshness | None = None
         self._failures = 0
 
     async def begin(self, contact: ControlPlaneConnectionStatus) -> bool:
@@ -201,12 +201,12 @@ class WorkloadApiClient:
                 await follow(self._lender, self._take)
             except (Unreachable, IdentityError) as error:
                 self._failures += 1
-                remaining = self._alarm(str(error))
+                remaining = self._log_failure(str(error))
                 draw = self._world.rng.random()
                 await trio.sleep(self._config.rotation.retry_after(self._failures, remaining, draw))
 
     def _take(self, found: Sequence[Identity]) -> bool:
-        """See ``Take``. Accepts only the same identity."""
+        """Use the renewal of the present identity, and wait for the next one."""
         present = self._holder.current
         assert present is not None
         renewed = next((each for each in found if each.spiffe_id == present.spiffe_id), None)
@@ -215,14 +215,8 @@ class WorkloadApiClient:
                 f"the node agent at {self._lender.path} no longer provides the identity {present.spiffe_id} for "
                 "this proxy"
             )
-        if self._told():
-            renewed = attrs.evolve(
-                renewed,
-                bundle_pem=present.bundle_pem,
-                crl_pem=present.crl_pem,
-                foreign_pem=present.foreign_pem,
-                banned=present.banned,
-            )
+        if self._has_roots():
+            renewed = with_trust_of(renewed, present)
         if renewed != present:
             self._holder.current = renewed
             if renewed.crl_pem != present.crl_pem:
@@ -231,21 +225,21 @@ class WorkloadApiClient:
             log.info("certificate obtained", extra={"identity": renewed.spiffe_id, "not_after": expiry})
         elif self._failures:
             log.info("the node agent of this machine responds again", extra={"agent": self._lender.path})
-        self._alarmed, self._failures = None, 0
+        self._logged, self._failures = None, 0
         return True
 
-    def _alarm(self, why: str) -> float:
+    def _log_failure(self, why: str) -> float:
         """Log that renewals are missing, with a level for the urgency. Return the remaining seconds."""
         identity = self._holder.current
         assert identity is not None
         now = self._world.wall_clock()
         freshness = self._config.rotation.freshness(identity.not_before, identity.not_after, now)
         # Log each higher urgency once, not each attempt.
-        if freshness != self._alarmed:
-            self._alarmed = freshness
-            loud = freshness in (Freshness.ALARM, Freshness.EXPIRED)
+        if freshness != self._logged:
+            self._logged = freshness
+            urgent = freshness in (Freshness.ALARM, Freshness.EXPIRED)
             log.log(
-                logging.ERROR if loud else logging.WARNING,
+                logging.ERROR if urgent else logging.WARNING,
                 "the certificate has expired, and the node agent of this machine provides no new one"
                 if freshness is Freshness.EXPIRED
                 else "the node agent of this machine provides no renewals; the present certificate is valid until it expires",

@@ -1,4 +1,4 @@
-"""The DNS proxy of a sidecar: answers queries for names of the mesh, and forwards all others to the name servers of the machine.
+"""The DNS proxy of a sidecar: answers queries for names of the mesh, and forwards all others.
 
 *Limits.* The number of forwarded queries, the number of TCP connections and the time for each are limited. Beyond a
 limit the client gets an error immediately, and may repeat the query or use another server. *Errors.* Invalid data
@@ -26,7 +26,7 @@ from meshd.telemetry.metrics.prometheus import Registry
 
 Peer = tuple[object, ...]
 """The address of a client in the format of sockets."""
-_GONE = (OSError, ConnectionLost, trio.BrokenResourceError, trio.ClosedResourceError)
+_CLOSED = (OSError, ConnectionLost, trio.BrokenResourceError, trio.ClosedResourceError)
 
 
 class DnsServer:
@@ -38,7 +38,7 @@ class DnsServer:
         names: Returns the current names of the mesh, or None while there is no configuration.
         rng: For the ids of forwarded queries.
         registry: Counts the queries.
-        limits: See ``DnsLimits``.
+        limits: The limits of queries and connections.
     """
 
     def __init__(
@@ -60,7 +60,7 @@ class DnsServer:
         self._server_port = server_port
         self._results = registry.counter("meshd_dns_requests_total", "DNS queries, by result.", ("result",))
         # The whole mutable state: the running queries, and which address is first in the next response.
-        self._asking = 0
+        self._forwarding = 0
         self._connections = 0
         self._turn = itertools.count()
         self._receiving = trio.CancelScope()
@@ -87,10 +87,10 @@ class DnsServer:
         except ConnectionError:
             # An earlier response could not be delivered because its client is gone.
             return
-        reply = self._known(message, udp=True)
+        reply = self._local_reply(message, udp=True)
         if reply is None or reply.tentative:
-            if self._asking < self._limits.dns_questions:
-                self._asking += 1
+            if self._forwarding < self._limits.dns_questions:
+                self._forwarding += 1
                 question_nursery.start_soon(self._forward_udp, sock, message, client, reply)
                 return
             reply = Reply("limit", refusal(message, Code.SERVER_FAILURE))
@@ -116,9 +116,9 @@ class DnsServer:
                     connection.close()
                     continue
                 self._connections += 1
-                client_nursery.start_soon(self._converse, connection)
+                client_nursery.start_soon(self._serve_client, connection)
 
-    def _known(self, message: bytes, *, udp: bool) -> Reply | None:
+    def _local_reply(self, message: bytes, *, udp: bool) -> Reply | None:
         resolv = self._resolv
         return reply_to(message, self._names(), resolv.search, ndots=resolv.ndots, turn=next(self._turn), udp=udp)
 
@@ -137,10 +137,10 @@ class DnsServer:
         try:
             reply = await self._forward(message, partial(ask_by_udp, port=self._server_port), tentative)
         finally:
-            self._asking -= 1
+            self._forwarding -= 1
         await self._send(sock, reply, client)
 
-    async def _converse(self, connection: net.Connection) -> None:
+    async def _serve_client(self, connection: net.Connection) -> None:
         """Serve one TCP client. Each message has a prefix of two bytes with its length (RFC 1035, section 4.2.2)."""
         try:
             while True:
@@ -149,7 +149,7 @@ class DnsServer:
                     message = await read_message(connection)
                 if not message:
                     break
-                reply = self._known(message, udp=False)
+                reply = self._local_reply(message, udp=False)
                 if reply is None or reply.tentative:
                     reply = await self._forward_tcp(message, reply)
                 self._results.labels(reply.result).inc()
@@ -157,20 +157,20 @@ class DnsServer:
                     break
                 with trio.fail_after(self._limits.dns_idle):
                     await connection.send(struct.pack("!H", len(reply.message)) + reply.message)
-        except (*_GONE, trio.TooSlowError):
+        except (*_CLOSED, trio.TooSlowError):
             pass
         finally:
             self._connections -= 1
             connection.close()
 
     async def _forward_tcp(self, message: bytes, tentative: Reply | None) -> Reply:
-        if self._asking >= self._limits.dns_questions:
+        if self._forwarding >= self._limits.dns_questions:
             return Reply("limit", refusal(message, Code.SERVER_FAILURE))
-        self._asking += 1
+        self._forwarding += 1
         try:
             return await self._forward(message, self._ask_by_tcp, tentative)
         finally:
-            self._asking -= 1
+            self._forwarding -= 1
 
     async def _forward(self, message: bytes, ask: Ask, tentative: Reply | None) -> Reply:
         """Forward a query to the DNS servers of the machine. ``tentative`` is the reply if they do not know the name."""
@@ -180,9 +180,9 @@ class DnsServer:
         servers = order(self._resolv, next(self._turn))
         # After an error, a client asks for the name without the search domain. After its own timeout, it gives up.
         timeout = self._limits.dns_timeout if tentative is None else self._limits.dns_timeout / 2
-        patience = min(self._resolv.timeout, timeout / max(1, len(servers)))
+        server_timeout = min(self._resolv.timeout, timeout / max(1, len(servers)))
         with trio.move_on_after(timeout):
-            found = await ask_in_order(sent, servers, ask, patience)
+            found = await ask_in_order(sent, servers, ask, server_timeout)
         if tentative is not None and (not servers or (found and denies_name(found))):
             return tentative
         if not found:
@@ -192,13 +192,13 @@ class DnsServer:
     async def _ask_by_tcp(self, server: str, sent: bytes) -> bytes:
         try:
             connection = await self._network.connect(Address(server, self._server_port))
-        except _GONE:
+        except _CLOSED:
             return b""
         try:
             await connection.send(struct.pack("!H", len(sent)) + sent)
             message = await read_message(connection, most=0xFFFF)
             return message if answers(message, sent) else b""
-        except _GONE:
+        except _CLOSED:
             return b""
         finally:
             connection.close()

@@ -1,9 +1,9 @@
-"""The iptables rules that redirect connections of applications to the proxy: their configuration, their text, and the change from the installed rules. Pure.
+"""The iptables rules that redirect connections of applications to the proxy, and their replacement. Pure.
 
 Names and defaults are those of Istio's ``istio-iptables``. The default captures no inbound and no outbound
 connections.
 
-Theory of operation. Two chains redirect to the proxy: ``ISTIO_REDIRECT`` to its outbound port and
+Two chains redirect to the proxy: ``ISTIO_REDIRECT`` to its outbound port and
 ``ISTIO_IN_REDIRECT`` to its inbound port. ``ISTIO_INBOUND`` selects inbound connections of this machine,
 ``ISTIO_OUTPUT`` selects connections of its programs; both return for connections that are not captured. The rules
 that exclude the proxy's own connections (by user, then by group) come before all rules that capture.
@@ -27,8 +27,6 @@ from enum import StrEnum
 import attrs
 
 from meshd.errors import ConfigError
-
-# Settings of the capture: which connections, and to which proxy.
 
 MOST_GROUPS = 64
 """Maximum number of ``groups``, because each is a match in one rule (Istio's limit)."""
@@ -491,9 +489,9 @@ def find_added_rules(before: SavedRules, note: Note, after: SavedRules) -> Note:
     added: dict[str, tuple[str, ...]] = {}
     for table, rules in after.rules.items():
         others = Counter(_foreign(before, note, table))
-        mine = [rule for rule in rules if rule.split()[1] in BUILT_IN and not _is_other(rule, others)]
-        if mine:
-            added[table] = tuple(mine)
+        own = [rule for rule in rules if rule.split()[1] in BUILT_IN and not _is_other(rule, others)]
+        if own:
+            added[table] = tuple(own)
     return added
 
 
@@ -506,10 +504,10 @@ def _is_other(rule: str, others: Counter[str]) -> bool:
 
 def _foreign(saved: SavedRules, note: Note, table: str) -> list[str]:
     noted = Counter(note.get(table, ()))
-    return [rule for rule in saved.rules.get(table, ()) if not (_leads_to_us(rule) or _is_other(rule, noted))]
+    return [rule for rule in saved.rules.get(table, ()) if not (_jumps_to_meshd(rule) or _is_other(rule, noted))]
 
 
-def _leads_to_us(rule: str) -> bool:
+def _jumps_to_meshd(rule: str) -> bool:
     words = rule.split()
     return any(word in {"-j", "-g"} and words[at + 1].startswith(PREFIX) for at, word in enumerate(words[:-1]))
 
@@ -521,7 +519,7 @@ def _removal(saved: SavedRules, note: Note) -> dict[str, list[str]]:
         found = lines.setdefault(table, [])
         for rule in saved.rules.get(table, ()):
             chain = rule.split()[1]
-            if not chain.startswith(PREFIX) and (_leads_to_us(rule) or _is_other(rule, noted)):
+            if not chain.startswith(PREFIX) and (_jumps_to_meshd(rule) or _is_other(rule, noted)):
                 found.append(f"-D{rule[2:]}")
         own = [chain for chain in chains if chain.startswith(PREFIX)]
         # The chains refer to each other, so all must be empty before the first one can be deleted.

@@ -34,8 +34,6 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.shared_ports import VIRTUAL
 
-# The names of the mesh and their addresses, from the configuration of a proxy.
-
 SLOTS = 256 * 254
 """Addresses that end with 0 or 255 are not used (Istio)."""
 
@@ -89,9 +87,9 @@ def table_of(snapshot: Snapshot, namespace: str) -> NameTable:
 
 
 def _needs_virtual(cluster: Cluster) -> bool:
-    unfit = cluster.headless or cluster.service.startswith("*") or is_ip_literal(cluster.service)
+    excluded = cluster.headless or cluster.service.startswith("*") or is_ip_literal(cluster.service)
     # Without endpoints in the configuration, the address of the name comes from normal DNS.
-    return not (unfit or cluster.addresses or cluster.discovery is Discovery.ORIGINAL_DESTINATION)
+    return not (excluded or cluster.addresses or cluster.discovery is Discovery.ORIGINAL_DESTINATION)
 
 
 def _endpoints(
@@ -99,19 +97,19 @@ def _endpoints(
 ) -> tuple[dict[str, tuple[str, ...]], dict[str, dict[str, tuple[str, ...]]]]:
     """The addresses of headless services and of their workloads, by name."""
     headless = {cluster.name: host for host, cluster in services.items() if cluster.headless}
-    everywhere: dict[str, tuple[str, ...]] = {}
+    addresses: dict[str, tuple[str, ...]] = {}
     workloads: dict[str, dict[str, tuple[str, ...]]] = {}
     for group in snapshot.endpoints:
         host = headless.get(group.cluster)
         if host is None:
             continue
         found = [each for each in group.endpoints if is_ip_literal(each.host)]
-        everywhere[host] = tuple(dict.fromkeys(each.host for each in found))
+        addresses[host] = tuple(dict.fromkeys(each.host for each in found))
         named = workloads[host] = {}
         for each in found:
             if each.hostname:
                 named[each.hostname] = tuple(dict.fromkeys((*named.get(each.hostname, ()), each.host)))
-    return everywhere, workloads
+    return addresses, workloads
 
 
 def names_of(cluster: Cluster, namespace: str) -> tuple[str, ...]:
@@ -285,10 +283,10 @@ def reply_to(
 
 # Explains why a service of the mesh cannot be reached at a port or an address.
 
-MOST_TOLD = 10
+MOST_PORTS = 10
 """Maximum number of ports in one message."""
-MOST_NAMED = 3
-ALIKE = 3
+MOST_SIMILAR = 3
+SIMILAR_PREFIX = 3
 """Number of first letters that similar names have in common."""
 
 
@@ -320,11 +318,11 @@ def unreachable_port_reason(
     ports = sorted({cluster.port for cluster in found})
     if port in ports:
         return f"port {port} of {host} does not speak HTTP: use --bind {host}:{port}=:PORT to give the service a port of its own on this machine"
-    return _without(host, port, ports)
+    return _missing_port_reason(host, port, ports)
 
 
 def unreachable_address_reason(
-    clusters: Iterable[Cluster], virtual: Mapping[str, str], address: Address, *, dialled: bool = True
+    clusters: Iterable[Cluster], virtual: Mapping[str, str], address: Address, *, final: bool = True
 ) -> str:
     """Why the proxy cannot connect to an address. "" when it is not a virtual address.
 
@@ -335,36 +333,36 @@ def unreachable_address_reason(
         clusters: All clusters of the proxy.
         virtual: The virtual addresses by host.
         address: The destination.
-        dialled: Whether the address is all that is known. Otherwise a listener, which knows the ports of the service,
+        final: Whether the address is all that is known. Otherwise a listener, which knows the ports of the service,
             will decide.
     """
-    host = next((host for host, made_up in virtual.items() if made_up == address.host), "")
+    host = next((host for host, virtual_address in virtual.items() if virtual_address == address.host), "")
     if not host:
         return ""
     ports = sorted({each.port for each in clusters if each.service == host and each.name.startswith(OUTBOUND)})
     if address.port in ports:
-        if not dialled:
+        if not final:
             return ""
         return f"{address} stands for {host}, but the request names another host"
-    return _without(host, address.port, ports)
+    return _missing_port_reason(host, address.port, ports)
 
 
-def _without(host: str, port: int, ports: Sequence[int]) -> str:
+def _missing_port_reason(host: str, port: int, ports: Sequence[int]) -> str:
     return f"{host} is a service of the mesh without a port {port}; its ports are {listed_ports(ports)}"
 
 
 def listed_ports(ports: Sequence[int]) -> str:
     """Ports for people: ``80, 8080``. A long list is shortened."""
-    return ", ".join(map(str, ports[:MOST_TOLD])) + (", ..." if len(ports) > MOST_TOLD else "")
+    return ", ".join(map(str, ports[:MOST_PORTS])) + (", ..." if len(ports) > MOST_PORTS else "")
 
 
 def services_like(clusters: Iterable[Cluster], host: str) -> str:
     """A hint with the services whose names start like an unknown name. "" when there are none."""
-    start = host.lower()[:ALIKE]
+    start = host.lower()[:SIMILAR_PREFIX]
     found = dict.fromkeys(
         f"{each.service_name}.{each.service_namespace}"
         for each in clusters
         if not each.external and each.service_name.startswith(start) and each.name.startswith(OUTBOUND)
     )
-    named = ", ".join(list(found)[:MOST_NAMED])
+    named = ", ".join(list(found)[:MOST_SIMILAR])
     return f"; services of the mesh like it: {named}" if named else ""

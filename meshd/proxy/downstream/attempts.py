@@ -20,7 +20,7 @@ from meshd.proxy.upstream.endpoint import Host
 
 MOST_HOSTS: Final = 3
 """Maximum number of hosts for one client connection. Istio tries one host for TCP, and up to three for HTTP."""
-PATIENCE: Final = 1.0
+NEXT_HOST_DELAY: Final = 1.0
 """Seconds to wait for a host before the next one is tried as well."""
 
 
@@ -34,10 +34,10 @@ class ConnectAttempts:
         # attempts, and whether the client no longer needs a connection.
         self._first: tuple[Host, Connection] | None = None
         self._failure: UpstreamError | None = None
-        self._asked = 0
+        self._started = 0
         self._pending = 0
-        self._news = trio.Event()
-        self._over = False
+        self._changed = trio.Event()
+        self._done = False
 
     async def take(self) -> tuple[Host, Connection]:
         """The first successful connection.
@@ -48,44 +48,44 @@ class ConnectAttempts:
         due = trio.current_time() + self._upstream.cluster.limits.connect_timeout
         try:
             while self._first is None:
-                self._news = trio.Event()
-                more = self._asked < MOST_HOSTS and trio.current_time() < due and self._may_go_on()
+                self._changed = trio.Event()
+                more = self._started < MOST_HOSTS and trio.current_time() < due and self._may_continue()
                 if more:
-                    await self._ask()
+                    await self._start_attempt()
                 elif not self._pending:
                     raise self._failure or _stopped()
-                with trio.move_on_after(PATIENCE if more and self._asked < MOST_HOSTS else math.inf):
-                    await self._news.wait()
+                with trio.move_on_after(NEXT_HOST_DELAY if more and self._started < MOST_HOSTS else math.inf):
+                    await self._changed.wait()
             return self._first
         finally:
-            self._over = True
+            self._done = True
 
-    def _may_go_on(self) -> bool:
+    def _may_continue(self) -> bool:
         """Whether all failures so far were failed connections."""
         return self._failure is None or self._failure.flag is ResponseFlag.UPSTREAM_CONNECTION_FAILURE
 
-    async def _ask(self) -> None:
+    async def _start_attempt(self) -> None:
         host = await self._pick()
         nursery = self._upstream.connector.nursery
         assert nursery is not None
-        self._asked += 1
+        self._started += 1
         self._pending += 1
-        nursery.start_soon(self._offer, host)
+        nursery.start_soon(self._connect, host)
 
-    async def _offer(self, host: Host) -> None:
+    async def _connect(self, host: Host) -> None:
         try:
             connection = await self._upstream.open_tcp(host)
         except UpstreamError as error:
             self._failure = error
         else:
-            if self._over or self._first is not None:
+            if self._done or self._first is not None:
                 connection.close()
                 self._upstream.closed_tcp(host)
             else:
                 self._first = host, connection
         finally:
             self._pending -= 1
-            self._news.set()
+            self._changed.set()
 
 
 def _stopped() -> UpstreamError:

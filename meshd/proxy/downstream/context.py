@@ -21,7 +21,8 @@ from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.limits import ConnectionLimits
 from meshd.proxy.metrics import ProxyCounters
 
-# The current configuration for connections and requests.
+_log = logging.getLogger(__name__)
+
 
 OVERLOADED = Reply(
     503,
@@ -90,14 +91,10 @@ def _refusing(listener: CompiledListener, counters: ProxyCounters) -> CompiledLi
             return chain
         return attrs.evolve(chain, manager=attrs.evolve(chain.manager, select=find, run=refuse))
 
-    chosen = {key: variant(chain) for key, chain in listener.chosen.items()}
-    chains = {key: chosen[id(chain.chain)] for key, chain in listener.chains.items()}
-    return attrs.evolve(listener, chains=chains, chosen=chosen)
+    chains_by_id = {key: variant(chain) for key, chain in listener.chains_by_id.items()}
+    chains = {key: chains_by_id[id(chain.chain)] for key, chain in listener.chains.items()}
+    return attrs.evolve(listener, chains=chains, chains_by_id=chains_by_id)
 
-
-# The values that all client connections of an engine share.
-
-_log = logging.getLogger(__name__)
 
 _RECORDED = frozenset(("denied", "no_filter_chain"))
 """Reasons that always create a record, as in Envoy. Scanners cause the other reasons thousands of times; these create a
@@ -110,7 +107,7 @@ class DownstreamContext:
 
     world: ProxyDependencies
     counters: ProxyCounters
-    in_force: ActiveConfiguration
+    active_config: ActiveConfiguration
     admission: ConnectionLimits
 
     def refuse(
@@ -123,33 +120,33 @@ class DownstreamContext:
             listener: The name of the listener that accepted it.
             reason: A short category for the metric.
             why: The explanation for the log.
-            info: The known facts, if a filter chain was found.
+            info: The description of the connection, if a filter chain was found.
         """
         self.counters.refused.labels(listener, reason).inc()
-        self._tell_refusal(connection, listener, reason, why, info)
+        self._log_refusal(connection, listener, reason, why, info)
         connection.abort(Denied(why))
 
-    def turn_away(self, connection: Connection, listener: str, reason: str, why: str) -> None:
+    def close_over_limit(self, connection: Connection, listener: str, reason: str, why: str) -> None:
         """Close a connection that exceeds a limit. Like ``refuse``, but ``ConnectionLimits`` has already counted it."""
-        self._tell_refusal(connection, listener, reason, why, None)
+        self._log_refusal(connection, listener, reason, why, None)
         connection.close()
 
-    def _tell_refusal(
+    def _log_refusal(
         self, connection: Connection, listener: str, reason: str, why: str, info: ConnectionInfo | None
     ) -> None:
-        told = self.world.log_limit.log(
+        logged = self.world.log_limit.log(
             _log,
             logging.INFO,
             "connection refused",
             kind={"listener": listener, "reason": reason},
             extra={"peer": str(connection.peer), "detail": why},
         )
-        if told or reason in _RECORDED:
+        if logged or reason in _RECORDED:
             # Loaded here because most proxies refuse no connection.
-            from meshd.proxy.downstream.refusals import note_connection, unmatched_connection_info
+            from meshd.proxy.downstream.refusals import record_connection, unmatched_connection_info
 
-            live = self.in_force.current
-            note_connection(info or unmatched_connection_info(connection, listener, live), live, reason, why)
+            live = self.active_config.current
+            record_connection(info or unmatched_connection_info(connection, listener, live), live, reason, why)
 
     def bug(self, error: BaseException, message: str = "a bug in meshd", **fields: object) -> None:
         """Count and log an unexpected exception.

@@ -1,4 +1,4 @@
-"""Selects the filter chain of a new connection, serves the connection on it, and drains filter chains that were removed.
+"""Selects the filter chain of a new connection, serves the connection on it, and drains removed chains.
 
 An outbound connection has an original destination; the listener for this address serves it (``select_listener``,
 which ``meshd explain`` calls too), and all policies and logs use this address. The original destination of an inbound
@@ -43,7 +43,6 @@ from meshd.net.address import Address
 from meshd.net.http.handler import Drain
 from meshd.net.http.headers import ResponseHead
 from meshd.net.http.limits import HttpLimits
-from meshd.net.http.server import Drain as ServerDrain
 from meshd.net.http.server import serve_connection
 from meshd.net.sniffing import Sniffed, inspect, inspect_nowait
 from meshd.net.timers import Timers
@@ -58,10 +57,11 @@ from meshd.proxy.downstream.http import HttpConnection
 from meshd.proxy.downstream.tcp import TcpConnection
 from meshd.proxy.http.replies import from_error, render
 from meshd.proxy.tls.abc import has_no_common_alpn
-from meshd.proxy.upstream.cluster import forget
+from meshd.proxy.upstream.cluster import forget_client
 from meshd.proxy.upstream.inbound import SOURCE_IPV4, SOURCE_IPV6
 
-# Finds the listener for connections that the kernel redirected to the proxy.
+_log = logging.getLogger(__name__)
+
 
 _CAPTURING: Final = frozenset({VIRTUAL_INBOUND, VIRTUAL_OUTBOUND})
 
@@ -87,29 +87,29 @@ def match_listener(
         live: The current configuration.
         listener: The listener that is bound to this address.
     """
-    mine = listener.listener
-    captures = mine.name in _CAPTURING or listener.explicit
-    there = _destination(connection) if captures else connection.local
+    bound_listener = listener.listener
+    captures = bound_listener.name in _CAPTURING or listener.explicit
+    destination = _destination(connection) if captures else connection.local
     # Without capture, the destination is the port of the proxy. TPROXY does not change the destination.
-    if not captures or there.port == bound.port:
-        port = mine.default_destination_port or mine.port
+    if not captures or destination.port == bound.port:
+        port = bound_listener.default_destination_port or bound_listener.port
         return ListenerConnection(listener, port, listener.inspects)
-    connection.local = there
-    if mine.name != VIRTUAL_INBOUND:
-        listener = live.listener_for(there) or listener
-    return ListenerConnection(listener, there.port, listener.inspects_at(there.port), captured=True)
+    connection.local = destination
+    if bound_listener.name != VIRTUAL_INBOUND:
+        listener = live.listener_for(destination) or listener
+    return ListenerConnection(listener, destination.port, listener.inspects_at(destination.port), captured=True)
 
 
-def is_connection_loop(connection: Connection, taken: ListenerConnection, own: OwnConnections, now: float) -> bool:
+def is_connection_loop(connection: Connection, matched: ListenerConnection, own: OwnConnections, now: float) -> bool:
     """Whether this proxy itself made a captured connection, which would cause an endless loop.
 
     A service may call itself. Istio's rules redirect such a call to the outbound side, and then to the inbound side
     at the machine's own address (``ISTIO_IN_REDIRECT``). The connection after that has another source address.
     """
-    if not taken.captured or not own.made(connection.peer, connection.local, now):
+    if not matched.captured or not own.contains(connection.peer, connection.local, now):
         return False
-    here = connection.peer.host == connection.local.host not in {SOURCE_IPV4, SOURCE_IPV6}
-    return not (here and taken.listener.listener.name == VIRTUAL_INBOUND)
+    to_itself = connection.peer.host == connection.local.host not in {SOURCE_IPV4, SOURCE_IPV6}
+    return not (to_itself and matched.listener.listener.name == VIRTUAL_INBOUND)
 
 
 def _destination(connection: Connection) -> Address:
@@ -145,7 +145,7 @@ class FilterChainConnection:
     chain: CompiledFilterChain
 
 
-async def read_proxy_protocol(context: DownstreamContext, arrival: NewConnection) -> str | None:
+async def read_proxy_protocol(context: DownstreamContext, accepted: NewConnection) -> str | None:
     """Read the PROXY protocol header.
 
     Returns the source of the connection (see ``ConnectionsByClient``), or None when refused.
@@ -153,74 +153,74 @@ async def read_proxy_protocol(context: DownstreamContext, arrival: NewConnection
     # Loaded here because few listeners use the PROXY protocol.
     from meshd.net.proxy_protocol import read_header
 
-    connection = arrival.connection
+    connection = accepted.connection
     limits = context.world.limits
-    told, why = None, f"no PROXY protocol header within {limits.sniff_timeout:g} s"
+    header, why = None, f"no PROXY protocol header within {limits.sniff_timeout:g} s"
     with trio.move_on_after(limits.sniff_timeout):
         try:
-            told = await read_header(connection, limits.max_proxy_header)
+            header = await read_header(connection, limits.max_proxy_header)
         except (ConnectionLost, ProtocolError) as error:
             why = str(error)
-    if told is None:
-        context.refuse(connection, arrival.listener, "proxy_protocol", why)
+    if header is None:
+        context.refuse(connection, accepted.listener, "proxy_protocol", why)
         return None
-    if told.source is not None and told.destination is not None:
-        connection.peer, connection.local = told.source, told.destination
+    if header.source is not None and header.destination is not None:
+        connection.peer, connection.local = header.source, header.destination
     source = context.admission.sources.enter(connection.peer.host)
     if source is None:
-        context.refuse(connection, arrival.listener, "source_limit", "this client has too many connections")
+        context.refuse(connection, accepted.listener, "source_limit", "this client has too many connections")
     return source
 
 
 async def choose_chain(
-    context: DownstreamContext, arrival: NewConnection, live: CompiledSnapshot
+    context: DownstreamContext, accepted: NewConnection, live: CompiledSnapshot
 ) -> FilterChainConnection | None:
     """The filter chain of a connection after its handshake.
 
     None when it was refused, or its listener no longer exists.
     """
-    connection, name = arrival.connection, arrival.listener
+    connection, name = accepted.connection, accepted.listener
     listener = live.listeners.get(name)
     if listener is None:
         return None
-    taken = match_listener(connection, arrival.bound, live, listener)
-    if is_connection_loop(connection, taken, context.world.own_connections, live.now()):
+    matched = match_listener(connection, accepted.bound, live, listener)
+    if is_connection_loop(connection, matched, context.world.own_connections, live.now()):
         context.refuse(connection, name, "loop", LOOP)
         return None
-    sniffed = await _sniff(context, connection, taken)
-    facts = ConnectionFacts(
-        destination_port=taken.port,
+    sniffed = await _sniff(context, connection, matched)
+    properties = ConnectionFacts(
+        destination_port=matched.port,
         destination_ip=connection.local.host,
         server_name=sniffed.server_name,
         transport_protocol=sniffed.transport_protocol,
         application_protocols=sniffed.application_protocols,
     )
-    found = select_chain(taken.listener.listener, facts)
+    found = select_chain(matched.listener.listener, properties)
     if sniffed.old and found is not None:
-        found = _for_old_http(taken.listener.listener, facts, found)
+        found = _for_old_http(matched.listener.listener, properties, found)
     if found is None:
-        if not _said_nothing(connection):
+        if not _closed_without_data(connection):
             # Loaded here because most proxies refuse no connection.
             from meshd.proxy.downstream.reasons import no_chain_reason
 
-            context.refuse(connection, name, "no_filter_chain", no_chain_reason(taken.listener.listener, facts))
+            context.refuse(connection, name, "no_filter_chain", no_chain_reason(matched.listener.listener, properties))
         return None
-    chain = taken.listener.chosen[id(found)]
+    chain = matched.listener.chains_by_id[id(found)]
     if found.tls is not None:
-        secured = await _secure(context, arrival, chain, sniffed, taken.port)
+        secured = await _handshake(context, accepted, chain, sniffed, matched.port)
         if secured is None:
             return None
         connection = secured
-    info = _info(taken, chain, connection, sniffed.server_name, arrival.direct)
+    info = _info(matched, chain, connection, sniffed.server_name, accepted.direct)
     for item in chain.filters:
-        denial = await _judge(item, info, live)
+        denial = await _run_filter(item, info, live)
         if denial is not None:
             context.refuse(connection, name, "denied", ": ".join(filter(None, (denial.detail, denial.reason))), info)
             return None
     return FilterChainConnection(connection, info, chain)
 
 
-def _said_nothing(connection: Connection) -> bool:
+def _closed_without_data(connection: Connection) -> bool:
     """Whether the client sent nothing and closed the connection, as load balancers do for a health check."""
     try:
         data = connection.receive_nowait()
@@ -231,13 +231,13 @@ def _said_nothing(connection: Connection) -> bool:
     return data == b""
 
 
-async def _judge(item: ForConnections, info: ConnectionInfo, live: CompiledSnapshot) -> Denial | None:
+async def _run_filter(item: ForConnections, info: ConnectionInfo, live: CompiledSnapshot) -> Denial | None:
     if waits(item):
         return await cast("WaitingConnectionFilter", item)(info, partial(live.ask, live, info))
     return cast("ConnectionFilter", item).accept(info)
 
 
-def _for_old_http(listener: Listener, facts: ConnectionFacts, found: FilterChain) -> FilterChain:
+def _for_old_http(listener: Listener, properties: ConnectionFacts, found: FilterChain) -> FilterChain:
     """HTTP/1.0 on a port that is declared as HTTP is refused. On other ports it is forwarded as TCP (Istio).
 
     This does not apply when filters protect the requests, because only authorization policies also work for TCP.
@@ -250,15 +250,15 @@ def _for_old_http(listener: Listener, facts: ConnectionFacts, found: FilterChain
 
         if not all(isinstance(each, Authorization) for each in http.filters):
             return found
-    other = select_chain(listener, attrs.evolve(facts, application_protocols=()))
+    other = select_chain(listener, attrs.evolve(properties, application_protocols=()))
     return other if other is not None and other.tcp is not None and other.tcp.leads_to_services else found
 
 
-async def _sniff(context: DownstreamContext, connection: Connection, taken: ListenerConnection) -> Sniffed:
-    if not taken.inspects:
+async def _sniff(context: DownstreamContext, connection: Connection, matched: ListenerConnection) -> Sniffed:
+    if not matched.inspects:
         return _UNKNOWN_PROTOCOL
-    listener = taken.listener
-    server_first = taken.port in listener.server_first
+    listener = matched.listener
+    server_first = matched.port in listener.server_first
     http = listener.inspects_http and not server_first
     # Usually the first message has already arrived, and needs no cancel scope.
     sniffed = inspect_nowait(connection, tls=True, http=http)
@@ -286,11 +286,11 @@ async def _sends_within(connection: Connection, seconds: float) -> bool:
     return data is not None
 
 
-async def _secure(
-    context: DownstreamContext, arrival: NewConnection, chain: CompiledFilterChain, sniffed: Sniffed, port: int
+async def _handshake(
+    context: DownstreamContext, accepted: NewConnection, chain: CompiledFilterChain, sniffed: Sniffed, port: int
 ) -> Connection | None:
     """The TLS handshake. None when it failed; the client then got a TLS alert."""
-    connection, tls = arrival.connection, chain.chain.tls
+    connection, tls = accepted.connection, chain.chain.tls
     assert tls is not None
     timeout = context.world.limits.handshake_timeout
     reason = f"the TLS handshake did not finish within {timeout:g} s"
@@ -304,26 +304,26 @@ async def _secure(
             reason = str(error)
     from meshd.proxy.downstream.reasons import handshake_reason
 
-    context.refuse(connection, arrival.listener, "tls_handshake", handshake_reason(reason, chain.chain, port))
+    context.refuse(connection, accepted.listener, "tls_handshake", handshake_reason(reason, chain.chain, port))
     return None
 
 
 def _info(
-    taken: ListenerConnection,
+    matched: ListenerConnection,
     chain: CompiledFilterChain,
     connection: Connection,
     server_name: str,
     direct: Address | None,
 ) -> ConnectionInfo:
-    listener = taken.listener.listener
+    listener = matched.listener.listener
     tls = connection.tls
     principal = tls.peer_uri.removeprefix("spiffe://") if tls is not None else ""
     return ConnectionInfo(
         direction=listener.direction,
         peer=connection.peer,
         local=connection.local,
-        destination_port=taken.port,
-        captured=taken.captured,
+        destination_port=matched.port,
+        captured=matched.captured,
         direct=direct,
         principal=principal,
         namespace=namespace_of(principal),
@@ -333,9 +333,6 @@ def _info(
         listener=listener.name,
         chain=chain.chain.kind,
     )
-
-
-# Ends the connections of filter chains that a new configuration no longer has.
 
 
 class FilterChainConnections:
@@ -351,7 +348,7 @@ class FilterChainConnections:
         self.listener = listener
         self.chain = chain
         self.captured = captured
-        self.drain = ServerDrain()
+        self.drain = Drain()
         """The drain of its HTTP connections."""
         self.opaque: set[trio.CancelScope] = set()
         """The cancel scopes of its TCP connections."""
@@ -380,17 +377,17 @@ class FilterChainConnections:
 class ActiveFilterChains:
     """The chains of one acceptor that have had connections. The whole mutable state is the dictionary of them."""
 
-    def __init__(self, drain: ServerDrain) -> None:
+    def __init__(self, drain: Drain) -> None:
         """``drain``: the drain of the acceptor. When it begins, all chains drain."""
         self._drain = drain
-        self._known: dict[tuple[str, str, DownstreamTls | None], FilterChainConnections] = {}
+        self._chains: dict[tuple[str, str, DownstreamTls | None], FilterChainConnections] = {}
 
     def of(self, listener: str, chain: FilterChain, *, captured: bool = False) -> FilterChainConnections:
         """The shared state for a new connection of this chain."""
         key = (listener if captured else "", chain.kind, chain.tls)
-        known = self._known.get(key)
+        known = self._chains.get(key)
         if known is None:
-            known = self._known[key] = FilterChainConnections(listener, chain, captured=captured)
+            known = self._chains[key] = FilterChainConnections(listener, chain, captured=captured)
             known.drain.follow(self._drain)
         return known
 
@@ -403,26 +400,24 @@ class ActiveFilterChains:
             timers: Runs functions later.
             deadline: The end of the drain on trio's clock.
         """
-        for key, known in list(self._known.items()):
+        for key, known in list(self._chains.items()):
             if not known.stays(listeners.get(known.listener if known.captured else own)):
-                del self._known[key]
+                del self._chains[key]
                 self._drain.forget(known.drain)
                 known.leave(timers, deadline)
 
 
 # Serves a connection on its filter chain, as HTTP or TCP, until it ends or must end.
 
-_log = logging.getLogger(__name__)
 
-
-async def serve_opaque(connection: TcpConnection, entered: FilterChainConnections) -> None:
+async def serve_opaque(connection: TcpConnection, chain_connections: FilterChainConnections) -> None:
     """Forward bytes until the connection ends, or its filter chain no longer exists."""
     with trio.CancelScope() as scope:
-        entered.opaque.add(scope)
+        chain_connections.opaque.add(scope)
         try:
             await connection.run()
         finally:
-            entered.opaque.discard(scope)
+            chain_connections.opaque.discard(scope)
 
 
 async def serve_http(
@@ -430,7 +425,7 @@ async def serve_http(
     http: HttpConnection,
     settings: HttpManager,
     listener: str,
-    entered: FilterChainConnections,
+    chain_connections: FilterChainConnections,
 ) -> None:
     """Serve requests.
 
@@ -441,48 +436,48 @@ async def serve_http(
         http: The connection.
         settings: The settings of its filter chain.
         listener: The name of the listener that accepted it.
-        entered: The connections of the filter chain.
+        chain_connections: The connections of the filter chain.
     """
     info, counters, world = http.info, context.counters, context.world
-    stranger = info.direction is Direction.GATEWAY
+    untrusted = info.direction is Direction.GATEWAY
 
-    def protocol_error(broken: Connection, error: ProtocolError) -> tuple[ResponseHead, bytes]:
+    def protocol_error(connection: Connection, error: ProtocolError) -> tuple[ResponseHead, bytes]:
         counters.broken_requests.labels(info.listener).inc()
         world.log_limit.log(
             _log,
             logging.INFO,
             "broken request",
             kind={"listener": info.listener},
-            extra={"peer": str(broken.peer), "reason": str(error)},
+            extra={"peer": str(connection.peer), "reason": str(error)},
         )
         reply = from_error(error)
-        head, body = render(reply, grpc=False, stranger=stranger)
+        head, body = render(reply, grpc=False, untrusted=untrusted)
         # Loaded here because most clients send valid requests.
-        from meshd.proxy.downstream.refusals import note_request
+        from meshd.proxy.downstream.refusals import record_request
 
         pages = http.error_pages
         if pages is not None:
             body = pages.for_invalid_head(error.begun, info.server_name, head) or body
-        note_request(info, context.in_force.current, error, reply, head)
+        record_request(info, context.active_config.current, error, reply, head)
         return head, body
 
-    ageing = _MaximumAge(context, listener, entered.drain) if world.limits.connection_age else None
+    maximum_age = _MaximumAge(context, listener, chain_connections.drain) if world.limits.connection_age else None
     try:
         await serve_connection(
             http.connection,
             http.handle,
             timers=world.timers,
-            limits=entered.limits(settings, world.http_limits),
+            limits=chain_connections.limits(settings, world.http_limits),
             accept_http_10=settings.accept_http_10,
             upgrades=bool(settings.upgrades),
-            drain=entered.drain if ageing is None else ageing.drain,
+            drain=chain_connections.drain if maximum_age is None else maximum_age.drain,
             on_protocol_error=protocol_error,
             on_bug=partial(context.bug, listener=info.listener),
         )
     finally:
-        if ageing is not None:
-            ageing.cancel()
-        _close_proxy_protocol_connections(context.in_force.current, info)
+        if maximum_age is not None:
+            maximum_age.cancel()
+        _close_proxy_protocol_connections(context.active_config.current, info)
 
 
 class _MaximumAge:
@@ -509,10 +504,10 @@ class _MaximumAge:
 
 def _close_proxy_protocol_connections(live: CompiledSnapshot, info: ConnectionInfo) -> None:
     """The client has disconnected: close the upstream connections that were opened in its name."""
-    if live.introduces:
+    if live.sends_proxy_protocol:
         for upstream in live.upstreams.values():
             if upstream.cluster.proxy_protocol:
-                forget(upstream, info)
+                forget_client(upstream, info)
 
 
 def _combine_limits(http: HttpManager, limits: HttpLimits) -> HttpLimits:

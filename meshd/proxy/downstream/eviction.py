@@ -15,29 +15,28 @@ import trio
 
 from meshd.net.http.handler import Drain
 
-SECONDS = 1.0
 SHARE = 16
 """The share of connections that is ended at a time: one in 16 (nginx starts when as many are left)."""
-LOOK_AGAIN = 0.25 * SECONDS
-"""Time between two searches for idle connections. A search takes milliseconds with thousands of connections."""
+SEARCH_INTERVAL = 0.25
+"""Seconds between two searches for idle connections. A search takes milliseconds with thousands of connections."""
 
 
 class ConnectionCapacity:
     """Waits for room below a limit. Created by the engine, used by its acceptors.
 
     Args:
-        patience: Seconds that clients wait for a connection to end.
+        timeout: Seconds that clients wait for a connection to end.
         ended: Called with the number of idle connections that were ended.
     """
 
-    def __init__(self, patience: float, ended: Callable[[int], None]) -> None:
-        self._patience = patience
+    def __init__(self, timeout: float, ended: Callable[[int], None]) -> None:
+        self._timeout = timeout
         self._ended = ended
         # The whole mutable state: the event for those that wait, since when no connection has ended, and the time of
         # the next search for idle ones.
         self._waiting = trio.Event()
         self._since: float | None = None
-        self._next_look = 0.0
+        self._next_search = 0.0
 
     async def wait(self, full: Callable[[], object], most: int, drains: Iterable[Drain]) -> bool:
         """Wait until ``full`` returns a false value. Returns False when this takes too long.
@@ -50,17 +49,17 @@ class ConnectionCapacity:
         drains = tuple(drains)
         if self._since is None:
             self._since = trio.current_time()
-        deadline = self._since + self._patience
+        deadline = self._since + self._timeout
         while full():
             now = trio.current_time()
-            if now >= self._next_look:
+            if now >= self._next_search:
                 ended = self._end_idle(max(1, most // SHARE), drains)
                 # The ended connections close in a moment. Until then no new connection is refused.
-                self._next_look = now + LOOK_AGAIN
-                deadline = max(deadline, now + LOOK_AGAIN) if ended else deadline
+                self._next_search = now + SEARCH_INTERVAL
+                deadline = max(deadline, now + SEARCH_INTERVAL) if ended else deadline
             if now >= deadline:
                 return False
-            with trio.move_on_at(min(deadline, self._next_look)):
+            with trio.move_on_at(min(deadline, self._next_search)):
                 await self._waiting.wait()
         return True
 

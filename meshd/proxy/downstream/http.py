@@ -1,6 +1,4 @@
-"""Handles the HTTP requests of a client connection: runs the filters and the route, sends the response, and records the result.
-
-This module also opens CONNECT tunnels.
+"""Handles the HTTP requests of a client connection: runs the filters and the route, and sends the response.
 
 ``net/http/server.py`` calls ``HttpConnection.handle`` for each request of any HTTP version. ``handle`` takes
 the current configuration once, runs the filter chain, and sends the response with back-pressure. In every case it
@@ -36,10 +34,9 @@ from meshd.errors import (
 from meshd.exchange import ConnectionInfo, Exchange, Reply, Response
 from meshd.net.abc import Connection
 from meshd.net.address import Address, is_ip_literal
-from meshd.net.http import headers as websocket
 from meshd.net.http.abc import Body, ServerStream
 from meshd.net.http.body import NO_BODY_HERE
-from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.http.headers import KEY_SIZE, WEBSOCKET, Headers, RequestHead, ResponseHead, add_websocket_key
 from meshd.net.http.relay import LONG, relay, splice_body
 from meshd.policy.headers.edits import ResponseEdits
 from meshd.protocol.snapshot.cluster import Peer
@@ -52,7 +49,7 @@ from meshd.proxy.http.replies import (
     NO_ROUTE,
     ClientGone,
     StreamIdle,
-    add_advice,
+    add_hint,
     from_error,
     grpc_status_of,
     local_response,
@@ -63,7 +60,6 @@ from meshd.telemetry import peers
 if TYPE_CHECKING:
     from meshd.policy.error_pages import EarlyErrorPages
 
-# Serves HTTP connections of clients: each request becomes an exchange, and each exchange creates a record.
 
 _GRPC: Final = b"application/grpc"
 _UPGRADE_REFUSED: Final = Reply(
@@ -79,14 +75,14 @@ class HttpConnection:
     """One client connection with HTTP. Created by the acceptor when the filter chain is known."""
 
     __slots__ = (
+        "_active",
         "_enter",
-        "_in_force",
-        "_introduction",
+        "_forwarding",
         "_live",
         "_manager",
         "_peer",
-        "_peer_believed",
-        "_peer_told",
+        "_peer_metadata",
+        "_peer_trusted",
         "connection",
         "info",
         "on_bug",
@@ -97,7 +93,7 @@ class HttpConnection:
         info: ConnectionInfo,
         connection: Connection,
         manager: CompiledConnectionManager,
-        in_force: ActiveConfiguration,
+        active_config: ActiveConfiguration,
         *,
         live: CompiledSnapshot,
         enter: Callable[[Address, Address], Connection | None],
@@ -109,22 +105,22 @@ class HttpConnection:
         already uses the new one. ``enter``: see ``Acceptor.enter``; ``on_bug``: ``DownstreamContext.bug``.
         """
         self.info = info
-        self._in_force = in_force
+        self._active = active_config
         self._enter = enter
         self.on_bug = on_bug
         # The whole mutable state: the last used configuration with its manager, and the metadata that the peer sent.
         self._live = live
         self._manager = manager
         self._peer: Peer | None = None
-        self._peer_told = b""
-        self._peer_believed = info.mtls and info.direction is Direction.INBOUND
+        self._peer_metadata = b""
+        self._peer_trusted = info.mtls and info.direction is Direction.INBOUND
         self.connection = connection
-        self._introduction = self._introduce(manager, live)
+        self._forwarding = self._forwarding_headers(manager, live)
 
     @property
     def error_pages(self) -> EarlyErrorPages | None:
         """The pages of the current configuration, for a request with an invalid head."""
-        listener = self._in_force.current.listeners.get(self.info.listener)
+        listener = self._active.current.listeners.get(self.info.listener)
         chain = listener.chains.get(self.info.chain) if listener is not None else None
         return chain.manager.error_pages if chain is not None and chain.manager is not None else None
 
@@ -133,7 +129,7 @@ class HttpConnection:
 
         It returns an awaitable instead of adding an ``await``.
         """
-        live = self._in_force.current
+        live = self._active.current
         if live is not self._live:
             live = self._adopt(live, stream)
         exchange = ProxyExchange(self.info, stream, live, self._manager)
@@ -158,12 +154,12 @@ class HttpConnection:
             stream.close_after()
             return self._live
         if chain.manager.http != self._manager.http:
-            self._introduction = self._introduce(chain.manager, live)
+            self._forwarding = self._forwarding_headers(chain.manager, live)
         self._live = live
         self._manager = chain.manager
         return live
 
-    def _introduce(self, manager: CompiledConnectionManager, live: CompiledSnapshot) -> ForwardingHeaders:
+    def _forwarding_headers(self, manager: CompiledConnectionManager, live: CompiledSnapshot) -> ForwardingHeaders:
         connection = self.connection
         return ForwardingHeaders(manager.http, connection.peer, connection.tls, request_id=live.request_ids.take)
 
@@ -175,20 +171,20 @@ class HttpConnection:
             await self._exchange(exchange)
             nursery.cancel_scope.cancel()
 
-    async def _exchange(self, exchange: ProxyExchange, broken: MeshdError | None = None) -> None:
-        """``broken``: why the request is invalid."""
+    async def _exchange(self, exchange: ProxyExchange, failure: MeshdError | None = None) -> None:
+        """``failure``: why the request is invalid."""
         stream = exchange.stream
         try:
             try:
                 response = self._receive(exchange)
-                if broken is not None:
-                    raise broken
+                if failure is not None:
+                    raise failure
                 response = response or await exchange.manager.run(exchange)
             except MeshdError as error:
                 if isinstance(error, (ClientGone, StreamReset)) or isinstance(exchange.failure, ClientGone):
                     raise
                 reply = from_error(error, attempts=exchange.attempts)
-                add_advice(reply)
+                add_hint(reply)
                 response = local_response(exchange, reply)
                 if exchange.entry is not None:
                     exchange.entry.edit_refusal(exchange, response.head, exchange.live.rng)
@@ -196,7 +192,7 @@ class HttpConnection:
                 strip_traceback(error)
             await _send(exchange, response)
         except (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError) as error:
-            _note_failure(exchange, error)
+            _record_failure(exchange, error)
             stream.abort(error)
             strip_traceback(error)
         except Exception as error:  # noqa: BLE001 - a bug ends its exchange and nothing else
@@ -226,15 +222,15 @@ class HttpConnection:
         if head.method == b"POST":
             kind = headers.get(b"content-type")
             exchange.grpc = kind is not None and kind.startswith(_GRPC) and kind[16:17] in (b"", b"+", b";")
-        introduction = self._introduction
+        forwarding = self._forwarding
         # The same as ``ForwardingHeaders.apply``, with one call less for every request.
-        if headers.has_prefix(b"x-") or (introduction.stranger and headers.has_prefix(b"forwarded:")):
-            if introduction.stranger:
-                introduction.apply_to_stranger(exchange)
-            elif told := introduction.apply_to_neighbour(exchange):
-                self._learn_peer(told)
+        if headers.has_prefix(b"x-") or (forwarding.untrusted and headers.has_prefix(b"forwarded:")):
+            if forwarding.untrusted:
+                forwarding.apply_untrusted(exchange)
+            elif metadata := forwarding.apply_in_mesh(exchange):
+                self._update_peer(metadata)
         else:
-            introduction.apply_to_fresh(exchange)
+            forwarding.apply_without_headers(exchange)
         exchange.downstream_peer = self._peer
         head.target = manager.normalize(head.target)
         authority = head.authority
@@ -254,15 +250,15 @@ class HttpConnection:
                 refusal = local_response(exchange, _UPGRADE_REFUSED)
                 _apply_header_policies(exchange, refusal)
                 return refusal
-            if head.upgrade == websocket.WEBSOCKET and head.version == "HTTP/2":
-                websocket.add_websocket_key(headers, exchange.live.rng.randbytes(websocket.KEY_SIZE))
+            if head.upgrade == WEBSOCKET and head.version == "HTTP/2":
+                add_websocket_key(headers, exchange.live.rng.randbytes(KEY_SIZE))
         exchange.find_route()
         return None
 
-    def _learn_peer(self, value: bytes) -> None:
+    def _update_peer(self, value: bytes) -> None:
         # The peer sends more metadata when a policy needs its labels. The connection may be older than that policy.
-        if self._peer_believed and value != self._peer_told:
-            self._peer_told = value
+        if self._peer_trusted and value != self._peer_metadata:
+            self._peer_metadata = value
             self._peer = peers.decode(value, self.info.principal)
 
 
@@ -294,7 +290,7 @@ def _send(exchange: ProxyExchange, response: Response) -> Awaitable[None]:
     if exchange.nursery is None and body.ended and body.trailers is None:
         # The response is complete, so other requests can use the upstream connection while this one is written.
         if exchange.grpc:
-            _note_grpc(exchange, response)
+            _record_grpc_status(exchange, response)
         exchange.release()
         return exchange.stream.respond(head, data, end=True)
     return _send_pieces(exchange, response, data)
@@ -337,7 +333,7 @@ async def _send_pieces(exchange: ProxyExchange, response: Response, data: bytes)
 async def _finish(exchange: ProxyExchange, response: Response) -> None:
     """The response is complete: record its trailers, and release its stream."""
     if exchange.grpc:
-        _note_grpc(exchange, response)
+        _record_grpc_status(exchange, response)
     if exchange.nursery is not None:
         # The upload records its end in its own task, which may still have to run. After this checkpoint it has run, and
         # the connection can be reused.
@@ -378,11 +374,11 @@ async def _send_bug(exchange: ProxyExchange) -> None:
     exchange.status = response.head.status
     try:
         await stream.respond(response.head, response.body.receive_nowait(), end=True)
-    except (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError) as broken:
-        stream.abort(broken)
+    except (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError) as failure:
+        stream.abort(failure)
 
 
-def _note_grpc(exchange: ProxyExchange, response: Response) -> None:
+def _record_grpc_status(exchange: ProxyExchange, response: Response) -> None:
     value = None
     if response.body.trailers is not None:
         value = response.body.trailers.get(b"grpc-status")
@@ -395,7 +391,7 @@ def _note_grpc(exchange: ProxyExchange, response: Response) -> None:
         exchange.grpc_status = grpc_status_of(exchange.status)
 
 
-def _note_failure(exchange: ProxyExchange, error: BaseException) -> None:
+def _record_failure(exchange: ProxyExchange, error: BaseException) -> None:
     """Record which side ended the exchange early, for the log."""
     cause = exchange.failure or error
     if isinstance(cause, StreamReset):
@@ -403,7 +399,7 @@ def _note_failure(exchange: ProxyExchange, error: BaseException) -> None:
         return
     if isinstance(cause, UpstreamError):
         flag, detail = cause.flag, f"upstream_reset_after_response_started{{{cause.reason.replace(' ', '_')}}}"
-    elif isinstance(cause, ClientGone) or exchange.lease is None or _is_clients(cause, exchange):
+    elif isinstance(cause, ClientGone) or exchange.lease is None or _is_client_failure(cause, exchange):
         flag, detail = ResponseFlag.DOWNSTREAM_TERMINATION, "downstream_remote_disconnect"
     elif isinstance(cause, (ProtocolError, ConnectionLost)):
         flag, detail = ResponseFlag.UPSTREAM_PROTOCOL_ERROR, "upstream_reset_after_response_started{protocol_error}"
@@ -419,15 +415,13 @@ def _note_failure(exchange: ProxyExchange, error: BaseException) -> None:
             upstream.outliers.cut(exchange.upstream_host)
 
 
-def _is_clients(cause: BaseException, exchange: ProxyExchange) -> bool:
+def _is_client_failure(cause: BaseException, exchange: ProxyExchange) -> bool:
     """Whether the connection of the client failed. In a tunnel this is not known."""
     return isinstance(cause, ConnectionLost) and not exchange.tunnel
 
 
-# Enters the route of a request, after the filters of the filter chain.
-
-_HAS_ADVICE: Final = "; add "
-"""A part of those reasons for a missing route that contain an advice."""
+_HAS_HINT: Final = "; add "
+"""A part of those reasons for a missing route that contain a hint."""
 
 
 def enter_route(exchange: Exchange) -> Awaitable[Response]:
@@ -450,14 +444,14 @@ async def _no_route(exchange: ProxyExchange) -> Response:
     if exchange.request.method == b"CONNECT" and exchange.no_route is None:
         return await open_tunnel(exchange)
     reply = exchange.no_route or NO_ROUTE
-    if reply.status == 404 and _HAS_ADVICE not in reply.reason:
+    if reply.status == 404 and _HAS_HINT not in reply.reason:
         reply = attrs.evolve(reply, reason=f"{reply.reason}: correct the URL, or add a route to a VirtualService")
     return local_response(exchange, reply)
 
 
 # CONNECT at the port of an explicit proxy (``HTTPS_PROXY``): the client names the destination of its connection.
 
-LOOK_UP: Final = 10.0
+DNS_TIMEOUT: Final = 10.0
 """Seconds for a DNS query (the default of a cluster's ``connectTimeout``)."""
 
 
@@ -474,24 +468,20 @@ class ProxyTunnelEnd:
         return self
 
     async def receive(self) -> bytes:
-        """See ``Body``."""
         data = await self._connection.receive()
         self.ended = not data
         return data
 
     async def send(self, data: bytes, *, end: bool = False) -> None:
-        """See ``ClientStream``."""
         if data:
             await self._connection.send(data)
         if end:
             await self._connection.send_eof()
 
     def abort(self, error: Exception) -> None:
-        """See ``ClientStream``."""
         self._connection.abort(error)
 
     def finish(self) -> None:
-        """See ``ClientStream``."""
         self._connection.close()
 
 
@@ -510,14 +500,14 @@ async def open_tunnel(exchange: ProxyExchange) -> Response:
         raise ProtocolError(
             f"CONNECT needs a destination HOST:PORT: {error}", detail="invalid_connect_authority"
         ) from error
-    there = Address(await _look_up(exchange, wanted.host), wanted.port)
-    if exchange.live.is_own(there) or there.port in (connection.destination_port, connection.local.port):
-        cause = f"{there} is this proxy's own port: use the address of the service"
+    destination = Address(await _resolve(exchange, wanted.host), wanted.port)
+    if exchange.live.is_own(destination) or destination.port in (connection.destination_port, connection.local.port):
+        cause = f"{destination} is this proxy's own port: use the address of the service"
         raise UpstreamError("no healthy upstream", ResponseFlag.NO_HEALTHY_UPSTREAM, cause=cause)
-    if why := exchange.live.why_nowhere(there, dialled=False):
+    if why := exchange.live.virtual_address_reason(destination, final=False):
         # Before the response 200, the client can still receive the reason.
         raise UpstreamError("no healthy upstream", ResponseFlag.NO_HEALTHY_UPSTREAM, cause=why)
-    inner = exchange.enter(there)
+    inner = exchange.enter(destination)
     if inner is None:
         cause = "this proxy has as many connections as it may (--limit connections): raise this limit"
         raise UpstreamError("overflow", ResponseFlag.UPSTREAM_OVERFLOW, cause=cause)
@@ -526,7 +516,7 @@ async def open_tunnel(exchange: ProxyExchange) -> Response:
     return Response(ResponseHead(200, Headers(), length=None), NO_BODY_HERE, local=True)
 
 
-async def _look_up(exchange: ProxyExchange, host: str) -> str:
+async def _resolve(exchange: ProxyExchange, host: str) -> str:
     """Resolve a name. Names of the mesh come first, because DNS may not know them."""
     if is_ip_literal(host):
         return host
@@ -534,8 +524,8 @@ async def _look_up(exchange: ProxyExchange, host: str) -> str:
     known = live.names().find(host.lower().rstrip("."))
     if known:
         return known[0]
-    cause = f"{host}: DNS did not answer within {LOOK_UP:g} s"
-    with trio.move_on_after(LOOK_UP) as scope:
+    cause = f"{host}: DNS did not answer within {DNS_TIMEOUT:g} s"
+    with trio.move_on_after(DNS_TIMEOUT) as scope:
         outer, exchange.scope = exchange.scope, scope
         try:
             return (await live.resolver.resolve(host))[0]

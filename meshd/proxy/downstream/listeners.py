@@ -38,15 +38,14 @@ from meshd.proxy.downstream.dispatch import (
 from meshd.proxy.downstream.http import HttpConnection
 from meshd.proxy.downstream.tcp import TcpConnection
 
-# Accepts the connections to one address. Each connection has its own task.
-
 _log = logging.getLogger(__name__)
+
 
 _FULL: Final = {
     "limit": "the proxy has reached its limit of open connections (--limit connections, connections-per-listener)",
     "source_limit": "this client has too many connections (--limit connections-per-source)",
 }
-_GONE: Final = (OSError, trio.ClosedResourceError, trio.BrokenResourceError)
+_CLOSED: Final = (OSError, trio.ClosedResourceError, trio.BrokenResourceError)
 
 
 class Acceptor:
@@ -80,10 +79,10 @@ class Acceptor:
                     except trio.ClosedResourceError:
                         break
                     # Counted here and not in the task, so that the limit also holds for a burst of connections.
-                    may = not admission.full(self) or await admission.make_room(self)
-                    source = admission.enter(self, self._client(connection)) if may else None
+                    has_room = not admission.full(self) or await admission.make_room(self)
+                    source = admission.enter(self, self._client(connection)) if has_room else None
                     if source is None:
-                        self._turn_away(connection, "source_limit" if may else "limit")
+                        self._close_over_limit(connection, "source_limit" if has_room else "limit")
                     else:
                         connections.start_soon(self._serve, connection, source)
                     # A closed connection may keep its last error, and with it a whole configuration.
@@ -92,8 +91,8 @@ class Acceptor:
             self.stop_listening()
             self.done.set()
 
-    def _turn_away(self, connection: net.Connection, reason: str) -> None:
-        self._context.turn_away(connection, self.name, reason, _FULL[reason])
+    def _close_over_limit(self, connection: net.Connection, reason: str) -> None:
+        self._context.close_over_limit(connection, self.name, reason, _FULL[reason])
 
     def stop_listening(self) -> None:
         """Accept no more connections."""
@@ -104,7 +103,7 @@ class Acceptor:
         """Apply a new configuration: connections whose filter chain no longer exists end, see ``FilterChainConnections``."""
         world = self._context.world
         deadline = trio.current_time() + world.limits.drain_timeout
-        self._chains.adopt(self._context.in_force.current.listeners, self.name, world.timers, deadline)
+        self._chains.adopt(self._context.active_config.current.listeners, self.name, world.timers, deadline)
 
     def drain(self, deadline: float) -> None:
         """Stop listening, let running exchanges end, and close the rest at ``deadline`` (trio's clock)."""
@@ -114,7 +113,7 @@ class Acceptor:
         if self.connections is not None:
             self.connections.cancel_scope.deadline = self._deadline
 
-    def enter(self, client: Address, there: Address) -> net.Connection | None:
+    def enter(self, client: Address, destination: Address) -> net.Connection | None:
         """Accept a connection whose client names the destination.
 
         It is treated like a captured connection to there.
@@ -129,21 +128,21 @@ class Acceptor:
         from meshd.net.memory import Wire
 
         wire = Wire((client, self.address))
-        wire.captured_from = there
+        wire.captured_from = destination
         source = admission.enter(self, self._client(wire.server))
         if source is None:
             return None
         self.connections.start_soon(self._serve, wire.server, source)
         return wire.client
 
-    def _is_told(self) -> bool:
-        """Whether each connection starts with a PROXY protocol header (``introduce``), as load balancers send it."""
-        listener = self._context.in_force.current.listeners.get(self.name)
+    def _expects_proxy_protocol(self) -> bool:
+        """Whether each connection starts with a PROXY protocol header, as load balancers send it."""
+        listener = self._context.active_config.current.listeners.get(self.name)
         return listener is not None and listener.listener.proxy_protocol
 
     def _client(self, connection: net.Connection) -> str | None:
         """The client address for the limits. None when the PROXY protocol header will contain it."""
-        return None if self._is_told() else connection.peer.host
+        return None if self._expects_proxy_protocol() else connection.peer.host
 
     async def _serve(self, connection: net.Connection, source: str) -> None:
         counters, name = self._context.counters, self.name
@@ -151,12 +150,12 @@ class Acceptor:
         gauge.inc()
         counters.accepted.labels(name).inc()
         try:
-            await self._treat(connection)
+            await self._dispatch(connection)
         except trio.Cancelled:
             # The deadline of a drain. A reset shows the client that the response is incomplete.
             connection.abort(ConnectionLost("the proxy stops"))
             raise
-        except (MeshdError, *_GONE) as error:
+        except (MeshdError, *_CLOSED) as error:
             _log.debug("connection ended", extra={"listener": name, "reason": str(error)})
             connection.abort(error)
         except Exception as error:  # noqa: BLE001 - a bug ends its connection and nothing else
@@ -173,17 +172,17 @@ class Acceptor:
             self._context.admission.leave(self, source)
             gauge.inc(-1)
 
-    async def _treat(self, connection: net.Connection) -> None:
+    async def _dispatch(self, connection: net.Connection) -> None:
         context = self._context
-        arrival, source = NewConnection(connection, self.name, self.address), ""
-        if self._is_told():
-            arrival = attrs.evolve(arrival, direct=connection.peer)
-            told = await read_proxy_protocol(context, arrival)
-            if told is None:
+        accepted, source = NewConnection(connection, self.name, self.address), ""
+        if self._expects_proxy_protocol():
+            accepted = attrs.evolve(accepted, direct=connection.peer)
+            client = await read_proxy_protocol(context, accepted)
+            if client is None:
                 return
-            source = told
+            source = client
         try:
-            serve = await self._enter_chain(arrival)
+            serve = await self._enter_chain(accepted)
             # This function keeps no reference to the configuration, because a connection may last longer than many of
             # them.
             if serve is not None:
@@ -191,30 +190,27 @@ class Acceptor:
         finally:
             context.admission.sources.leave(source)
 
-    async def _enter_chain(self, arrival: NewConnection) -> Callable[[], Awaitable[None]] | None:
+    async def _enter_chain(self, accepted: NewConnection) -> Callable[[], Awaitable[None]] | None:
         """Find the filter chain for a connection. Returns the function that serves it, or None."""
         context = self._context
-        live = context.in_force.current
-        chosen = await choose_chain(context, arrival, live)
+        live = context.active_config.current
+        chosen = await choose_chain(context, accepted, live)
         if chosen is None:
             return None
         info, manager = chosen.info, chosen.chain.manager
-        if manager is None and context.in_force.refusing:
-            context.refuse(chosen.connection, arrival.listener, "overload", "the proxy has not enough memory")
+        if manager is None and context.active_config.refusing:
+            context.refuse(chosen.connection, accepted.listener, "overload", "the proxy has not enough memory")
             return None
-        entered = self._chains.of(info.listener, chosen.chain.chain, captured=info.captured)
-        if context.in_force.current is not live:
+        chain_connections = self._chains.of(info.listener, chosen.chain.chain, captured=info.captured)
+        if context.active_config.current is not live:
             # The configuration may have changed during the TLS handshake.
             self.adopt()
         if manager is None:
-            return partial(serve_opaque, TcpConnection(info, chosen.connection, live, chosen.chain), entered)
+            return partial(serve_opaque, TcpConnection(info, chosen.connection, live, chosen.chain), chain_connections)
         http = HttpConnection(
-            info, chosen.connection, manager, context.in_force, live=live, enter=self.enter, on_bug=context.bug
+            info, chosen.connection, manager, context.active_config, live=live, enter=self.enter, on_bug=context.bug
         )
-        return partial(serve_http, context, http, manager.http, arrival.listener, entered)
-
-
-# The acceptors of an engine, one for each address in its configuration.
+        return partial(serve_http, context, http, manager.http, accepted.listener, chain_connections)
 
 
 @attrs.frozen(eq=False)
@@ -241,7 +237,7 @@ class Acceptors:
         # nursery of both while it is open; and whether it must end.
         self.present: Mapping[str, Acceptor] = {}
         self._bound: Mapping[str, Binding] = {}
-        self._leaving: set[Acceptor] = set()
+        self._draining: set[Acceptor] = set()
         self._nursery: trio.Nursery | None = None
         self._ended = trio.Event()
 
@@ -258,7 +254,7 @@ class Acceptors:
         sockets = Sockets(bindings, opened)
         try:
             for name, binding in bindings.items():
-                if self._bound.get(name) != binding and self._keeper(name, binding, bindings) is None:
+                if self._bound.get(name) != binding and self._previous_name(name, binding, bindings) is None:
                     opened[name] = self._open(name, binding)
         except ConfigError:
             sockets.close()
@@ -276,27 +272,27 @@ class Acceptors:
             elif bound.get(name) == binding:
                 after[name] = before[name]
             else:
-                keeper = self._keeper(name, binding, sockets.bindings)
-                assert keeper is not None, "prepare opened no socket, although there is none to keep"
-                after[name] = before[keeper]
+                previous_name = self._previous_name(name, binding, sockets.bindings)
+                assert previous_name is not None, "prepare opened no socket, although there is none to keep"
+                after[name] = before[previous_name]
                 after[name].name = name
         self.present = after
         self._bound = dict(sockets.bindings)
-        self._context.admission.entrances = tuple(after.values())
-        gone = set(before.values()).difference(after.values())
-        if gone:
+        self._context.admission.acceptors = tuple(after.values())
+        removed = set(before.values()).difference(after.values())
+        if removed:
             deadline = trio.current_time() + self._context.world.limits.drain_timeout
-            for acceptor in gone:
+            for acceptor in removed:
                 acceptor.drain(deadline)
                 if self._nursery is not None:
-                    self._leaving.add(acceptor)
+                    self._draining.add(acceptor)
 
     def settle(self) -> None:
         """The configuration is in force: end connections whose filter chain it no longer has."""
         for acceptor in self.present.values():
             acceptor.adopt()
 
-    def _keeper(self, name: str, binding: Binding, bindings: Mapping[str, Binding]) -> str | None:
+    def _previous_name(self, name: str, binding: Binding, bindings: Mapping[str, Binding]) -> str | None:
         """The old listener with the same address, whose socket a renamed listener takes over."""
         for other, bound in self._bound.items():
             if bound == binding and binding.address.port and other != name and bindings.get(other) != bound:
@@ -341,7 +337,7 @@ class Acceptors:
         try:
             await acceptor.run()
         finally:
-            self._leaving.discard(acceptor)
+            self._draining.discard(acceptor)
 
     def stop_listening(self) -> None:
         """Accept no more connections."""
@@ -356,12 +352,12 @@ class Acceptors:
     async def wait_done(self) -> None:
         """Wait until the last connection has ended."""
         if self._nursery is not None:
-            for acceptor in (*self.present.values(), *self._leaving):
+            for acceptor in (*self.present.values(), *self._draining):
                 await acceptor.done.wait()
 
     async def end(self, deadline: float) -> None:
         """Let running exchanges end, and close the rest at ``deadline`` (trio's clock). Then ``run`` returns."""
-        for acceptor in (*self.present.values(), *self._leaving):
+        for acceptor in (*self.present.values(), *self._draining):
             acceptor.drain(deadline)
         await self.wait_done()
         self._ended.set()

@@ -21,15 +21,15 @@ _IN_PLAIN_TEXT: Final = "http request"
 """OpenSSL's name for an HTTP request in place of a TLS handshake."""
 
 
-def no_chain_reason(listener: Listener, facts: ConnectionFacts) -> str:
+def no_chain_reason(listener: Listener, properties: ConnectionFacts) -> str:
     """Why no filter chain accepts a connection, and how to change that."""
-    port = facts.destination_port
-    here = [each for each in listener.chains if each.match.destination_port == port] or [
+    port = properties.destination_port
+    chains = [each for each in listener.chains if each.match.destination_port == port] or [
         each for each in listener.chains if not each.match.destination_port
     ]
-    plain = facts.transport_protocol != TLS
-    strict = next((each.strict for each in here if each.strict), "")
-    if plain and all(each.tls is not None or each.match.transport_protocol == TLS for each in here):
+    plain = properties.transport_protocol != TLS
+    strict = next((each.strict for each in chains if each.strict), "")
+    if plain and all(each.tls is not None or each.match.transport_protocol == TLS for each in chains):
         if listener.direction is Direction.INBOUND:
             return f"the client sent plain text, but {_only_mutual(port, strict)}"
         return f"the client sent plain text, but port {port} accepts only TLS: use https://"
@@ -40,30 +40,30 @@ def no_chain_reason(listener: Listener, facts: ConnectionFacts) -> str:
         )
     if plain:
         return f"port {port} has no server for plain text: use https://, or add a server with the protocol HTTP"
-    if not any(_takes_tls(each) for each in here):
+    if not any(_takes_tls(each) for each in chains):
         return f"the client sent TLS, but port {port} accepts only plain text: use http://, or add `tls` to the server"
-    return _wrong_name(listener, here, facts)
+    return _wrong_name(listener, chains, properties)
 
 
 def _takes_tls(chain: FilterChain) -> bool:
     return chain.tls is not None or chain.match.transport_protocol == TLS or bool(chain.match.server_names)
 
 
-def _wrong_name(listener: Listener, here: list[FilterChain], facts: ConnectionFacts) -> str:
-    other = attrs.evolve(facts, application_protocols=())
-    offered = ", ".join(facts.application_protocols)
+def _wrong_name(listener: Listener, chains: list[FilterChain], properties: ConnectionFacts) -> str:
+    other = attrs.evolve(properties, application_protocols=())
+    offered = ", ".join(properties.application_protocols)
     if offered and select_chain(listener, other) is not None:
-        return f"no server of port {facts.destination_port} uses one of the client's protocols {offered} (ALPN)"
-    names = list(dict.fromkeys(name for each in here for name in each.match.server_names))
-    asked = f"for the host {facts.server_name!r}" if facts.server_name else "without a server name (SNI)"
+        return f"no server of port {properties.destination_port} uses one of the client's protocols {offered} (ALPN)"
+    names = list(dict.fromkeys(name for each in chains for name in each.match.server_names))
+    requested = f"for the host {properties.server_name!r}" if properties.server_name else "without a server name (SNI)"
     if not names:
         return (
-            f"the client sent TLS {asked}, but no route of port {facts.destination_port} accepts it: add a rule for this"
+            f"the client sent TLS {requested}, but no route of port {properties.destination_port} accepts it: add a rule for this"
             " host to a VirtualService of the Gateway"
         )
     known = ", ".join(names[:MOST_NAMES]) + (", ..." if len(names) > MOST_NAMES else "")
     return (
-        f"the client sent TLS {asked}, but the servers of port {facts.destination_port} have only the hosts {known}: use"
+        f"the client sent TLS {requested}, but the servers of port {properties.destination_port} have only the hosts {known}: use"
         " one of them, or add the host to the Gateway"
     )
 
@@ -98,13 +98,13 @@ def handshake_reason(error: str, chain: FilterChain, port: int, transport: str =
             f"the client sent no certificate, but port {port} requires one (tls.mode MUTUAL of the Gateway): configure a"
             " client certificate"
         )
-    said = error.replace("the peer's", "the client's").replace("the peer", "the client")
-    advice = next((text for part, text in _advice(tls) if part in error), "")
-    return f"{said}: {advice}" if advice else said
+    message = error.replace("the peer's", "the client's").replace("the peer", "the client")
+    hint = next((text for part, text in _hints(tls) if part in error), "")
+    return f"{message}: {hint}" if hint else message
 
 
-def _advice(tls: DownstreamTls) -> tuple[tuple[str, str], ...]:
-    """Parts of error messages, each with the advice for it."""
+def _hints(tls: DownstreamTls) -> tuple[tuple[str, str], ...]:
+    """Parts of error messages, each with its hint."""
     if tls.of_the_mesh:
         signed = "let the client join this mesh, or add its root certificate to caCertificates of the MeshConfig"
     else:

@@ -29,7 +29,7 @@ _FLAGS: Final = {"no_filter_chain": ResponseFlag.NO_ROUTE, "overload": ResponseF
 _DETAILS: Final = {"no_filter_chain": "filter_chain_not_found"}
 
 
-def note_request(
+def record_request(
     info: ConnectionInfo, live: CompiledSnapshot, error: ProtocolError, reply: Reply, answer: ResponseHead
 ) -> None:
     """Record a request whose head was refused."""
@@ -55,7 +55,7 @@ def _read(begun: bytes) -> RequestHead:
     return RequestHead(method, target[:LONGEST], authority, version=(version or b"HTTP/1.1").decode())
 
 
-def note_connection(info: ConnectionInfo, live: CompiledSnapshot, reason: str, why: str) -> None:
+def record_connection(info: ConnectionInfo, live: CompiledSnapshot, reason: str, why: str) -> None:
     """Record a refused connection; ``reason`` and ``why`` as for ``DownstreamContext.refuse``."""
     record = TcpExchange(info, RequestHead(b"", b""), live.now(), live=live)
     # With an id, `meshd why` finds the connection.
@@ -69,7 +69,7 @@ def note_connection(info: ConnectionInfo, live: CompiledSnapshot, reason: str, w
 
 
 def unmatched_connection_info(connection: Connection, listener: str, live: CompiledSnapshot) -> ConnectionInfo:
-    """The known facts about a connection that reached no filter chain."""
+    """The description of a connection that reached no filter chain."""
     known = live.listeners.get(listener)
     return ConnectionInfo(
         direction=known.listener.direction if known is not None else Direction.GATEWAY,

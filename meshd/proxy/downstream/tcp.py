@@ -33,11 +33,9 @@ class TcpExchange(Exchange):
     live: CompiledSnapshot
 
     def ask(self, question: Question) -> Awaitable[Answer]:
-        """See ``ControlPlaneRequest``."""
         return self.live.ask(self.live, self.connection, question)
 
     def beside(self, work: Callable[[], Awaitable[None]]) -> None:
-        """See ``ControlPlaneRequest``."""
         self.live.beside(work)
 
 
@@ -97,7 +95,7 @@ class TcpConnection:
         upstream = self._choose(tcp)
         exchange.cluster = upstream.cluster.name
         await upstream.wait_ready()
-        host, other = await self._reach(upstream)
+        host, other = await self._connect(upstream)
         exchange.upstream_local = str(other.local)
         exchange.upstream_mtls = other.tls is not None and bool(other.tls.peer_uri)
         series = live.tcp_metrics.series(exchange)
@@ -113,30 +111,30 @@ class TcpConnection:
             upstream.closed_tcp(host)
             series.closed.inc()
 
-    async def _reach(self, upstream: Upstream) -> tuple[Host, Connection]:
+    async def _connect(self, upstream: Upstream) -> tuple[Host, Connection]:
         """A connection to one of the hosts."""
-        exchange, asked = self._exchange, list[Host]()
+        exchange, tried = self._exchange, list[Host]()
 
         async def pick() -> Host:
-            picked = await self._host(upstream, asked)
-            asked.append(picked)
+            picked = await self._host(upstream, tried)
+            tried.append(picked)
             exchange.attempts += 1
             host = view(upstream, picked, exchange.connection)
-            self._note(host)
+            self._record_host(host)
             return host
 
-        meant = upstream.cluster.headless and upstream.meant(exchange.connection) is not None
-        if meant or upstream.only is not None or isinstance(upstream, PassthroughUpstream):
+        requested = upstream.cluster.headless and upstream.requested_host(exchange.connection) is not None
+        if requested or upstream.only is not None or isinstance(upstream, PassthroughUpstream):
             host = await pick()
             return host, await upstream.open_tcp(host)
         # Many clusters have a single host, so this module is often not needed.
         from meshd.proxy.downstream.attempts import ConnectAttempts
 
         host, connection = await ConnectAttempts(upstream, pick).take()
-        self._note(host)
+        self._record_host(host)
         return host, connection
 
-    def _note(self, host: Host) -> None:
+    def _record_host(self, host: Host) -> None:
         self._exchange.upstream_host = host.name
         self._exchange.upstream_peer = host.endpoint.peer
 
@@ -171,8 +169,8 @@ class TcpConnection:
 
     async def _host(self, upstream: Upstream, failed: Sequence[Host]) -> Host:
         if not isinstance(upstream, PassthroughUpstream):
-            meant = upstream.meant(self._exchange.connection) if upstream.cluster.headless else None
-            return meant or upstream.only or upstream.pick(RequestSource(self._exchange), failed, SELECTIONS)
+            requested = upstream.requested_host(self._exchange.connection) if upstream.cluster.headless else None
+            return requested or upstream.only or upstream.pick(RequestSource(self._exchange), failed, SELECTIONS)
         info = self._exchange.connection
         if upstream.cluster.captured_port:
             return application_host(upstream, info, self._live)
@@ -205,7 +203,7 @@ class _Relay:
     async def run(self, duration: float) -> None:
         """Forward until both sides have ended, or for this number of seconds; 0: no limit."""
         timeout = self._timeout
-        end = self._live.timers.after(duration, self._outlived) if duration else None
+        end = self._live.timers.after(duration, self._duration_exceeded) if duration else None
         if timeout and timeout < math.inf:
             self._timer = self._live.timers.after(timeout, self._idle)
         try:
@@ -235,7 +233,7 @@ class _Relay:
         if self._timer is not None:
             self._timer.deadline = self._live.now() + self._timeout
 
-    def _outlived(self) -> None:
+    def _duration_exceeded(self) -> None:
         self._exchange.flags.append(ResponseFlag.DURATION_TIMEOUT)
         self._fail(DeadlineExceeded("tcp connection duration"))
 

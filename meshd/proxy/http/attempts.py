@@ -102,10 +102,10 @@ class UpstreamAttempts:
         self.try_timer: Timer | None = None
         self.upload: RequestUpload | None = None
         if exchange.grpc:
-            self._heed_caller()
+            self._read_grpc_deadline()
         if exchange.nursery is not None:
             keep = exchange.live.limits.replay_bytes if retry is not None else 0
-            body = getattr(exchange, "overheard", exchange.stream.body)
+            body = getattr(exchange, "observed_body", exchange.stream.body)
             self.upload = RequestUpload(body, exchange.body, keep=keep, done=self._request_complete)
         elif self.timeout:
             self._request_complete()
@@ -133,23 +133,23 @@ class UpstreamAttempts:
                     self.upstream.usage.recent.add(trio.current_time())
                 outcome = await self._try(attempt)
             if isinstance(outcome, ResponseHead):
-                if not self._again_instead_of(outcome):
+                if not self._should_retry_response(outcome):
                     self.exchange.flags.extend(self.flags)
-                    self._hand_out_cookies(outcome)
+                    self._set_cookies(outcome)
                     return outcome
             else:
                 failure = classify_attempt_error(outcome, self.exchange)
                 if self._may_repeat(failure):
                     outcome = None
-                    failed = await self._clear_away()
+                    failed = await self._release_attempt()
                     if failed is not None and ResponseFlag.UPSTREAM_CONNECTION_FAILURE is getattr(
                         failure, "flag", None
                     ):
                         self._avoid(failed)
                     continue
                 failure = add_protocol_hint(failure, self.exchange, self.upstream.cluster)
-                self._tell(failure)
-                if not self._again_after(failure):
+                self._record_failure(failure)
+                if not self._should_retry_failure(failure):
                     raise failure from (None if failure is outcome else outcome)
             tried, outcome, ended = outcome, None, trio.current_time()
             self.exchange.note_try(tried, ended - self.since)
@@ -196,17 +196,17 @@ class UpstreamAttempts:
         if not upstream.known:
             await wait_for_dns_resolution(self.exchange, upstream)
         if upstream.cluster.headless:
-            meant = upstream.meant(self.exchange.connection, self.exchange.request.authority)
-            if meant is not None:
-                return meant
+            requested = upstream.requested_host(self.exchange.connection, self.exchange.request.authority)
+            if requested is not None:
+                return requested
         if self.past and (host := upstream.pick_elsewhere(self.past)) is not None:
             return host
         if not self.avoid:
-            return upstream.only or upstream.pick(self._asker())
+            return upstream.only or upstream.pick(self._request_source())
         assert self.retry is not None
-        return upstream.pick(self._asker(), self.avoid, self.retry.host_selection_attempts)
+        return upstream.pick(self._request_source(), self.avoid, self.retry.host_selection_attempts)
 
-    def _asker(self) -> RequestSource | None:
+    def _request_source(self) -> RequestSource | None:
         """The values that the load balancer uses. None when it uses none."""
         if self.upstream.cluster.hashing is None:
             return None
@@ -218,14 +218,14 @@ class UpstreamAttempts:
         hashings = (each.cluster.hashing for each in others if each is not None)
         return RequestSource(exchange, tuple(each for each in hashings if each is not None))
 
-    def _hand_out_cookies(self, response: ResponseHead) -> None:
+    def _set_cookies(self, response: ResponseHead) -> None:
         """Send a new cookie to clients whose requests are balanced by a cookie."""
-        asker = self._asker()
-        if asker is not None:
+        source = self._request_source()
+        if source is not None:
             # The load balancer has already loaded this module.
             from meshd.proxy.upstream.affinity import new_cookies
 
-            response.headers.append(new_cookies(asker.hashed, self.exchange))
+            response.headers.append(new_cookies(source.hashed, self.exchange))
 
     def _expected_ms(self) -> int:
         left = self.timeout
@@ -240,7 +240,7 @@ class UpstreamAttempts:
 
     # Decisions after an attempt.
 
-    def _tell(self, failure: Exception) -> None:
+    def _record_failure(self, failure: Exception) -> None:
         """Record an attempt without a response for its host, if the host was responsible."""
         exchange, host = self.exchange, self.host
         why = no_response_reason(failure)
@@ -248,8 +248,8 @@ class UpstreamAttempts:
             return
         if why is NoResponse.UNREACHABLE or exchange.lease is not None:
             # Envoy's idle timeout concerns the client side, and ejects no host.
-            tell = host.outcomes.missed if isinstance(failure, StreamIdle) else host.outcomes.silent
-            tell(why)
+            record = host.outcomes.missed if isinstance(failure, StreamIdle) else host.outcomes.silent
+            record(why)
 
     def _may_repeat(self, failure: Exception) -> bool:
         """Whether the connection closed by chance.
@@ -269,7 +269,7 @@ class UpstreamAttempts:
         exchange.note_try(failure, after)
         return True
 
-    def _again_after(self, error: Exception) -> bool:
+    def _should_retry_failure(self, error: Exception) -> bool:
         exchange, retry = self.exchange, self.retry
         if retry is None or exchange.failure is not None:
             return False
@@ -277,7 +277,7 @@ class UpstreamAttempts:
         sent = error.sent if isinstance(error, UpstreamError) else lease is not None and lease.stream.request_bytes_sent
         return retry.wants_failure(error, method=exchange.request.method, sent=sent) and self._may_retry()
 
-    def _again_instead_of(self, head: ResponseHead) -> bool:
+    def _should_retry_response(self, head: ResponseHead) -> bool:
         retry = self.retry
         if retry is None:
             return False
@@ -296,7 +296,7 @@ class UpstreamAttempts:
             return False
         return True
 
-    async def _clear_away(self) -> Host | None:
+    async def _release_attempt(self) -> Host | None:
         """Release a failed attempt before the next one. Returns its host."""
         exchange = self.exchange
         lease, exchange.lease = exchange.lease, None
@@ -317,7 +317,7 @@ class UpstreamAttempts:
         """Release the failed attempt and wait until the next one may begin."""
         exchange, retry = self.exchange, self.retry
         assert retry is not None
-        failed = await self._clear_away()
+        failed = await self._release_attempt()
         if failed is not None:
             self._avoid(failed)
         if retry.remote_localities and failed is not None:
@@ -346,7 +346,7 @@ class UpstreamAttempts:
             if self.began + self.timeout < self.due:
                 self._end_at(self.began + self.timeout, RouteTimeout())
 
-    def _heed_caller(self) -> None:
+    def _read_grpc_deadline(self) -> None:
         """Read the deadline of a gRPC client, which begins with its call."""
         seconds = read_grpc_timeout(self.exchange.request.headers)
         if seconds is not None:
@@ -447,9 +447,6 @@ def _in_http2(exchange: ProxyExchange, cluster: Cluster) -> bool:
     return cluster.http2 or (cluster.follows_clients and exchange.request.version == "HTTP/2")
 
 
-# The time between two attempts. It ends early when the exchange ends.
-
-
 class Pause:
     """A pause that another task can end."""
 
@@ -483,7 +480,7 @@ _MOST_TRIES: Final = b"x-envoy-max-retries"
 _ON: Final = (b"x-envoy-retry-on", b"x-envoy-retry-grpc-on")
 _STATUS_CODES: Final = b"x-envoy-retriable-status-codes"
 _HEADER_NAMES: Final = b"x-envoy-retriable-header-names"
-_OTHER_ANSWER: Final = b"x-envoy-upstream-rq-timeout-alt-response"
+_ALT_RESPONSE: Final = b"x-envoy-upstream-rq-timeout-alt-response"
 _HEDGE: Final = b"x-envoy-hedge-on-per-try-timeout"
 """Removed, but without effect: the proxy never sends a second attempt in parallel."""
 
@@ -499,8 +496,8 @@ def apply_header_overrides(plan: RoutePlan, forward: Forward, headers: Headers) 
     headers.remove(_HEDGE)
     if timeout is not None:
         plan = attrs.evolve(plan, timeout=timeout / 1000)
-    if _OTHER_ANSWER in headers:
-        headers.remove(_OTHER_ANSWER)
+    if _ALT_RESPONSE in headers:
+        headers.remove(_ALT_RESPONSE)
         plan = attrs.evolve(plan, timeout_status=204)
     if (per_try, most, on, codes, names) == (None, None, (), (), ()):
         return plan

@@ -16,18 +16,17 @@ from typing import TYPE_CHECKING, Final
 
 from meshd.errors import MeshdError, ResponseFlag, strip_traceback, upstream_protocol_error
 from meshd.exchange import REASON_HEADER, Exchange, Response
-from meshd.net.http import headers
 from meshd.net.http.abc import Body, ClientStream
 from meshd.net.http.body import whole_body
 from meshd.net.http.h1.client import H1ClientConnection
-from meshd.net.http.headers import GRPC_TIMEOUT, Headers, RequestHead, ResponseHead
+from meshd.net.http.headers import GRPC_TIMEOUT, WEBSOCKET, Headers, RequestHead, ResponseHead, is_websocket_accept
 from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.http.attempts import UpstreamAttempts, apply_header_overrides
 from meshd.proxy.http.headers import ATTEMPT_COUNT
 from meshd.proxy.http.replies import (
     ClientGone,
     StreamIdle,
-    add_advice,
+    add_hint,
     from_error,
     local_response,
     missing_cluster,
@@ -40,8 +39,6 @@ from meshd.proxy.passthrough import application_host
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
 from meshd.proxy.upstream.endpoint import Host, NoResponse, Pooled, StreamHandle, Waiter, no_response_reason
 from meshd.telemetry import peers
-
-# The forwarder sends an exchange to a cluster and returns the response, with as many attempts as the route allows.
 
 
 def forward(exchange: Exchange) -> Awaitable[Response]:
@@ -74,7 +71,7 @@ def forward(exchange: Exchange) -> Awaitable[Response]:
     ):
         response = run_upstream_attempts(UpstreamAttempts(exchange, upstream, plan), None)
     else:
-        response = _forward_plainly(exchange, upstream, plan)
+        response = _forward_once(exchange, upstream, plan)
     if requests is not None:
         response = count_responses(exchange, requests, response)
     return apply_response_edits(exchange, target, response) if target.edits_responses else response
@@ -92,14 +89,14 @@ async def respond_missing_cluster(exchange: ProxyExchange, target: Target, plan:
     return local_response(exchange, missing_cluster(plan.missing_cluster_status, reason))
 
 
-async def apply_response_edits(exchange: ProxyExchange, target: Target, coming: Awaitable[Response]) -> Response:
+async def apply_response_edits(exchange: ProxyExchange, target: Target, pending: Awaitable[Response]) -> Response:
     """A response with the header changes of its destination."""
-    response = await coming
+    response = await pending
     target.edit_response(exchange, response.head)
     return response
 
 
-async def _forward_plainly(exchange: ProxyExchange, upstream: Upstream, plan: RoutePlan) -> Response:
+async def _forward_once(exchange: ProxyExchange, upstream: Upstream, plan: RoutePlan) -> Response:
     """The common case: one attempt. Further state is created only when the attempt fails."""
     exchange.attempts = 1
     outcome: ResponseHead | Exception
@@ -146,14 +143,11 @@ async def _forward_plainly(exchange: ProxyExchange, upstream: Upstream, plan: Ro
     return await run_upstream_attempts(UpstreamAttempts(exchange, upstream, plan, host), outcome)
 
 
-# Several attempts, or a timeout.
-
-
-async def run_upstream_attempts(tries: UpstreamAttempts, outcome: ResponseHead | Exception | None) -> Response:
+async def run_upstream_attempts(attempts: UpstreamAttempts, outcome: ResponseHead | Exception | None) -> Response:
     """The response of the attempts, or a reply with the reason why there is none."""
-    exchange = tries.exchange
+    exchange = attempts.exchange
     try:
-        head = await tries.run(attempt, outcome)
+        head = await attempts.run(attempt, outcome)
         assert exchange.lease is not None
         return make_upstream_response(exchange, head, exchange.lease.stream.body)
     except (MeshdError, OSError) as error:
@@ -163,16 +157,16 @@ async def run_upstream_attempts(tries: UpstreamAttempts, outcome: ResponseHead |
         exchange.upstream_failure = str(error)
         reply = from_error(error, attempts=exchange.attempts)
         name_host(reply, exchange.upstream_host, own=exchange.connection.direction is Direction.INBOUND)
-        add_advice(reply)
-        reply.flags = (*tries.flags, *reply.flags)
+        add_hint(reply)
+        reply.flags = (*attempts.flags, *reply.flags)
         if isinstance(error, StreamIdle) and not exchange.stream.body.ended:
             reply.status = 408
-        elif ResponseFlag.UPSTREAM_TIMEOUT in reply.flags and tries.timeout_status != reply.status:
-            reply.status, reply.body = tries.timeout_status, b""
+        elif ResponseFlag.UPSTREAM_TIMEOUT in reply.flags and attempts.timeout_status != reply.status:
+            reply.status, reply.body = attempts.timeout_status, b""
         strip_traceback(error)
         return local_response(exchange, reply)
     finally:
-        tries.settle()
+        attempts.settle()
 
 
 # One attempt: sends a request to a host and waits for the response head.
@@ -192,7 +186,7 @@ async def attempt(
         MeshdError, OSError: the reason why the attempt ended; the exchange still holds the stream.
     """
     exchange.upstream_host = host.name
-    exchange.lease = lease = upstream.lease_nowait(host) or await _wait_in_line(exchange, upstream, host)
+    exchange.lease = lease = upstream.lease_nowait(host) or await _wait_for_stream(exchange, upstream, host)
     exchange.current = stream = lease.stream
     if exchange.failure is not None:
         raise exchange.failure
@@ -232,8 +226,8 @@ def begin_try(exchange: ProxyExchange, host: Host, pooled: Pooled) -> RequestHea
         head.headers.append(_FIRST_ATTEMPT)
     else:
         head.headers.set(ATTEMPT_COUNT, b"%d" % exchange.attempts)
-    if head.expect_continue or (pooled.mtls and pooled.told is not exchange.live.node_metadata):
-        head = _adapted(head, exchange, pooled)
+    if head.expect_continue or (pooled.mtls and pooled.sent_metadata is not exchange.live.node_metadata):
+        head = _head_for_connection(head, exchange, pooled)
     return head
 
 
@@ -248,29 +242,29 @@ def end_try(exchange: ProxyExchange, host: Host, response: ResponseHead, began: 
     if host.load is not None:
         host.load.update(headers, exchange.live.now())
     if exchange.grpc:
-        _hear_call(exchange, host, response)
+        _record_grpc_head(exchange, host, response)
     else:
         host.outcomes.answered(response.status)
 
 
-def _hear_call(exchange: ProxyExchange, host: Host, response: ResponseHead) -> None:
+def _record_grpc_head(exchange: ProxyExchange, host: Host, response: ResponseHead) -> None:
     """A gRPC status is in the response head when there is no body. Otherwise it is in the trailers."""
-    said, outcomes = _grpc_status(response.headers), host.outcomes
-    if said is not None or response.status >= 500:
-        outcomes.answered(response.status, said or 0)
+    status, outcomes = _grpc_status(response.headers), host.outcomes
+    if status is not None or response.status >= 500:
+        outcomes.answered(response.status, status or 0)
         return
     assert exchange.lease is not None
     outcomes.begun(response.status)
-    exchange.lease.on_end = partial(_hear_end, exchange, host, exchange.lease.stream)
+    exchange.lease.on_end = partial(_record_grpc_end, exchange, host, exchange.lease.stream)
 
 
-def _hear_end(exchange: ProxyExchange, host: Host, stream: ClientStream) -> None:
+def _record_grpc_end(exchange: ProxyExchange, host: Host, stream: ClientStream) -> None:
     body, outcomes = stream.body, host.outcomes
     if body.ended:
         if host.load is not None and body.trailers is not None:
             host.load.update(body.trailers, exchange.live.now())
-        said = _grpc_status(body.trailers) if body.trailers is not None else None
-        outcomes.ended(_GRPC_UNKNOWN if said is None else said)
+        status = _grpc_status(body.trailers) if body.trailers is not None else None
+        outcomes.ended(_GRPC_UNKNOWN if status is None else status)
         return
     failure = exchange.failure
     why = (
@@ -285,7 +279,7 @@ def _grpc_status(headers: Headers) -> int | None:
     return int(value) if value is not None and value.isdigit() else None
 
 
-async def _wait_in_line(exchange: ProxyExchange, upstream: Upstream, host: Host) -> StreamHandle:
+async def _wait_for_stream(exchange: ProxyExchange, upstream: Upstream, host: Host) -> StreamHandle:
     """Wait for a stream: on a new connection, or on one that becomes free."""
     waiter = Waiter()
     exchange.current = waiter
@@ -302,13 +296,13 @@ def make_upstream_response(exchange: ProxyExchange, head: ResponseHead, body: Bo
     """
     exchange.detail = "via_upstream"
     if (head.status >= 400 or exchange.grpc) and exchange.connection.direction is Direction.GATEWAY:
-        _keep_for_the_mesh(head)
+        _hide_reason(head)
     if head.status == 101 or (exchange.request.method == b"CONNECT" and 200 <= head.status < 300):
         request = exchange.request
         if (
-            request.upgrade == headers.WEBSOCKET
+            request.upgrade == WEBSOCKET
             and request.version == "HTTP/2"
-            and not headers.is_websocket_accept(request.headers, head.headers)
+            and not is_websocket_accept(request.headers, head.headers)
         ):
             raise upstream_protocol_error("the endpoint answered 101 with a missing or wrong sec-websocket-accept")
         assert exchange.lease is not None
@@ -316,7 +310,7 @@ def make_upstream_response(exchange: ProxyExchange, head: ResponseHead, body: Bo
     return Response(head, body)
 
 
-def _keep_for_the_mesh(head: ResponseHead) -> None:
+def _hide_reason(head: ResponseHead) -> None:
     """Clients outside the mesh see only the flag. The explanation of another proxy is for the mesh."""
     reason = head.headers.get(REASON_HEADER)
     if reason is not None:
@@ -326,7 +320,7 @@ def _keep_for_the_mesh(head: ResponseHead) -> None:
             head.headers.add(REASON_HEADER, flags)
 
 
-def _adapted(head: RequestHead, exchange: ProxyExchange, pooled: Pooled) -> RequestHead:
+def _head_for_connection(head: RequestHead, exchange: ProxyExchange, pooled: Pooled) -> RequestHead:
     """The head for one connection. It introduces this workload to a new peer.
 
     If the client waits with its body, the server decides whether it wants the body (RFC 9110 section 10.1.1). If a
@@ -336,9 +330,9 @@ def _adapted(head: RequestHead, exchange: ProxyExchange, pooled: Pooled) -> Requ
     if head.expect_continue and not exchange.stream.bytes_received:
         head.headers.add(b"expect", b"100-continue")
         exchange.stream.expectation_forwarded = True
-    about_us = exchange.live.node_metadata
-    if pooled.mtls and pooled.told is not about_us:
-        pooled.told = about_us
-        if about_us:
-            head.headers.set(peers.HEADER, about_us)
+    metadata = exchange.live.node_metadata
+    if pooled.mtls and pooled.sent_metadata is not metadata:
+        pooled.sent_metadata = metadata
+        if metadata:
+            head.headers.set(peers.HEADER, metadata)
     return head

@@ -23,8 +23,6 @@ from meshd.net.http.headers import Headers
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import Direction
 
-# The headers that identify a client: x-request-id, x-forwarded-*, forwarded, x-real-ip.
-
 REQUEST_ID: Final = b"x-request-id"
 FORWARDED_FOR: Final = b"x-forwarded-for"
 FORWARDED_PROTO: Final = b"x-forwarded-proto"
@@ -45,15 +43,15 @@ _SETTING: Final = ("append_forward", "sanitize_set")
 
 # Headers that untrusted clients must not set, and those that even a trusted proxy must not set. One search finds all.
 # The second expression of each pair keeps the client's certificate (``always_forward``).
-_STRANGERS: Final = re.compile(rb"\r\n(?:x-(?:envoy-|meshd-|request-id:|real-ip:|forwarded-)|forwarded:)[^\r]*+")
-_STRANGERS_BUT_CERTIFICATE: Final = re.compile(
+_UNTRUSTED: Final = re.compile(rb"\r\n(?:x-(?:envoy-|meshd-|request-id:|real-ip:|forwarded-)|forwarded:)[^\r]*+")
+_UNTRUSTED_BUT_CERTIFICATE: Final = re.compile(
     rb"\r\n(?:x-(?:envoy-|meshd-|request-id:|real-ip:|forwarded-(?!client-cert:))|forwarded:)[^\r]*+"
 )
-_PROXYS: Final = re.compile(rb"\r\nx-(?:envoy-|meshd-|request-id:|forwarded-(?:for|client-cert):)[^\r]*+")
-_PROXYS_BUT_CERTIFICATE: Final = re.compile(rb"\r\nx-(?:envoy-|meshd-|request-id:|forwarded-for:)[^\r]*+")
+_RESERVED: Final = re.compile(rb"\r\nx-(?:envoy-|meshd-|request-id:|forwarded-(?:for|client-cert):)[^\r]*+")
+_RESERVED_BUT_CERTIFICATE: Final = re.compile(rb"\r\nx-(?:envoy-|meshd-|request-id:|forwarded-for:)[^\r]*+")
 
 # Headers of a workload that the proxy reads or never forwards.
-_SAID: Final = re.compile(
+_INSPECTED: Final = re.compile(
     rb"\r\nx-(?:(envoy-attempt-count)|(forwarded-client-cert)|(request-id)|(forwarded-for)|(forwarded-proto)"
     rb"|(meshd-peer-metadata)|(envoy-(?:upstream-rq-|retry-|retriable-|max-retries|hedge-)[^:\r]*+)):[^\r]*+"
 )
@@ -95,11 +93,11 @@ def client_cert_entry(tls: TlsInfo | None, *, complete: bool = False) -> bytes:
     return ";".join(parts).encode()
 
 
-def _mode(said: str, *, shown: bool) -> str:
+def _mode(mode: str, *, has_certificate: bool) -> str:
     """``forward_only`` keeps the header only for clients that have a certificate."""
-    if said != "forward_only":
-        return said
-    return "always_forward" if shown else "sanitize"
+    if mode != "forward_only":
+        return mode
+    return "always_forward" if has_certificate else "sanitize"
 
 
 class ForwardingHeaders:
@@ -107,19 +105,19 @@ class ForwardingHeaders:
 
     __slots__ = (
         "_appends",
-        "_claimed_line",
-        "_claims",
+        "_certificate_line",
+        "_consumed",
+        "_default_lines",
         "_entry",
         "_entry_line",
-        "_fresh_lines",
         "_hops",
         "_peer",
         "_proto",
         "_proto_line",
+        "_removed",
         "_request_id",
-        "_stranger_lines",
-        "_taken",
-        "stranger",
+        "_untrusted_lines",
+        "untrusted",
     )
 
     def __init__(
@@ -130,13 +128,13 @@ class ForwardingHeaders:
         *,
         request_id: Callable[[], bytes],
     ) -> None:
-        self.stranger = http.use_remote_address
+        self.untrusted = http.use_remote_address
         """Whether the client is untrusted."""
         self._hops = http.trusted_hops
         self._peer = peer.host.encode()
         self._proto = b"http" if tls is None else b"https"
         self._entry = client_cert_entry(tls, complete=http.use_remote_address)
-        mode = _mode(http.forward_client_cert, shown=tls is not None and bool(self._entry) and tls.vouched)
+        mode = _mode(http.forward_client_cert, has_certificate=tls is not None and bool(self._entry) and tls.vouched)
         self._request_id = request_id
         # Rendered once, because nearly every request gets the same lines.
         certifies = bool(self._entry) and mode in _SETTING
@@ -144,99 +142,99 @@ class ForwardingHeaders:
         self._appends = bool(self._entry) and mode == "append_forward"
         keeps = self._appends or mode == "always_forward"
         if self._hops:
-            self._claims = _PROXYS_BUT_CERTIFICATE if keeps else _PROXYS
+            self._removed = _RESERVED_BUT_CERTIFICATE if keeps else _RESERVED
         else:
-            self._claims = _STRANGERS_BUT_CERTIFICATE if keeps else _STRANGERS
+            self._removed = _UNTRUSTED_BUT_CERTIFICATE if keeps else _UNTRUSTED
         certificate = () if mode == "always_forward" else (_CERTIFICATE,)
-        self._taken = frozenset((_ATTEMPTS, _METADATA, *certificate))
-        self._claimed_line = b"" if keeps else self._entry_line
+        self._consumed = frozenset((_ATTEMPTS, _METADATA, *certificate))
+        self._certificate_line = b"" if keeps else self._entry_line
         self._proto_line = b"%b: %b\r\n" % (FORWARDED_PROTO, self._proto)
         forwarded_for = b""
-        if self.stranger:
+        if self.untrusted:
             forwarded_for = b"%b: %b\r\n%b: %b\r\n" % (FORWARDED_FOR, self._peer, EXTERNAL_ADDRESS, self._peer)
-        self._fresh_lines = b"%b%b%b%b: " % (self._entry_line, forwarded_for, self._proto_line, REQUEST_ID)
-        self._stranger_lines = b"%b%b%b%b: " % (self._claimed_line, forwarded_for, self._proto_line, REQUEST_ID)
+        self._default_lines = b"%b%b%b%b: " % (self._entry_line, forwarded_for, self._proto_line, REQUEST_ID)
+        self._untrusted_lines = b"%b%b%b%b: " % (self._certificate_line, forwarded_for, self._proto_line, REQUEST_ID)
 
     def apply(self, exchange: Exchange) -> None:
         """Edit the head of a request. Record its id and, with trusted proxies, the address of the client."""
         headers = exchange.request.headers
-        if not headers.has_prefix(b"x-") and not (self.stranger and headers.has_prefix(b"forwarded:")):
-            self.apply_to_fresh(exchange)
-        elif self.stranger:
-            self.apply_to_stranger(exchange)
+        if not headers.has_prefix(b"x-") and not (self.untrusted and headers.has_prefix(b"forwarded:")):
+            self.apply_without_headers(exchange)
+        elif self.untrusted:
+            self.apply_untrusted(exchange)
         else:
-            self.apply_to_neighbour(exchange)
+            self.apply_in_mesh(exchange)
 
-    def apply_to_fresh(self, exchange: Exchange) -> None:
+    def apply_without_headers(self, exchange: Exchange) -> None:
         """``apply`` for heads without any of these headers, which most untrusted clients send."""
         head = exchange.request
         head.scheme = self._proto
         exchange.request_id = request_id = self._request_id()
-        head.headers.append(b"%b%b\r\n" % (self._fresh_lines, request_id))
+        head.headers.append(b"%b%b\r\n" % (self._default_lines, request_id))
 
-    def apply_to_neighbour(self, exchange: Exchange) -> bytes:
+    def apply_in_mesh(self, exchange: Exchange) -> bytes:
         """``apply`` inside the mesh, where headers are kept.
 
         Returns the metadata of the peer (``telemetry/peers.py``), or b"".
         """
         head = exchange.request
         headers = head.headers
-        said = headers.sort(_SAID, self._taken)
-        shown = said.get(_CERTIFICATE)
-        if shown and self._appends:
-            headers.append(b"%b: %b,%b\r\n" % (CLIENT_CERT, shown, self._entry))
+        values = headers.sort(_INSPECTED, self._consumed)
+        certificates = values.get(_CERTIFICATE)
+        if certificates and self._appends:
+            headers.append(b"%b: %b,%b\r\n" % (CLIENT_CERT, certificates, self._entry))
         elif self._entry_line:
             headers.append(self._entry_line)
-        forwarded_for = said.get(_FOR)
+        forwarded_for = values.get(_FOR)
         if forwarded_for:
             exchange.remote_host = _host_before(forwarded_for, self._hops)
-        forwarded_proto = said.get(_PROTO)
+        forwarded_proto = values.get(_PROTO)
         if forwarded_proto is None:
             headers.append(self._proto_line)
             head.scheme = self._proto
         else:
             head.scheme = _scheme(forwarded_proto, self._proto)
-        request_id = said.get(_ID)
+        request_id = values.get(_ID)
         if not request_id:
             if request_id is not None:
                 headers.remove(REQUEST_ID)
             request_id = self._request_id()
             headers.append(b"%b: %b\r\n" % (REQUEST_ID, request_id))
         exchange.request_id = request_id
-        if _OVERRIDES in said and exchange.connection.direction is Direction.OUTBOUND:
+        if _OVERRIDES in values and exchange.connection.direction is Direction.OUTBOUND:
             exchange.overrides = True
-        return said.get(_METADATA, b"")
+        return values.get(_METADATA, b"")
 
-    def apply_to_stranger(self, exchange: Exchange) -> None:
+    def apply_untrusted(self, exchange: Exchange) -> None:
         """``apply`` for heads with headers that an untrusted client must not set."""
         head = exchange.request
         headers = head.headers
         head.scheme, proto_line = self._proto, self._proto_line
         if self._hops:
             exchange.remote_host = forwarded_host(headers, self._hops - 1)
-            said = _scheme(headers.get(FORWARDED_PROTO) or b"", b"")
-            if said:
-                head.scheme, proto_line = said, b""
+            scheme = _scheme(headers.get(FORWARDED_PROTO) or b"", b"")
+            if scheme:
+                head.scheme, proto_line = scheme, b""
             else:
                 headers.remove(FORWARDED_PROTO)
         before = b""
-        for line in headers.cut(self._claims):
+        for line in headers.cut(self._removed):
             if line[:16].lower() == b"x-forwarded-for:":
                 value = line[16:].strip(b" \t")
                 before = b"%b,%b" % (before, value) if before else value
         if self._appends:
-            shown = headers.get(CLIENT_CERT)
-            headers.set(CLIENT_CERT, shown + b"," + self._entry if shown else self._entry)
+            certificates = headers.get(CLIENT_CERT)
+            headers.set(CLIENT_CERT, certificates + b"," + self._entry if certificates else self._entry)
         exchange.request_id = request_id = self._request_id()
         if not before and not exchange.remote_host and proto_line:
-            headers.append(b"%b%b\r\n" % (self._stranger_lines, request_id))
+            headers.append(b"%b%b\r\n" % (self._untrusted_lines, request_id))
             return
         peer = b"%b,%b" % (before, self._peer) if before else self._peer
         external = exchange.remote_host.encode() or self._peer
         headers.append(
             b"%b%b: %b\r\n%b: %b\r\n%b%b: %b\r\n"
             % (
-                self._claimed_line,
+                self._certificate_line,
                 FORWARDED_FOR,
                 peer,
                 EXTERNAL_ADDRESS,
@@ -269,8 +267,6 @@ def _scheme(forwarded: bytes, own: bytes) -> bytes:
     value = forwarded.partition(b",")[0].strip().lower()
     return value if value in (b"http", b"https") else own
 
-
-# Creates values for ``x-request-id``: random UUIDs (version 4), in batches.
 
 _BATCH: Final = 256
 _OWN: Final = 12

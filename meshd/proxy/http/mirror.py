@@ -36,11 +36,11 @@ class CopiedBody:
     """The data of one copy that was read but not sent yet (``Body``). Its owner ends it with ``forget``."""
 
     __slots__ = (
+        "_buffer",
+        "_changed",
         "_held",
         "_most",
-        "_news",
         "_pieces",
-        "_room",
         "_whole",
         "ended",
         "lost",
@@ -49,9 +49,9 @@ class CopiedBody:
         "trailers",
     )
 
-    def __init__(self, heard: Body, room: MirrorBuffer, most: int) -> None:
-        """``heard`` may have ended, except for its trailers; ``most`` is the limit of bytes for this copy."""
-        self._room = room
+    def __init__(self, source: Body, buffer: MirrorBuffer, most: int) -> None:
+        """``source`` may have ended, except for its trailers; ``most`` is the limit of bytes for this copy."""
+        self._buffer = buffer
         self._most = most
         self.on_end: Callable[[], None] | None = None
         """Called when the body is complete."""
@@ -62,25 +62,25 @@ class CopiedBody:
         # reader.
         self._pieces: list[bytes] = []
         self._held = 0
-        self._whole = self.ended = heard.ended
+        self._whole = self.ended = source.ended
         self.lost = False
         """Whether a part of the data is missing."""
-        self.trailers: Headers | None = heard.trailers
-        self._news = trio.Event()
+        self.trailers: Headers | None = source.trailers
+        self._changed = trio.Event()
 
-    def hear(self, data: bytes, heard: Body) -> None:
+    def add(self, data: bytes, source: Body) -> None:
         """Add a piece that was read. The state of the body is that after this piece."""
         if self._whole or self.lost:
             return
-        if self._held + len(data) > self._most or not self._room.take(len(data)):
+        if self._held + len(data) > self._most or not self._buffer.take(len(data)):
             self.lose()
             return
         if data:
             self._pieces.append(data)
             self._held += len(data)
-        self._whole = heard.ended
-        self.trailers = heard.trailers
-        self._news.set()
+        self._whole = source.ended
+        self.trailers = source.trailers
+        self._changed.set()
         if self._whole and self.on_end is not None:
             self.on_end()
 
@@ -96,25 +96,23 @@ class CopiedBody:
     def forget(self) -> None:
         """The reader has finished: accept no more data, and release the memory."""
         self._whole = True
-        self._room.held -= self._held
+        self._buffer.held -= self._held
         self._held = 0
         self._pieces.clear()
         self.on_end = self.on_loss = None
 
     async def receive(self) -> bytes:
-        """See ``Body``."""
         while self.lost or not (self._pieces or self._whole):
-            self._news = trio.Event()
-            await self._news.wait()
+            self._changed = trio.Event()
+            await self._changed.wait()
         return self.receive_nowait()
 
     def receive_nowait(self) -> bytes:
-        """See ``Body``."""
         if self.lost:
             return b""
         data = b"".join(self._pieces)
         self._pieces.clear()
-        self._room.held -= self._held
+        self._buffer.held -= self._held
         self._held = 0
         self.ended = self._whole
         return data
@@ -127,7 +125,7 @@ class MirroredBody(PassedBody):
 
     def __init__(self, body: Body, copies: Sequence[CopiedBody]) -> None:
         # A method of this object would create a reference cycle.
-        super().__init__(body, partial(_tell, copies, body))
+        super().__init__(body, partial(_add_to_copies, copies, body))
         self._copies = copies
 
     async def watch(self) -> None:
@@ -139,7 +137,7 @@ class MirroredBody(PassedBody):
                 copy.lose()
 
 
-def _tell(copies: Sequence[CopiedBody], body: Body, data: bytes) -> bytes:
+def _add_to_copies(copies: Sequence[CopiedBody], body: Body, data: bytes) -> bytes:
     for copy in copies:
-        copy.hear(data, body)
+        copy.add(data, body)
     return data

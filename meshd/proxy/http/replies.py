@@ -1,4 +1,4 @@
-"""The responses that the proxy itself sends, for example when no endpoint answers: status, response flag and text for each error. Pure.
+"""The responses that the proxy itself sends: status, response flag and text for each error. Pure.
 
 This module converts every exception that ends an exchange to a ``Reply``, and every ``Reply`` to bytes. Texts, flags
 and details are those of Envoy, so that existing knowledge about them applies.
@@ -27,8 +27,6 @@ from meshd.net.http.body import whole_body
 from meshd.net.http.headers import Headers, ResponseHead, write_grpc_message
 from meshd.protocol.snapshot.matches import Direction
 
-# The responses that the proxy sends itself when there is none from the server.
-
 RESET_TEXT = "upstream connect error or disconnect/reset before headers. "
 """The beginning of Envoy's response text when the server failed."""
 
@@ -51,14 +49,14 @@ _GRPC_DEADLINE_EXCEEDED = 4
 _UNPRINTABLE = re.compile(r"[^\x20-\x7e]+")
 _REASON_LENGTH = 300
 _SLOW_BODY = "request_body_timeout"
-_ADVICE = {
+_HINTS = {
     400: "correct the client",
     408: "the client must send the request head faster, or raise --limit header-timeout",
     414: "shorten the URL, or raise --limit max-uri",
     431: "send fewer or shorter headers, often cookies, or raise --limit max-head and max-headers",
 }
-"""Advice for invalid requests by status, for reasons that contain none."""
-_SERVER_ADVICE = (
+"""Hints for invalid requests by status, for reasons that contain none."""
+_SERVER_HINTS = (
     ("the application beside this proxy is not at", "start the application, or correct --upstream"),
     ("connection refused", "start the service at this address, or correct the address"),
     ("no connection within", "check whether the machine is running, and its firewall"),
@@ -70,9 +68,9 @@ _SERVER_ADVICE = (
     ("connection termination", "check the log of the server"),
     ("remote reset", "check the log of the server"),
 )
-"""Parts of the reasons for failures of servers, each with the advice for it."""
-_ADVISED = ("the log of the server", "the server's log", "--protocol", "ISTIO_MUTUAL")
-"""Parts of reasons that contain an advice."""
+"""Parts of the reasons for failures of servers, each with its hint."""
+_HAS_HINT = ("the log of the server", "the server's log", "--protocol", "ISTIO_MUTUAL")
+"""Parts of reasons that contain a hint."""
 
 NO_ROUTE = Reply(
     404,
@@ -168,10 +166,10 @@ def from_error(error: BaseException, *, attempts: int = 1) -> Reply:
 def _protocol_error_reason(error: ProtocolError) -> str:
     if error.begun.startswith(_TLS_RECORD):
         return "the client sent TLS, but this port expects plain HTTP: use http://"
-    advice = _ADVICE.get(error.status)
+    hint = _HINTS.get(error.status)
     if error.detail == _SLOW_BODY:
-        advice = "the client must send the body faster, or raise --limit body-timeout"
-    return f"{error}: {advice}" if advice else str(error)
+        hint = "the client must send the body faster, or raise --limit body-timeout"
+    return f"{error}: {hint}" if hint else str(error)
 
 
 def _from_deadline(error: DeadlineExceeded) -> Reply:
@@ -211,10 +209,10 @@ def name_host(reply: Reply, host: str, *, own: bool) -> None:
         reply.reason += f"; at {'the application, ' if own else ''}{host}"
 
 
-def add_advice(reply: Reply) -> None:
+def add_hint(reply: Reply) -> None:
     """Add how to correct a failure of the server, if the reason does not say it already."""
-    if not any(part in reply.reason for part in _ADVISED):
-        reply.reason += next((f": {advice}" for part, advice in _SERVER_ADVICE if part in reply.reason), "")
+    if not any(part in reply.reason for part in _HAS_HINT):
+        reply.reason += next((f": {hint}" for part, hint in _SERVER_HINTS if part in reply.reason), "")
 
 
 def _from_upstream(error: UpstreamError, attempts: int) -> Reply:
@@ -226,11 +224,11 @@ def _from_upstream(error: UpstreamError, attempts: int) -> Reply:
             detail="no_healthy_upstream",
             reason=error.cause or "the destination has no endpoint",
         )
-    said = error.reason
+    reason = error.reason
     if error.flag is ResponseFlag.UPSTREAM_CONNECTION_FAILURE and error.cause:
         # As in Envoy, the message of the system is for the log and not for the client.
-        said += f"|{error.cause}"
-    token = _UNPRINTABLE.sub(" ", said).replace(" ", "_")
+        reason += f"|{error.cause}"
+    token = _UNPRINTABLE.sub(" ", reason).replace(" ", "_")
     retried = "retried and the latest " if attempts > 1 else ""
     overloaded = error.flag is ResponseFlag.UPSTREAM_OVERFLOW
     return Reply(
@@ -256,15 +254,15 @@ def phrase(status: int) -> bytes:
         return b"Error"
 
 
-def render(reply: Reply, *, grpc: bool, stranger: bool) -> tuple[ResponseHead, bytes]:
+def render(reply: Reply, *, grpc: bool, untrusted: bool) -> tuple[ResponseHead, bytes]:
     """The response head and body for a reply.
 
     Args:
         reply: The reply to send.
         grpc: The request was gRPC: the response is a gRPC status in headers.
-        stranger: The client is outside the mesh and gets only the flag.
+        untrusted: The client is outside the mesh and gets only the flag.
     """
-    why = reason_header(reply, stranger=stranger)
+    why = reason_header(reply, untrusted=untrusted)
     if grpc:
         return _render_grpc(reply, why), b""
     items = list(reply.headers)
@@ -290,21 +288,18 @@ def _render_grpc(reply: Reply, why: bytes) -> ResponseHead:
     return ResponseHead(200, Headers.of(items), length=None)
 
 
-def reason_header(reply: Reply, *, stranger: bool) -> bytes:
-    """The value ``<flag>; <why>`` (CONTRACT section 8).
+def reason_header(reply: Reply, *, untrusted: bool) -> bytes:
+    """The value ``<flag>; <why>``.
 
     Clients outside the mesh get only the flag. b"" when there is no reason.
     """
     flags = ",".join(reply.flags)
-    if not flags and (stranger or not reply.reason):
+    if not flags and (untrusted or not reply.reason):
         return b""
     text = flags or "-"
-    if reply.reason and not stranger:
+    if reply.reason and not untrusted:
         text += "; " + _UNPRINTABLE.sub(" ", reply.reason)[:_REASON_LENGTH].strip()
     return text.encode("ascii", "replace")
-
-
-# Creates the responses that the proxy sends itself.
 
 
 def local_response(exchange: Exchange, reply: Reply) -> Response:
@@ -318,7 +313,7 @@ def local_response(exchange: Exchange, reply: Reply) -> Response:
     exchange.reason = reply.reason
     if reply.reset >= 0:
         raise StreamReset(reply.reset)
-    head, body = render(reply, grpc=exchange.grpc, stranger=exchange.connection.direction is Direction.GATEWAY)
+    head, body = render(reply, grpc=exchange.grpc, untrusted=exchange.connection.direction is Direction.GATEWAY)
     if exchange.grpc and exchange.request.version != "HTTP/2":
         # Over HTTP/1.1, a response without a length would be chunked.
         head.length = 0

@@ -63,7 +63,7 @@ class ProxyExchange(Exchange):
         "manager",
         "no_route",
         "nursery",
-        "overheard",
+        "observed_body",
         "scope",
         "stream",
         "tunnel",
@@ -73,7 +73,7 @@ class ProxyExchange(Exchange):
     """Set for a CONNECT without a route. It opens a connection that is treated like a captured connection to an address.
     Returns None when there are too many connections."""
 
-    overheard: Body
+    observed_body: Body
     """Set for an upload that is also mirrored. It replaces the body of the stream."""
 
     def __init__(
@@ -120,19 +120,15 @@ class ProxyExchange(Exchange):
             self.no_route = found
 
     def hold_body(self, most: int, *, part: bool = False) -> Awaitable[bytes | None]:
-        """See ``ControlPlaneRequest``."""
         return self.live.hold_body(self, most, part)
 
     def ask(self, question: Question) -> Awaitable[Answer]:
-        """See ``ControlPlaneRequest``."""
         return self.live.ask(self.live, self.connection, question)
 
     def beside(self, work: Callable[[], Awaitable[None]]) -> None:
-        """See ``ControlPlaneRequest``."""
         self.live.beside(work)
 
     def replace_body(self, data: bytes) -> None:
-        """See ``ControlPlaneRequest``."""
         self.body = data
 
     def abort(self, error: Exception) -> None:

@@ -21,8 +21,6 @@ from meshd.exchange import REASON_HEADER
 from meshd.net.http.headers import ResponseHead
 from meshd.protocol.snapshot.route import RetryPolicy
 
-# Decides whether a failed attempt is retried.
-
 IDEMPOTENT: Final = frozenset((b"GET", b"HEAD", b"PUT", b"DELETE", b"OPTIONS", b"TRACE"))
 """RFC 9110 section 9.2.2."""
 
@@ -78,7 +76,7 @@ class RetryPlan:
 
     attempts: int
     statuses: frozenset[int]
-    suspects: frozenset[int]
+    checked_statuses: frozenset[int]
     """Statuses whose response heads must be checked, including ``statuses``."""
     server_errors: bool
     grpc_statuses: frozenset[int]
@@ -111,7 +109,7 @@ class RetryPlan:
         return cls(
             attempts=policy.attempts,
             statuses=frozenset(statuses),
-            suspects=frozenset((*statuses, UNREACHABLE) if "connect-failure" in on else statuses),
+            checked_statuses=frozenset((*statuses, UNREACHABLE) if "connect-failure" in on else statuses),
             server_errors="5xx" in on,
             grpc_statuses=frozenset(code for word, code in _GRPC_CONDITIONS.items() if word in on),
             any_reset=bool(on & _ANY_RESET),
@@ -143,7 +141,7 @@ class RetryPlan:
             return self.rate_limited
         if self.wants_status(head.status) or any(name in head.headers for name in self.header_names):
             return True
-        if self.connect_failure and head.status == UNREACHABLE and _unheard(head, method):
+        if self.connect_failure and head.status == UNREACHABLE and _application_unreachable(head, method):
             return True
         grpc_status = head.headers.get(b"grpc-status") if grpc and self.grpc_statuses else None
         return grpc_status is not None and grpc_status.isdigit() and self.wants_grpc(int(grpc_status))
@@ -176,8 +174,8 @@ class RetryPlan:
         if not (sent or error.sent):
             return self.before_request or self.any_reset
         # For the caller, a connection that ended without a response means that the server was not reached.
-        vanished = self.connect_failure and isinstance(error, NoResponseError)
-        return (self.any_reset or vanished) and method in IDEMPOTENT
+        unanswered = self.connect_failure and isinstance(error, NoResponseError)
+        return (self.any_reset or unanswered) and method in IDEMPOTENT
 
     def backoff(self, retry: int, uniform: float) -> float:
         """Seconds before a retry: a random time below a bound that doubles with each retry, up to a maximum.
@@ -191,7 +189,7 @@ class RetryPlan:
         return uniform * min(self.base_interval * 2.0 ** min(retry - 1, 30), self.max_interval)
 
 
-def _unheard(head: ResponseHead, method: bytes) -> bool:
+def _application_unreachable(head: ResponseHead, method: bytes) -> bool:
     """Whether the sidecar of the server reports that the application was unreachable, or closed the connection.
 
     An application that is stopping often closes connections with requests that it has not processed.

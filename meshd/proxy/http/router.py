@@ -1,4 +1,4 @@
-"""Compiled route tables: finds the virtual host and the route of a request, and rejects requests for hosts of another server (421). Pure.
+"""Compiled route tables: finds the virtual host and the route of a request, and rejects misdirected ones. Pure.
 
 The rules are the same as in ``protocol/snapshot/matching.py`` (a property test compares both). They
 are prepared when a snapshot is applied: hosts are keys of dictionaries, matches are functions, and rewrites and
@@ -58,8 +58,6 @@ from meshd.protocol.snapshot.route import (
 )
 from meshd.proxy.http.retries import RetryPlan
 
-# The compiled behaviour of a route: filters, action, timeout and retries.
-
 
 @attrs.frozen(eq=False)
 class RoutePlan:
@@ -92,7 +90,7 @@ def is_final(plan: RoutePlan, exchange: Exchange, head: ResponseHead) -> bool:
     if retry is None:
         return True
     status = head.status
-    if status in retry.suspects or (status >= 500 and retry.server_errors) or plan.reads_heads:
+    if status in retry.checked_statuses or (status >= 500 and retry.server_errors) or plan.reads_heads:
         return False
     return not exchange.grpc or b"grpc-status" not in head.headers
 
@@ -282,10 +280,9 @@ def _direct(action: DirectResponse, reason: str) -> Callable[[Exchange], Reply]:
 
 # Compiled route tables.
 
-__all__ = ["CompiledTable", "CompiledVirtualHost", "RouteEntry", "Router", "Selector"]
 
 _REMEMBERED_AUTHORITIES: Final = 1024
-"""Maximum number of remembered authorities per table, so that a repeated Host header needs one look-up."""
+"""Maximum number of remembered authorities per table or chain, so that a repeated Host header needs one look-up."""
 
 _LONGEST_REMEMBERED: Final = 255
 """Maximum bytes of a remembered authority. Host names are never longer (RFC 1035), but clients may send longer values."""
@@ -352,11 +349,11 @@ class CompiledTable:
         self._remembered: dict[bytes, CompiledVirtualHost | None] = {}
         for virtual_host in table.virtual_hosts:
             for domain in virtual_host.domains:
-                self._claim(domain.lower().encode(), self.virtual_hosts[virtual_host.name])
+                self._add_domain(domain.lower().encode(), self.virtual_hosts[virtual_host.name])
         self._suffixes = dict(sorted(self._suffixes.items(), reverse=True))
         self._prefixes = dict(sorted(self._prefixes.items(), reverse=True))
 
-    def _claim(self, domain: bytes, virtual_host: CompiledVirtualHost) -> None:
+    def _add_domain(self, domain: bytes, virtual_host: CompiledVirtualHost) -> None:
         if domain == b"*":
             self._default = self._default or virtual_host
         elif domain.startswith(b"*"):
@@ -492,11 +489,6 @@ def _https_reply(request: RequestHead) -> Reply:
 
 # Refuses requests for another server than the one of their TLS connection.
 
-REMEMBERED: Final = 1024
-"""Maximum number of remembered authorities per chain, so that a repeated one needs only one look-up."""
-LONGEST_REMEMBERED: Final = 255
-"""Maximum bytes of a remembered authority (host names are never longer, RFC 1035)."""
-
 
 def is_shared(listener: Listener, chain: FilterChain) -> bool:
     """Whether the listener has other servers, so that a request could be for one of them."""
@@ -525,8 +517,8 @@ def reject_misdirected_requests(
             refusal = remembered[authority]
         except KeyError:
             refusal = misdirected(listener, chain, authority)
-            if len(authority) <= LONGEST_REMEMBERED:
-                if len(remembered) >= REMEMBERED:
+            if len(authority) <= _LONGEST_REMEMBERED:
+                if len(remembered) >= _REMEMBERED_AUTHORITIES:
                     remembered.clear()
                 remembered[authority] = refusal
         if refusal is None:

@@ -4,7 +4,7 @@ If a request names a host of its destination, it goes to this host. Other reques
 names the selected host. A request is also balanced when its host no longer exists, is not healthy, or fails at the
 first attempt.
 
-Source: Envoy's ``sessions.py`` filter, not strict, as Istio configures it; the Gateway API's GEP-1619, by which
+Source: Envoy's ``stateful_session`` filter, not strict, as Istio configures it; the Gateway API's GEP-1619, by which
 a session also selects among weighted destinations.
 """
 
@@ -22,8 +22,7 @@ from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.router import RouteEntry, RoutePlan, Target
 from meshd.proxy.http.upload import count_requests, count_responses
 from meshd.proxy.passthrough import wait_for_dns_resolution
-from meshd.proxy.upstream import affinity
-from meshd.proxy.upstream.affinity import cookie_value
+from meshd.proxy.upstream.affinity import cookie_value, read_session_token, write_session_token
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
 from meshd.proxy.upstream.endpoint import Host
 
@@ -32,11 +31,11 @@ def make_sticky_forwarder(session: Session, wall_clock: Callable[[], float]) -> 
     """The last step of a route with sessions: the same as ``forward``, except for the selection of the host."""
     sessions = _Sessions(session, wall_clock)
 
-    def go_on(exchange: Exchange) -> Awaitable[Response]:
+    def send(exchange: Exchange) -> Awaitable[Response]:
         assert isinstance(exchange, ProxyExchange)
         entry, live = exchange.entry, exchange.live
         assert entry is not None
-        if not sessions.concerns(exchange.request):
+        if not sessions.applies_to(exchange.request):
             return forward(exchange)
         wanted = sessions.host_of(exchange.request)
         plan = entry.plan
@@ -51,12 +50,12 @@ def make_sticky_forwarder(session: Session, wall_clock: Callable[[], float]) -> 
         if upstream is None:
             response = respond_missing_cluster(exchange, target, plan)
         else:
-            response = run_upstream_attempts(_Tries(exchange, upstream, plan, sessions, wanted), None)
+            response = run_upstream_attempts(_SessionAttempts(exchange, upstream, plan, sessions, wanted), None)
         if requests is not None:
             response = count_responses(exchange, requests, response)
         return apply_response_edits(exchange, target, response) if target.edits_responses else response
 
-    return go_on
+    return send
 
 
 class _Sessions:
@@ -79,23 +78,23 @@ class _Sessions:
         self._guarded = session.guarded
         self._attributes = b"; ".join(attributes)
 
-    def concerns(self, request: RequestHead) -> bool:
+    def applies_to(self, request: RequestHead) -> bool:
         """Whether the client would send the cookie with this request."""
         if not self._cookie:
             return True
-        path, asked = self._path, request.path
-        return asked.startswith(path) and (path[-1:] == b"/" or asked[len(path) : len(path) + 1] in (b"", b"/"))
+        path, requested = self._path, request.path
+        return requested.startswith(path) and (path[-1:] == b"/" or requested[len(path) : len(path) + 1] in (b"", b"/"))
 
     def host_of(self, request: RequestHead) -> str:
         """The host in a request, or ""."""
         headers = request.headers
         token = cookie_value(headers, self._cookie) if self._cookie else headers.get(self._header)
-        return affinity.read(token, self._wall_clock()) if token else ""
+        return read_session_token(token, self._wall_clock()) if token else ""
 
-    def tell(self, response: ResponseHead, host: str, *, tls: bool) -> None:
+    def set_token(self, response: ResponseHead, host: str, *, tls: bool) -> None:
         """Add the host for the next requests of the client to a response."""
         expires = int(self._wall_clock() + self._lifetime) if self._lifetime else 0
-        token = affinity.write(host, expires, bare=not self._cookie)
+        token = write_session_token(host, expires, bare=not self._cookie)
         if not self._cookie:
             response.headers.set(self._header, token)
             return
@@ -103,7 +102,7 @@ class _Sessions:
         response.headers.add(b"set-cookie", b'%b="%b"; %b%b' % (self._cookie, token, self._attributes, secure))
 
 
-class _Tries(UpstreamAttempts):
+class _SessionAttempts(UpstreamAttempts):
     """The attempts of a request that belongs to a session. The first one goes to the host of the session."""
 
     __slots__ = ("_sessions", "_wanted")
@@ -125,10 +124,10 @@ class _Tries(UpstreamAttempts):
                 return host
         return await super()._choose()
 
-    def _hand_out_cookies(self, response: ResponseHead) -> None:
-        super()._hand_out_cookies(response)
+    def _set_cookies(self, response: ResponseHead) -> None:
+        super()._set_cookies(response)
         if self.host is not None and self.host.name != self._wanted:
-            self._sessions.tell(response, self.host.name, tls=self.exchange.connection.tls)
+            self._sessions.set_token(response, self.host.name, tls=self.exchange.connection.tls)
 
 
 def _with_host(entry: RouteEntry, live: CompiledSnapshot, wanted: str) -> Target | None:

@@ -1,4 +1,4 @@
-"""Requests that the proxy itself sends: copies of requests for mirrors, and callouts of filters to services of the mesh.
+"""Requests that the proxy itself sends: copies for mirrors, and callouts of filters to services of the mesh.
 
 *Mirrors.* A copy is an exchange of its own, without a client. The load balancing, limits and TLS of its cluster apply
 as usual. It has one attempt, its response is read and discarded, and it appears neither in the access log nor in the
@@ -23,7 +23,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Awaitable
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 import attrs
 import trio
@@ -37,7 +37,7 @@ from meshd.policy.context import FilterContext
 from meshd.policy.faults import sampler
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import Forward, Mirror
-from meshd.proxy.config import CompiledSnapshot
+from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
 from meshd.proxy.http.attempts import UpstreamAttempts
 from meshd.proxy.http.forwarder import attempt, run_upstream_attempts
 from meshd.proxy.http.headers import FORWARDED_FOR
@@ -52,31 +52,28 @@ from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.telemetry.metrics.prometheus import Counter
 
-if TYPE_CHECKING:
-    from meshd.proxy.config import CompiledConnectionManager
+_log = logging.getLogger(__name__)
 
-
-# The client side of a request that the proxy creates itself.
 
 _STEP: Final = 32 * MIB
 
 
 class CalloutStream:
-    """The part of ``ServerStream`` that sending a request needs."""
+    """The part of ``ServerStream`` that a request without a client needs."""
 
-    __slots__ = ("_looks", "body", "request")
+    __slots__ = ("_reads", "body", "request")
     response_started = False
 
     def __init__(self, request: RequestHead, body: Body) -> None:
         self.request = request
         self.body = body
-        self._looks = 0
+        self._reads = 0
 
     @property
     def bytes_received(self) -> int:
         """Grows with each read, so that the request itself is never treated as a slow client."""
-        self._looks += 1
-        return self._looks * _STEP
+        self._reads += 1
+        return self._reads * _STEP
 
     async def send_informational(self, head: ResponseHead) -> None:
         """Does nothing, because there is no client."""
@@ -91,12 +88,10 @@ MOST_HELD: Final = 32 * MIB
 MOST_BEHIND: Final = 8 * MIB
 """Maximum bytes that one copy may be behind its request. In a test with 300 MB/s to two equally fast servers, the copy
 was 5 MiB behind while its connection was opened."""
-PATIENCE: Final = 60 * SECONDS
+RESPONSE_TIMEOUT: Final = 60 * SECONDS
 """Maximum time for the response, from the end of the request, when the route has no ``timeout``."""
 
 _INTERNAL: Final = b"x-envoy-internal"
-
-_log = logging.getLogger(__name__)
 
 
 def make_mirroring_forwarder(forward: Forward, last: Next, context: FilterContext) -> Next:
@@ -110,27 +105,27 @@ def make_mirroring_forwarder(forward: Forward, last: Next, context: FilterContex
     plan = RoutePlan(last, timeout=forward.timeout)
     mirrors = tuple(_Mirror(each, plan, context) for each in forward.mirrors)
 
-    def go_on(exchange: Exchange) -> Awaitable[Response]:
+    def send(exchange: Exchange) -> Awaitable[Response]:
         assert isinstance(exchange, ProxyExchange)
         request = exchange.request
-        chosen = [mirror for mirror in mirrors if mirror.strikes()]
+        chosen = [mirror for mirror in mirrors if mirror.sample()]
         if not chosen or request.upgrade or request.method == b"CONNECT":
             return last(exchange)
         if exchange.nursery is None:
-            coming = last(exchange)
+            pending = last(exchange)
             for mirror in chosen:
                 mirror.copy(exchange, None)
-            return coming
-        heard = exchange.stream.body
-        bodies = [CopiedBody(heard, mirror.room, MOST_BEHIND) for mirror in chosen]
-        exchange.overheard = overheard = MirroredBody(heard, bodies)
-        exchange.nursery.start_soon(overheard.watch)
-        coming = last(exchange)
+            return pending
+        source = exchange.stream.body
+        bodies = [CopiedBody(source, mirror.buffer, MOST_BEHIND) for mirror in chosen]
+        exchange.observed_body = observed_body = MirroredBody(source, bodies)
+        exchange.nursery.start_soon(observed_body.watch)
+        pending = last(exchange)
         for mirror, body in zip(chosen, bodies, strict=True):
             mirror.copy(exchange, body)
-        return coming
+        return pending
 
-    return go_on
+    return send
 
 
 class _Mirror:
@@ -139,7 +134,7 @@ class _Mirror:
     def __init__(self, mirror: Mirror, plan: RoutePlan, context: FilterContext) -> None:
         self._cluster = mirror.cluster
         self._plan = plan
-        self.strikes = sampler(mirror.percent, context.rng)
+        self.sample = sampler(mirror.percent, context.rng)
         counted = context.registry.counter(
             "meshd_mirrored_requests_total",
             "Copies of requests to mirrors, by result: answered, failed, or dropped (limit reached or request aborted).",
@@ -149,10 +144,10 @@ class _Mirror:
         self._failed = counted.labels(mirror.cluster, "failed")
         self._dropped = counted.labels(mirror.cluster, "dropped")
         self._bugs = ProxyCounters(context.registry).bugs
-        self._under_way = 0
+        self._running = 0
         self._reported = False
         """Whether the log contains the missing destination. It does so once for each configuration."""
-        self.room = MirrorBuffer(MOST_HELD)
+        self.buffer = MirrorBuffer(MOST_HELD)
 
     def copy(self, exchange: ProxyExchange, body: CopiedBody | None) -> None:
         """Send a copy of a request whose head is complete; ``body`` follows ``exchange.body``."""
@@ -163,10 +158,10 @@ class _Mirror:
             if upstream is None and not self._reported:
                 self._reported = True
                 _report_missing(exchange, self._cluster)
-        elif self._under_way >= MOST_COPIES or not self.room.take(len(exchange.body)):
+        elif self._running >= MOST_COPIES or not self.buffer.take(len(exchange.body)):
             self._dropped.inc()
         else:
-            self._under_way += 1
+            self._running += 1
             nursery.start_soon(self._run, _copy_of(exchange, body or NO_BODY_HERE), upstream, self._scope(body), body)
             return
         if body is not None:
@@ -175,10 +170,10 @@ class _Mirror:
     def _scope(self, body: CopiedBody | None) -> trio.CancelScope:
         """Ends a copy whose body is incomplete, or whose response takes too long after the end of the request."""
         scope = trio.CancelScope()
-        patience = self._plan.timeout or PATIENCE
+        timeout = self._plan.timeout or RESPONSE_TIMEOUT
 
         def ended() -> None:
-            scope.deadline = trio.current_time() + patience
+            scope.deadline = trio.current_time() + timeout
 
         if body is None or body.ended:
             ended()
@@ -202,8 +197,8 @@ class _Mirror:
                         outcome = await self._send(copy, upstream)
                         nursery.cancel_scope.cancel()
         finally:
-            self._under_way -= 1
-            self.room.held -= size
+            self._running -= 1
+            self.buffer.held -= size
             if body is not None:
                 outcome = self._dropped if body.lost else outcome
                 body.forget()
@@ -291,11 +286,11 @@ async def send_callout_request(live: CompiledSnapshot, connection: ConnectionInf
 
 async def _deliver(connection: ConnectionInfo, question: Question, upstream: Upstream) -> Answer:
     """A TCP connection that sends bytes and expects no response."""
-    asker = RequestSource(Exchange(connection, question.head, 0.0))
+    source = RequestSource(Exchange(connection, question.head, 0.0))
     with trio.move_on_after(question.timeout or math.inf):
         try:
             await upstream.wait_ready()
-            host = upstream.only or upstream.pick(asker)
+            host = upstream.only or upstream.pick(source)
             stream = await upstream.open_tcp(host)
         except (MeshdError, OSError) as error:
             return Answer(failure=str(error))
@@ -319,33 +314,33 @@ async def _try(live: CompiledSnapshot, connection: ConnectionInfo, question: Que
     exchange = ProxyExchange(connection, stream, live, manager)
     exchange.body = question.body
     exchange.grpc = question.grpc
-    tries = UpstreamAttempts(exchange, upstream, RoutePlan(UNPLANNED.run, timeout=question.timeout))
+    attempts = UpstreamAttempts(exchange, upstream, RoutePlan(UNPLANNED.run, timeout=question.timeout))
     try:
-        head = await tries.run(attempt)
+        head = await attempts.run(attempt)
         assert exchange.lease is not None
         return await _read(head.status, Answer(head), exchange.lease.stream.body, question)
     except (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError) as error:
         reused = exchange.lease is not None and exchange.lease.pooled.client.requests > 1
         # Such a request may be repeated, whatever the method of the client's request is.
         lost = failed_on_closing_connection(error, method=b"GET", reused=reused, after=live.now() - exchange.started)
-        answer = _LOST if lost else Answer(failure=_why(error, exchange, question))
+        answer = _LOST if lost else Answer(failure=_failure_reason(error, exchange, question))
         strip_traceback(error)
         return answer
     finally:
-        tries.settle()
+        attempts.settle()
         exchange.release()
 
 
-async def _read(status: int, begun: Answer, body: Body, question: Question) -> Answer:
+async def _read(status: int, answer: Answer, body: Body, question: Question) -> Answer:
     data = b""
     while not body.ended:
         data += await body.receive()
         if len(data) > question.most:
             return Answer(failure=f"the response (status {status}) has more than {question.most} bytes")
-    return Answer(begun.head, data, body.trailers)
+    return Answer(answer.head, data, body.trailers)
 
 
-def _why(error: Exception, exchange: ProxyExchange, question: Question) -> str:
+def _failure_reason(error: Exception, exchange: ProxyExchange, question: Question) -> str:
     if isinstance(error, DeadlineExceeded):
         return f"the service did not respond within {question.timeout:g} s"
     reply = from_error(error if isinstance(error, MeshdError) else MeshdError(str(error)))

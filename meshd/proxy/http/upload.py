@@ -1,4 +1,4 @@
-"""The request body on its way upstream: buffered for filters and retries, limited in time for slow clients, and counted for gRPC.
+"""The request body on its way upstream: buffered for filters and retries, limited in time, and counted for gRPC.
 
 *Slow clients* (``SlowBody``). Only the time in which the proxy waited for the client counts, because a slow server
 must not cause the status 408. Bodies that may pause for long (gRPC, HTTP/2 without a length, tunnels) have only the
@@ -36,8 +36,6 @@ from meshd.proxy.http.replies import ClientGone, StreamIdle
 from meshd.proxy.http.request import ProxyExchange
 from meshd.telemetry.metrics.istio import MessageCounter
 
-# A body whose data is also passed to another function while it is sent.
-
 
 class PassedBody:
     """Reads another ``Body`` and calls ``pass_on`` for each piece."""
@@ -50,20 +48,16 @@ class PassedBody:
 
     @property
     def ended(self) -> bool:
-        """See ``Body``."""
         return self._body.ended
 
     @property
     def trailers(self) -> Headers | None:
-        """See ``Body``."""
         return self._body.trailers
 
     async def receive(self) -> bytes:
-        """See ``Body``."""
         return self._pass_on(await self._body.receive())
 
     def receive_nowait(self) -> bytes:
-        """See ``Body``."""
         return self._pass_on(self._body.receive_nowait())
 
 
@@ -95,10 +89,10 @@ class SlowBody:
     def watch(cls, upload: ClientWaitTime, exchange: ProxyExchange) -> SlowBody | None:
         """Start monitoring, if there is a limit that applies to this body."""
         limits = exchange.live.limits
-        if not limits.body_timeout or exchange.grpc or not _foreseeable(exchange):
+        if not limits.body_timeout or exchange.grpc or not _has_foreseeable_end(exchange):
             return None
         found = cls(upload, exchange, limits.body_timeout, limits.body_rate, exchange.stream.bytes_received)
-        found._timer = exchange.live.timers.after(limits.body_timeout, found._look)
+        found._timer = exchange.live.timers.after(limits.body_timeout, found._check)
         return found
 
     def end(self) -> None:
@@ -107,7 +101,7 @@ class SlowBody:
             self._timer.cancel()
             self._timer = None
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         exchange, upload = self.exchange, self.upload
         received = exchange.stream.bytes_received
         waited = upload.waited + max(0.0, exchange.live.now() - upload.waiting_since)
@@ -123,10 +117,10 @@ class SlowBody:
             )
             return
         self._received, self._waited = received, waited
-        self._timer = exchange.live.timers.after(self.timeout, self._look)
+        self._timer = exchange.live.timers.after(self.timeout, self._check)
 
 
-def _foreseeable(exchange: ProxyExchange) -> bool:
+def _has_foreseeable_end(exchange: ProxyExchange) -> bool:
     request = exchange.request
     if request.upgrade or request.method == b"CONNECT":
         return False
@@ -144,8 +138,8 @@ class _Reader:
         self.waited = 0.0
 
 
-async def hold_body(exchange: Exchange, most: int, part: bool = False) -> bytes | None:  # noqa: FBT001, FBT002 - called by ``ControlPlaneRequest`` alone
-    """See ``ControlPlaneRequest.hold_body``."""
+async def hold_body(exchange: Exchange, most: int, part: bool = False) -> bytes | None:  # noqa: FBT001, FBT002 - only ``ProxyExchange`` calls it
+    """Read the body for a filter, as ``Exchange.hold_body`` describes."""
     assert isinstance(exchange, ProxyExchange)
     if exchange.nursery is not None:
         if exchange.attempts:
@@ -186,9 +180,7 @@ async def _read(exchange: ProxyExchange, most: int) -> None:
         exchange.nursery = None
 
 
-# Sends a request body to the server, and keeps its beginning for retries.
-
-_GONE: Final = (MeshdError, trio.ClosedResourceError, trio.BrokenResourceError)
+_CLOSED: Final = (MeshdError, trio.ClosedResourceError, trio.BrokenResourceError)
 """The exceptions of a connection that the peer or this process has ended."""
 
 
@@ -203,9 +195,9 @@ class RequestUpload:
         # The whole mutable state: the kept beginning (None when it became too long), the piece that no server has
         # received yet, whether any was sent, and the running task.
         self._kept: bytearray | None = bytearray(first)
-        self._fresh = first
+        self._unsent = first
         self._untouched = True
-        self._announced = False
+        self._complete = False
         self._scope: trio.CancelScope | None = None
         self._stopped: trio.Event | None = None
         self.waiting_since = math.inf
@@ -222,11 +214,11 @@ class RequestUpload:
     @property
     def read(self) -> bool:
         """Whether the client has sent everything."""
-        return self._announced
+        return self._complete
 
     async def begin(self, stream: ClientStream, head: RequestHead, exchange: ProxyExchange) -> None:
         """Send the head with the available data, and send the rest in ``exchange.nursery``."""
-        prefix, rest = bytes(self._kept) if self._kept is not None else self._fresh, b""
+        prefix, rest = bytes(self._kept) if self._kept is not None else self._unsent, b""
         if len(prefix) > LONG:
             # The server may respond while it reads, so its response must be read at the same time.
             prefix, rest = prefix[:LONG], prefix[LONG:]
@@ -238,9 +230,9 @@ class RequestUpload:
         except UpstreamError as error:
             self._untouched = not error.sent
             raise
-        self._fresh = b""
+        self._unsent = b""
         if ended and trailers is None:
-            self._announce()
+            self._mark_complete()
         if whole:
             return
         assert exchange.nursery is not None
@@ -274,7 +266,7 @@ class RequestUpload:
         ended, trailers = _end_of(self._body)
         try:
             await stream.send(rest, end=ended and trailers is None)
-        except _GONE:
+        except _CLOSED:
             return False
         return True
 
@@ -295,7 +287,7 @@ class RequestUpload:
                 if not exchange.stream.response_started:
                     exchange.abort(error)
                 return
-            except _GONE as error:
+            except _CLOSED as error:
                 # The client disconnected, so the exchange is over.
                 exchange.abort(ClientGone(str(error)))
                 return
@@ -304,20 +296,20 @@ class RequestUpload:
                 self._remember(data)
             ended, trailers = _end_of(body)
             if ended:
-                self._announce()
+                self._mark_complete()
             try:
                 await stream.send(data, end=ended and trailers is None)
                 if len(data) >= LONG and self._kept is None and not ended:
                     await splice_body(body, stream, exchange.live.pipes, exchange.touch)
-            except _GONE:
+            except _CLOSED:
                 # The server accepts no more data, or has responded and closed the connection. The code that reads the
                 # response decides which.
                 return
         if body.trailers is not None:
-            self._announce()
+            self._mark_complete()
             try:
                 await stream.send_trailers(body.trailers)
-            except _GONE:
+            except _CLOSED:
                 return
 
     def _remember(self, data: bytes) -> None:
@@ -329,9 +321,9 @@ class RequestUpload:
         if self._kept is not None and len(self._kept) > self._keep:
             self._kept = None
 
-    def _announce(self) -> None:
-        if not self._announced:
-            self._announced = True
+    def _mark_complete(self) -> None:
+        if not self._complete:
+            self._complete = True
             self._done()
 
 
@@ -340,21 +332,18 @@ def _end_of(body: Body) -> tuple[bool, Headers | None]:
     return body.ended, body.trailers
 
 
-# Counts the messages of gRPC calls between the filters of a route and its server.
-
-
 def count_requests(exchange: ProxyExchange) -> MessageCounter:
     """Count the messages of the client, beginning before the first attempt. Messages that are sent again count once."""
     messages = MessageCounter()
     messages.pass_on(exchange.body)
     if exchange.nursery is not None:
-        exchange.overheard = PassedBody(getattr(exchange, "overheard", exchange.stream.body), messages.pass_on)
+        exchange.observed_body = PassedBody(getattr(exchange, "observed_body", exchange.stream.body), messages.pass_on)
     return messages
 
 
-async def count_responses(exchange: ProxyExchange, requests: MessageCounter, coming: Awaitable[Response]) -> Response:
+async def count_responses(exchange: ProxyExchange, requests: MessageCounter, pending: Awaitable[Response]) -> Response:
     """Count the messages of the server, and publish the numbers of both directions."""
-    response = await coming
+    response = await pending
     sent, received = exchange.live.message_metrics.series(exchange)
     requests.count_with(sent)
     if not response.local:

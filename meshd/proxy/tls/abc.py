@@ -1,4 +1,4 @@
-"""The TLS interface of the proxy, and the check of configured certificates when a configuration is applied.
+"""The TLS interface of the proxy, and the check of the certificates in a new configuration.
 
 Each handshake uses the certificates that are current when it begins; a context in use never changes. Acceptors and
 connectors use the interface ``TlsSide``. ``MeshTls`` implements it. The code for both sides,
@@ -26,8 +26,7 @@ if TYPE_CHECKING:
     from meshd.net.tls.connection import TlsConnection
     from meshd.proxy.tls.handshakes import TlsKeys
 
-
-# The two TLS operations of the proxy: handshakes with clients, and handshakes with servers.
+_log = logging.getLogger(__name__)
 
 
 class TlsSide(Protocol):
@@ -107,7 +106,7 @@ class MeshTls:
         """``make_keys`` is called when TLS is first needed, so that a proxy without TLS does not load these modules."""
         self._make_keys = make_keys
         # The rest of the state: the open connections with peers of the mesh, and the roots of their handshakes (PEM).
-        self._known: set[TlsConnection] = set()
+        self._connections: set[TlsConnection] = set()
         self._bundles: set[str] = set()
 
     @cached_property
@@ -115,16 +114,13 @@ class MeshTls:
         return self._make_keys()
 
     def missing(self, tls: DownstreamTls) -> str:
-        """See ``TlsSide``."""
         return self._keys.missing(tls.certificate)
 
     def chain(self, certificate: str) -> str:
-        """See ``TlsSide``."""
         secret = self._keys.secrets.get(certificate)
         return secret.certificate_pem if secret is not None else ""
 
     def examine(self, tls: DownstreamTls | UpstreamTls) -> str:
-        """See ``TlsSide``."""
         from meshd.proxy.tls.handshakes import check_client_settings, check_server_settings
 
         if isinstance(tls, DownstreamTls):
@@ -132,10 +128,9 @@ class MeshTls:
         return check_client_settings(self._keys, tls)
 
     async def accept(self, connection: Connection, tls: DownstreamTls, server_name: str) -> Connection:
-        """See ``TlsSide``."""
         from meshd.proxy.tls.handshakes import accept
 
-        return self._noted(await accept(self._keys, connection, tls, server_name))
+        return self._track(await accept(self._keys, connection, tls, server_name))
 
     async def connect(
         self,
@@ -148,31 +143,24 @@ class MeshTls:
         server_name: str,
         own_name: str = "",
     ) -> Connection:
-        """See ``TlsSide``."""
         from meshd.proxy.tls.handshakes import connect
 
         names = {"server_name": server_name, "own_name": own_name}
-        return self._noted(await connect(self._keys, connection, tls, endpoint, mutual=mutual, alpn=alpn, **names))
+        return self._track(await connect(self._keys, connection, tls, endpoint, mutual=mutual, alpn=alpn, **names))
 
-    def _noted(self, connection: TlsConnection) -> TlsConnection:
+    def _track(self, connection: TlsConnection) -> TlsConnection:
         if connection.tls is not None and connection.tls.peer_uri:
-            self._known.add(connection)
-            connection.on_closed = self._known.discard
+            self._connections.add(connection)
+            connection.on_closed = self._connections.discard
             if (identity := self._keys.source.current) is not None:
                 self._bundles.update((identity.bundle_pem, identity.foreign_pem))
         return connection
 
     def judge_again(self) -> None:
-        """See ``TlsSide``."""
-        if self._known:
+        if self._connections:
             from meshd.proxy.tls.revocation import close_revoked_connections
 
-            close_revoked_connections(self._keys, tuple(self._known), self._bundles)
-
-
-# Checks the certificates in a configuration when it is applied, so that errors are visible before a client connects.
-
-_log = logging.getLogger(__name__)
+            close_revoked_connections(self._keys, tuple(self._connections), self._bundles)
 
 
 class CertificateCheck:
@@ -183,19 +171,19 @@ class CertificateCheck:
         # The whole mutable state: the next configuration to check, and the warnings that the log already has for the
         # current one.
         self._next: Snapshot | None = None
-        self._given = trio.Event()
-        self._said: frozenset[tuple[str, str]] = frozenset()
+        self._changed = trio.Event()
+        self._warned: frozenset[tuple[str, str]] = frozenset()
 
     def look_at(self, snapshot: Snapshot) -> None:
         """Check a configuration soon. Of several, only the last one is checked."""
         self._next = snapshot
-        self._given.set()
+        self._changed.set()
 
     async def run(self) -> None:
         """Check configurations until cancelled."""
         while True:
-            await self._given.wait()
-            self._given = trio.Event()
+            await self._changed.wait()
+            self._changed = trio.Event()
             assert self._next is not None
             await self._examine(self._next)
 
@@ -205,11 +193,11 @@ class CertificateCheck:
             # A gateway may have thousands of certificates, so other tasks must run in between.
             await trio.lowlevel.checkpoint()
             fault = self._tls.examine(tls)
-            if fault and (place, fault) not in found | self._said:
+            if fault and (place, fault) not in found | self._warned:
                 _log.warning("%s: TLS cannot work: %s", place, fault)
             if fault:
                 found.add((place, fault))
-        self._said = frozenset(found)
+        self._warned = frozenset(found)
 
 
 def _settings(snapshot: Snapshot) -> Iterator[tuple[str, DownstreamTls | UpstreamTls]]:

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING
 
 import attrs
 
 from meshd.certs.spiffe.svid import IdentitySource, Secret
-from meshd.certs.tls.contexts import Credential, TlsSettings
+from meshd.certs.tls.contexts import Credential, TlsContexts, TlsSettings
 from meshd.certs.tls.peers import verify_names, verify_spiffe, verify_under
 from meshd.certs.tls.servers import gateway_server, mesh_server
 from meshd.errors import IdentityError
@@ -20,12 +19,6 @@ from meshd.protocol.snapshot.cluster import Endpoint, TlsMode, UpstreamTls, name
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD, single_secrets
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE, certificate_files, revocation_list_file, root_file
-
-if TYPE_CHECKING:
-    from meshd.certs.tls.contexts import TlsContexts
-
-
-# The certificates and keys for both sides of the proxy's TLS.
 
 
 @attrs.frozen(eq=False)
@@ -79,8 +72,6 @@ class TlsKeys:
             raise IdentityError(f"there is no certificate for {host} yet; `meshd cert list` shows the reason")
         if secret is None or not secret.certificate_pem:
             raise IdentityError(f"the secret {name} is missing: create it, or allow this gateway to read it")
-        from meshd.certs.tls.contexts import Credential
-
         return Credential(secret.certificate_pem, secret.key_pem)
 
     def roots(self, name: str) -> str:
@@ -132,7 +123,7 @@ _SYSTEM = frozenset({"", "system"})
 
 
 def check_client_settings(keys: TlsKeys, tls: UpstreamTls) -> str:
-    """See ``TlsSide.examine``."""
+    """Why no handshake with a server can succeed with these settings, or ""."""
     if tls.mode not in {TlsMode.SIMPLE, TlsMode.MUTUAL}:
         return ""
     try:
@@ -181,7 +172,7 @@ async def connect(
     server_name: str,
     own_name: str = "",
 ) -> TlsConnection:
-    """See ``TlsSide.connect``."""
+    """The client side of a handshake, with the arguments and errors of ``TlsSide.connect``."""
     if mutual:
         return await _connect_in_mesh(keys, connection, tls, endpoint, alpn=alpn, server_name=server_name)
     sans, pattern = tls.subject_alt_names, ""
@@ -250,7 +241,7 @@ def _credential(keys: TlsKeys, tls: UpstreamTls) -> Credential | None:
 
 
 def check_server_settings(keys: TlsKeys, tls: DownstreamTls) -> str:
-    """See ``TlsSide.examine``. The agent checks the certificate of the workload."""
+    """Why no handshake with a client can succeed, or "". The agent checks the certificate of the workload."""
     faults = []
     if tls.certificate.startswith(ACME_CERTIFICATE) and tls.certificate not in keys.secrets:
         # The log contains the state of the order.
@@ -270,13 +261,13 @@ def check_server_settings(keys: TlsKeys, tls: DownstreamTls) -> str:
 
 
 async def accept(keys: TlsKeys, connection: Connection, tls: DownstreamTls, server_name: str) -> TlsConnection:
-    """See ``TlsSide.accept``."""
+    """The server side of a handshake, with the arguments and errors of ``TlsSide.accept``."""
     if len(tls.ecdh_curves) > 1:
         tls = attrs.evolve(tls, ecdh_curves=await _curves(connection, tls.ecdh_curves))
     context = _mesh(keys, tls) if tls.of_the_mesh else _gateway(keys, tls, server_name)
     verify = _verify(tls)
     if tls.trust_anyone:
-        return await _anyone(connection, context, verify, server_name)
+        return await _accept_any_client(connection, context, verify, server_name)
     local_uri = keys.local_uri if tls.of_the_mesh else ""
     return await wrap_server(connection, context, verify=verify, server_name=server_name, local_uri=local_uri)
 
@@ -297,7 +288,7 @@ def _mesh(keys: TlsKeys, tls: DownstreamTls) -> ssl.SSLContext:
             keys.contexts,
             TlsSettings(tls.alpn, tls.minimum_version, tls.maximum_version, tls.cipher_suites),
             require_client_certificate=tls.require_client_certificate,
-            revocations_pem=_lists(keys, tls),
+            revocations_pem=_client_revocations(keys, tls),
             anyone=tls.trust_anyone,
         )
     return keys.contexts.mesh_server(
@@ -317,7 +308,7 @@ def _gateway(keys: TlsKeys, tls: DownstreamTls, server_name: str) -> ssl.SSLCont
         alpn=tls.alpn,
         client_roots_pem=_client_roots(keys, tls),
         require_client_certificate=tls.require_client_certificate,
-        revocations_pem=_lists(keys, tls),
+        revocations_pem=_client_revocations(keys, tls),
         anyone=tls.trust_anyone,
         minimum_version=tls.minimum_version,
         maximum_version=tls.maximum_version,
@@ -335,8 +326,8 @@ def _credentials(keys: TlsKeys, tls: DownstreamTls, server_name: str) -> tuple[C
         return (keys.credential(tls.certificate),)
     from meshd.certs.tls.pinning import for_name
 
-    here = [each for each in (tls.certificate, *tls.certificates) if each in keys.secrets]
-    return for_name([keys.credential(each) for each in here or [tls.certificate]], server_name)
+    available = [each for each in (tls.certificate, *tls.certificates) if each in keys.secrets]
+    return for_name([keys.credential(each) for each in available or [tls.certificate]], server_name)
 
 
 def _client_roots(keys: TlsKeys, tls: DownstreamTls) -> str:
@@ -356,7 +347,7 @@ def _client_roots(keys: TlsKeys, tls: DownstreamTls) -> str:
         raise
 
 
-def _lists(keys: TlsKeys, tls: DownstreamTls) -> str:
+def _client_revocations(keys: TlsKeys, tls: DownstreamTls) -> str:
     return keys.revocations(tls.revocations) if tls.revocations and not tls.trust_anyone else ""
 
 
@@ -373,15 +364,15 @@ def _verify(tls: DownstreamTls) -> Verify | None:
     from meshd.certs.tls.pinning import check_hashes
 
     def verify(peer: ssl.SSLObject) -> str:
-        shown = peer.getpeercert(binary_form=True)
-        if shown is not None:
-            check_hashes(shown, tls.certificate_hashes, tls.key_hashes)
+        certificate = peer.getpeercert(binary_form=True)
+        if certificate is not None:
+            check_hashes(certificate, tls.certificate_hashes, tls.key_hashes)
         return names(peer) if names is not None else ""
 
     return verify
 
 
-async def _anyone(
+async def _accept_any_client(
     connection: Connection, context: ssl.SSLContext, verify: Verify | None, server_name: str
 ) -> TlsConnection:
     """A handshake that accepts all clients.
@@ -392,7 +383,7 @@ async def _anyone(
 
     vouched = False
 
-    def judge(peer: ssl.SSLObject) -> str:
+    def check(peer: ssl.SSLObject) -> str:
         nonlocal vouched
         vouched = is_client_chain_verified(peer)
         try:
@@ -403,7 +394,7 @@ async def _anyone(
             vouched = False
             return ""
 
-    secured = await wrap_server(connection, context, verify=judge, server_name=server_name)
+    secured = await wrap_server(connection, context, verify=check, server_name=server_name)
     if secured.tls is not None and not vouched:
         secured.tls = attrs.evolve(secured.tls, vouched=False)
     return secured

@@ -1,11 +1,11 @@
-"""The values that tie a request to one endpoint: the hash of a header, cookie or address, and the token of a session. Pure.
+"""The values that tie a request to one endpoint: its hash, and the token of its session. Pure.
 
 The hash is XXH64. Sources: the algorithm's specification (XXH64, Yann Collet), and Envoy's route ``hash_policy``.
 
 The token of a session is neither a secret nor a permission. The proxy only searches the address among the hosts of
 the request's own destination, so the token gives access to nothing else.
 
-Source of the token: Envoy's ``proxy/http/sessions.py``: base64 of the message ``{string address = 1; uint64 expires = 2}``,
+Source of the token: Envoy's ``stateful_session``: base64 of the message ``{string address = 1; uint64 expires = 2}``,
 or of the address alone. Proxies of both kinds accept each other's values, except for expiry times, which Envoy counts
 with a clock of its own.
 """
@@ -20,10 +20,9 @@ from typing import Final
 
 from meshd.exchange import ConnectionInfo, Exchange
 from meshd.net.http.headers import Headers, RequestHead
+from meshd.net.protobuf import varint
 from meshd.protocol.snapshot.cluster import HashCookie, Hashing
 from meshd.protocol.snapshot.matching import query_value
-
-# The 64-bit xxHash of short strings, which Envoy uses for its hash tables.
 
 _MASK_64 = 0xFFFFFFFFFFFFFFFF
 _P1 = 0x9E3779B185EBCA87
@@ -78,8 +77,6 @@ def _rotated(value: int, bits: int) -> int:
     return (value << bits | value >> (64 - bits)) & _MASK_64
 
 
-# The hash of a request for load balancing, and the cookie for clients without one.
-
 _LARGEST_HASH = 2**64 - 1
 _HOST = ("host", ":authority")
 
@@ -109,7 +106,7 @@ def _lacks(cookie: HashCookie, exchange: Exchange) -> bool:
 
 
 def _line(cookie: HashCookie, exchange: Exchange) -> bytes:
-    parts = [f'{cookie.name}="{_made(exchange.connection).decode()}"']
+    parts = [f'{cookie.name}="{_new_cookie_value(exchange.connection).decode()}"']
     if cookie.ttl:
         parts.append(f"Max-Age={cookie.ttl}")
     if cookie.path:
@@ -125,7 +122,11 @@ def _key(hashing: Hashing, exchange: Exchange) -> int | None:
         return _header(hashing.header, request)
     if hashing.cookie is not None:
         cookie = hashing.cookie
-        value = _made(connection) if _lacks(cookie, exchange) else cookie_value(request.headers, cookie.name.encode())
+        value = (
+            _new_cookie_value(connection)
+            if _lacks(cookie, exchange)
+            else cookie_value(request.headers, cookie.name.encode())
+        )
         return xxhash64(value) if value else None
     if hashing.query:
         found = query_value(request.query, hashing.query.encode())
@@ -158,7 +159,7 @@ def _header(name: str, request: RequestHead) -> int | None:
     return key
 
 
-def _made(connection: ConnectionInfo) -> bytes:
+def _new_cookie_value(connection: ConnectionInfo) -> bytes:
     """The value of a new cookie.
 
     It is the same for all requests of a connection, so that they use the same host from the first request.
@@ -166,16 +167,14 @@ def _made(connection: ConnectionInfo) -> bytes:
     return b"%016x" % xxhash64(f"{connection.peer}{connection.local}".encode())
 
 
-# The value that a client repeats to stay with one server: the server's address and an expiry time.
-
 _ADDRESS: Final = 0x0A
 _EXPIRES: Final = 0x10
 _LONGEST: Final = 127
 """Maximum bytes of an address, so that its length fits into one byte."""
 
 
-def write(address: str, expires: int, *, bare: bool) -> bytes:
-    """Create a value.
+def write_session_token(address: str, expires: int, *, bare: bool) -> bytes:
+    """Create the token that a client repeats to stay with one server.
 
     Args:
         address: The server's address, such as ``10.0.0.3:9080``.
@@ -186,12 +185,12 @@ def write(address: str, expires: int, *, bare: bool) -> bytes:
     if expires or not bare:
         text = bytes((_ADDRESS, len(text))) + text
     if expires:
-        text += bytes((_EXPIRES,)) + _number(expires)
+        text += bytes((_EXPIRES,)) + varint(expires)
     return binascii.b2a_base64(text, newline=False)
 
 
-def read(token: bytes, now: float) -> str:
-    """The address in a value. "" when it is invalid or has expired."""
+def read_session_token(token: bytes, now: float) -> str:
+    """The address in a token. "" when it is invalid or has expired."""
     try:
         data = binascii.a2b_base64(token, strict_mode=True)
     except binascii.Error:
@@ -205,16 +204,6 @@ def read(token: bytes, now: float) -> str:
     if rest and (rest[0] != _EXPIRES or _value(rest[1:]) <= now):
         return ""
     return address.decode("latin-1")
-
-
-def _number(value: int) -> bytes:
-    """An integer in the format of protocol buffers: seven bits per byte, the lowest first."""
-    found = bytearray()
-    while value > _LONGEST:
-        found.append(value & _LONGEST | 0x80)
-        value >>= 7
-    found.append(value)
-    return bytes(found)
 
 
 def _value(data: bytes) -> int:

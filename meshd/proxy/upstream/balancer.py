@@ -58,11 +58,11 @@ class Balancer(Protocol[H]):
 
     hosts: tuple[H, ...]
 
-    def pick(self, asker: RequestSource | None = None, again: int = 0, /) -> H:
+    def pick(self, source: RequestSource | None = None, again: int = 0, /) -> H:
         """The next host. Only for balancers that have hosts.
 
         Args:
-            asker: The request. Most balancers do not use it.
+            source: The request. Most balancers do not use it.
             again: How many picks for this attempt were rejected, because their hosts had already failed the request.
         """
         ...
@@ -75,7 +75,7 @@ class RoundRobin(Generic[H]):
         self.hosts = tuple(hosts)
         self._next = int(uniform() * len(self.hosts))
 
-    def pick(self, _asker: RequestSource | None = None, _again: int = 0, /) -> H:
+    def pick(self, _source: RequestSource | None = None, _again: int = 0, /) -> H:
         at = self._next
         self._next = at + 1 if at + 1 < len(self.hosts) else 0
         return self.hosts[at]
@@ -90,7 +90,7 @@ class Random(Generic[H]):
         # The list contains each host as often as its weight, divided by the greatest common divisor.
         self._wheel = _wheel(self.hosts)
 
-    def pick(self, _asker: RequestSource | None = None, _again: int = 0, /) -> H:
+    def pick(self, _source: RequestSource | None = None, _again: int = 0, /) -> H:
         return self._wheel[int(self._uniform() * len(self._wheel))]
 
 
@@ -101,7 +101,7 @@ class LeastRequest(Generic[H]):
         self.hosts = tuple(hosts)
         self._uniform = uniform
 
-    def pick(self, _asker: RequestSource | None = None, _again: int = 0, /) -> H:
+    def pick(self, _source: RequestSource | None = None, _again: int = 0, /) -> H:
         hosts = self.hosts
         count = len(hosts)
         if count == 1:
@@ -121,7 +121,7 @@ class EarliestDeadline(Generic[H]):
         self._queue = [(uniform() / host.weight, at, host) for at, host in enumerate(self.hosts)]
         heapq.heapify(self._queue)
 
-    def pick(self, _asker: RequestSource | None = None, _again: int = 0, /) -> H:
+    def pick(self, _source: RequestSource | None = None, _again: int = 0, /) -> H:
         deadline, at, host = self._queue[0]
         weight = host.weight / (host.active + 1) if self._by_load else host.weight
         heapq.heapreplace(self._queue, (deadline + 1 / weight, at, host))

@@ -15,14 +15,14 @@ import trio
 from meshd.errors import ResponseFlag, UpstreamError
 from meshd.protocol.snapshot.cluster import Cluster
 
-_ADVICE: Final = {
+_HINTS: Final = {
     "max_requests": "raise http2MaxRequests in its DestinationRule, or start more workloads",
     "max_pending_requests": "raise http1MaxPendingRequests in its DestinationRule, or start more workloads",
     "max_connections": "raise maxConnections in its DestinationRule, or start more workloads",
     "destinations": "raise --limit destinations",
     "names": "the clients must use fewer host names at the same time",
 }
-"""The advice for each limit."""
+"""The hint for each limit."""
 
 PARTS: Final = 10
 
@@ -103,7 +103,7 @@ class Usage:
 
     @property
     def most_retries(self) -> int:
-        """The current value of a limit."""
+        """The current limit of concurrent retries."""
         limits = self.limits
         if limits.retry_percent is None:
             return limits.max_retries
@@ -125,7 +125,7 @@ class Usage:
         # Loaded here because most proxies reach no limit.
         from meshd.protocol.snapshot.names import cluster_text
 
-        cause = f"{cluster_text(self.cluster)} is at its limit {limit}={value}: {_ADVICE[limit]}"
+        cause = f"{cluster_text(self.cluster)} is at its limit {limit}={value}: {_HINTS[limit]}"
         return UpstreamError("overflow", ResponseFlag.UPSTREAM_OVERFLOW, cause=cause)
 
     @property

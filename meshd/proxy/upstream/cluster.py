@@ -36,10 +36,8 @@ from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
 from meshd.protocol.snapshot.matching import host_of
 from meshd.proxy.upstream.breakers import Usage
 from meshd.proxy.upstream.endpoint import Host, Pool, Pooled, StreamHandle, Waiter
-from meshd.proxy.upstream.hosts import Members
+from meshd.proxy.upstream.hosts import Members, build_tables
 from meshd.proxy.upstream.pool import Connections, Connector
-
-# A cluster at run time: its hosts, and streams to them.
 
 
 class Upstream(Members):
@@ -50,17 +48,17 @@ class Upstream(Members):
         self.connector = connector
         self.usage = Usage(cluster)
         self._connections = Connections(self, self.usage, connector, self._serve, self._send_elsewhere)
-        self._given: Sequence[Endpoint] | None = None
+        self._endpoints: Sequence[Endpoint] | None = None
         """The latest endpoints from the configuration."""
 
     def adopt(self, cluster: Cluster, endpoints: Sequence[Endpoint]) -> None:
         """Apply settings and endpoints. Hosts that stay keep their connections and state."""
-        if cluster == self.cluster and endpoints == self._given:
+        if cluster == self.cluster and endpoints == self._endpoints:
             return
         self.cluster = cluster
         self.usage.adopt(cluster)
         self._connections.adopt()
-        self._given = endpoints
+        self._endpoints = endpoints
         self.set_endpoints(endpoints)
         self.by_name = cluster.named_by_calls
         self.simple = self.is_simple()
@@ -68,26 +66,23 @@ class Upstream(Members):
     def is_simple(self) -> bool:
         """The current value for ``simple``."""
         cluster = self.cluster
-        looked_at = (
+        needs_request = (
             self.by_name or cluster.proxy_protocol or cluster.hashing is not None or self.usage.recent is not None
         )
-        return self.known and not looked_at
+        return self.known and not needs_request
 
     def start(self) -> None:
         """The nursery for connections is open."""
-        if self.coming is not None:
+        if self.next_balancer is not None:
             self.make_tables()
 
     def make_tables(self, *, at_once: bool = False) -> None:
-        """See ``SearchableList``."""
         nursery = self.connector.nursery
         if nursery is not None:
-            from meshd.proxy.upstream.hosts import make_tables
-
             self.expect_tables()
-            nursery.start_soon(make_tables, self, None if at_once else self.connector.turns)
+            nursery.start_soon(build_tables, self, None if at_once else self.connector.turns)
 
-    def meant(self, client: ConnectionInfo, authority: bytes = b"") -> Host | None:
+    def requested_host(self, client: ConnectionInfo, authority: bytes = b"") -> Host | None:
         """The host that the client selected, or None when the proxy selects one.
 
         Only for clusters that are ``headless``.
@@ -113,7 +108,7 @@ class Upstream(Members):
                 self.retire_host(each)
 
     def review(self) -> None:
-        """See ``SearchableList``. Requests that wait for a host that is no longer used can use another one."""
+        """Create a new balancer. Requests that wait for a host that is no longer used can use another one."""
         super().review()
         for host in self.hosts.values():
             base = host.base or host
@@ -166,17 +161,21 @@ class Upstream(Members):
         connections = self._connections
         client = pooled.client
         if pooled.multiplexed:
-            if not (host.retired or client.is_closed() or connections.worn(pooled)):
+            if not (host.retired or client.is_closed() or connections.is_exhausted(pooled)):
                 pass
             elif client.is_idle() or client.is_closed():
                 connections.drop(host, pooled)
             else:
                 # The connection gets no new streams, and closes after its last one.
                 host.pool.remove(pooled)
-        elif host.retired or not client.is_available() or (connections.wears and connections.worn(pooled)):
+        elif (
+            host.retired
+            or not client.is_available()
+            or (connections.has_reuse_limit and connections.is_exhausted(pooled))
+        ):
             connections.drop(host, pooled)
         else:
-            connections.rest(host, pooled)
+            connections.keep_idle(host, pooled)
         if host.pool.waiters:
             self._serve(host)
 
@@ -230,7 +229,7 @@ class Upstream(Members):
         host.outcomes.requests += 1
         self.usage.active += 1
         lease = self.lease_of(host, pooled, pooled.client.open())
-        if pooled.multiplexed and self._connections.wears and self._connections.worn(pooled):
+        if pooled.multiplexed and self._connections.has_reuse_limit and self._connections.is_exhausted(pooled):
             # The connection keeps its running streams, and closes after the last one.
             host.pool.remove(pooled)
         return lease
@@ -251,7 +250,7 @@ class Upstream(Members):
                 waiter.give(self._leased(host, pooled))
                 continue
             if not pooled.multiplexed:
-                connections.rest(host, pooled)
+                connections.keep_idle(host, pooled)
             if waiter is None:
                 break
             # As in Envoy, waiting requests do not count for this limit. They are refused when they get a connection.
@@ -289,9 +288,6 @@ class Upstream(Members):
         self.usage.connections -= 1
         host.end()
         self.settle(host)
-
-
-# Clusters for original destinations. Their hosts are created when a request needs them.
 
 
 class PassthroughUpstream(Upstream):
@@ -364,14 +360,14 @@ class HostView(Host):
 
     __slots__ = ("client",)
 
-    def __init__(self, base: Host, client: str, greeting: bytes, server_name: str, *, http2: bool = False) -> None:
+    def __init__(self, base: Host, client: str, proxy_header: bytes, server_name: str, *, http2: bool = False) -> None:
         # The original host has the address.
         self.base = base
         self.client = client
         """The client to which it belongs; "" for all clients."""
         self.endpoint, self.source = base.endpoint, base.source
         self.address, self.name, self.weight = base.address, base.name, base.weight
-        self.greeting, self.server_name, self.http2 = greeting, server_name, http2
+        self.proxy_header, self.server_name, self.http2 = proxy_header, server_name, http2
         self.pool = Pool()
         self.outcomes, self.load = base.outcomes, base.load
         self.retired = base.retired
@@ -381,7 +377,7 @@ class HostView(Host):
 def view(upstream: Upstream, host: Host, client: ConnectionInfo) -> Host:
     """The host for one TCP connection of this client, which names no server."""
     version = upstream.cluster.proxy_protocol
-    return HostView(host, _of(client), _proxy_protocol_header(version, client), "") if version else host
+    return HostView(host, _client_key(client), _proxy_protocol_header(version, client), "") if version else host
 
 
 def _proxy_protocol_header(version: str, client: ConnectionInfo) -> bytes:
@@ -403,7 +399,7 @@ def pooled_view(upstream: Upstream, host: Host, client: ConnectionInfo, request:
     Raises:
         UpstreamError: too many names are in use at the same time (UO).
     """
-    name = _called(request.authority, upstream.cluster.service) if upstream.by_name else ""
+    name = _server_name(request.authority, upstream.cluster.service) if upstream.by_name else ""
     http2 = request.version == "HTTP/2" and upstream.cluster.follows_clients
     if not (upstream.cluster.proxy_protocol or name or http2):
         return host
@@ -412,35 +408,35 @@ def pooled_view(upstream: Upstream, host: Host, client: ConnectionInfo, request:
 
 def _view_of(upstream: Upstream, host: Host, client: ConnectionInfo, name: str, *, http2: bool) -> Host:
     version = upstream.cluster.proxy_protocol
-    whose = _of(client) if version else ""
-    label = f"{whose} {name} {host.source} {'h2' if http2 else ''}"
+    client_key = _client_key(client) if version else ""
+    label = f"{client_key} {name} {host.source} {'h2' if http2 else ''}"
     key = (host.endpoint.host, host.endpoint.port, host.endpoint.mtls, label)
     known = upstream.hosts.get(key)
     if known is not None and known.base is host:
         return known
     if known is not None:
         upstream.retire_host(known)
-    elif name and not _makes_room(upstream):
+    elif name and not _make_room(upstream):
         service = upstream.cluster.service
         if not service or service.startswith("*"):
             raise upstream.usage.overflow("names", MOST_NAMES)
         # The server has a configured name, so all requests can share its connections.
-        return _view_of(upstream, host, client, "", http2=http2) if whose or http2 else host
-    greeting = _proxy_protocol_header(version, client) if version else b""
-    made = upstream.hosts[key] = HostView(host, whose, greeting, name, http2=http2)
-    return made
+        return _view_of(upstream, host, client, "", http2=http2) if client_key or http2 else host
+    proxy_header = _proxy_protocol_header(version, client) if version else b""
+    created = upstream.hosts[key] = HostView(host, client_key, proxy_header, name, http2=http2)
+    return created
 
 
-def forget(upstream: Upstream, client: ConnectionInfo) -> None:
+def forget_client(upstream: Upstream, client: ConnectionInfo) -> None:
     """A client has disconnected: close its connections, because no other client may use them."""
-    whose = _of(client)
+    client_key = _client_key(client)
     for key, host in list(upstream.hosts.items()):
-        if isinstance(host, HostView) and host.client == whose:
+        if isinstance(host, HostView) and host.client == client_key:
             del upstream.hosts[key]
             upstream.retire_host(host)
 
 
-def _makes_room(upstream: Upstream) -> bool:
+def _make_room(upstream: Upstream) -> bool:
     """Make room for another name by removing the first unused one. Returns False when all are in use."""
     named = [key for key, host in upstream.hosts.items() if host.server_name]
     if len(named) < MOST_NAMES:
@@ -452,12 +448,12 @@ def _makes_room(upstream: Upstream) -> bool:
     return False
 
 
-def _called(authority: bytes, service: str) -> str:
+def _server_name(authority: bytes, service: str) -> str:
     """The server name for this request; "" for the default name."""
     name = host_of(authority).decode("ascii", "replace").strip("[]").rstrip(".")
     return "" if name == service or is_ip_literal(name) else name
 
 
-def _of(client: ConnectionInfo) -> str:
+def _client_key(client: ConnectionInfo) -> str:
     """A part of a key that cannot be equal to the identity of an endpoint."""
     return f"for {client.peer} at {client.local}"

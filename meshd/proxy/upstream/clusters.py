@@ -11,6 +11,7 @@ from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.dependencies import ProxyDependencies
+from meshd.proxy.metrics import export_circuit_breaker_metrics
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
 from meshd.proxy.upstream.pool import Connector
 
@@ -39,7 +40,8 @@ class Upstreams:
             upstream.adopt(cluster, endpoints.get(cluster.name, ()))
             after[cluster.name] = upstream
         self.present = after
-        self._show_breakers()
+        limited = (each for each in after.values() if each.cluster.limits.breakers())
+        export_circuit_breaker_metrics(limited, self._world.registry)
         for name, upstream in before.items():
             if after.get(name) is not upstream:
                 _retire(upstream)
@@ -83,14 +85,6 @@ class Upstreams:
             from meshd.proxy.upstream.outliers.detector import Outliers
 
             upstream.outliers = Outliers(upstream, wanted, self._world)
-
-    def _show_breakers(self) -> None:
-        limited = [each for each in self.present.values() if each.cluster.limits.breakers()]
-        if limited:
-            # Loaded here because few proxies have such limits.
-            from meshd.proxy.metrics import export_circuit_breaker_metrics
-
-            export_circuit_breaker_metrics(limited, self._world.registry)
 
     def start(self, nursery: trio.Nursery) -> None:
         """Connections can be opened from now on, in this nursery."""

@@ -1,4 +1,4 @@
-"""Clusters whose endpoints come from DNS, and clusters of headless services, whose endpoints clients address one by one.
+"""Clusters whose endpoints come from DNS, and clusters of headless services.
 
 *DNS.* The types are those of Envoy: with STRICT_DNS, every address of every name is a host. With LOGICAL_DNS
 (``Cluster.logical_dns``), a name is one host; each new connection uses its next address, and open connections stay.
@@ -39,9 +39,8 @@ from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.endpoint import Host
 from meshd.proxy.upstream.pool import Connector
 
-# Clusters whose hosts are DNS names. The names are resolved again when their TTL ends.
-
 _log = logging.getLogger(__name__)
+
 
 JITTER: Final = 0.1
 """Maximum random delay in seconds, because a TTL ends for all proxies at the same time (Istio's
@@ -127,18 +126,18 @@ class DnsUpstream(Upstream):
                     name_nursery.start_soon(self._follow, name)
 
     async def _follow(self, name: str) -> None:
-        patience = self._retry
+        delay = self._retry
         while True:
             found = await self._look_up(name)
             if is_ip_literal(name):
                 return
             refresh = self.cluster.dns_refresh or self._default_refresh
             if found:
-                patience = self._retry
+                delay = self._retry
                 wait = (await self._lifetime(name) or refresh) + JITTER * self._uniform()
             else:
-                wait = patience
-                patience = max(self._retry, min(patience * 2, refresh))
+                wait = delay
+                delay = max(self._retry, min(delay * 2, refresh))
             await trio.sleep(wait)
 
     async def _look_up(self, name: str) -> bool:
@@ -175,14 +174,14 @@ class DnsUpstream(Upstream):
         self._publish()
         if all(endpoint.host in self._faults for endpoint in self._names):
             self._settle()
-        self.trouble = why
+        self.problem = why
 
     def _settle(self) -> None:
         """Allow requests with the addresses that are known so far."""
-        self.trouble = next(iter(self._faults.values()), "")
+        self.problem = next(iter(self._faults.values()), "")
         if not self.known:
             # Load balancing by hash also needs a table.
-            self.known = self.coming is None
+            self.known = self.next_balancer is None
             self.simple = self.is_simple()
             self._resolved.set()
 
@@ -202,7 +201,7 @@ class DnsUpstream(Upstream):
                 host.dial = partial(self._next, known[host.address.host], host.address.port)
             return
         found: dict[tuple[str, int, bool, str], Endpoint] = {}
-        beside: dict[tuple[str, int, bool, str], tuple[str, ...]] = {}
+        other_family: dict[tuple[str, int, bool, str], tuple[str, ...]] = {}
         for endpoint in self._names:
             addresses = known.get(endpoint.host, ())
             for address in addresses:
@@ -212,11 +211,11 @@ class DnsUpstream(Upstream):
                     # Two names have this address, so the host gets the weights of both.
                     one = attrs.evolve(found[key], weight=max(1, found[key].weight) + max(1, one.weight))
                 found[key] = one
-                beside[key] = tuple(other for other in addresses if (":" in other) != (":" in address))
+                other_family[key] = tuple(other for other in addresses if (":" in other) != (":" in address))
         for outdated in self._outdated():
             self.forget_host(outdated)
         super().set_endpoints(list(found.values()))
-        for key, others in beside.items():
+        for key, others in other_family.items():
             host = self.hosts[key]
             host.dial = partial(_either, host.address, others) if others else None
 
@@ -240,9 +239,6 @@ def _either(address: Address, others: Sequence[str]) -> Sequence[Address]:
     return [address, *(Address(other, address.port) for other in others)]
 
 
-# Headless services, whose workloads clients address individually, such as databases and queues.
-
-
 class HeadlessUpstream(Upstream):
     """The cluster of a headless service. Created by ``clusters.py``."""
 
@@ -251,7 +247,7 @@ class HeadlessUpstream(Upstream):
         return False
 
     def review(self) -> None:
-        """See ``SearchableList``. The addresses that clients may use change too."""
+        """Create a new balancer. The addresses that clients may use change too."""
         super().review()
         hosts = [host for host in self.hosts.values() if host.base is None]
         self._named = {host.endpoint.hostname: host for host in hosts if host.endpoint.hostname}
@@ -259,8 +255,7 @@ class HeadlessUpstream(Upstream):
         shared = Counter(host.endpoint.host for host in hosts)
         self._at = {host.endpoint.host: host for host in hosts if shared[host.endpoint.host] == 1}
 
-    def meant(self, client: ConnectionInfo, authority: bytes = b"") -> Host | None:
-        """See ``Upstream``."""
+    def requested_host(self, client: ConnectionInfo, authority: bytes = b"") -> Host | None:
         if client.direction is not Direction.OUTBOUND:
             return None
         name = workload_name(self.cluster, authority) if authority else ""

@@ -1,4 +1,4 @@
-"""One endpoint at run time: its connections, its streams in use, the requests that wait for a connection, and the results of its attempts.
+"""One endpoint at run time: its connections and streams, its waiting requests, and the results of its attempts.
 
 HTTP/1.1: a connection serves one exchange at a time. The most recently used free connection is used first, so that
 unneeded ones become old and are closed. HTTP/2: connections are shared up to the peer's limit of streams.
@@ -34,20 +34,18 @@ from meshd.protocol.snapshot.cluster import Endpoint
 if TYPE_CHECKING:
     from meshd.proxy.upstream.utilization import ReportedLoad
 
-# One connection to a host, with the data that its pool needs.
-
 
 class Pooled:
     """A connection in a pool. Opened and closed by ``pool.py``."""
 
-    __slots__ = ("born", "client", "dropped", "local", "mtls", "multiplexed", "told")
+    __slots__ = ("client", "dropped", "local", "mtls", "multiplexed", "opened_at", "sent_metadata")
 
-    def __init__(self, client: ClientConnection, born: float, *, mtls: bool) -> None:
+    def __init__(self, client: ClientConnection, opened_at: float, *, mtls: bool) -> None:
         self.client = client
-        self.born = born
+        self.opened_at = opened_at
         """When it was opened (trio's clock)."""
         self.mtls = mtls
-        self.told: bytes | None = None
+        self.sent_metadata: bytes | None = None
         """The metadata that the peer received, with mutual TLS. A new configuration may change the metadata."""
         self.multiplexed = client.protocol == "h2"
         self.dropped = False
@@ -61,9 +59,6 @@ class Pooled:
         Until then, the server may still reject the certificate.
         """
         return self.mtls and self.client.requests <= 1
-
-
-# An upstream stream in use, and the place of a request that waits for one.
 
 
 class StreamHandle:
@@ -139,11 +134,8 @@ class Waiter:
         return self.lease
 
 
-# The connections to one host, and the requests that wait for one. This module only decides; it does not wait.
-
-
 class Pool:
-    """The whole mutable state is these five fields."""
+    """The connections to one host, and the requests that wait for one. It only decides, and does not wait."""
 
     __slots__ = ("connecting", "idle", "multiplexed", "open", "waiters")
 
@@ -194,7 +186,7 @@ class Pool:
     def expires(pooled: Pooled, idle_timeout: float, duration: float) -> float:
         """When an idle connection is closed (trio's clock)."""
         limit = pooled.client.idle_since + idle_timeout
-        return min(limit, pooled.born + duration) if duration else limit
+        return min(limit, pooled.opened_at + duration) if duration else limit
 
     def remove(self, pooled: Pooled) -> None:
         """Use a free or shared connection for no further requests."""
@@ -299,9 +291,6 @@ class Outcomes:
         self.timeouts += why is NoResponse.TIMEOUT
 
 
-# Why outlier detection ejected an endpoint.
-
-
 class ConsecutiveErrors(StrEnum):
     """Kinds of consecutive errors, with the names of Envoy's statistics."""
 
@@ -332,9 +321,6 @@ class Ejection:
         return f"{self.length} {word}s in a row" if self.length > 1 else f"1 {word}"
 
 
-# One endpoint at run time, with its connection pool, its load and the results of its requests.
-
-
 class Host:
     """An endpoint of an upstream. It is kept as long as the endpoint exists, whatever else changes."""
 
@@ -346,13 +332,13 @@ class Host:
         "ejection",
         "endpoint",
         "fallbacks",
-        "greeting",
         "healthy",
         "http2",
         "load",
         "name",
         "outcomes",
         "pool",
+        "proxy_header",
         "retired",
         "server_name",
         "since",
@@ -364,7 +350,7 @@ class Host:
         self.endpoint = endpoint
         self.source = source
         """The local address for connections; "" for any."""
-        self.greeting = b""
+        self.proxy_header = b""
         """The first bytes of every connection: see ``cluster.py``."""
         self.server_name = ""
         """The name of the server in TLS handshakes; "" for the name of the cluster."""

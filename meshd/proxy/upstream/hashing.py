@@ -25,8 +25,6 @@ from meshd.protocol.snapshot.cluster import Hashing, HashTable
 from meshd.proxy.upstream.affinity import key_of, xxhash64
 from meshd.proxy.upstream.balancer import Candidate, RequestSource
 
-# The tables that assign hashes to hosts: the ring and Maglev's table, identical to those of Envoy.
-
 LARGEST_RING = 8 * 1024 * 1024
 """Envoy's limit (``maximum_ring_size``)."""
 
@@ -46,7 +44,7 @@ class Table(Protocol):
         ...
 
 
-Making = Generator[None, None, Table]
+TableBuilder = Generator[None, None, Table]
 
 
 class Ring:
@@ -58,13 +56,12 @@ class Ring:
         self._hosts = hosts
 
     def find(self, key: int, again: int = 0) -> int:
-        """See ``Table``."""
         count = len(self._points)
         at = bisect_left(self._points, key)
         return self._hosts[((at if at < count else 0) + again) % count]
 
 
-def make_ring(names: Sequence[str], shares: Sequence[float], least: int) -> Making:
+def make_ring(names: Sequence[str], shares: Sequence[float], least: int) -> TableBuilder:
     """Build a ring with at least ``least`` points."""
     smallest = min(shares)
     # The size gives the host with the lowest weight a whole number of points.
@@ -101,13 +98,12 @@ class Maglev:
         self._table = table
 
     def find(self, key: int, again: int = 0) -> int:
-        """See ``Table``."""
         if again:
             key ^= 2**64 - again
         return self._table[key % len(self._table)]
 
 
-def make_maglev(names: Sequence[str], shares: Sequence[float], size: int) -> Making:
+def make_maglev(names: Sequence[str], shares: Sequence[float], size: int) -> TableBuilder:
     """Build a table with ``size`` places. The size is a prime number."""
     top = max(shares)
     turns = sorted(range(len(names)), key=lambda at: names[at].encode())
@@ -148,7 +144,7 @@ def make_maglev(names: Sequence[str], shares: Sequence[float], size: int) -> Mak
     return Maglev(table)
 
 
-def make_table(kind: HashTable, names: Sequence[str], shares: Sequence[float], size: int) -> Making:
+def make_table(kind: HashTable, names: Sequence[str], shares: Sequence[float], size: int) -> TableBuilder:
     """Build the table for these hosts with their shares, which add up to 1."""
     return make_maglev(names, shares, size) if kind is HashTable.MAGLEV else make_ring(names, shares, size)
 
@@ -157,23 +153,21 @@ def make_table(kind: HashTable, names: Sequence[str], shares: Sequence[float], s
 def table_of(kind: HashTable, names: tuple[str, ...], weights: tuple[int, ...], size: int) -> Table:
     """Build the table in a single step, for callers without other tasks."""
     total = sum(weights)
-    making = make_table(kind, names, [weight / total for weight in weights], size)
+    builder = make_table(kind, names, [weight / total for weight in weights], size)
     while True:
         try:
-            next(making)
-        except StopIteration as made:
-            table: Table = made.value
+            next(builder)
+        except StopIteration as stop:
+            table: Table = stop.value
             return table
 
-
-# Load balancing by hash: sends equal requests to the same host.
 
 H = TypeVar("H", bound=Candidate)
 
 Weighted = Sequence[tuple[float, Sequence[H]]]
 """Groups of hosts with their shares. Only the proportions matter."""
 
-_PATIENCE = 32
+_MOST_SKIPS = 32
 """Maximum number of next places that are tried when the host of a key was removed."""
 
 
@@ -202,9 +196,9 @@ class Consistent(Generic[H]):
         for level in self.levels:
             level.table = level.table or known.get(level.key)
         self.hosts = tuple(host for level in self.levels for host in level.hosts)
-        self._left: Collection[H] = ()
+        self._removed: Collection[H] = ()
         """Hosts that must not be picked any more."""
-        self._stayed: Sequence[H] = self.hosts
+        self._remaining: Sequence[H] = self.hosts
         self.work: Iterator[None] = self._make()
         """Build the tables, one millisecond at a time."""
 
@@ -219,15 +213,14 @@ class Consistent(Generic[H]):
                 names, shares = level.key[2:]
                 level.table = yield from make_table(self._hashing.table, names, shares, self._hashing.size)
 
-    def pass_over(self, left: Collection[H]) -> bool:
+    def skip(self, left: Collection[H]) -> bool:
         """Skip removed hosts. Returns False when no host remains, so that this balancer cannot be used."""
-        self._left = left
-        self._stayed = [host for host in self.hosts if host not in left]
-        return bool(self._stayed)
+        self._removed = left
+        self._remaining = [host for host in self.hosts if host not in left]
+        return bool(self._remaining)
 
-    def pick(self, asker: RequestSource | None = None, again: int = 0, /) -> H:
-        """See ``Balancer``."""
-        key = key_of(asker.hashed or (self._hashing,), asker.exchange) if asker is not None else None
+    def pick(self, source: RequestSource | None = None, again: int = 0, /) -> H:
+        key = key_of(source.hashed or (self._hashing,), source.exchange) if source is not None else None
         if key is None:
             key = int(self._uniform() * 2**64)
         level = self._level(key)
@@ -238,13 +231,13 @@ class Consistent(Generic[H]):
         table = level.table
         assert table is not None
         host = level.hosts[table.find(key, again)]
-        if self._left:
-            last = again + _PATIENCE
-            while host in self._left:
+        if self._removed:
+            last = again + _MOST_SKIPS
+            while host in self._removed:
                 again += 1
                 if again > last:
                     # All hosts of a priority may have been removed.
-                    return self._stayed[key % len(self._stayed)]
+                    return self._remaining[key % len(self._remaining)]
                 host = level.hosts[table.find(key, again)]
         return host
 
@@ -273,14 +266,14 @@ class _Level(Generic[H]):
             shares += [host.weight * (part / every) / weight for host in hosts]
         self.key = (hashing.table, hashing.size, tuple(host.name for host in self.hosts), tuple(shares))
         """All values on which the table depends."""
-        self.table: Table | None = _ALONE if len(self.hosts) == 1 else None
+        self.table: Table | None = _SINGLE_HOST if len(self.hosts) == 1 else None
 
 
-class _Alone:
+class _SingleHost:
     """The table for a single host."""
 
     def find(self, _key: int, _again: int = 0) -> int:
         return 0
 
 
-_ALONE = _Alone()
+_SINGLE_HOST = _SingleHost()

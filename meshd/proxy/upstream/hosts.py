@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from meshd.proxy.upstream.hashing import Consistent
     from meshd.proxy.upstream.outliers.abc import Watcher
 
-# The hosts of a cluster: adds and removes them, and selects the next one. Does not wait.
 
 NO_HOST: Final[Sequence[Host]] = ()
 
@@ -57,11 +56,11 @@ class Members:
         self._present: tuple[Host, ...] = ()
         """The hosts of the endpoints, in order."""
         self._balancer: Balancer[Host] | None = None
-        self._graded = False
+        self._has_levels = False
         """Whether priorities, localities or zones are used."""
         self._elsewhere: dict[frozenset[int], Balancer[Host] | None] = {}
         """The balancers for requests that have failed at some priorities."""
-        self.coming: Consistent[Host] | None = None
+        self.next_balancer: Consistent[Host] | None = None
         """The balancer for the current hosts whose tables are still being built."""
         self._ready: trio.Event | None = None
         """Set when the first table is ready."""
@@ -79,7 +78,7 @@ class Members:
         """Whether connections depend on the host name in the request: see ``cluster.py``."""
         self.known = True
         """Whether the hosts are known. Otherwise ``wait_ready`` waits for DNS or the first hash table."""
-        self.trouble = ""
+        self.problem = ""
         """Why there is no host, if there is a better explanation than "no endpoint"."""
         self.outliers: Watcher | None = None
         """Outlier detection for the hosts, if the cluster has it."""
@@ -108,7 +107,7 @@ class Members:
             hosts[key] = host
         self._present = tuple(hosts.values())
         self.hosts = hosts
-        self._graded = self.cluster.zones is not None or any(
+        self._has_levels = self.cluster.zones is not None or any(
             endpoint.priority or endpoint.locality_weight for endpoint in endpoints
         )
         self.review()
@@ -137,13 +136,13 @@ class Members:
         if cluster.hashing is not None and present:
             self._expect(self._hashed())
             return
-        self.coming = None
-        self._be_ready()
-        able = tuple(host for host in present if host.healthy)
-        if self._graded or (len(able) < len(present) and cluster.outlier_detection is not None):
+        self.next_balancer = None
+        self._set_ready()
+        healthy = tuple(host for host in present if host.healthy)
+        if self._has_levels or (len(healthy) < len(present) and cluster.outlier_detection is not None):
             self._use(self._by_level())
         else:
-            self._use(self._balance(able) if able else None)
+            self._use(self._balance(healthy) if healthy else None)
 
     def _use(self, balancer: Balancer[Host] | None) -> None:
         self._balancer = balancer
@@ -188,56 +187,56 @@ class Members:
         known = before if isinstance(before, Consistent) else None
         return Consistent(levels, hashing, self._uniform, known) if levels else None
 
-    def _expect(self, coming: Consistent[Host] | None) -> None:
+    def _expect(self, next_balancer: Consistent[Host] | None) -> None:
         """Use a balancer as soon as its tables are ready."""
-        if coming is None or coming.ready:
-            self.coming = None
-            self._use(coming)
-            self._be_ready()
+        if next_balancer is None or next_balancer.ready:
+            self.next_balancer = None
+            self._use(next_balancer)
+            self._set_ready()
             return
-        self.coming = coming
+        self.next_balancer = next_balancer
         if not self._serves(self._balancer):
-            self._use(coming)
+            self._use(next_balancer)
         self.make_tables()
 
     def _serves(self, balancer: Balancer[Host] | None) -> bool:
         """Whether a balancer with tables for other hosts can be used for now. It skips removed hosts."""
         from meshd.proxy.upstream.hashing import Consistent
 
-        if not isinstance(balancer, Consistent) or not balancer.ready or self.coming is None:
+        if not isinstance(balancer, Consistent) or not balancer.ready or self.next_balancer is None:
             return False
-        return balancer.pass_over(set(balancer.hosts) - set(self.coming.hosts))
+        return balancer.skip(set(balancer.hosts) - set(self.next_balancer.hosts))
 
     def make_tables(self, *, at_once: bool = False) -> None:
-        """Start to build the tables of ``coming``; then call ``made``. In this class, the first pick builds them.
+        """Start to build the tables of ``next_balancer``; then call ``use_tables``. In this class, the first pick builds them.
 
         Args:
             at_once: Requests wait for the tables, so they are more urgent than those of other clusters.
         """
         del at_once
-        if self.coming is not None:
-            self.made(self.coming)
+        if self.next_balancer is not None:
+            self.use_tables(self.next_balancer)
 
     def expect_tables(self) -> None:
-        """The tables are being built in the background, and ``made`` will be called.
+        """The tables are being built in the background, and ``use_tables`` will be called.
 
         Until then ``wait_ready`` waits, unless the previous balancer can be used.
         """
-        if self._balancer is self.coming:
+        if self._balancer is self.next_balancer:
             self.known = False
             if self._ready is None:
                 self._ready = trio.Event()
 
-    def made(self, balancer: Consistent[Host]) -> None:
+    def use_tables(self, balancer: Consistent[Host]) -> None:
         """The tables of a balancer are ready. The hosts may have changed in the meantime."""
-        if balancer is self.coming:
-            self.coming = None
+        if balancer is self.next_balancer:
+            self.next_balancer = None
         elif not self._serves(balancer):
             return
         self._use(balancer)
-        self._be_ready()
+        self._set_ready()
 
-    def _be_ready(self) -> None:
+    def _set_ready(self) -> None:
         if self._ready is not None:
             self.known = True
             self._ready.set()
@@ -254,11 +253,11 @@ class Members:
         if host.retired and not host.busy:
             self.leaving.discard(host)
 
-    def pick(self, asker: RequestSource | None = None, avoid: Collection[Host] = NO_HOST, tries: int = 1) -> Host:
+    def pick(self, source: RequestSource | None = None, avoid: Collection[Host] = NO_HOST, tries: int = 1) -> Host:
         """The host for the next attempt.
 
         Args:
-            asker: The request. Not needed when ``simple`` is True.
+            source: The request. Not needed when ``simple`` is True.
             avoid: Hosts that have already failed this request.
             tries: Number of picks to find another host. After that, the least busy other host is used, if there is
                 one.
@@ -271,16 +270,16 @@ class Members:
             raise UpstreamError(
                 "no healthy upstream",
                 ResponseFlag.NO_HEALTHY_UPSTREAM,
-                cause=(self.outliers and self.outliers.why_nobody())
-                or self.trouble
+                cause=(self.outliers and self.outliers.ejection_reason())
+                or self.problem
                 or no_endpoints_reason(self.cluster),
             )
-        host = balancer.pick(asker)
+        host = balancer.pick(source)
         if avoid:
             again = 0
             while host in avoid and again < tries:
                 again += 1
-                host = balancer.pick(asker, again)
+                host = balancer.pick(source, again)
             if host in avoid:
                 # A failing host has few running requests, so least request would select it again and again.
                 others = (each for each in balancer.hosts if not (each.retired or each in avoid))
@@ -293,7 +292,7 @@ class Members:
         As Istio configures Envoy, this begins with every second attempt.
         """
         tried = frozenset(host.endpoint.priority for host in past[: len(past) // 2 * 2])
-        if not tried or not self._graded or self.cluster.hashing is not None:
+        if not tried or not self._has_levels or self.cluster.hashing is not None:
             return None
         if tried not in self._elsewhere:
             self._elsewhere[tried] = self._by_level(tried)
@@ -301,10 +300,7 @@ class Members:
         return balancer.pick() if balancer is not None else None
 
 
-# Builds hash tables in the background, one after the other, with pauses after each millisecond.
-
-
-async def make_tables(members: Members, turns: trio.Lock | None) -> None:
+async def build_tables(members: Members, turns: trio.Lock | None) -> None:
     """Build the tables of a cluster, and again if its hosts have changed in the meantime.
 
     Args:
@@ -312,7 +308,7 @@ async def make_tables(members: Members, turns: trio.Lock | None) -> None:
         turns: Shared by all clusters, so that only one works at a time. None when requests wait for the tables.
     """
     async with trio.Lock() if turns is None else turns:
-        while (coming := members.coming) is not None:
-            for _ in coming.work:
+        while (next_balancer := members.next_balancer) is not None:
+            for _ in next_balancer.work:
                 await trio.lowlevel.checkpoint()
-            members.made(coming)
+            members.use_tables(next_balancer)

@@ -45,10 +45,10 @@ from meshd.proxy.upstream.hosts import Members
 if TYPE_CHECKING:
     from meshd.net.http.h2.client import H2ClientConnection
 
+_log = logging.getLogger(__name__)
 
-# Opens connections to hosts: TCP, TLS if the cluster or the endpoint needs it, and the HTTP version.
 
-LOOK: Final = 5.0
+CHECK_INTERVAL: Final = 5.0
 """Seconds between two checks of busy connections."""
 INBOUND: Final = "inbound|"
 """Prefixes of clusters that lead to the application of this proxy."""
@@ -99,24 +99,24 @@ class Connector:
         """Shared by the tasks that build hash tables: see ``hosts.py``."""
         self.pooled: dict[Pooled, Callable[[], None]] = {}
         """All connections of the pools, with the function to call when the host no longer responds."""
-        self._looking = False
+        self._checking = False
 
-    def watch(self, pooled: Pooled, on_forsaken: Callable[[], None]) -> None:
+    def watch(self, pooled: Pooled, on_unresponsive: Callable[[], None]) -> None:
         """Monitor a connection until it is removed from ``pooled``."""
-        self.pooled[pooled] = on_forsaken
-        if not self._looking:
-            self._looking = True
-            self.timers.after(LOOK, self._look)
+        self.pooled[pooled] = on_unresponsive
+        if not self._checking:
+            self._checking = True
+            self.timers.after(CHECK_INTERVAL, self._check)
 
-    def _look(self) -> None:
-        for pooled, on_forsaken in tuple(self.pooled.items()):
+    def _check(self) -> None:
+        for pooled, on_unresponsive in tuple(self.pooled.items()):
             connection = pooled.client.connection
             if not pooled.client.is_idle() and isinstance(connection, Acknowledged) and connection.forsaken():
-                on_forsaken()
+                on_unresponsive()
                 connection.abort(ConnectionLost("the machine no longer acknowledges data"))
-        self._looking = bool(self.pooled)
-        if self._looking:
-            self.timers.after(LOOK, self._look)
+        self._checking = bool(self.pooled)
+        if self._checking:
+            self.timers.after(CHECK_INTERVAL, self._check)
 
     async def open(self, cluster: Cluster, host: Host) -> ClientConnection:
         """An HTTP connection to a host, within the connect timeout of the cluster (which includes TLS, as in Envoy).
@@ -128,7 +128,7 @@ class Connector:
         with _failing_after(cluster.limits.connect_timeout):
             connection = await self._dial(cluster, host, ISTIO_H2 if http2 else ISTIO_HTTP1)
             try:
-                return await self._speak(cluster, connection, http2=http2)
+                return await self._start_http(cluster, connection, http2=http2)
             except BaseException:
                 connection.close()
                 raise
@@ -154,7 +154,7 @@ class Connector:
                 raise
         raise AssertionError("unreachable: the block returns or raises")
 
-    async def _speak(self, cluster: Cluster, connection: Connection, *, http2: bool) -> ClientConnection:
+    async def _start_http(self, cluster: Cluster, connection: Connection, *, http2: bool) -> ClientConnection:
         if not http2:
             return H1ClientConnection(connection, limits=self.http_limits)
         assert self.nursery is not None
@@ -177,15 +177,15 @@ class Connector:
 
     async def _dial(self, cluster: Cluster, host: Host, alpn: tuple[str, ...]) -> Connection:
         try:
-            connection = await self._reach(host, host.source or cluster.source_address)
+            connection = await self._connect_tcp(host, host.source or cluster.source_address)
         except (ConnectionLost, OSError) as error:
             own = f"the application beside this proxy is not at {host.address}: "
             cause = f"{own if cluster.name.startswith(INBOUND) else ''}{error}"
             raise _failed("remote connection failure", cause) from error
         if isinstance(connection, SocketConnection):
             connection.keep_alive(*cluster.keepalive)
-        if host.greeting:
-            await _greet(connection, host.greeting)
+        if host.proxy_header:
+            await _send_proxy_header(connection, host.proxy_header)
         if not endpoint_uses_tls(cluster, host.endpoint):
             return connection
         assert cluster.tls is not None
@@ -211,7 +211,7 @@ class Connector:
             connection.close()
             raise
 
-    async def _reach(self, host: Host, source: str) -> Connection:
+    async def _connect_tcp(self, host: Host, source: str) -> Connection:
         base = host.base or host
         dial = base.dial
         if dial is None:
@@ -225,10 +225,10 @@ class Connector:
         return connection
 
 
-async def _greet(connection: Connection, greeting: bytes) -> None:
+async def _send_proxy_header(connection: Connection, proxy_header: bytes) -> None:
     """Send the PROXY protocol header with the client's address before any TLS, as load balancers do."""
     try:
-        await connection.send(greeting)
+        await connection.send(proxy_header)
     except ConnectionLost as error:
         connection.close()
         raise _failed("remote connection failure", str(error)) from error
@@ -252,9 +252,8 @@ def _failing_after(seconds: float) -> Iterator[None]:
 
 # Opens connections of a cluster when requests wait for them, keeps them for later requests, and closes old ones.
 
-_log = logging.getLogger(__name__)
 
-PATIENCE: Final = 1.0
+CONNECT_WAIT: Final = 1.0
 """Seconds that a request waits for a new connection when other hosts have open ones. The connection is still opened, for
 later requests."""
 MOST_STREAMS: Final = 2**31 - 1
@@ -263,18 +262,18 @@ announces how many it accepts."""
 
 
 class RepeatedCall:
-    """Calls a function repeatedly until it reports the end."""
+    """Calls a function after every ``CONNECT_WAIT`` seconds, until ``end``."""
 
-    __slots__ = ("_lost", "_timer", "_timers")
+    __slots__ = ("_function", "_timer", "_timers")
 
-    def __init__(self, timers: Timers, lost: Callable[[], None]) -> None:
+    def __init__(self, timers: Timers, function: Callable[[], None]) -> None:
         self._timers = timers
-        self._lost = lost
-        self._timer = timers.after(PATIENCE, self._lose)
+        self._function = function
+        self._timer = timers.after(CONNECT_WAIT, self._call)
 
-    def _lose(self) -> None:
-        self._timer = self._timers.after(PATIENCE, self._lose)
-        self._lost()
+    def _call(self) -> None:
+        self._timer = self._timers.after(CONNECT_WAIT, self._call)
+        self._function()
 
     def end(self) -> None:
         """Stop the calls."""
@@ -300,7 +299,7 @@ class Connections:
         self._divert = divert
         self._sweep: Timer | None = None
         self._idle_timeout = math.inf
-        self.wears = False
+        self.has_reuse_limit = False
         """Whether the cluster limits the requests or the age of a connection."""
         self.adopt()
 
@@ -308,7 +307,7 @@ class Connections:
         """Apply changed settings of the cluster."""
         limits = self._usage.limits
         self._idle_timeout = limits.idle_timeout or math.inf
-        self.wears = limits.max_requests_per_connection > 0 or limits.max_connection_duration > 0
+        self.has_reuse_limit = limits.max_requests_per_connection > 0 or limits.max_connection_duration > 0
 
     def grow(self, host: Host) -> None:
         """Open connections for the waiting requests, as far as the limits of the cluster allow."""
@@ -329,18 +328,18 @@ class Connections:
             wanted -= 1
             nursery.start_soon(self._connect, host)
 
-    def rest(self, host: Host, pooled: Pooled) -> None:
+    def keep_idle(self, host: Host, pooled: Pooled) -> None:
         """Return a free HTTP/1.1 connection so that the next request uses it first."""
         host.pool.idle.append(pooled)
         if self._sweep is None:
             self._sweep_later()
 
-    def worn(self, pooled: Pooled) -> bool:
+    def is_exhausted(self, pooled: Pooled) -> bool:
         """Whether a connection has reached the cluster's limit of requests or age."""
         limits = self._usage.limits
         most, duration = limits.max_requests_per_connection, limits.max_connection_duration
         return (most > 0 and pooled.client.requests >= most) or (
-            duration > 0 and trio.current_time() - pooled.born >= duration
+            duration > 0 and trio.current_time() - pooled.opened_at >= duration
         )
 
     def drop(self, host: Host, pooled: Pooled) -> None:
@@ -383,7 +382,7 @@ class Connections:
     async def _connect(self, host: Host) -> None:
         pool = host.pool
         cluster = self._members.cluster
-        patience = RepeatedCall(self._connector.timers, partial(self._lose_patience, host))
+        slow_check = RepeatedCall(self._connector.timers, partial(self._on_slow_connect, host))
         try:
             client = await self._connector.open(cluster, host)
         except UpstreamError as error:
@@ -407,13 +406,13 @@ class Connections:
             pool.connecting -= 1
             raise
         finally:
-            patience.end()
+            slow_check.end()
         pool.connecting -= 1
         pool.open += 1
         host.outcomes.connections += 1
         self._keep(host, Pooled(client, trio.current_time(), mtls=endpoint_uses_mesh_mtls(cluster, host.endpoint)))
 
-    def _lose_patience(self, host: Host) -> None:
+    def _on_slow_connect(self, host: Host) -> None:
         """The connection attempt takes long.
 
         The waiting requests were not sent yet, so hosts with open connections may serve them.
@@ -433,7 +432,7 @@ class Connections:
             self._sweep_later()
         else:
             pooled.client.connection.on_hangup = lambda: self._hung_up(host, pooled)
-            self.rest(host, pooled)
+            self.keep_idle(host, pooled)
         if host.retired and not host.pool.waiters:
             self.drop(host, pooled)
         else:

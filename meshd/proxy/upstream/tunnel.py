@@ -34,11 +34,9 @@ class TunnelledConnection:
 
     @property
     def truncated(self) -> bool:
-        """See ``Connection``."""
         return self._client.connection.truncated
 
     async def receive(self) -> bytes:
-        """See ``Connection``."""
         body = self._stream.body
         data, self._unread = self._unread, b""
         try:
@@ -49,50 +47,43 @@ class TunnelledConnection:
         return data
 
     def receive_nowait(self) -> bytes | None:
-        """See ``Connection``."""
         body = self._stream.body
         data, self._unread = self._unread, b""
         return data or body.receive_nowait() or (b"" if body.ended else None)
 
     async def send(self, data: bytes) -> None:
-        """See ``Connection``."""
         try:
             await self._stream.send(data)
         except MeshdError as error:
             raise _lost(error) from error
 
     def send_nowait(self, data: bytes) -> int:
-        """See ``Connection``: not available inside a tunnel."""
+        """A tunnel does not support this."""
         del data
         return 0
 
     def holds(self, size: int) -> bool:
-        """See ``Connection``: not available inside a tunnel."""
+        """A tunnel does not support this."""
         del size
         return False
 
     async def send_eof(self) -> None:
-        """See ``Connection``."""
         try:
             await self._stream.send(b"", end=True)
         except MeshdError as error:
             raise _lost(error) from error
 
     def unread(self, data: bytes) -> None:
-        """See ``Connection``."""
         self._unread = data + self._unread
 
     def abort(self, error: Exception) -> None:
-        """See ``Connection``."""
         self._stream.abort(error)
 
     def close(self) -> None:
-        """See ``Connection``."""
         self._stream.finish()
         self._client.close()
 
     async def aclose(self) -> None:
-        """See ``Connection``."""
         self.close()
 
 

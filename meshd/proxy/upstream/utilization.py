@@ -1,4 +1,4 @@
-"""The load that an endpoint reports in its responses, and its weight for load balancing (DestinationRule ``backendUtilization``). Pure.
+"""The load that an endpoint reports, and its weight (DestinationRule ``backendUtilization``). Pure.
 
 An endpoint reports its load in a response header (ORCA, "Open Request Cost Aggregation"):
 

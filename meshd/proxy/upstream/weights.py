@@ -1,4 +1,4 @@
-"""How much traffic endpoints get by priority, locality and health (panic threshold), and while they are new (slow start), or by the load that they report. Pure.
+"""The shares of endpoints by priority, locality, health, age (slow start) and reported load. Pure.
 
 Only clusters with such settings load this module. In all others, the healthy hosts form a single group.
 
@@ -27,8 +27,6 @@ from meshd.protocol.snapshot.cluster import BackendUtilization, Cluster, Warmup,
 from meshd.protocol.snapshot.zones import WHOLE, zone_shares
 from meshd.proxy.upstream.balancer import Balancer, Candidate, EarliestDeadline, RequestSource
 from meshd.proxy.upstream.endpoint import Host
-
-# Panic mode: uses all hosts when few are healthy, so that these are not overloaded.
 
 OVERPROVISIONING: Final = 140
 """The load that a host can take, in percent of its share (Envoy's default)."""
@@ -168,41 +166,43 @@ def _steady_groups(hosts: Sequence[Host], *, panicking: bool) -> Groups:
 
     Source: Envoy's ``normalizeLocalityWeights`` (``thread_aware_lb_impl.cc``), and ``LocalityLess``.
     """
-    everybody = tuple(host for host in hosts if panicking or host.healthy)
+    usable = tuple(host for host in hosts if panicking or host.healthy)
     weights = {host.endpoint.locality: host.endpoint.locality_weight for host in hosts}
     groups = tuple(
-        (weights[place], tuple(host for host in everybody if host.endpoint.locality == place))
-        for place in sorted(weights, key=lambda place: place.split("/"))
-        if weights[place]
+        (weights[locality], tuple(host for host in usable if host.endpoint.locality == locality))
+        for locality in sorted(weights, key=lambda locality: locality.split("/"))
+        if weights[locality]
     )
-    return groups if any(able for _, able in groups) else ((1, everybody),)
+    return groups if any(members for _, members in groups) else ((1, usable),)
 
 
 def _groups(hosts: Sequence[Host], zones: Zones | None) -> Groups:
     """The healthy hosts of one priority by locality."""
-    everybody = tuple(host for host in hosts if host.healthy)
+    usable = tuple(host for host in hosts if host.healthy)
     weights = {host.endpoint.locality: host.endpoint.locality_weight for host in hosts}
     if len(weights) < 2 or not (zones or any(weights.values())):
-        return ((1, everybody),)
-    places: dict[str, list[Host]] = {place: [] for place in weights}
-    for host in everybody:
-        places[host.endpoint.locality].append(host)
+        return ((1, usable),)
+    by_locality: dict[str, list[Host]] = {locality: [] for locality in weights}
+    for host in usable:
+        by_locality[host.endpoint.locality].append(host)
     shares: dict[str, int] = {}
     if zones is not None:
-        found = zone_shares(zones, {place: len(healthy) for place, healthy in places.items()})
+        found = zone_shares(zones, {locality: len(healthy) for locality, healthy in by_locality.items()})
         if found is None:
-            return ((1, everybody),)
+            return ((1, usable),)
         shares.update(found)
     else:
         present = dict.fromkeys(weights, 0)
         for host in hosts:
             present[host.endpoint.locality] += 1
-        for place, weight in weights.items():
-            shares[place] = locality_share(weight, len(places[place]), present[place])
+        for locality, weight in weights.items():
+            shares[locality] = locality_share(weight, len(by_locality[locality]), present[locality])
     groups = tuple(
-        (shares[place], tuple(healthy)) for place, healthy in places.items() if healthy and shares.get(place)
+        (shares[locality], tuple(healthy))
+        for locality, healthy in by_locality.items()
+        if healthy and shares.get(locality)
     )
-    return groups or ((1, everybody),)
+    return groups or ((1, usable),)
 
 
 @attrs.define(eq=False)
@@ -222,9 +222,8 @@ class WeightedBalancers(Generic[H]):
         self.hosts = tuple(host for _, balancer in parts for host in balancer.hosts)
         self._turns = EarliestDeadline([_Part(each, share) for share, each in parts], uniform, by_load=False)
 
-    def pick(self, asker: RequestSource | None = None, again: int = 0, /) -> H:
-        """See ``Balancer``."""
-        return self._turns.pick().balancer.pick(asker, again)
+    def pick(self, source: RequestSource | None = None, again: int = 0, /) -> H:
+        return self._turns.pick().balancer.pick(source, again)
 
 
 def balancer_of(
@@ -244,8 +243,6 @@ def balancer_of(
 def _one(parts: Sequence[tuple[int, Balancer[Host]]], uniform: Callable[[], float]) -> Balancer[Host]:
     return parts[0][1] if len(parts) == 1 else WeightedBalancers(parts, uniform)
 
-
-# Slow start: a new host first gets few requests, and then more and more.
 
 _MILLISECOND = 0.001
 
@@ -284,14 +281,13 @@ class SlowStart(EarliestDeadline[Host]):
         weight = host.weight * slow_start_factor(now - host.since, self._warmup)
         return weight / (host.active + 1) if self._by_load else weight
 
-    def pick(self, asker: RequestSource | None = None, again: int = 0, /) -> Host:
-        """See ``Balancer``."""
+    def pick(self, source: RequestSource | None = None, again: int = 0, /) -> Host:
         if self._warm is not None:
-            return self._warm.pick(asker, again)
+            return self._warm.pick(source, again)
         now = self._now()
         if now >= self._until:
             self._warm = self._then()
-            return self._warm.pick(asker, again)
+            return self._warm.pick(source, again)
         deadline, at, host = self._queue[0]
         heapq.heapreplace(self._queue, (deadline + 1 / self._weight(host, now), at, host))
         return host
@@ -335,14 +331,13 @@ class UtilizationBalancer(EarliestDeadline[Host]):
         _set_weights(hosts, now())
         super().__init__(hosts, uniform, by_load=False)
 
-    def pick(self, asker: RequestSource | None = None, again: int = 0, /) -> Host:
-        """See ``Balancer``."""
+    def pick(self, source: RequestSource | None = None, again: int = 0, /) -> Host:
         now = self._now()
         if now >= self._due:
             self._due = now + self._settings.interval
             if _set_weights(self.hosts, now):
                 super().__init__(self.hosts, self._uniform, by_load=False)
-        return super().pick(asker, again)
+        return super().pick(source, again)
 
 
 def _set_weights(hosts: Sequence[Host], now: float) -> bool:

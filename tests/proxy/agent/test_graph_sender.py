@@ -131,7 +131,7 @@ async def test_calls_are_counted_before_a_control_plane_responds(
     names = b'{"headers":["end-user"]}'
     rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "proxy")
     await trio.sleep(1)
-    rig.agent.telling.heed(Headers.of([(CALLS_HEADER, names)]))
+    rig.agent.telling.read_response(Headers.of([(CALLS_HEADER, names)]))
     await rig.kill()
     restarted = launch(load=False, trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "proxy").agent
     found: list[bytes] = []
@@ -146,5 +146,5 @@ async def test_names_that_are_not_valid_end_only_the_count(autojump_clock: MockC
 
     sender = CallReportSender((b"meshd-node", b"a"), Random(1))
     sender.on_wanted = refuse
-    sender.heed(Headers.of([(CALLS_HEADER, b"{"), (SIGNALS_HEADER, b"5")]))
+    sender.read_response(Headers.of([(CALLS_HEADER, b"{"), (SIGNALS_HEADER, b"5")]))
     assert sender.kinds is None

@@ -241,11 +241,11 @@ def test_own_connections_are_forgotten():
     own = OwnConnections()
     here, there = Address("10.0.0.1", 40000), Address("10.0.0.2", 80)
     own.note(here, there, 0.0)
-    assert own.made(here, there, REMEMBERED_FOR)
-    assert not own.made(here, Address("10.0.0.3", 80), 0.0)
-    assert not own.made(here, there, REMEMBERED_FOR + 0.1)
+    assert own.contains(here, there, REMEMBERED_FOR)
+    assert not own.contains(here, Address("10.0.0.3", 80), 0.0)
+    assert not own.contains(here, there, REMEMBERED_FOR + 0.1)
 
     own.note(here, there, 10.0)
     for port in range(REMEMBERED):
         own.note(Address("10.0.0.1", port), there, 10.0)
-    assert not own.made(here, there, 10.0)
+    assert not own.contains(here, there, 10.0)

@@ -142,7 +142,7 @@ def test_metadata_is_taken_out():
     introduction = ForwardingHeaders(HttpManager(), PEER, None, request_id=lambda: b"new-id")
     for headers, told in ([(b"X-Meshd-Peer-Metadata", b"w=a")], b"w=a"), ([(b"x-other", b"")], b""):
         exchange = Exchange(info, RequestHead(b"GET", b"/", b"x", Headers.of(headers)), 0.0)
-        assert introduction.apply_to_neighbour(exchange) == told
+        assert introduction.apply_in_mesh(exchange) == told
         assert b"x-meshd-peer-metadata" not in exchange.request.headers
 
 
@@ -199,11 +199,11 @@ def test_attempts_are_not_taken_from_a_request():
         ("sanitize", TLS, None),
     ],
 )
-@pytest.mark.parametrize("stranger", [True, False])
-def test_who_may_speak_of_a_client_s_certificate(forwarding, shown, kept, stranger):
-    http = HttpManager(use_remote_address=stranger, forward_client_cert=forwarding)
+@pytest.mark.parametrize("untrusted", [True, False])
+def test_who_may_speak_of_a_client_s_certificate(forwarding, shown, kept, untrusted):
+    http = HttpManager(use_remote_address=untrusted, forward_client_cert=forwarding)
     head = introduce(http, [(b"x-forwarded-client-cert", b"said")], shown)
-    expected = COMPLETE if stranger and kept == ENTRY else kept
+    expected = COMPLETE if untrusted and kept == ENTRY else kept
     assert head.headers.get(b"x-forwarded-client-cert") == expected
 
 

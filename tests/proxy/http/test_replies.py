@@ -81,42 +81,42 @@ def test_a_reply_after_retries_says_so():
 
 
 def test_overflow_tells_the_client_that_it_may_slow_down():
-    head, _ = render(from_error(UpstreamError("overflow", ResponseFlag.UPSTREAM_OVERFLOW)), grpc=False, stranger=False)
+    head, _ = render(from_error(UpstreamError("overflow", ResponseFlag.UPSTREAM_OVERFLOW)), grpc=False, untrusted=False)
     assert head.headers.get(b"x-envoy-overloaded") == b"true"
 
 
 def test_inside_the_mesh_the_reason_is_told_and_to_strangers_only_the_flag():
     reply = missing_cluster(503, "x.default.svc.cluster.local exists, but no DestinationRule defines its subset v9")
-    inside = reason_header(reply, stranger=False)
+    inside = reason_header(reply, untrusted=False)
     assert inside.startswith(b"NC; ")
     assert b"v9" in inside
-    assert reason_header(reply, stranger=True) == b"NC"
+    assert reason_header(reply, untrusted=True) == b"NC"
 
 
 def test_a_reason_is_one_line_of_printable_ascii_and_not_endless():
     reply = Reply(503, flags=(UF,), reason="a\r\nset-cookie: x=1\n" + "é" * 1000)
-    value = reason_header(reply, stranger=False)
+    value = reason_header(reply, untrusted=False)
     assert b"\r" not in value
     assert b"\n" not in value
     assert len(value) < 400
-    head, _ = render(reply, grpc=False, stranger=False)
+    head, _ = render(reply, grpc=False, untrusted=False)
     assert b"set-cookie" not in head.headers
 
 
 def test_a_reason_without_a_flag_is_for_the_mesh_alone():
     reply = Reply(403, reason="no rule lets it in")
-    assert reason_header(reply, stranger=False) == b"-; no rule lets it in"
-    assert reason_header(reply, stranger=True) == b""
+    assert reason_header(reply, untrusted=False) == b"-; no rule lets it in"
+    assert reason_header(reply, untrusted=True) == b""
 
 
 def test_a_reply_without_flag_or_reason_explains_nothing():
-    head, body = render(Reply(200, b"hi"), grpc=False, stranger=False)
+    head, body = render(Reply(200, b"hi"), grpc=False, untrusted=False)
     assert list(head.headers.items()) == [(b"content-type", b"text/plain")]
     assert (head.length, body) == (2, b"hi")
 
 
 def test_a_reply_keeps_its_own_content_type():
-    head, _ = render(Reply(200, b"{}", ((b"content-type", b"application/json"),)), grpc=False, stranger=False)
+    head, _ = render(Reply(200, b"{}", ((b"content-type", b"application/json"),)), grpc=False, untrusted=False)
     assert head.headers.get_all(b"content-type") == [b"application/json"]
 
 
@@ -126,7 +126,7 @@ def test_a_reply_keeps_its_own_content_type():
 )
 def test_grpc_requests_get_a_status_in_headers(status, expected):
     page = ((b"Content-Type", b"text/html"), (b"retry-after", b"1"))
-    head, body = render(Reply(status, b"why not", headers=page), grpc=True, stranger=False)
+    head, body = render(Reply(status, b"why not", headers=page), grpc=True, untrusted=False)
     assert (head.status, head.length, body) == (200, None, b"")
     assert (head.headers.get_all(b"content-type"), head.headers.get(b"retry-after")) == ([b"application/grpc"], b"1")
     assert head.headers.get(b"grpc-status") == b"%d" % expected
@@ -134,5 +134,5 @@ def test_grpc_requests_get_a_status_in_headers(status, expected):
 
 
 def test_a_grpc_status_that_is_given_is_kept():
-    head, _ = render(Reply(503, grpc_status=8), grpc=True, stranger=False)
+    head, _ = render(Reply(503, grpc_status=8), grpc=True, untrusted=False)
     assert head.headers.get(b"grpc-status") == b"8"

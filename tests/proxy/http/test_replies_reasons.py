@@ -181,7 +181,7 @@ async def test_the_reason_has_the_cause_and_the_fix(nursery: trio.Nursery, autoj
 
 
 def test_too_little_memory() -> None:
-    text = reason_header(OVERLOADED, stranger=False).decode()
+    text = reason_header(OVERLOADED, untrusted=False).decode()
     assert text.startswith("OM; the proxy has not enough memory")
     assert "raise --limit memory" in text
 

@@ -81,7 +81,7 @@ async def test_nobody_waits_for_a_copy(nursery, autojump_clock, behaviour, outco
         got = await rig.get()
         assert (got.status, got.at) == (200, 0.0)
     assert real.connections == 1
-    await trio.sleep(subrequests.PATIENCE + 1)
+    await trio.sleep(subrequests.RESPONSE_TIMEOUT + 1)
     assert outcomes(rig) == {outcome: 3}
     assert rig.engine.statistics().requests_active == 0
     assert len(mirror.requests) == 3

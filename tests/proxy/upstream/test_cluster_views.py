@@ -63,7 +63,7 @@ async def test_pools_are_not_mixed(nursery, autojump_clock, version) -> None:
     assert backend.connections == [str(one.local), str(two.local)]
     upstream = rig.engine.upstreams["c"]
     assert upstream.usage.connections == 2
-    (host,) = [host for host in upstream.hosts.values() if not host.greeting]
+    (host,) = [host for host in upstream.hosts.values() if not host.proxy_header]
     assert (host.outcomes.requests, host.outcomes.successes, host.outcomes.connections, host.active) == (3, 3, 2, 0)
     one.close()
     await trio.testing.wait_all_tasks_blocked()

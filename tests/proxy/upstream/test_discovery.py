@@ -73,7 +73,7 @@ async def test_what_is_known_is_used(nursery, autojump_clock) -> None:
     assert (await rig.get()).status == 200
     assert trio.current_time() - began < 1
     await trio.sleep(31)
-    assert rig.engine.upstreams["c"].trouble == "silent cannot be resolved: no answer"
+    assert rig.engine.upstreams["c"].problem == "silent cannot be resolved: no answer"
     assert (await rig.get()).status == 200
 
 
@@ -104,7 +104,7 @@ async def test_only_an_answer_takes_hosts_away(nursery, autojump_clock, answer, 
     reply = await rig.get()
     assert reply.status == status
     if status == 503:
-        assert rig.engine.upstreams["c"].trouble == "api has no address"
+        assert rig.engine.upstreams["c"].problem == "api has no address"
     names.answer = ("10.0.0.1",)
     await trio.sleep(2.5)
     assert (await rig.get()).status == 200

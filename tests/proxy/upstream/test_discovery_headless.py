@@ -63,7 +63,7 @@ async def test_by_name_then_by_address(nursery, autojump_clock, authority, going
     local = Address(going_to or "127.0.0.1", 5432)
     client = ConnectionInfo(Direction.OUTBOUND, Address("10.9.9.9", 1), local, 0, captured=bool(going_to))
     upstream = rig.engine.upstreams["db"]
-    host = upstream.meant(client, authority.encode())
+    host = upstream.requested_host(client, authority.encode())
     assert (host.name if host is not None else "") == meant
     with pytest.raises(UpstreamError, match="no healthy upstream"):
-        upstream.meant(ConnectionInfo(Direction.OUTBOUND, local, Address("10.7.7.7", 1), 0), b"db-9.db")
+        upstream.requested_host(ConnectionInfo(Direction.OUTBOUND, local, Address("10.7.7.7", 1), 0), b"db-9.db")

@@ -216,13 +216,13 @@ async def test_tables_are_made_beside_the_traffic(nursery, autojump_clock, monke
     """Until the new one is there the old one serves, without the hosts that have gone."""
     rig = await started(nursery, hashed(Hashing(header="x-user"), version="1"))
     upstream = rig.engine.upstreams["c"]
-    assert upstream.coming is not None, "begun when the hosts came, not at the first request"
+    assert upstream.next_balancer is not None, "begun when the hosts came, not at the first request"
     before = {at: (await rig.get(headers=[(b"x-user", b"%d" % at)])).body.decode() for at in range(20)}
-    assert upstream.coming is None
+    assert upstream.next_balancer is None
     more = [f"10.0.{at}.1:9080" for at in range(100, 250)]
     clusters = [cluster("c", hashing=Hashing(header="x-user", table=HashTable.RING))]
     rig.apply(gateway(route(forward("c")), clusters=clusters, endpoints={"c": HOSTS[1:] + more}, version="2"))
-    assert upstream.coming is not None
+    assert upstream.next_balancer is not None
     for at, host in before.items():
         asker = RequestSource(exchange(request(x_user=str(at))), ())
         found = upstream.pick(asker).name
@@ -231,7 +231,7 @@ async def test_tables_are_made_beside_the_traffic(nursery, autojump_clock, monke
     trio.lowlevel.add_instrument(hashes)
     await trio.testing.wait_all_tasks_blocked()
     trio.lowlevel.remove_instrument(hashes)
-    assert upstream.coming is None
+    assert upstream.next_balancer is None
     assert len(hashes.steps[1:]) > 20
     assert sum(hashes.steps) >= 1024
     assert max(hashes.steps) <= 100
@@ -258,10 +258,10 @@ async def test_whoever_is_called_need_not_wait_for_the_tables_of_others(nursery,
         nursery, gateway(route(forward("c19")), clusters=clusters, endpoints=dict.fromkeys(names, HOSTS))
     )
     assert (await rig.get()).status == 200
-    waiting = [name for name in names if rig.engine.upstreams[name].coming is not None]
+    waiting = [name for name in names if rig.engine.upstreams[name].next_balancer is not None]
     assert len(waiting) > 10
     await trio.testing.wait_all_tasks_blocked()
-    assert all(rig.engine.upstreams[name].coming is None for name in names)
+    assert all(rig.engine.upstreams[name].next_balancer is None for name in names)
 
 
 async def test_hosts_may_change_before_there_is_a_first_table(nursery, autojump_clock) -> None:

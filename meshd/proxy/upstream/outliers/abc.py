@@ -32,7 +32,7 @@ class Watcher(Protocol):
         """Another process of this proxy reports that a host fails."""
         ...
 
-    def why_nobody(self) -> str:
+    def ejection_reason(self) -> str:
         """Why no host can be used. "" when none is ejected."""
         ...
 

@@ -21,6 +21,7 @@ from meshd.proxy.upstream.outliers.rules import Detector, Record
 
 _log = logging.getLogger(__name__)
 
+
 NAMED = 3
 """Number of hosts in the error message when all are ejected."""
 
@@ -44,30 +45,27 @@ class Outliers:
 
     @property
     def settings(self) -> OutlierDetection:
-        """See ``Watcher``."""
         return self._detector.settings
 
     def watch(self, hosts: Sequence[Host]) -> None:
-        """See ``Watcher``."""
         present = set(hosts)
         self._forget([record for record, host in self._hosts.items() if host not in present])
         known = set(self._hosts.values())
         for host in hosts:
             if host not in known:
-                record = self._detector.add(host.outcomes, self._found)
+                record = self._detector.add(host.outcomes, self._on_errors)
                 self._hosts[record] = host
                 host.outcomes = record
-        self._tell_views()
+        self._update_views()
 
     def end(self) -> None:
-        """See ``Watcher``."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         for record, host in self._hosts.items():
             host.healthy, host.ejection = True, None
             host.outcomes = record.plain()
-        self._tell_views()
+        self._update_views()
         self._forget(list(self._hosts))
 
     def _forget(self, records: Sequence[Record]) -> None:
@@ -78,9 +76,9 @@ class Outliers:
                 self._world.on_ejection(self._members.cluster.name, host.name, None)
             self._detector.forget(record)
         if len(self._detector.ejected) < ejected:
-            self._show()
+            self._update_gauge()
 
-    def _tell_views(self) -> None:
+    def _update_views(self) -> None:
         """Results of a view count for its host."""
         for view in self._members.hosts.values():
             if view.base is not None:
@@ -89,21 +87,19 @@ class Outliers:
     # Results of hosts.
 
     def cut(self, name: str) -> None:
-        """See ``Watcher``."""
         record = self._record(name)
         if record is not None:
             record.cut()
 
     def eject(self, name: str, row: ConsecutiveErrors) -> None:
-        """See ``Watcher``."""
         record = self._record(name)
         if record is not None and self._detector.eject(record, row):
-            self._leave(record)
+            self._mark_ejected(record)
 
     def _record(self, name: str) -> Record | None:
         return next((record for record, host in self._hosts.items() if host.name == name), None)
 
-    def _found(self, record: Record, row: ConsecutiveErrors) -> None:
+    def _on_errors(self, record: Record, row: ConsecutiveErrors) -> None:
         """A host has enough consecutive errors."""
         ejected = self._detector.eject(record, row)
         if ejected is None:
@@ -116,51 +112,50 @@ class Outliers:
                 ("cluster",),
             ).labels(cluster).inc()
             most = f"maxEjectionPercent is {self.settings.max_ejection_percent}, and the cluster has {len(self._hosts)} hosts"
-            self._tell(logging.INFO, "failing host not ejected", host, reason=row.value, most=most)
+            self._log(logging.INFO, "failing host not ejected", host, reason=row.value, most=most)
             return
         registry.counter(
             "meshd_outlier_ejections_total",
             "Hosts ejected by outlier detection, by kind of error.",
             ("cluster", "reason"),
         ).labels(cluster, row.value).inc()
-        self._leave(record)
+        self._mark_ejected(record)
         assert host.ejection is not None
         seconds = round(host.ejection.until - trio.current_time(), 1)
-        self._tell(logging.WARNING, "host ejected", host, reason=host.ejection.why, seconds=seconds)
+        self._log(logging.WARNING, "host ejected", host, reason=host.ejection.why, seconds=seconds)
         self._world.on_ejection(cluster, host.name, host.ejection)
 
-    def _leave(self, record: Record) -> None:
+    def _mark_ejected(self, record: Record) -> None:
         host = self._hosts[record]
         host.healthy, host.ejection = False, record.ejection
         self._changed()
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         """An interval has ended."""
         self._timer = None
-        back = self._detector.look()
-        for record in back:
+        returned = self._detector.check()
+        for record in returned:
             host = self._hosts[record]
             host.healthy, host.ejection = True, None
-            self._tell(logging.INFO, "ejected host in use again", host)
-        if back:
+            self._log(logging.INFO, "ejected host in use again", host)
+        if returned:
             self._changed()
         else:
-            self._wake()
+            self._schedule()
 
     def _changed(self) -> None:
-        self._show()
+        self._update_gauge()
         self._members.review()
-        self._wake()
+        self._schedule()
 
-    def _wake(self) -> None:
+    def _schedule(self) -> None:
         due = self._detector.due() if self._timer is None else None
         if due is not None:
-            self._timer = self._world.timers.at(due, self._look)
+            self._timer = self._world.timers.at(due, self._check)
 
     # Explanations and metrics.
 
-    def why_nobody(self) -> str:
-        """See ``Watcher``."""
+    def ejection_reason(self) -> str:
         now = trio.current_time()
         out = [
             f"{host.name} after {host.ejection.why}, for {max(1, ceil(host.ejection.until - now))} s more"
@@ -172,12 +167,12 @@ class Outliers:
         named = "; ".join(out[:NAMED]) + ("; ..." if len(out) > NAMED else "")
         return f"{len(out)} of {len(self._hosts)} hosts are ejected: {named}"
 
-    def _show(self) -> None:
+    def _update_gauge(self) -> None:
         family = self._world.registry.gauge(
             "meshd_outlier_ejected_hosts", "Hosts that are currently ejected.", ("cluster",)
         )
         family.labels(self._members.cluster.name).set(len(self._detector.ejected))
 
-    def _tell(self, level: int, message: str, host: Host, **more: object) -> None:
+    def _log(self, level: int, message: str, host: Host, **more: object) -> None:
         kind = {"cluster": self._members.cluster.name}
         self._world.log_limit.log(_log, level, message, kind=kind, extra={"host": host.name, **more})

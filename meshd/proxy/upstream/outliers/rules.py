@@ -32,10 +32,10 @@ class Record(Outcomes):
     __slots__ = (
         "_codes",
         "_failed",
-        "_fine",
-        "_found",
+        "_on_errors",
         "_settings",
         "_streams",
+        "_success_below",
         "ejection",
         "errors",
         "gateway_errors",
@@ -44,15 +44,15 @@ class Record(Outcomes):
     )
 
     def __init__(
-        self, before: Outcomes, settings: OutlierDetection, found: Callable[[Record, ConsecutiveErrors], None]
+        self, before: Outcomes, settings: OutlierDetection, on_errors: Callable[[Record, ConsecutiveErrors], None]
     ) -> None:
-        """``before``: the numbers so far; ``found`` is called when there are enough consecutive errors."""
+        """``before``: the numbers so far; ``on_errors`` is called when there are enough consecutive errors."""
         super().__init__(before)
         self._settings = settings
         self._codes = frozenset(settings.error_codes)
-        self._fine = 0 if self._codes else 500
+        self._success_below = 0 if self._codes else 500
         """Responses with a lower status need no further check."""
-        self._found = found
+        self._on_errors = on_errors
         # The whole mutable state: whether there are errors, their counts, the length of the next ejection, and the
         # current ejection.
         self._failed = False
@@ -69,60 +69,56 @@ class Record(Outcomes):
         """The numbers for a host that is no longer monitored."""
         return Outcomes(self)
 
-    def begin_anew(self) -> None:
+    def reset(self) -> None:
         """Forget all errors."""
         self.errors = self.gateway_errors = self.local = 0
         self._failed = False
 
     def answered(self, status: int, grpc_status: int | None = None) -> None:
-        """See ``Outcomes``."""
-        if status < self._fine and not grpc_status:
+        if status < self._success_below and not grpc_status:
             # This code runs for almost every response, so it must be fast.
             self.successes += 1
             if self._failed:
-                self.begin_anew()
+                self.reset()
             return
         super().answered(status, grpc_status)
-        self._hear(status, grpc_status)
+        self._count_head(status, grpc_status)
 
     def begun(self, status: int) -> None:
-        """See ``Outcomes``. A gRPC status in trailers is ignored, as in Envoy."""
-        self._hear(status, 0)
+        """Count the head of a call. A gRPC status in trailers is ignored, as in Envoy."""
+        self._count_head(status, 0)
 
     def silent(self, why: NoResponse) -> None:
-        """See ``Outcomes``."""
         super().silent(why)
-        self._miss(504 if why is NoResponse.TIMEOUT else 503)
+        self._count_missing(504 if why is NoResponse.TIMEOUT else 503)
 
     def cut(self) -> None:
         """The host aborted a response that had begun. The failure was counted at that time."""
-        self._miss(503)
+        self._count_missing(503)
 
     def opened(self) -> None:
-        """See ``Outcomes``."""
         super().opened()
         self._streams += 1
-        self.begin_anew()
+        self.reset()
 
     def refused(self) -> None:
-        """See ``Outcomes``."""
         super().refused()
         self._streams += 1
-        self._miss(503)
+        self._count_missing(503)
 
-    def _hear(self, status: int, grpc_status: int | None) -> None:
+    def _count_head(self, status: int, grpc_status: int | None) -> None:
         """Count a response head. Status codes of HTTP are errors; for gRPC calls it is the gRPC status (Envoy)."""
         if not self._codes or grpc_status is not None:
-            self._judge(GRPC_SERVER_ERRORS.get(grpc_status or 0, status))
+            self._count_status(GRPC_SERVER_ERRORS.get(grpc_status or 0, status))
         elif status in self._codes:
-            self._judge(max(500, status))
+            self._count_status(max(500, status))
         else:
-            self.begin_anew()
+            self.reset()
 
-    def _judge(self, status: int) -> None:
+    def _count_status(self, status: int) -> None:
         """Count a response by its status or the equivalent of a gRPC status."""
         if status < 500:
-            self.begin_anew()
+            self.reset()
             return
         self._failed = True
         settings = self._settings
@@ -130,19 +126,19 @@ class Record(Outcomes):
             self.gateway_errors += 1
             if self.gateway_errors == settings.consecutive_gateway_errors:
                 self.gateway_errors = 0
-                self._found(self, ConsecutiveErrors.GATEWAY)
+                self._on_errors(self, ConsecutiveErrors.GATEWAY)
         else:
             self.gateway_errors = 0
         self.errors += 1
         if self.errors == settings.consecutive_5xx:
             self.errors = 0
-            self._found(self, ConsecutiveErrors.SERVER)
+            self._on_errors(self, ConsecutiveErrors.SERVER)
 
-    def _miss(self, status: int) -> None:
+    def _count_missing(self, status: int) -> None:
         """Count a missing or incomplete response; ``status`` is the equivalent HTTP status."""
         most = self._settings.consecutive_local_errors
         if not most:
-            self._judge(status)
+            self._count_status(status)
             return
         self._failed = True
         if self.requests != self._streams:
@@ -151,13 +147,13 @@ class Record(Outcomes):
         self.local += 1
         if self.local == most:
             self.local = 0
-            self._found(self, ConsecutiveErrors.LOCAL)
+            self._on_errors(self, ConsecutiveErrors.LOCAL)
 
 
 class Detector:
     """Ejects the hosts of one cluster.
 
-    The owner calls ``eject`` when there are enough consecutive errors, and ``look`` at the time ``due``.
+    The owner calls ``eject`` when there are enough consecutive errors, and ``check`` at the time ``due``.
     """
 
     __slots__ = ("_began", "_longest", "_now", "_records", "ejected", "settings")
@@ -171,9 +167,9 @@ class Detector:
         self._records: set[Record] = set()
         self.ejected: set[Record] = set()
 
-    def add(self, before: Outcomes, found: Callable[[Record, ConsecutiveErrors], None]) -> Record:
-        """Monitor a host, see ``TcpExchange``."""
-        record = Record(before, self.settings, found)
+    def add(self, before: Outcomes, on_errors: Callable[[Record, ConsecutiveErrors], None]) -> Record:
+        """Monitor a host. The arguments are those of ``Record``."""
+        record = Record(before, self.settings, on_errors)
         self._records.add(record)
         return record
 
@@ -187,8 +183,7 @@ class Detector:
 
         Returns:
             Whether the host is ejected. False when the cluster would lose too many hosts. None when there is nothing
-            to do:
-            the host is already ejected, or was removed.
+            to do: the host is already ejected, or was removed.
         """
         if record.ejection is not None or record not in self._records:
             return None
@@ -203,22 +198,22 @@ class Detector:
         self.ejected.add(record)
         return True
 
-    def look(self) -> list[Record]:
+    def check(self) -> list[Record]:
         """An interval has ended: return the hosts that may get requests again."""
         now = self._now()
-        back = []
+        returned = []
         for record in self._records:
             if record.ejection is None:
                 record.times = max(0, record.times - 1)
             elif record.ejection.until <= now:
                 record.ejection = None
-                record.begin_anew()
-                back.append(record)
-        self.ejected.difference_update(back)
-        return back
+                record.reset()
+                returned.append(record)
+        self.ejected.difference_update(returned)
+        return returned
 
     def due(self) -> float | None:
-        """The time for the next call of ``look``. None when no host was ejected recently."""
+        """The time for the next call of ``check``. None when no host was ejected recently."""
         if not any(record.times for record in self._records):
             return None
         # Slightly more than an interval. Otherwise rounding could return the interval that has just ended, again and

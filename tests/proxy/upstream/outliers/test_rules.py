@@ -34,7 +34,7 @@ class Hosts:
         """Let time pass."""
         while (due := self.detector.due()) is not None and due <= time:
             self.now = due
-            self.detector.look()
+            self.detector.check()
         self.now = time
 
     def wait_back(self) -> float:
@@ -43,7 +43,7 @@ class Hosts:
             due = self.detector.due()
             assert due is not None
             self.now = due
-            if self.detector.look():
+            if self.detector.check():
                 return due
 
 
@@ -242,5 +242,5 @@ def test_time_goes_on_whatever_rounding_does(began: float, interval: float) -> N
         assert due is not None
         assert due > hosts.now + interval / 2
         hosts.now = due
-        back = hosts.detector.look()
+        back = hosts.detector.check()
     assert back == hosts.records, "it comes back at the end of the third interval"
