@@ -277,8 +277,8 @@ def verify_mtls_handshake(identity: Identity, wall_clock: Callable[[], float]) -
         reason = (error.reason or str(error)).replace("_", " ").lower()
         raise IdentityError(f"TLS rejects its certificates: {reason}") from error
     for side, context in ((client, client_context), (server, server_context)):
-        if context.judge is not None:
-            context.judge(side)
+        if context.check_peer is not None:
+            context.check_peer(side)
         verify_spiffe(ids=(identity.spiffe_id,))(side)
 
 

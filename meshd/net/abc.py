@@ -155,11 +155,11 @@ class Redirected(Protocol):
 class Acknowledged(Protocol):
     """A connection that knows whether its data arrives."""
 
-    def forsaken(self) -> bool:
+    def unresponsive(self) -> bool:
         """Whether the peer's machine has acknowledged nothing for some seconds, although there was data."""
         ...
 
-    def gone(self) -> bool:
+    def peer_closed(self) -> bool:
         """Whether the peer certainly no longer reads. An end of the stream alone does not prove this."""
         ...
 

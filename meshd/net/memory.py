@@ -35,7 +35,7 @@ CHUNK = 64 * KIB
 LOOPBACK = "127.0.0.1"
 RESET = "connection reset by peer"
 BROKEN = "broken pipe"
-FORSAKEN = 12.0
+UNRESPONSIVE_AFTER = 12.0
 """Seconds after which a kernel has repeated data often enough."""
 
 
@@ -241,12 +241,12 @@ class MemoryConnection:
     def unread(self, data: bytes) -> None:
         self._pushed = data + self._pushed
 
-    def forsaken(self) -> bool:
+    def unresponsive(self) -> bool:
         """See ``Acknowledged``: True while the wire is stalled."""
         due = self._outgoing.next_arrival()
-        return self.wire.stalled and due is not None and trio.current_time() - due >= FORSAKEN
+        return self.wire.stalled and due is not None and trio.current_time() - due >= UNRESPONSIVE_AFTER
 
-    def gone(self) -> bool:
+    def peer_closed(self) -> bool:
         """See ``Acknowledged``: always known here."""
         return self.closed or self._outgoing.reader_gone or bool(self._incoming.error)
 

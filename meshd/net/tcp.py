@@ -225,10 +225,10 @@ class SocketConnection:
             if value and hasattr(socket, name):
                 self._sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), min(value, most))
 
-    def forsaken(self) -> bool:
+    def unresponsive(self) -> bool:
         return self._error is None and is_unacknowledged(self._sock)
 
-    def gone(self) -> bool:
+    def peer_closed(self) -> bool:
         """See ``Acknowledged``: after an end of the stream, reading does not report a reset."""
         if self._error is None and self._lost is None:
             code = self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)

@@ -27,7 +27,7 @@ from meshd.errors import IdentityError
 SERIAL: Final = "serial "
 _DOMAIN = re.compile(rf"^# {SCHEME}([a-z0-9._-]{{1,255}})$", re.MULTILINE)
 
-Judge = Callable[[ssl.SSLObject], None]
+PeerCheck = Callable[[ssl.SSLObject], None]
 
 
 @attrs.frozen
@@ -102,7 +102,7 @@ def write_federated_roots(roots: Mapping[str, str]) -> str:
     return "".join(f"# {SCHEME}{domain}\n{roots[domain]}" for domain in sorted(roots) if roots[domain])
 
 
-def judge_peers(own_roots: str, foreign: str, banned: str, before: Judge | None) -> Judge:
+def verify_federation(own_roots: str, foreign: str, banned: str, before: PeerCheck | None) -> PeerCheck:
     """Return a check that includes the bans, and allows each root only for its own domain.
 
     Args:
@@ -118,7 +118,7 @@ def judge_peers(own_roots: str, foreign: str, banned: str, before: Judge | None)
     others = {domain: frozenset(map(der, split_pem(pem))) for domain, pem in read_federated_roots(foreign).items()}
     own = frozenset(map(der, split_pem(own_roots))) if others else frozenset()
 
-    def judge(tls: ssl.SSLObject) -> None:
+    def check(tls: ssl.SSLObject) -> None:
         if before is not None:
             before(tls)
         certificate = tls.getpeercert(binary_form=True)
@@ -135,7 +135,7 @@ def judge_peers(own_roots: str, foreign: str, banned: str, before: Judge | None)
                     "trust domain has signed it"
                 )
 
-    return judge
+    return check
 
 
 def identities_of(tls: ssl.SSLObject) -> list[str]:

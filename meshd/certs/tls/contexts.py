@@ -30,7 +30,7 @@ from pathlib import Path
 import attrs
 
 from meshd.certs.spiffe.svid import Identity, IdentitySource
-from meshd.certs.tls.peers import judge_times
+from meshd.certs.tls.peers import verify_times
 from meshd.certs.x509.parser import PEM_CERTIFICATE, fault_of_leaf, fault_of_roots, leaf_first, read_certificate
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.tls.context import VerifyingSslContext
@@ -190,7 +190,7 @@ class TlsContexts:
             if crl_pem and not insecure_skip_verify:
                 from meshd.certs.x509.crl import Revocations, read_lists
 
-                context.judge = judge_times(self.wall_clock, Revocations(read_lists(crl_pem)))
+                context.check_peer = verify_times(self.wall_clock, Revocations(read_lists(crl_pem)))
             if credential is not None:
                 load_credential(context, credential)
             return context
@@ -242,11 +242,13 @@ def mesh_context(
             # Only few meshes have revocation lists.
             from meshd.certs.x509.crl import Revocations, read_lists
 
-            context.judge = judge_times(wall_clock, Revocations(read_lists(identity.crl_pem), strict=False))
+            context.check_peer = verify_times(wall_clock, Revocations(read_lists(identity.crl_pem), strict=False))
         if identity.foreign_pem or identity.banned:
-            from meshd.certs.spiffe.federation import judge_peers
+            from meshd.certs.spiffe.federation import verify_federation
 
-            context.judge = judge_peers(identity.bundle_pem, identity.foreign_pem, identity.banned, context.judge)
+            context.check_peer = verify_federation(
+                identity.bundle_pem, identity.foreign_pem, identity.banned, context.check_peer
+            )
         load_credential(context, Credential(identity.chain_pem, identity.key_pem))
     except ConfigError as error:
         raise IdentityError(f"the identity {identity.spiffe_id} cannot be used: {error}") from error
@@ -317,7 +319,7 @@ def load_roots(context: VerifyingSslContext, pem: str, wall_clock: Callable[[], 
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if wall_clock is not None:
         context.verify_flags |= NO_CHECK_TIME
-        context.judge = judge_times(wall_clock)
+        context.check_peer = verify_times(wall_clock)
 
 
 def _without_expired(pem: str, now: float) -> str:

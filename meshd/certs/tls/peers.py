@@ -93,7 +93,7 @@ def verify_under(pattern: str) -> Verify:
     return verify
 
 
-def judge_times(
+def verify_times(
     wall_clock: Callable[[], float], revocations: Revocations | None = None
 ) -> Callable[[ssl.SSLObject], None]:
     """Return a check that every certificate of the peer's chain is valid now, and that every issuer is an authority.
@@ -106,7 +106,7 @@ def judge_times(
     A peer without a certificate passes: OpenSSL decides whether a certificate is required.
     """
 
-    def judge(tls: ssl.SSLObject) -> None:
+    def check(tls: ssl.SSLObject) -> None:
         leaf = tls.getpeercert(binary_form=True)
         if leaf is None:
             return
@@ -126,7 +126,7 @@ def judge_times(
         if revocations is not None:
             revocations.check(chain, now)
 
-    return judge
+    return check
 
 
 def verified_chain(tls: ssl.SSLObject) -> list[bytes]:

@@ -17,7 +17,7 @@ from meshd.certs.tls.contexts import (
     mesh_context,
     new_context,
 )
-from meshd.certs.tls.peers import judge_times
+from meshd.certs.tls.peers import verify_times
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.tls.context import VerifyingSslContext
 
@@ -90,11 +90,11 @@ def mesh_server(
 def _with_checks(
     context: VerifyingSslContext, contexts: TlsContexts, revocations_pem: str, *, anyone: bool
 ) -> VerifyingSslContext:
-    before = context.judge
+    before = context.check_peer
     if anyone:
         from meshd.certs.tls.untrusted import trust_anyone
 
-        context.judge, context.recognise = None, before
+        context.check_peer, context.identify_peer = None, before
         trust_anyone(context)
     elif revocations_pem:
         from meshd.certs.x509.crl import Revocations, read_lists
@@ -103,13 +103,13 @@ def _with_checks(
             lists = Revocations(read_lists(revocations_pem))
         except IdentityError as error:
             raise ConfigError(f"the revocation lists for clients cannot be used: {error}") from error
-        listed = judge_times(contexts.wall_clock, lists)
+        listed = verify_times(contexts.wall_clock, lists)
 
-        def judge(tls: ssl.SSLObject) -> None:
+        def check(tls: ssl.SSLObject) -> None:
             # The mesh's own checks also apply.
             if before is not None:
                 before(tls)
             listed(tls)
 
-        context.judge = judge
+        context.check_peer = check
     return context

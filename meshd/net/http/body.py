@@ -109,7 +109,7 @@ class LengthEncoder:
             raise ValueError(f"the body does not have the declared length ({self.remaining:+d} bytes left)")
         return data
 
-    def pass_by(self, size: int) -> None:
+    def count_spliced(self, size: int) -> None:
         """The kernel sends this number of bytes of the body. They never include its last byte.
 
         Raises:

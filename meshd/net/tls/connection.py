@@ -264,11 +264,11 @@ class TlsConnection:
     def unread(self, data: bytes) -> None:
         self._pushed = data + self._pushed
 
-    def forsaken(self) -> bool:
-        return isinstance(self._transport, Acknowledged) and self._transport.forsaken()
+    def unresponsive(self) -> bool:
+        return isinstance(self._transport, Acknowledged) and self._transport.unresponsive()
 
-    def gone(self) -> bool:
-        return isinstance(self._transport, Acknowledged) and self._transport.gone()
+    def peer_closed(self) -> bool:
+        return isinstance(self._transport, Acknowledged) and self._transport.peer_closed()
 
     def abort(self, error: Exception) -> None:
         if not self._closed:
@@ -482,8 +482,8 @@ async def _begin(tls: TlsConnection, verify: Verify | None, max_bytes: int) -> s
     try:
         await tls.shake_hands(max_bytes)
         context = tls.ssl_object.context
-        if isinstance(context, VerifyingSslContext) and context.judge is not None:
-            context.judge(tls.ssl_object)
+        if isinstance(context, VerifyingSslContext) and context.check_peer is not None:
+            context.check_peer(tls.ssl_object)
         return verify(tls.ssl_object) if verify is not None else ""
     except (IdentityError, ProtocolError, ConnectionLost):
         await tls.aclose()

@@ -16,7 +16,7 @@ class VerifyingSslContext(ssl.SSLContext):
     (``certs/tls/contexts.py``).
     """
 
-    judge: Callable[[ssl.SSLObject], None] | None = None
+    check_peer: Callable[[ssl.SSLObject], None] | None = None
     """Checks a finished handshake. Raises IdentityError."""
-    recognise: Callable[[ssl.SSLObject], None] | None = None
+    identify_peer: Callable[[ssl.SSLObject], None] | None = None
     """The same for listeners that accept all clients. A client that fails this check has no identity."""

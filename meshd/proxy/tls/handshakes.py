@@ -387,8 +387,8 @@ async def _accept_any_client(
         nonlocal vouched
         vouched = is_client_chain_verified(peer)
         try:
-            if vouched and isinstance(context, VerifyingSslContext) and context.recognise is not None:
-                context.recognise(peer)
+            if vouched and isinstance(context, VerifyingSslContext) and context.identify_peer is not None:
+                context.identify_peer(peer)
             return verify(peer) if vouched and verify is not None else ""
         except IdentityError:
             vouched = False

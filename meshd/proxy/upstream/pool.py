@@ -111,7 +111,7 @@ class Connector:
     def _check(self) -> None:
         for pooled, on_unresponsive in tuple(self.pooled.items()):
             connection = pooled.client.connection
-            if not pooled.client.is_idle() and isinstance(connection, Acknowledged) and connection.forsaken():
+            if not pooled.client.is_idle() and isinstance(connection, Acknowledged) and connection.unresponsive():
                 on_unresponsive()
                 connection.abort(ConnectionLost("the machine no longer acknowledges data"))
         self._checking = bool(self.pooled)

@@ -311,7 +311,7 @@ class H1ClientStream:
             size = await connection.splice_from(pipe, min(most, encoder.remaining - 1))
         except ConnectionLost as error:
             raise with_cause(terminated(str(error), sent=True), error) from error
-        encoder.pass_by(size)
+        encoder.count_spliced(size)
         return size
 
     async def receive_head(self, informed: InformationalReceiver | None = None) -> ResponseHead:

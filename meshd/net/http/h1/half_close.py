@@ -129,7 +129,7 @@ class HalfClosedProbe:
             return
         connection = self._transport.connection
         inner = connection.inner if isinstance(connection, PartiallySentConnection) else connection
-        if isinstance(inner, Acknowledged) and inner.gone():
+        if isinstance(inner, Acknowledged) and inner.peer_closed():
             self._on_disconnect()
         else:
             # The end of the stream was already reported, so the next event is a reset.

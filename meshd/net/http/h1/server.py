@@ -265,7 +265,7 @@ class H1ServerStream:
         """See ``Sink`` in ``net/tcp.py``: a part of the body that does not include its end."""
         assert isinstance(self._encoder, LengthEncoder), "see net/http/relay.py"
         size = min(most, SLICE)
-        self._encoder.pass_by(size)
+        self._encoder.count_spliced(size)
         await self._transport.splice(pipe, size)
         self.bytes_sent += size
         return size
