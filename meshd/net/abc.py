@@ -32,7 +32,7 @@ class TlsInfo:
 
     ``peer_uri`` is the peer's SPIFFE ID after meshd's own checks, "" when the peer has no certificate or a normal web
     certificate. ``peer_certificate`` is in DER form (b"" if none), for the hash in x-forwarded-client-cert.
-    ``peer_subject`` (RFC 2253) and ``peer_dns`` are from a verified certificate. ``vouched`` is False when no trusted
+    ``peer_subject`` (RFC 2253) and ``peer_dns`` are from a verified certificate. ``trusted`` is False when no trusted
     authority signed the certificate, and the listener accepts such certificates.
     """
 
@@ -45,7 +45,7 @@ class TlsInfo:
     local_uri: str = ""
     peer_subject: str = ""
     peer_dns: tuple[str, ...] = ()
-    vouched: bool = True
+    trusted: bool = True
     peer_uris: tuple[str, ...] = ()
     """All URIs in the certificate, also those of a web certificate, which identify nobody in the mesh."""
 

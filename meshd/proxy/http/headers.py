@@ -134,7 +134,7 @@ class ForwardingHeaders:
         self._peer = peer.host.encode()
         self._proto = b"http" if tls is None else b"https"
         self._entry = client_cert_entry(tls, complete=http.use_remote_address)
-        mode = _mode(http.forward_client_cert, has_certificate=tls is not None and bool(self._entry) and tls.vouched)
+        mode = _mode(http.forward_client_cert, has_certificate=tls is not None and bool(self._entry) and tls.trusted)
         self._request_id = request_id
         # Rendered once, because nearly every request gets the same lines.
         certifies = bool(self._entry) and mode in _SETTING

@@ -396,5 +396,5 @@ async def _accept_any_client(
 
     secured = await wrap_server(connection, context, verify=check, server_name=server_name)
     if secured.tls is not None and not vouched:
-        secured.tls = attrs.evolve(secured.tls, vouched=False)
+        secured.tls = attrs.evolve(secured.tls, trusted=False)
     return secured

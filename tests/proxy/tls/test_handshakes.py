@@ -180,7 +180,7 @@ async def test_anyone_may_be_let_in_and_is_not_taken_for_somebody(version: ssl.T
         _, served = await server.meet(context)
         assert isinstance(served, TlsConnection), served
         assert served.tls is not None
-        assert (served.tls.peer_certificate, served.tls.vouched, served.tls.peer_uri) == (der(shown), vouched, "")
+        assert (served.tls.peer_certificate, served.tls.trusted, served.tls.peer_uri) == (der(shown), vouched, "")
     _, served = await server.meet(client())
     assert isinstance(served, TlsConnection), served
     server.tls = attrs.evolve(tls, require_client_certificate=True)
@@ -228,7 +228,7 @@ async def test_what_the_mesh_knows_of_its_peers_counts_beside_other_settings(any
         assert isinstance(served, TlsConnection) is (anyone or bool(named)), (shown.spiffe_id, served)
         if isinstance(served, TlsConnection):
             assert served.tls is not None
-            assert (served.tls.peer_uri, served.tls.vouched) == (named, bool(named))
+            assert (served.tls.peer_uri, served.tls.trusted) == (named, bool(named))
 
 
 async def test_a_secret_is_renewed_while_connections_live() -> None:
