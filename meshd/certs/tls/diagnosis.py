@@ -48,7 +48,7 @@ class Fault:
     code: str
     """A word for programs."""
     message: str
-    mend: str
+    hint: str
 
 
 @attrs.frozen
@@ -380,11 +380,11 @@ class Attempt:
     version: str = ""
     alpn: str = ""
     chain: tuple[bytes, ...] = ()
-    asked: bool = False
+    certificate_requested: bool = False
     """Whether the server requested a client certificate."""
     alert: int | None = None
     """The alert with which the server ended TLS (RFC 8446, section 6)."""
-    trouble: str = ""
+    local_error: str = ""
     """Why our side ended TLS."""
     closed: bool = False
     """Whether the server closed the connection before or soon after the end of the handshake."""
@@ -392,10 +392,10 @@ class Attempt:
 
 @attrs.frozen
 class Step:
-    """One step that must succeed. ``well`` None: it was not reached."""
+    """One step that must succeed. ``ok`` None: it was not reached."""
 
     name: str
-    well: bool | None
+    ok: bool | None
     text: str
 
 
@@ -438,8 +438,8 @@ def _steps(
 ) -> Iterator[tuple[str, str, tuple[Fault, ...]]]:
     """Yield each reached step: its name, its result, and its faults."""
     if attempt.unreachable:
-        mend = "check that the server is running, and that the port is correct"
-        yield CONNECTION, "", (Fault("unreachable", attempt.unreachable, mend),)
+        hint = "check that the server is running, and that the port is correct"
+        yield CONNECTION, "", (Fault("unreachable", attempt.unreachable, hint),)
         return
     yield CONNECTION, "the server accepts connections", ()
     if not attempt.chain:
@@ -473,9 +473,11 @@ def _of_tls(attempt: Attempt) -> Fault:
         )
     if attempt.alert is not None:
         return _of_alert(attempt.alert)
-    if attempt.trouble:
+    if attempt.local_error:
         return Fault(
-            "tls", f"the server's response is not valid TLS: {attempt.trouble}", "check which program uses this port"
+            "tls",
+            f"the server's response is not valid TLS: {attempt.local_error}",
+            "check which program uses this port",
         )
     if attempt.closed:
         return Fault(
@@ -492,10 +494,10 @@ def _of_tls(attempt: Attempt) -> Fault:
 
 
 def _of_alert(alert: int) -> Fault:
-    code, what, mend = _ALERTS.get(
+    code, what, hint = _ALERTS.get(
         alert, ("refused", f"ended TLS with the alert {alert}", "find the reason in the server's log")
     )
-    return Fault(code, f"the server {what}", mend)
+    return Fault(code, f"the server {what}", hint)
 
 
 def _of_client(
@@ -504,7 +506,7 @@ def _of_client(
     """Return why the server rejects us."""
     if attempt.finished and not attempt.closed and attempt.alert is None:
         return None
-    if not ours and (attempt.asked or attempt.alert in (40, 116)):
+    if not ours and (attempt.certificate_requested or attempt.alert in (40, 116)):
         return Fault(
             "no-certificate",
             "the server requires a client certificate (its mutual TLS is STRICT), and we sent none",
@@ -518,10 +520,10 @@ def _of_client(
     own = faults_of(ours, rules) if ours else ()
     alert_fault = _of_alert(attempt.alert) if attempt.alert is not None else None
     if own and (alert_fault is None or alert_fault.code not in {"other-root", "no-certificate", "alpn", "sni"}):
-        return Fault(own[0].code, f"the server rejects our certificate: {own[0].message}", own[0].mend)
+        return Fault(own[0].code, f"the server rejects our certificate: {own[0].message}", own[0].hint)
     if alert_fault is not None and alert_fault.code == "other-root":
         issuer = ours[-1].issuer.rfc4514_string() if ours else ""
-        return Fault(alert_fault.code, f"{alert_fault.message}, {issuer!r}", alert_fault.mend)
+        return Fault(alert_fault.code, f"{alert_fault.message}, {issuer!r}", alert_fault.hint)
     return alert_fault or Fault(
         "refused",
         "the server closed the connection after it had received our certificate",
@@ -531,6 +533,6 @@ def _of_client(
 
 
 def _client_status(attempt: Attempt, ours: tuple[x509.Certificate, ...]) -> str:
-    if not attempt.asked:
+    if not attempt.certificate_requested:
         return "not requested"
     return f"{facts_of(ours[0]).spiffe_id} is accepted" if ours else "requested, but optional"

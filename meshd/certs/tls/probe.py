@@ -34,7 +34,7 @@ _RECORDS = frozenset({_HANDSHAKE, _ALERT})
 class _Recorder:
     """OpenSSL calls it for every message (``SSL_CTX_set_msg_callback``)."""
 
-    asked: bool = False
+    certificate_requested: bool = False
     alert: int | None = None
 
     def __call__(self, _tls: object, direction: str, *record: Any) -> None:
@@ -44,7 +44,7 @@ class _Recorder:
         if content == _ALERT and len(data) == 2 and data[1] != 0:
             self.alert = data[1]
         elif (content, message) == (_HANDSHAKE, _CERTIFICATE_REQUEST):
-            self.asked = True
+            self.certificate_requested = True
 
 
 async def attempt(
@@ -69,7 +69,9 @@ async def attempt(
         if found.finished:
             with trio.move_on_after(patience):
                 found = attrs.evolve(found, closed=await _is_refused(connection, tls, incoming))
-        return attrs.evolve(found, asked=recorder.asked, alert=recorder.alert, chain=_peer_chain(tls))
+        return attrs.evolve(
+            found, certificate_requested=recorder.certificate_requested, alert=recorder.alert, chain=_peer_chain(tls)
+        )
     finally:
         connection.close()
 
@@ -97,21 +99,21 @@ async def _handshake(
 ) -> Attempt:
     received = 0
     while True:
-        trouble, finished = "", False
+        local_error, finished = "", False
         try:
             tls.do_handshake()
             finished = True
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLError as error:
-            trouble = (error.reason or "protocol error").replace("_", " ").lower()
+            local_error = (error.reason or "protocol error").replace("_", " ").lower()
         try:
             if outgoing.pending:
                 await connection.send(outgoing.read())
             if finished:
                 return Attempt(answered=True, finished=True, version=tls.version() or "", alpn=_alpn(tls))
-            if trouble or received > MOST:
-                return Attempt(answered=True, trouble=trouble or "the server's handshake is too long")
+            if local_error or received > MOST:
+                return Attempt(answered=True, local_error=local_error or "the server's handshake is too long")
             data = await connection.receive()
         except ConnectionLost:
             data = b""

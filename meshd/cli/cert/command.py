@@ -245,7 +245,7 @@ def explain(
         print(f"calling {target} as {as_whom or 'nobody: no certificate of a proxy was found'}")
         _tell_steps(found)
     else:
-        steps = [{"step": each.name, "ok": each.well, "text": each.text} for each in found.steps]
+        steps = [{"step": each.name, "ok": each.ok, "text": each.text} for each in found.steps]
         emit_data(output, {"ok": not found.faults, "as": as_whom, "steps": steps, "faults": _plain(found.faults)})
     if found.faults:
         raise typer.Exit(PROBLEMS)
@@ -373,7 +373,7 @@ def _whom(what: str, node: str, reason: str = "") -> BanRequest:
 
 def _tell_steps(found: Diagnosis) -> None:
     for each in found.steps:
-        mark = {True: "ok", False: "FAILED", None: "-"}[each.well]
+        mark = {True: "ok", False: "FAILED", None: "-"}[each.ok]
         print(f"  {each.name:<16} {mark:<7} {cell(each.text) if each.text else ''}".rstrip())
     print("The handshake succeeds." if not found.faults else "The handshake fails:")
     _tell(found.faults)
@@ -381,11 +381,11 @@ def _tell_steps(found: Diagnosis) -> None:
 
 def _tell(faults: tuple[Fault, ...]) -> None:
     for each in faults:
-        print(f"  {cell(each.message)}\n    -> {cell(each.mend)}")
+        print(f"  {cell(each.message)}\n    -> {cell(each.hint)}")
 
 
 def _plain(faults: tuple[Fault, ...]) -> list[dict[str, str]]:
-    return [{"code": each.code, "message": each.message, "mend": each.mend} for each in faults]
+    return [{"code": each.code, "message": each.message, "mend": each.hint} for each in faults]
 
 
 def as_data(found: Any) -> dict[str, Any]:

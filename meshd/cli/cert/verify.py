@@ -207,7 +207,7 @@ def _certificates(target: str, server_name: str) -> CertificateFileContents:
         tried = _run(_attempt, at, plain, None, 0.0)
     if not tried.chain:
         why = diagnose(tried, ExpectedCertificate(now=0, roots=())).faults[0]
-        raise StartError(f"{at} shows no certificate: {why.message}; {why.mend}", exit_code=1)
+        raise StartError(f"{at} shows no certificate: {why.message}; {why.hint}", exit_code=1)
     try:
         return CertificateFileContents(tuple(load_der(each) for each in tried.chain))
     except IdentityError as error:

@@ -103,7 +103,7 @@ async def test_a_fault_has_its_name_and_ends_the_handshake(name: str) -> None:
     found = faults_of(load_certificates(identity.chain_pem), expected())
     assert [each.code for each in found][:1] == [code] * bool(code)
     assert WORDS.get(name, "") in "".join(each.message for each in found)
-    assert all(each.mend for each in found)
+    assert all(each.hint for each in found)
 
     server = attrs.evolve(CA.issue(RATINGS), crl_pem=LISTS)
     try:
@@ -123,7 +123,7 @@ async def test_a_fault_has_its_name_and_ends_the_handshake(name: str) -> None:
 def test_an_authority_that_nobody_has_seen_may_be_an_intermediate() -> None:
     (found,) = faults_of(load_certificates(without_middle().chain_pem), expected(known=()))
     assert found.code == "unknown-signer"
-    assert "if that is an intermediate authority" in found.mend
+    assert "if that is an intermediate authority" in found.hint
 
 
 @pytest.mark.parametrize(

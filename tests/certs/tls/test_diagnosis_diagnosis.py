@@ -94,14 +94,14 @@ async def test_the_step_and_the_cause(name: str, nursery: trio.Nursery, autojump
     )
     chain = tuple(load_certificates(identity.chain_pem)) if identity else ()
     found = diagnose(tried, expected, ours=chain, alpn=("istio",))
-    assert [each.name for each in found.steps if each.well is False] == [step] * bool(step)
+    assert [each.name for each in found.steps if each.ok is False] == [step] * bool(step)
     assert message in "".join(each.message for each in found.faults[:1])
     assert bool(found.faults) is bool(step)
 
 
 def test_nobody_is_there() -> None:
     found = diagnose(Attempt(unreachable="10.0.0.1:1: connection refused"), ExpectedCertificate(now=0, roots=()))
-    assert [(each.name, each.well) for each in found.steps][:2] == [(CONNECTION, False), (TLS, None)]
+    assert [(each.name, each.ok) for each in found.steps][:2] == [(CONNECTION, False), (TLS, None)]
 
 
 async def test_what_is_too_weak_for_the_mesh_is_seen_all_the_same(nursery: trio.Nursery) -> None:
