@@ -15,19 +15,19 @@ from typing import Any, Final, Protocol, TypeVar
 
 import attrs
 
-Kept = TypeVar("Kept")
+State = TypeVar("State")
 
 
 @attrs.define(eq=False)
 class _Entry:
     value: Any
-    let_go: Callable[[Any], None] | None
+    on_release: Callable[[Any], None] | None
     stays: bool
     claims: int = 0
 
     def end(self) -> None:
-        if self.let_go is not None:
-            self.let_go(self.value)
+        if self.on_release is not None:
+            self.on_release(self.value)
 
 
 class FilterStateStore:
@@ -60,8 +60,8 @@ class FilterStateStore:
 class FilterStateClaim:
     """The filter state of one snapshot. Created by ``FilterStateStore.claim``; ended by ``release``."""
 
-    def __init__(self, keeper: FilterStateStore) -> None:
-        self._keeper = keeper
+    def __init__(self, store: FilterStateStore) -> None:
+        self._store = store
         # The whole mutable state: the requested keys, each as often as it was requested.
         self._keys: list[Hashable] = []
 
@@ -73,27 +73,27 @@ class FilterStateClaim:
     def find(
         self,
         key: Hashable,
-        make: Callable[[], Kept],
-        let_go: Callable[[Kept], None] | None = None,
+        make: Callable[[], State],
+        on_release: Callable[[State], None] | None = None,
         *,
         stays: bool = False,
-    ) -> Kept:
+    ) -> State:
         """The state for a key. If there is none, ``make`` creates it.
 
         Args:
             key: Identifies the state: the kind of the filter, the name of its resource, and the part. It must not
                 contain values that may change while the state is kept.
             make: May raise ``ConfigError``, which rejects the snapshot.
-            let_go: Called when no snapshot uses the state any more. It must be quick and never raise.
+            on_release: Called when no snapshot uses the state any more. It must be quick and never raise.
             stays: Whether the state is kept when the proxy ends. Then it is released only while the proxy continues.
         """
-        entries = self._keeper._entries
+        entries = self._store._entries
         entry = entries.get(key)
         if entry is None:
-            entry = entries[key] = _Entry(make(), let_go, stays)
+            entry = entries[key] = _Entry(make(), on_release, stays)
         entry.claims += 1
         self._keys.append(key)
-        found: Kept = entry.value
+        found: State = entry.value
         return found
 
     def mark(self) -> int:
@@ -107,13 +107,13 @@ class FilterStateClaim:
     def share(self, keys: Iterable[Hashable]) -> None:
         """Claim the state of another snapshot's filters, because they are reused in this one."""
         for key in keys:
-            self._keeper._entries[key].claims += 1
+            self._store._entries[key].claims += 1
             self._keys.append(key)
 
     def release(self) -> None:
         """The snapshot is no longer used, or will never be. Idempotent."""
         keys, self._keys = self._keys, []
-        entries = self._keeper._entries
+        entries = self._store._entries
         for key in keys:
             entry = entries.get(key)
             if entry is None:
@@ -140,11 +140,11 @@ class Notes(Protocol):
         """Seconds to add to trio's time, which differs between processes, to get a common time."""
         ...
 
-    def read(self, thing: int) -> Sequence[Note]:
+    def read(self, subject: int) -> Sequence[Note]:
         """The notes of all processes, beginning with this one. A subject is an integer from 1 to 2**52."""
         ...
 
-    def write(self, thing: int, note: Note) -> None:
+    def write(self, subject: int, note: Note) -> None:
         """Replace the note of this process."""
         ...
 

@@ -101,7 +101,7 @@ class Fields(MutableMapping[str, str]):
         return tuple(map(_text, self._headers.get_all(_bytes(name.lower()))))
 
 
-class Help(Protocol):
+class ProxyServices(Protocol):
     """The functions of the proxy that adapters can use."""
 
     now: Callable[[], float]
@@ -116,11 +116,11 @@ class Help(Protocol):
 class Request:
     """A request before the proxy forwards it. An adapter can change the headers and read everything else."""
 
-    __slots__ = ("_exchange", "_help")
+    __slots__ = ("_exchange", "_services")
 
-    def __init__(self, exchange: Exchange, help: Help) -> None:
+    def __init__(self, exchange: Exchange, help: ProxyServices) -> None:
         self._exchange = exchange
-        self._help = help
+        self._services = help
 
     @property
     def method(self) -> str:
@@ -165,15 +165,15 @@ class Request:
     @property
     def time(self) -> datetime.datetime:
         """The current time in UTC."""
-        return datetime.datetime.fromtimestamp(self._help.now(), datetime.UTC)
+        return datetime.datetime.fromtimestamp(self._services.now(), datetime.UTC)
 
     def count(self, name: str, amount: float = 1) -> None:
         """Increase a counter: ``meshd_adapter_counts_total{name="…"}`` in the metrics of the proxy."""
-        self._help.count(name, amount)
+        self._services.count(name, amount)
 
     def take(self, key: str, requests: int, seconds: float) -> bool:
         """Count a request for a key. Return False if this proxy had more than ``requests`` with this key in ``seconds``."""
-        return self._help.take(key, requests, seconds)
+        return self._services.take(key, requests, seconds)
 
     async def body(self, most: int = HELD) -> bytes | None:
         """The body, which is also forwarded unchanged; None if it is larger than ``most`` bytes.
@@ -190,7 +190,7 @@ class Request:
         Raises:
             MeshdError: the server does not respond.
         """
-        return await self._help.fetch(method, url, headers or {}, body)
+        return await self._services.fetch(method, url, headers or {}, body)
 
 
 class Response:

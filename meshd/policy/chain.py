@@ -72,14 +72,14 @@ class FilterRegistration:
     connections: Factory | None = None
 
 
-def _plain(made: Callable[[Any], Any]) -> Factory:
+def _plain(constructor: Callable[[Any], Any]) -> Factory:
     """A filter that needs only its specification."""
-    return lambda specification, _context: made(specification)
+    return lambda specification, _context: constructor(specification)
 
 
-def _counted(made: Callable[[Any, Registry], Any]) -> Factory:
+def _counted(constructor: Callable[[Any, Registry], Any]) -> Factory:
     """A filter that counts its decisions."""
-    return lambda specification, context: made(specification, context.registry)
+    return lambda specification, context: constructor(specification, context.registry)
 
 
 # These functions import their filters, so that a proxy loads only the filters that it has.
@@ -214,12 +214,12 @@ def registrations_in_order(specifications: Collection[FilterSpec]) -> tuple[tupl
     """
     if not specifications:
         return ()
-    places = {line.specification: place for place, line in enumerate(FILTERS)}
+    positions = {registration.specification: position for position, registration in enumerate(FILTERS)}
     for specification in specifications:
-        if type(specification) not in places:
+        if type(specification) not in positions:
             raise ConfigError(f"{type(specification).__name__} is not a filter")
-    ordered = sorted(specifications, key=lambda each: places[type(each)])
-    return tuple((FILTERS[places[type(each)]], each) for each in ordered)
+    ordered = sorted(specifications, key=lambda each: positions[type(each)])
+    return tuple((FILTERS[positions[type(each)]], each) for each in ordered)
 
 
 def build_filters(specifications: Collection[FilterSpec], context: FilterContext) -> tuple[Named, ...]:
@@ -229,9 +229,9 @@ def build_filters(specifications: Collection[FilterSpec], context: FilterContext
         ConfigError: a specification is invalid.
     """
     return tuple(
-        Named(line.name, item)
-        for line, specification in registrations_in_order(specifications)
-        for make in line.requests
+        Named(registration.name, item)
+        for registration, specification in registrations_in_order(specifications)
+        for make in registration.requests
         if (item := make(specification, context)) is not None
     )
 
@@ -245,8 +245,8 @@ def build_connection_filters(
         ConfigError: a specification is invalid, or not for connections.
     """
     filters: list[ForConnections] = []
-    for line, specification in registrations_in_order(specifications):
-        if line.connections is None:
+    for registration, specification in registrations_in_order(specifications):
+        if registration.connections is None:
             raise ConfigError(f"{type(specification).__name__} is not a filter for connections")
-        filters.append(line.connections(specification, context))
+        filters.append(registration.connections(specification, context))
     return tuple(filters)

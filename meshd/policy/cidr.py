@@ -7,7 +7,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 
 from meshd.errors import ConfigError
 
-_REMEMBERED = 1024
+_MOST_CACHED = 1024
 """The number of addresses whose result is cached, because every request of a connection needs it again."""
 
 _LONGEST = 64
@@ -21,18 +21,18 @@ def compile_blocks(blocks: Iterable[str]) -> Callable[[str], bool]:
         ConfigError: a block is neither an address nor a CIDR range.
     """
     masks = [_mask(block) for block in blocks]
-    remembered: dict[str, bool] = {}
+    cache: dict[str, bool] = {}
 
     def contains(host: str) -> bool:
-        known = remembered.get(host)
+        known = cache.get(host)
         if known is not None:
             return known
-        if len(remembered) >= _REMEMBERED:
-            remembered.clear()
-        answer = _contains(masks, host)
+        if len(cache) >= _MOST_CACHED:
+            cache.clear()
+        result = _contains(masks, host)
         if len(host) <= _LONGEST:
-            remembered[host] = answer
-        return answer
+            cache[host] = result
+        return result
 
     return contains
 

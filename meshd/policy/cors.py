@@ -103,9 +103,9 @@ class CrossOrigin:
     def _permission_for(self, exchange: Exchange) -> tuple[tuple[bytes, bytes], ...]:
         if not self._requested:
             return self._permission
-        given = exchange.request.headers
+        headers = exchange.request.headers
         permission = (
-            (name, value if name not in self._requested else b",".join(given.get_all(self._requested[name])))
+            (name, value if name not in self._requested else b",".join(headers.get_all(self._requested[name])))
             for name, value in self._permission
         )
         return tuple((name, value) for name, value in permission if value)

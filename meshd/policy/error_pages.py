@@ -84,17 +84,17 @@ class EarlyErrorPages:
             exchange.set_state(self._pages_for(exchange.request))
         show_error_page(exchange, response)
 
-    def for_invalid_head(self, begun: bytes, server_name: str, head: ResponseHead) -> bytes | None:
+    def for_invalid_head(self, partial_head: bytes, server_name: str, head: ResponseHead) -> bytes | None:
         """The page for a request that could not be parsed, or None. With a page, this method also changes ``head``.
 
         Args:
-            begun: The beginning of the request, in the form of HTTP/1.1.
+            partial_head: The beginning of the request, in the form of HTTP/1.1.
             server_name: The name in the TLS handshake, for requests whose host is not known.
             head: The head of the response.
         """
-        request = _readable_part(begun, server_name)
+        request = _readable_part(partial_head, server_name)
         # A long URL or a large header can hide `Accept`. Such requests mostly come from browsers.
-        hidden = head.status in (414, 431) and b"accept" not in request.headers and b"\r\n\r\n" not in begun
+        hidden = head.status in (414, 431) and b"accept" not in request.headers and b"\r\n\r\n" not in partial_head
         page = self._pages_for(request).get(head.status) if hidden or _is_browser(request) else None
         if page is not None:
             _describe_page(head, page)
@@ -108,10 +108,10 @@ class EarlyErrorPages:
         return found
 
 
-def _readable_part(begun: bytes, server_name: str) -> RequestHead:
+def _readable_part(partial_head: bytes, server_name: str) -> RequestHead:
     """The request line and the valid headers of an invalid head. An unknown path counts as ``/``."""
-    line = _REQUEST_LINE.match(begun)
-    lines, end, _ = begun.partition(b"\r\n\r\n")
+    line = _REQUEST_LINE.match(partial_head)
+    lines, end, _ = partial_head.partition(b"\r\n\r\n")
     headers = Headers.of(_HEADER_LINE.findall(lines + end))
     method, target = (line[1], line[2]) if line is not None else (b"GET", b"/")
     return RequestHead(method, target, headers.get(b"host") or server_name.encode(), headers)

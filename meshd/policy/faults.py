@@ -39,15 +39,15 @@ def sampler(percent: Percent, rng: Randomness) -> Callable[[], bool]:
 class Delay:
     """The filter that waits before the request continues."""
 
-    __slots__ = ("_rng", "_seconds", "_strikes")
+    __slots__ = ("_is_sampled", "_rng", "_seconds")
 
     def __init__(self, delay: FaultDelay, rng: Randomness) -> None:
         self._seconds = delay.seconds
         self._rng = rng if delay.exponential else None
-        self._strikes = sampler(delay.percent, rng)
+        self._is_sampled = sampler(delay.percent, rng)
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response:
-        if self._strikes():
+        if self._is_sampled():
             # Every proxy has already loaded this library. Explanations import this module, but never wait.
             import trio
 
@@ -61,7 +61,7 @@ class Delay:
 class Abort:
     """The head filter that responds instead of the service, or resets the request."""
 
-    __slots__ = ("_grpc_status", "_reset", "_status", "_strikes")
+    __slots__ = ("_grpc_status", "_is_sampled", "_reset", "_status")
 
     def __init__(self, abort: FaultAbort, rng: Randomness) -> None:
         self._grpc_status = abort.grpc_status
@@ -70,10 +70,10 @@ class Abort:
         self._reset = abort.http2_error
         if self._reset >= 0:
             self._status = 0
-        self._strikes = sampler(abort.percent, rng)
+        self._is_sampled = sampler(abort.percent, rng)
 
     def request(self, exchange: Exchange) -> Reply | None:  # noqa: ARG002 - how filters are called
-        if not self._strikes():
+        if not self._is_sampled():
             return None
         return Reply(
             self._status,

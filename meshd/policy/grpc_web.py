@@ -19,7 +19,7 @@ from meshd.net.http.abc import Body
 from meshd.net.http.headers import Headers
 from meshd.protocol.snapshot.filters import GrpcWeb
 
-_KIND = b"content-type"
+_CONTENT_TYPE = b"content-type"
 _WEB = re.compile(rb"application/grpc-web(-text)?(\+[-!#$&^_.+0-9A-Za-z]+)?[ \t]*(?:;.*)?", re.IGNORECASE)
 _GRPC = re.compile(rb"application/grpc(\+[-!#$&^_.+0-9A-Za-z]+)?[ \t]*(?:;.*)?", re.IGNORECASE)
 _SEGMENT = re.compile(rb"[0-9A-Za-z+/]+={0,2}")
@@ -36,20 +36,20 @@ class GrpcWebCalls:
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
         request = exchange.request
-        found = _WEB.fullmatch(request.headers.get(_KIND) or b"") if request.method == b"POST" else None
+        found = _WEB.fullmatch(request.headers.get(_CONTENT_TYPE) or b"") if request.method == b"POST" else None
         if found is None:
             return await next(exchange)
         text, suffix = found[1] is not None, found[2] or b""
         if text:
-            held = await exchange.hold_body(self._most_text)
-            if held is None:
+            body = await exchange.hold_body(self._most_text)
+            if body is None:
                 return attrs.evolve(
                     TOO_LARGE,
                     reason=f"the request body in base64 is larger than {self._most_text} bytes: send less, or use the content"
                     " type application/grpc-web+proto",
                 )
-            exchange.replace_body(from_text(held))
-        request.headers.set(_KIND, b"application/grpc" + suffix)
+            exchange.replace_body(from_text(body))
+        request.headers.set(_CONTENT_TYPE, b"application/grpc" + suffix)
         request.headers.set(b"te", b"trailers")
         request.length = None
         exchange.grpc = True
@@ -59,10 +59,10 @@ class GrpcWebCalls:
 def _translated(exchange: Exchange, response: Response, suffix: bytes, *, text: bool) -> Response:
     """Convert a gRPC response for a browser; other responses remain unchanged."""
     head, body = response.head, response.body
-    found = _GRPC.fullmatch(head.headers.get(_KIND) or b"")
+    found = _GRPC.fullmatch(head.headers.get(_CONTENT_TYPE) or b"")
     if found is None:
         return response
-    head.headers.set(_KIND, b"application/grpc-web%b%b" % (b"-text" if text else b"", found[1] or suffix))
+    head.headers.set(_CONTENT_TYPE, b"application/grpc-web%b%b" % (b"-text" if text else b"", found[1] or suffix))
     if not body.ended or body.trailers is not None:
         head.length = None
         response.body = WebBody(exchange, body, text=text)
@@ -82,12 +82,12 @@ class WebBody:
         self.ended = False
 
     async def receive(self) -> bytes:
-        return b"" if self.ended else self._pass_on(b"" if self._body.ended else await self._body.receive())
+        return b"" if self.ended else self._convert(b"" if self._body.ended else await self._body.receive())
 
     def receive_nowait(self) -> bytes:
-        return b"" if self.ended else self._pass_on(self._body.receive_nowait())
+        return b"" if self.ended else self._convert(self._body.receive_nowait())
 
-    def _pass_on(self, data: bytes) -> bytes:
+    def _convert(self, data: bytes) -> bytes:
         if self._body.ended:
             self.ended = True
             data += self._last_message()

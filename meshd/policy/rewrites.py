@@ -124,18 +124,18 @@ def https_location(request: RequestHead) -> bytes:
 
 def _origin(request: RequestHead, scheme: bytes, host: bytes, port: bytes) -> bytes:
     if not host:
-        host = _kept_host(request, scheme, port)
+        host = _request_host(request, scheme, port)
     if port and port != _DEFAULT_PORTS.get(scheme):
         return b"%b://%b:%b" % (scheme, host, port)
     return b"%b://%b" % (scheme, host)
 
 
-def _kept_host(request: RequestHead, scheme: bytes, port: bytes) -> bytes:
+def _request_host(request: RequestHead, scheme: bytes, port: bytes) -> bytes:
     """The authority of the request, without its port if the port is no longer valid."""
     authority = request.authority
     bare = authority[: len(host_of(authority))]
-    leaves = scheme != request.scheme and port_of(authority) == _DEFAULT_PORTS.get(request.scheme)
-    return bare if port or leaves else authority
+    has_old_default = scheme != request.scheme and port_of(authority) == _DEFAULT_PORTS.get(request.scheme)
+    return bare if port or has_old_default else authority
 
 
 def _path_change(match: RouteMatch, redirect: Redirect) -> Callable[[bytes], bytes] | None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.policy.adapters.loader import LOOK_EVERY, Source
+from meshd.policy.adapters.loader import CHECK_INTERVAL, Source
 from meshd.policy.adapters.memory import EVERY, MIB, MOST, MemoryUsage
 from meshd.policy.adapters.watchdog import Watchdog
 
@@ -19,7 +19,7 @@ class Process:
     def __init__(self) -> None:
         self.has = 100 * MIB
         self.told = 0
-        self.appetite = MemoryUsage(lambda: self.has, self.tell)
+        self.usage = MemoryUsage(lambda: self.has, self.tell)
 
     def tell(self) -> None:
         self.told += 1
@@ -27,9 +27,9 @@ class Process:
     def calls(self, number: int, during: int, between: int = 0, code: str = "code") -> None:
         """``during`` and ``between``: by how much the process grows."""
         for _ in range(number):
-            self.appetite.begin(code)
+            self.usage.begin(code)
             self.has += during
-            self.appetite.end()
+            self.usage.end()
             self.has += between
 
 
@@ -56,22 +56,22 @@ def test_a_new_file_begins_anew() -> None:
 
 
 def test_nothing_is_known_of_memory_elsewhere() -> None:
-    appetite = MemoryUsage(lambda: 0, lambda: pytest.fail("told"))
+    usage = MemoryUsage(lambda: 0, lambda: pytest.fail("told"))
     for _ in range(EVERY * 2):
-        appetite.begin("code")
-        appetite.end()
+        usage.begin("code")
+        usage.end()
 
 
 def test_it_is_asked_again_when_its_file_changes(tmp_path: Path) -> None:
     file = tmp_path / "rule.py"
     file.write_text(SIMPLE)
     source = Source(str(tmp_path), "rule.py", "adapter", {}, Watchdog())
-    assert source.look(0.0) is not None
+    assert source.current_code(0.0) is not None
     source.dismiss("it eats")
-    assert source.look(10 * LOOK_EVERY) is None
+    assert source.current_code(10 * CHECK_INTERVAL) is None
     assert source.problem == "it eats"
     file.write_text(SIMPLE + "# mended\n")
-    assert source.look(20 * LOOK_EVERY) is not None
+    assert source.current_code(20 * CHECK_INTERVAL) is not None
     assert source.problem == ""
 
 
@@ -85,5 +85,5 @@ def test_of_several_versions_one_is_kept(tmp_path: Path) -> None:
     for version, text in enumerate((SIMPLE, "broken(", SIMPLE, SIMPLE)):
         file.write_text(text)
         os.utime(file, (version, version))
-        assert source.look(10.0 * (version + 1)) is not None
+        assert source.current_code(10.0 * (version + 1)) is not None
     assert len(kept()) == before + 1

@@ -34,13 +34,13 @@ MOST_KEYS = 10_000
 MOST_SERVERS = 32
 
 
-class Helper:
-    """Implements ``Help`` for one adapter. It continues to exist when the configuration changes."""
+class AdapterServices:
+    """Implements ``ProxyServices`` for one adapter. It continues to exist when the configuration changes."""
 
     def __init__(self, name: str, context: FilterContext) -> None:
         self.now: Callable[[], float] = context.wall_clock
         self._adapter = name
-        self._surroundings: ServiceClientContext | None = context.surroundings
+        self._deps: ServiceClientContext | None = context.surroundings
         self._counts: Family[Counter] = context.registry.counter(
             "meshd_adapter_counts_total", "Values that adapters counted.", ("adapter", "name")
         )
@@ -84,20 +84,20 @@ class Helper:
         return Fetched(answer.status, fields, answer.body)
 
     def _client(self, origin: tuple[str, str, int]) -> ServiceClient:
-        given = self._surroundings
-        if given is None:
+        deps = self._deps
+        if deps is None:
             raise ConfigError("requests to servers are not possible here")
         scheme, host, port = origin
-        where = f"{scheme}://{f'[{host}]' if ':' in host else host}:{port}"
-        return ServiceClient(Service(f"the server at {where}", where), client_context(given))
+        url = f"{scheme}://{f'[{host}]' if ':' in host else host}:{port}"
+        return ServiceClient(Service(f"the server at {url}", url), client_context(deps))
 
 
 # The filters that call adapters: one for plain functions, and one for ``async`` functions, which may wait.
 
 log = logging.getLogger(__name__)
 
-TOO_MUCH = f"it used more than {MOST // MIB} MiB of this proxy's memory"
-MOST_SAID = 64 * 1024
+MEMORY_EXCEEDED = f"it used more than {MOST // MIB} MiB of this proxy's memory"
+MOST_TEXT = 64 * 1024
 """The maximum size of a response's text in bytes."""
 
 
@@ -107,10 +107,10 @@ class AdapterCall:
 
     specification: Adapter
     source: Source
-    alarm: Watchdog
-    appetite: MemoryUsage
-    helper: Helper
-    tell: Callable[[str], None]
+    watchdog: Watchdog
+    memory: MemoryUsage
+    services: AdapterServices
+    log_failure: Callable[[str], None]
     """Logs a failure."""
     allowed: Counter
     answered: Counter
@@ -129,12 +129,12 @@ class AdapterCall:
     def failed(self, why: str) -> Reply | None:
         """The result for a request if the adapter failed."""
         self.failures.inc()
-        self.tell(why)
+        self.log_failure(why)
         if self.specification.fail_open:
             return None
         return Reply(500, b"policy error", detail=f"adapter_failed[{self.name}]", reason=f"adapter {self.name}: {why}")
 
-    def read(self, answer: object) -> Reply | None:
+    def to_reply(self, answer: object) -> Reply | None:
         """Convert the return value of the adapter."""
         if answer is None:
             self.allowed.inc()
@@ -143,7 +143,7 @@ class AdapterCall:
             return self.failed(f"it returned {answer!r:.80}; expected None or an Answer with a status from 200 to 599")
         try:
             headers = tuple((name.lower().encode("ascii"), value.encode()) for name, value in answer.headers.items())
-            text = answer.text.encode("utf-8", "replace")[:MOST_SAID]
+            text = answer.text.encode("utf-8", "replace")[:MOST_TEXT]
         except (AttributeError, UnicodeError):
             return self.failed("the text and the headers of its response must be strings")
         if any(b"\n" in value or b"\r" in value or not name for name, value in headers):
@@ -157,22 +157,22 @@ class AdapterCall:
         code = self.source.code
         if code is None or code.response is None:
             return
-        self.alarm.begin(self.specification.timeout, perf_counter())
+        self.watchdog.begin(self.specification.timeout, perf_counter())
         try:
-            code.response(adapter.Response(response.status, response.headers, Request(exchange, self.helper)))
+            code.response(adapter.Response(response.status, response.headers, Request(exchange, self.services)))
         except AdapterTimeout:
-            self.tell(self.late)
+            self.log_failure(self.timeout_message)
         except Exception as error:  # noqa: BLE001 - whatever a user's code raises
-            self.tell(self.wrong(error))
+            self.log_failure(self.error_message(error))
         finally:
-            self.alarm.end()
+            self.watchdog.end()
 
     @property
-    def late(self) -> str:
+    def timeout_message(self) -> str:
         """The error for an adapter that exceeded its time limit."""
         return f"it did not return within {self.specification.timeout:g} s"
 
-    def wrong(self, error: BaseException) -> str:
+    def error_message(self, error: BaseException) -> str:
         """The error for an exception of the adapter."""
         return f"it raised {describe_adapter_error(error, self.source.origin)}"
 
@@ -180,76 +180,76 @@ class AdapterCall:
 class PlainAdapterFilter:
     """The head filter for a plain function."""
 
-    __slots__ = ("_asked",)
+    __slots__ = ("_call",)
 
-    def __init__(self, asked: AdapterCall) -> None:
-        self._asked = asked
+    def __init__(self, call: AdapterCall) -> None:
+        self._call = call
 
     def request(self, exchange: Exchange) -> Reply | None:
-        asked = self._asked
+        call = self._call
         began = perf_counter()
-        code = asked.source.look(began)
+        code = call.source.current_code(began)
         if code is None:
-            return asked.failed(asked.source.problem)
-        asked.appetite.begin(code)
-        asked.alarm.begin(asked.timeout, began)
+            return call.failed(call.source.problem)
+        call.memory.begin(code)
+        call.watchdog.begin(call.timeout, began)
         try:
-            answer = code.request(Request(exchange, asked.helper))
+            answer = code.request(Request(exchange, call.services))
         except AdapterTimeout:
-            return asked.failed(asked.late)
+            return call.failed(call.timeout_message)
         except Exception as error:  # noqa: BLE001 - whatever a user's code raises
-            return asked.failed(asked.wrong(error))
+            return call.failed(call.error_message(error))
         finally:
-            asked.alarm.end()
-            asked.appetite.end()
-            asked.seconds.inc(perf_counter() - began)
+            call.watchdog.end()
+            call.memory.end()
+            call.seconds.inc(perf_counter() - began)
         if answer is None:
-            asked.allowed.inc()
+            call.allowed.inc()
             return None
-        return asked.read(answer)
+        return call.to_reply(answer)
 
     def response(self, exchange: Exchange, response: ResponseHead) -> None:
-        self._asked.respond(exchange, response)
+        self._call.respond(exchange, response)
 
 
 class AsyncAdapterFilter:
     """The filter for an ``async`` function."""
 
-    __slots__ = ("_asked",)
+    __slots__ = ("_call",)
 
-    def __init__(self, asked: AdapterCall) -> None:
-        self._asked = asked
+    def __init__(self, call: AdapterCall) -> None:
+        self._call = call
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
-        reply = await self._ask(exchange)
+        reply = await self._decide(exchange)
         if reply is not None:
             return reply
         response = await next(exchange)
-        self._asked.respond(exchange, response.head)
+        self._call.respond(exchange, response.head)
         return response
 
-    async def _ask(self, exchange: Exchange) -> Reply | None:
-        asked = self._asked
+    async def _decide(self, exchange: Exchange) -> Reply | None:
+        call = self._call
         began = perf_counter()
-        code = asked.source.look(began)
+        code = call.source.current_code(began)
         if code is None:
-            return asked.failed(asked.source.problem)
+            return call.failed(call.source.problem)
         answer: Any = None
         try:
-            with trio.fail_after(asked.specification.timeout):
-                steps = code.request(Request(exchange, asked.helper))
+            with trio.fail_after(call.specification.timeout):
+                steps = code.request(Request(exchange, call.services))
                 answer = await WatchedCoroutine(
-                    steps, asked.alarm, asked.timeout, partial(asked.appetite.begin, code), asked.appetite.end
+                    steps, call.watchdog, call.timeout, partial(call.memory.begin, code), call.memory.end
                 )
         except (trio.TooSlowError, AdapterTimeout):
-            return asked.failed(asked.late)
+            return call.failed(call.timeout_message)
         except MeshdError as error:
-            return asked.failed(str(error))
+            return call.failed(str(error))
         except Exception as error:  # noqa: BLE001 - whatever a user's code raises
-            return asked.failed(asked.wrong(error))
+            return call.failed(call.error_message(error))
         finally:
-            asked.seconds.inc(perf_counter() - began)
-        return asked.read(answer)
+            call.seconds.inc(perf_counter() - began)
+        return call.to_reply(answer)
 
 
 class ExplainedAdapter:
@@ -282,27 +282,36 @@ def make_adapter(specification: Adapter, context: FilterContext) -> HeadFilter |
         "meshd_adapter_requests_total", "Requests by the decision of the adapter.", ("adapter", "outcome")
     )
     seconds = registry.counter("meshd_adapter_seconds_total", "Seconds that adapters needed.", ("adapter",))
-    alarm = context.kept.find("adapter watchdog", Watchdog)
+    watchdog = context.kept.find("adapter watchdog", Watchdog)
     key = (Adapter, specification)
-    helper = context.kept.find((*key, "services"), lambda: Helper(name, context), Helper.close)
+    services = context.kept.find((*key, "services"), lambda: AdapterServices(name, context), AdapterServices.close)
     source: Source = context.kept.find(
         (*key, "source"),
         lambda: Source(
-            context.adapters, specification.file, specification.name, json.loads(specification.settings), alarm
+            context.adapters, specification.file, specification.name, json.loads(specification.settings), watchdog
         ),
     )
-    appetite = context.kept.find(
-        (*key, "memory"), lambda: MemoryUsage(context.memory, partial(source.dismiss, TOO_MUCH))
+    memory = context.kept.find(
+        (*key, "memory"), lambda: MemoryUsage(context.memory, partial(source.disable, MEMORY_EXCEEDED))
     )
     timers = context.surroundings.timers
     limit = context.kept.find("adapter log", lambda: LogLimit(timers))
 
-    def tell(why: str) -> None:
+    def log_failure(why: str) -> None:
         limit.log(log, logging.ERROR, "an adapter failed", kind={"adapter": name}, extra={"error": why})
 
     allowed, answered, failures = (outcomes.labels(name, each) for each in ("allowed", "answered", "failed"))
-    asked = AdapterCall(
-        specification, source, alarm, appetite, helper, tell, allowed, answered, failures, seconds.labels(name)
+    call = AdapterCall(
+        specification,
+        source,
+        watchdog,
+        memory,
+        services,
+        log_failure,
+        allowed,
+        answered,
+        failures,
+        seconds.labels(name),
     )
-    code = source.look(perf_counter())
-    return AsyncAdapterFilter(asked) if code is not None and code.waits else PlainAdapterFilter(asked)
+    code = source.current_code(perf_counter())
+    return AsyncAdapterFilter(call) if code is not None and code.waits else PlainAdapterFilter(call)

@@ -21,8 +21,8 @@ from meshd.text import NotText, read_text
 log = logging.getLogger(__name__)
 
 SECONDS = 1.0
-LOOK_EVERY = 1 * SECONDS
-LOADING = 10 * SECONDS
+CHECK_INTERVAL = 1 * SECONDS
+LOAD_TIMEOUT = 10 * SECONDS
 """The time limit for loading a file. It is long, because libraries may need time."""
 MOST = 1024 * 1024
 """The maximum size of a file in bytes."""
@@ -44,11 +44,13 @@ class Source:
     It continues to exist when the configuration changes, and checks for changes once a second.
     """
 
-    def __init__(self, folder: str, file: str, name: str, settings: Mapping[str, str | int], alarm: Watchdog) -> None:
+    def __init__(
+        self, folder: str, file: str, name: str, settings: Mapping[str, str | int], watchdog: Watchdog
+    ) -> None:
         self._path = Path(folder) / file if folder else None
         self._name = name
         self._settings = settings
-        self._alarm = alarm
+        self._watchdog = watchdog
         # The whole mutable state: the code, its module, whether it is async, the state of the file that was loaded, the
         # problem, and the time of the next check.
         self.code: Code | None = None
@@ -56,21 +58,21 @@ class Source:
         self._waits: bool | None = None
         self.problem = "" if folder else "this proxy has no directory for adapters; start it with --adapters DIR"
         self._state: tuple[int, int] | None = None
-        self._look_at = 0.0
+        self._next_check = 0.0
 
     @property
     def origin(self) -> str:
         """The file name in tracebacks."""
         return str(self._path or "")
 
-    def look(self, now: float) -> Code | None:
+    def current_code(self, now: float) -> Code | None:
         """The code; None if there is none, and then ``problem`` has the reason. ``now``: the seconds of any clock."""
-        if now >= self._look_at and self._path is not None:
-            self._look_at = now + LOOK_EVERY
-            self._renew(self._path)
+        if now >= self._next_check and self._path is not None:
+            self._next_check = now + CHECK_INTERVAL
+            self._reload(self._path)
         return self.code
 
-    def dismiss(self, why: str) -> None:
+    def disable(self, why: str) -> None:
         """Stop using the code until its file changes."""
         log.error(
             "the proxy does not call an adapter until its file changes", extra={"file": self.origin, "error": why}
@@ -79,7 +81,7 @@ class Source:
         # The data of the code is deleted with its module.
         sys.modules.pop(self._module, None)
 
-    def _renew(self, path: Path) -> None:
+    def _reload(self, path: Path) -> None:
         try:
             found = path.stat()
             state = (found.st_mtime_ns, found.st_size)
@@ -100,8 +102,8 @@ class Source:
 
     def _fail(self, problem: str) -> None:
         if problem != self.problem:
-            kept = "; the previous code remains active" if self.code is not None else ""
-            log.error("cannot load an adapter%s", kept, extra={"error": problem})
+            suffix = "; the previous code remains active" if self.code is not None else ""
+            log.error("cannot load an adapter%s", suffix, extra={"error": problem})
         self.problem = problem
 
     def _load(self, path: Path) -> Code:
@@ -118,7 +120,7 @@ class Source:
         sys.modules[unneeded] = module
         if str(path.parent) not in sys.path:
             sys.path.append(str(path.parent))
-        self._alarm.begin(LOADING, perf_counter())
+        self._watchdog.begin(LOAD_TIMEOUT, perf_counter())
         try:
             with path.open("rb") as file:
                 source = read_text(file.read(MOST + 1)[: MOST + 1])
@@ -129,7 +131,7 @@ class Source:
         except NotText as error:
             raise ConfigError(str(error), origin=origin) from error
         except AdapterTimeout:
-            raise ConfigError(f"did not load within {LOADING:g} s", origin=origin) from None
+            raise ConfigError(f"did not load within {LOAD_TIMEOUT:g} s", origin=origin) from None
         except SyntaxError as error:
             raise ConfigError(f"{error.msg}", origin=f"{origin}:{error.lineno}") from error
         except (Exception, SystemExit) as error:
@@ -138,7 +140,7 @@ class Source:
             unneeded, self._module = self._module, module.__name__
             return code
         finally:
-            self._alarm.end()
+            self._watchdog.end()
             sys.modules.pop(unneeded, None)
 
     def _find(self, module: ModuleType, origin: str) -> Code:
@@ -147,8 +149,8 @@ class Source:
             raise ConfigError(f"has no function or class {self._name!r}", origin=origin)
         if inspect.isclass(found):
             arguments = (dict(self._settings),) if _takes(found, 1) else ()
-            made: object = found(*arguments)
-            request, response = getattr(made, "request", None), getattr(made, "response", None)
+            instance: object = found(*arguments)
+            request, response = getattr(instance, "request", None), getattr(instance, "response", None)
             if not callable(request):
                 raise ConfigError(f"the class {self._name} has no method request(self, request)", origin=origin)
             return Code(request, response, inspect.iscoroutinefunction(request))

@@ -23,19 +23,19 @@ class MemoryUsage:
 
     Args:
         used: Returns the memory of the process in bytes; 0 if it is unknown.
-        too_much: Called when the adapter exceeds the limit.
+        on_exceeded: Called when the adapter exceeds the limit.
     """
 
-    __slots__ = ("_before", "_calls", "_code", "_first", "_taken", "_too_much", "_used")
+    __slots__ = ("_before", "_calls", "_code", "_estimate", "_first", "_on_exceeded", "_used")
 
-    def __init__(self, used: Callable[[], int], too_much: Callable[[], None]) -> None:
+    def __init__(self, used: Callable[[], int], on_exceeded: Callable[[], None]) -> None:
         self._used = used
-        self._too_much = too_much
+        self._on_exceeded = on_exceeded
         # The whole mutable state: the code that is measured, the memory of the process when it was loaded, the
         # estimated memory of the adapter, the number of calls, and the memory before the measured call.
         self._code: object = None
         self._first = 0
-        self._taken = 0
+        self._estimate = 0
         self._calls = 0
         self._before = 0
 
@@ -45,16 +45,16 @@ class MemoryUsage:
         if not self._calls & (EVERY - 1) or code is not self._code:
             self._before = self._used()
             if code is not self._code:
-                self._code, self._first, self._taken = code, self._before, 0
+                self._code, self._first, self._estimate = code, self._before, 0
 
     def end(self) -> None:
         """The call has ended."""
         if not self._before:
             return
         now = self._used()
-        self._taken += max(0, now - self._before) * EVERY
+        self._estimate += max(0, now - self._before) * EVERY
         self._before = 0
         grown = now - self._first
-        if grown > MOST and self._taken > grown // 2:
+        if grown > MOST and self._estimate > grown // 2:
             self._code = None
-            self._too_much()
+            self._on_exceeded()

@@ -15,7 +15,7 @@ from time import perf_counter
 from types import FrameType
 from typing import Any
 
-AGAIN = 0.05
+REPEAT_INTERVAL = 0.05
 """Seconds until the next interruption, if the function catches the first one."""
 
 
@@ -30,16 +30,16 @@ class Watchdog:
     still has time, it is set again for that call.
     """
 
-    __slots__ = ("_due", "_rings", "works")
+    __slots__ = ("_deadline", "_expiry", "works")
 
     def __init__(self) -> None:
         # The whole mutable state: the deadline of the running function, and the time at which the timer expires;
         # infinity means never.
-        self._due = math.inf
-        self._rings = math.inf
-        self.works = self._take_signal()
+        self._deadline = math.inf
+        self._expiry = math.inf
+        self.works = self._install_handler()
 
-    def _take_signal(self) -> bool:
+    def _install_handler(self) -> bool:
         if not hasattr(signal, "setitimer") or threading.current_thread() is not threading.main_thread():
             return False
         before = signal.getsignal(signal.SIGALRM)
@@ -47,33 +47,33 @@ class Watchdog:
             getattr(before, "__self__", None), Watchdog
         ):
             return False
-        signal.signal(signal.SIGALRM, self._ring)
+        signal.signal(signal.SIGALRM, self._on_signal)
         # At the end of the interpreter, a signal without a handler would stop the process with an error.
         atexit.register(signal.setitimer, signal.ITIMER_REAL, 0)
         return True
 
-    def _ring(self, _: int, __: FrameType | None) -> None:
+    def _on_signal(self, _: int, __: FrameType | None) -> None:
         now = perf_counter()
-        self._rings = math.inf
-        if self._due <= now:
-            self._set(now + AGAIN, now)
+        self._expiry = math.inf
+        if self._deadline <= now:
+            self._set(now + REPEAT_INTERVAL, now)
             raise AdapterTimeout
-        if self._due < math.inf:
-            self._set(self._due, now)
+        if self._deadline < math.inf:
+            self._set(self._deadline, now)
 
-    def _set(self, rings: float, now: float) -> None:
-        self._rings = rings
-        signal.setitimer(signal.ITIMER_REAL, max(rings - now, 1e-4))
+    def _set(self, expiry: float, now: float) -> None:
+        self._expiry = expiry
+        signal.setitimer(signal.ITIMER_REAL, max(expiry - now, 1e-4))
 
     def begin(self, seconds: float, now: float) -> None:
         """A function starts at the time ``now`` (``perf_counter``)."""
-        due = self._due = now + seconds
-        if due < self._rings and self.works:
-            self._set(due, now)
+        deadline = self._deadline = now + seconds
+        if deadline < self._expiry and self.works:
+            self._set(deadline, now)
 
     def end(self) -> None:
         """The function has ended."""
-        self._due = math.inf
+        self._deadline = math.inf
 
 
 class WatchedCoroutine:
@@ -85,32 +85,32 @@ class WatchedCoroutine:
     def __init__(
         self,
         coroutine: Coroutine[Any, Any, Any],
-        alarm: Watchdog,
+        watchdog: Watchdog,
         seconds: float,
         begin: Callable[[], None] = lambda: None,
         end: Callable[[], None] = lambda: None,
     ) -> None:
         self._coroutine = coroutine
-        self._alarm = alarm
+        self._watchdog = watchdog
         self._seconds = seconds
         self._begin = begin
         self._end = end
 
     def __await__(self) -> Generator[Any, Any, Any]:
         steps = self._coroutine.__await__()
-        go_on: Callable[[Any], Any] = steps.send
+        resume: Callable[[Any], Any] = steps.send
         value: Any = None
         while True:
             self._begin()
-            self._alarm.begin(self._seconds, perf_counter())
+            self._watchdog.begin(self._seconds, perf_counter())
             try:
-                waits_for = go_on(value)
+                waits_for = resume(value)
             except StopIteration as end:
                 return end.value
             finally:
-                self._alarm.end()
+                self._watchdog.end()
                 self._end()
             try:
-                value, go_on = (yield waits_for), steps.send
+                value, resume = (yield waits_for), steps.send
             except BaseException as error:  # noqa: BLE001 - it is the coroutine's
-                value, go_on = error, steps.throw
+                value, resume = error, steps.throw

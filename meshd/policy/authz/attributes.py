@@ -50,15 +50,15 @@ def account_of_principal(principal: bytes) -> bytes | None:
 def compile_accounts(matches: tuple[StringMatch, ...], accounts: frozenset[bytes]) -> Predicate:
     """A predicate that tells whether a principal belongs to one of the accounts."""
     # The whole mutable state: the patterns, which are compiled for the first use.
-    made: list[Callable[[bytes], object]] = []
+    patterns: list[Callable[[bytes], object]] = []
 
     def holds(principal: bytes) -> object:
         found = account_of_principal(principal)
         if found is not None:
             return found in accounts
-        if not made:
-            made.append(compile_any(matches))
-        return made[0](principal)
+        if not patterns:
+            patterns.append(compile_any(matches))
+        return patterns[0](principal)
 
     return holds
 

@@ -19,14 +19,14 @@ from meshd.protocol.snapshot.filters import WatchedPolicy
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.telemetry.metrics.prometheus import Counter, Family, Registry
 
-OF_REQUESTS: Final = "envoy.filters.http.rbac"
-OF_CONNECTIONS: Final = "envoy.filters.network.rbac"
+HTTP_FILTER: Final = "envoy.filters.http.rbac"
+NETWORK_FILTER: Final = "envoy.filters.network.rbac"
 COMMON: Final = "envoy.common"
 HINT: Final = "access_log_hint"
 """The name of the mark for requests that match an AUDIT rule."""
 
 
-class _Trial:
+class _DryRunRules:
     """The policies in dry run with one action."""
 
     def __init__(self, action: str, rules: tuple[Rule, ...], counters: tuple[Counter, Counter]) -> None:
@@ -37,11 +37,11 @@ class _Trial:
         prefix = f"istio_dry_run_{action.lower()}_shadow_"
         self._result, self._policy = f"{prefix}engine_result", f"{prefix}effective_policy_id"
 
-    def judge(self, subject: Subject, *, again: bool) -> dict[str, str | bool]:
+    def evaluate(self, subject: Subject, *, already_counted: bool) -> dict[str, str | bool]:
         """The decision that these policies would make."""
         rule = self._find(subject)
         denied = (rule is not None) == (self.action == "DENY")
-        (self._denied if denied else self._allowed).value += not again
+        (self._denied if denied else self._allowed).value += not already_counted
         found: dict[str, str | bool] = {self._result: "denied" if denied else "allowed"}
         if rule is not None:
             found[self._policy] = rule.name
@@ -56,19 +56,19 @@ class DryRunAuthorization:
     """
 
     def __init__(
-        self, watched: Iterable[WatchedPolicy], counted: Family[Counter], registry: Registry, *, http: bool
+        self, watched: Iterable[WatchedPolicy], decisions: Family[Counter], registry: Registry, *, http: bool
     ) -> None:
-        """``counted``: the counter for decisions of normal policies."""
-        self._name = OF_REQUESTS if http else OF_CONNECTIONS
+        """``decisions``: the counter for decisions of normal policies."""
+        self._name = HTTP_FILTER if http else NETWORK_FILTER
         rules: dict[str, tuple[Rule, ...]] = {}
         for each in watched:
             more = compile_rules((each.policy,), http=http, denies=each.action != "ALLOW")
             rules[each.action] = rules.get(each.action, ()) + more
-        self._trials = {
-            action: _Trial(
+        self._dry_runs = {
+            action: _DryRunRules(
                 action,
                 rules[action],
-                (counted.labels("", action.lower(), "allowed"), counted.labels("", action.lower(), "denied")),
+                (decisions.labels("", action.lower(), "allowed"), decisions.labels("", action.lower(), "denied")),
             )
             for action in ("DENY", "ALLOW")
             if action in rules
@@ -77,47 +77,51 @@ class DryRunAuthorization:
         self._audit: Callable[[Subject], Rule | None] | None = None
         if "AUDIT" in rules:
             self._audit = find_first([rule.entry for rule in self._audited])
-            logged = registry.counter(f"{counted.name}_logged", "Requests and connections that match an AUDIT policy.")
+            logged = registry.counter(
+                f"{decisions.name}_logged", "Requests and connections that match an AUDIT policy."
+            )
             not_logged = registry.counter(
-                f"{counted.name}_not_logged", "Requests and connections that match no AUDIT policy."
+                f"{decisions.name}_not_logged", "Requests and connections that match no AUDIT policy."
             )
             self._logged, self._not_logged = logged.labels(), not_logged.labels()
 
-    def judge(self, subject: Subject, *, denied: bool, again: bool = False) -> Mapping[str, Mapping[str, str | bool]]:
+    def evaluate(
+        self, subject: Subject, *, denied: bool, already_counted: bool = False
+    ) -> Mapping[str, Mapping[str, str | bool]]:
         """Evaluate the policies for a request or connection.
 
         Args:
             subject: The request or connection.
             denied: Whether a DENY rule has denied it. ALLOW policies are then not evaluated (Envoy).
-            again: Whether it was already counted.
+            already_counted: Whether it was already counted.
 
         Returns:
             The entries for the access log, with Envoy's names.
         """
-        tried: dict[str, str | bool] = {}
-        notes: dict[str, Mapping[str, str | bool]] = {self._name: tried}
+        results: dict[str, str | bool] = {}
+        metadata: dict[str, Mapping[str, str | bool]] = {self._name: results}
         if self._audit is not None:
             hit = self._audit(subject) is not None
-            (self._logged if hit else self._not_logged).value += not again
-            notes[COMMON] = {HINT: hit}
-        for action, trial in self._trials.items():
+            (self._logged if hit else self._not_logged).value += not already_counted
+            metadata[COMMON] = {HINT: hit}
+        for action, dry_run in self._dry_runs.items():
             if not (denied and action == "ALLOW"):
-                tried.update(trial.judge(subject, again=again))
-        return notes
+                results.update(dry_run.evaluate(subject, already_counted=already_counted))
+        return metadata
 
     def explain(self, subject: Subject, record: Recorder) -> None:
         """Report every rule and its effect to a recorder."""
 
-        def tell(rules: Iterable[Rule], what: str) -> None:
+        def record_rules(rules: Iterable[Rule], what: str) -> None:
             for rule in rules:
                 failed = rule.why_not(subject)
-                said = f"{what}: {failed or f'it matches {rule.why()}'}"
-                record(Step("authorization", rule.index, matched=False, because=said, resource=rule.policy))
+                because = f"{what}: {failed or f'it matches {rule.why()}'}"
+                record(Step("authorization", rule.index, matched=False, because=because, resource=rule.policy))
 
-        tell(self._audited, "AUDIT (denies nothing)")
-        for trial in self._trials.values():
-            tell(trial.rules, f"{trial.action} in dry run")
-            matches = any(not rule.why_not(subject) for rule in trial.rules)
-            verdict = "deny this request" if matches == (trial.action == "DENY") else "allow this request"
-            said = f"without dry run, the {trial.action} policies would {verdict}"
-            record(Step("authorization", -1, matched=False, because=said))
+        record_rules(self._audited, "AUDIT (denies nothing)")
+        for dry_run in self._dry_runs.values():
+            record_rules(dry_run.rules, f"{dry_run.action} in dry run")
+            matches = any(not rule.why_not(subject) for rule in dry_run.rules)
+            verdict = "deny this request" if matches == (dry_run.action == "DENY") else "allow this request"
+            because = f"without dry run, the {dry_run.action} policies would {verdict}"
+            record(Step("authorization", -1, matched=False, because=because))

@@ -44,14 +44,14 @@ class _Rules:
     __slots__ = (
         "_allow",
         "_allowed",
-        "_allowing",
         "_denied",
         "_deny",
-        "_denying",
-        "_idle",
-        "_mistaken",
+        "_find_allow",
+        "_find_deny",
+        "_invalid",
         "_reasons",
         "_restricted",
+        "_unusable",
         "shadow",
     )
 
@@ -59,26 +59,26 @@ class _Rules:
         allow = specification.allow or ()
         self._deny = compile_rules(specification.deny, http=http, denies=True)
         self._allow = compile_rules(allow, http=http, denies=False)
-        self._denying = find_first([rule.entry for rule in self._deny]) if self._deny else None
-        self._allowing = find_first([rule.entry for rule in self._allow])
+        self._find_deny = find_first([rule.entry for rule in self._deny]) if self._deny else None
+        self._find_allow = find_first([rule.entry for rule in self._allow])
         self._restricted = specification.allow is not None
-        able = {rule.policy for rule in self._allow}
-        self._idle = tuple(policy.name for policy in allow if policy.name not in able)
-        self._mistaken = tuple(policy.name for policy in (*specification.deny, *allow) if policy.stands_in)
+        usable = {rule.policy for rule in self._allow}
+        self._unusable = tuple(policy.name for policy in allow if policy.name not in usable)
+        self._invalid = tuple(policy.name for policy in (*specification.deny, *allow) if policy.stands_in)
         self._reasons = {policy.name: policy.reason for policy in specification.deny if policy.reason}
         registry = registry or Registry()
-        counted = registry.counter(
+        decisions = registry.counter(
             f"envoy_{'http' if http else 'tcp'}_rbac",
             "Decisions of AuthorizationPolicies, including those in dry run.",
             LABELS,
         )
-        self._allowed, self._denied = counted.labels("allowed", "", ""), counted.labels("denied", "", "")
+        self._allowed, self._denied = decisions.labels("allowed", "", ""), decisions.labels("denied", "", "")
         self.shadow: DryRunAuthorization | None = None
         if specification.watched:
             # Only few proxies have such policies.
             from meshd.policy.authz.dry_run import DryRunAuthorization
 
-            self.shadow = DryRunAuthorization(specification.watched, counted, registry, http=http)
+            self.shadow = DryRunAuthorization(specification.watched, decisions, registry, http=http)
 
     def decide(self, subject: Subject) -> Rule | str | None:
         """Decide about a request or a connection.
@@ -87,54 +87,54 @@ class _Rules:
             A text if it is allowed: the name of the ALLOW rule that matched, or "" if there are no ALLOW policies.
             A rule if it is denied: the DENY rule that matched. None if no ALLOW rule matched.
         """
-        if self._denying is not None:
-            rule = self._denying(subject)
+        if self._find_deny is not None:
+            rule = self._find_deny(subject)
             if rule is not None:
                 self._denied.value += 1
                 return rule
-        allowing = ""
+        rule_name = ""
         if self._restricted:
-            found = self._allowing(subject)
+            found = self._find_allow(subject)
             if found is None:
                 self._denied.value += 1
                 return None
-            allowing = found.name
+            rule_name = found.name
         self._allowed.value += 1
-        return allowing
+        return rule_name
 
     def reason(self, rule: Rule | None, subject: Subject) -> str:
         """One sentence with the policy, the rule and the field."""
         if rule is not None and rule.policy in self._reasons:
             return self._reasons[rule.policy]
-        said = self._said(rule, subject)
-        mistaken = [name for name in self._mistaken[:_NAMES] if name in said]
+        because = self._describe(rule, subject)
+        invalid = [name for name in self._invalid[:_NAMES] if name in because]
         return (
-            f"{said}; because of errors in {' and '.join(mistaken)}, more requests are denied than configured"
-            if mistaken
-            else said
+            f"{because}; because of errors in {' and '.join(invalid)}, more requests are denied than configured"
+            if invalid
+            else because
         )
 
-    def _said(self, rule: Rule | None, subject: Subject) -> str:
+    def _describe(self, rule: Rule | None, subject: Subject) -> str:
         if rule is not None:
-            meant = b", ".join(method_override_values(subject.request)).decode("ascii", "replace")
-            also = f" (a header overrides the method with {meant})" if meant else ""
+            overrides = b", ".join(method_override_values(subject.request)).decode("ascii", "replace")
+            also = f" (a header overrides the method with {overrides})" if overrides else ""
             return f"denied by {rule.policy} rule {rule.index}: it matches {rule.why()}{also}"
-        idle = self._without_rules()
+        unusable = self._without_rules()
         if not self._allow:
-            return f"{idle or 'no ALLOW policy has a rule that can match'}, so all requests are denied"
+            return f"{unusable or 'no ALLOW policy has a rule that can match'}, so all requests are denied"
         failures = [f"{rule.policy} rule {rule.index}: {rule.why_not(subject)}" for rule in self._allow[:_REASONS]]
         more = len(self._allow) - _REASONS
         if more > 0:
             failures.append(f"and {more} more")
-        return f"no ALLOW rule matches: {'; '.join([*failures, idle] if idle else failures)}"
+        return f"no ALLOW rule matches: {'; '.join([*failures, unusable] if unusable else failures)}"
 
     def _without_rules(self) -> str:
         """The ALLOW policies that can never match; "" if there are none."""
-        if not self._idle:
+        if not self._unusable:
             return ""
-        more = len(self._idle) - _NAMES
-        named = f"{', '.join(self._idle[:_NAMES])}{f' and {more} more' if more > 0 else ''}"
-        return f"{named} {'has' if len(self._idle) == 1 else 'have'} no rule that can match"
+        more = len(self._unusable) - _NAMES
+        named = f"{', '.join(self._unusable[:_NAMES])}{f' and {more} more' if more > 0 else ''}"
+        return f"{named} {'has' if len(self._unusable) == 1 else 'have'} no rule that can match"
 
     def explain(self, subject: Subject, record: Recorder) -> None:
         """Report every evaluated rule to a recorder, first those of policies that deny nothing."""
@@ -143,12 +143,12 @@ class _Rules:
         for index, rule in enumerate((*self._deny, *self._allow)):
             denies = index < len(self._deny)
             failed = rule.why_not(subject)
-            said = failed or self._reasons.get(rule.policy) or f"{'DENY' if denies else 'ALLOW'}: {rule.why()}"
-            record(Step("authorization", rule.index, not failed, said, rule.policy))
+            because = failed or self._reasons.get(rule.policy) or f"{'DENY' if denies else 'ALLOW'}: {rule.why()}"
+            record(Step("authorization", rule.index, not failed, because, rule.policy))
             if not failed:
                 return
         if self._restricted:
-            for name in self._idle:
+            for name in self._unusable:
                 record(
                     Step(
                         "authorization",
@@ -189,13 +189,13 @@ class RequestAuthorization:
 
     def request(self, exchange: Exchange) -> Reply | None:
         rules = self._rules
-        decided = rules.decide(exchange)
+        decision = rules.decide(exchange)
         if rules.shadow is not None:
-            exchange.note(rules.shadow.judge(exchange, denied=isinstance(decided, Rule)))
-        if type(decided) is str:
-            exchange.allowed_by = decided
+            exchange.note(rules.shadow.evaluate(exchange, denied=isinstance(decision, Rule)))
+        if type(decision) is str:
+            exchange.allowed_by = decision
             return None
-        rule = decided if isinstance(decided, Rule) else None
+        rule = decision if isinstance(decision, Rule) else None
         return Reply(403, body=DENIED_BODY, detail=_detail(rule), reason=rules.reason(rule, exchange))
 
     def response(self, exchange: Exchange, response: ResponseHead) -> None:
@@ -231,18 +231,20 @@ class ConnectionAuthorization:
 
     def accept(self, connection: ConnectionInfo) -> Denial | None:
         subject = ConnectionSubject(connection)
-        decided = self._rules.decide(subject)
+        decision = self._rules.decide(subject)
         if self._rules.shadow is not None:
-            self._rules.shadow.judge(subject, denied=isinstance(decided, Rule))
-        if type(decided) is str:
+            self._rules.shadow.evaluate(subject, denied=isinstance(decision, Rule))
+        if type(decision) is str:
             return None
-        rule = decided if isinstance(decided, Rule) else None
+        rule = decision if isinstance(decision, Rule) else None
         return Denial(_detail(rule), self._rules.reason(rule, subject))
 
     def note(self, exchange: Exchange) -> None:
         """Add the results of policies in dry run to the log entry of the connection."""
         if self._rules.shadow is not None:
-            exchange.note(self._rules.shadow.judge(ConnectionSubject(exchange.connection), denied=False, again=True))
+            exchange.note(
+                self._rules.shadow.evaluate(ConnectionSubject(exchange.connection), denied=False, already_counted=True)
+            )
 
     def explain(self, connection: ConnectionInfo, record: Recorder) -> Denial | None:
         """Decide, and report to a recorder why each rule matched or not."""

@@ -36,23 +36,23 @@ def find_first(entries: Sequence[Entry[T]]) -> Callable[[Any], T | None]:
     """A function that returns the item of the first entry that matches a subject; None if none does."""
     if len(entries) <= FEW:
         return _one_by_one(entries)
-    tables, rest = _sorted_in(entries)
+    tables, rest = _build_tables(entries)
     if not tables:
         return _one_by_one(entries)
-    every = [(place, item, test) for place, (item, test, _) in enumerate(entries)]
+    every = [(position, item, test) for position, (item, test, _) in enumerate(entries)]
 
     def search(subject: Any) -> T | None:
         best, found = len(entries), None
         for key, table in tables:
             value = key(subject)
-            for place, item, test in table.get(value, ()) if value is not None else every:
-                if place >= best:
+            for position, item, test in table.get(value, ()) if value is not None else every:
+                if position >= best:
                     break
                 if test(subject):
-                    best, found = place, item
+                    best, found = position, item
                     break
-        for place, item, test in rest:
-            if place >= best:
+        for position, item, test in rest:
+            if position >= best:
                 break
             if test(subject):
                 return item
@@ -73,25 +73,25 @@ def _one_by_one(entries: Iterable[Entry[T]]) -> Callable[[Any], T | None]:
     return scan
 
 
-Placed = tuple[int, T, Callable[[Any], object]]
+Positioned = tuple[int, T, Callable[[Any], object]]
 """An entry without its keys, with its index."""
-Table = Mapping[Hashable, list[Placed[T]]]
+Table = Mapping[Hashable, list[Positioned[T]]]
 
 
-def _sorted_in(entries: Sequence[Entry[T]]) -> tuple[tuple[tuple[Key, Table[T]], ...], list[Placed[T]]]:
+def _build_tables(entries: Sequence[Entry[T]]) -> tuple[tuple[tuple[Key, Table[T]], ...], list[Positioned[T]]]:
     """The entries by the key that has most different values, and the entries without keys."""
     values: dict[Key, set[Hashable]] = {}
     for _, _, keys in entries:
         for key, wanted in keys.items():
             values.setdefault(key, set()).update(wanted)
-    tables: dict[Key, dict[Hashable, list[Placed[T]]]] = {}
-    rest: list[Placed[T]] = []
-    for place, (item, test, keys) in enumerate(entries):
+    tables: dict[Key, dict[Hashable, list[Positioned[T]]]] = {}
+    rest: list[Positioned[T]] = []
+    for position, (item, test, keys) in enumerate(entries):
         if not keys:
-            rest.append((place, item, test))
+            rest.append((position, item, test))
             continue
         best = max(keys, key=lambda each: len(values[each]))
         table = tables.setdefault(best, {})
         for value in keys[best]:
-            table.setdefault(value, []).append((place, item, test))
+            table.setdefault(value, []).append((position, item, test))
     return tuple(tables.items()), rest

@@ -221,21 +221,21 @@ def _methods(values: tuple[StringMatch, ...], not_values: tuple[StringMatch, ...
 
     if values:
         keys = {} if denies else _exactly(attributes.method, values)
-        yield Field("method", _list(values, describe), on(values, refuses=denies), _said_methods, keys)
+        yield Field("method", _list(values, describe), on(values, refuses=denies), _all_methods, keys)
     if not_values:
         test = _not(on(not_values, refuses=not denies))
-        yield Field("method", f"not {_list(not_values, describe)}", test, _said_methods)
+        yield Field("method", f"not {_list(not_values, describe)}", test, _all_methods)
 
 
 OVERRIDES: Final = tuple(
-    twin
+    equivalent
     for name in (b"x-http-method-override", b"x-http-method", b"x-method-override")
-    for twin in (name, name.replace(b"-", b"_"))
+    for equivalent in (name, name.replace(b"-", b"_"))
 )
 """Headers with which many frameworks override the method of a request."""
 
 
-def _said_methods(subject: Subject) -> bytes:
+def _all_methods(subject: Subject) -> bytes:
     return b", ".join((subject.request.method, *method_override_values(subject.request)))
 
 
@@ -291,13 +291,13 @@ def _headers(
         if not refuses:
             holds = compile_values(one)
             return lambda subject: (found := subject.request.headers.get_all(encoded)) and holds(found)
-        member, twins = _with_members(one), equivalent_header_names(encoded)
+        member, equivalents = _with_members(one), equivalent_header_names(encoded)
 
         def refused(subject: Subject) -> object:
             headers = subject.request.headers
             found = headers.get_all(encoded)
-            if twins and headers.mentions(b"_"):
-                found += [value for twin in twins for value in headers.get_all(twin)]
+            if equivalents and headers.mentions(b"_"):
+                found += [value for equivalent in equivalents for value in headers.get_all(equivalent)]
             return found and member(found)
 
         return refused

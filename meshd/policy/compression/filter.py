@@ -60,8 +60,8 @@ Compress = Callable[[bytes | memoryview, bool], bytes]
 def start_gzip() -> Compress:
     """Begin a body with gzip."""
     # 16 selects the format of gzip; the window has 8 KB.
-    made = zlib.compressobj(level=5, wbits=16 + 13, memLevel=6)
-    return lambda data, end: made.compress(data) + made.flush(zlib.Z_FINISH if end else zlib.Z_SYNC_FLUSH)
+    compressor = zlib.compressobj(level=5, wbits=16 + 13, memLevel=6)
+    return lambda data, end: compressor.compress(data) + compressor.flush(zlib.Z_FINISH if end else zlib.Z_SYNC_FLUSH)
 
 
 def find_zstd(load: Callable[[str], Any] = import_module) -> Callable[[], Compress] | None:
@@ -80,8 +80,10 @@ def find_zstd(load: Callable[[str], Any] = import_module) -> Callable[[], Compre
         options = {names.compression_level: 3, **{getattr(names, name): value for name, value in settings.items()}}
 
         def start() -> Compress:
-            made = library.ZstdCompressor(options=options)
-            return lambda data, end: made.compress(data, made.FLUSH_FRAME if end else made.FLUSH_BLOCK)
+            compressor = library.ZstdCompressor(options=options)
+            return lambda data, end: compressor.compress(
+                data, compressor.FLUSH_FRAME if end else compressor.FLUSH_BLOCK
+            )
 
         return start
     try:
@@ -91,9 +93,9 @@ def find_zstd(load: Callable[[str], Any] = import_module) -> Callable[[], Compre
     parameters = package.ZstdCompressionParameters.from_level(3, **settings)
 
     def start_with_package() -> Compress:
-        made = package.ZstdCompressor(compression_params=parameters).compressobj()
+        compressor = package.ZstdCompressor(compression_params=parameters).compressobj()
         finish, flush = package.COMPRESSOBJ_FLUSH_FINISH, package.COMPRESSOBJ_FLUSH_BLOCK
-        return lambda data, end: made.compress(data) + made.flush(finish if end else flush)
+        return lambda data, end: compressor.compress(data) + compressor.flush(finish if end else flush)
 
     return start_with_package
 

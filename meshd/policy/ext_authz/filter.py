@@ -70,17 +70,17 @@ class ExternalAuthorizer:
         ConfigError: a rule, or a header for the authorizer, is invalid.
     """
 
-    __slots__ = ("_asking", "_counted", "_form", "_specification")
+    __slots__ = ("_counters", "_protocol", "_rules", "_specification")
 
     def __init__(self, specification: ExternalAuthorization, context: FilterContext) -> None:
         self._specification = specification
-        self._asking = CustomRules(specification, http=True)
-        self._form = authorizer_protocol_for(specification, context)
-        self._counted = Counts(context.registry)
+        self._rules = CustomRules(specification, http=True)
+        self._protocol = authorizer_protocol_for(specification, context)
+        self._counters = Counters(context.registry)
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
         specification = self._specification
-        rule = self._asking.match(exchange)
+        rule = self._rules.match(exchange)
         if rule is None or (exchange.route is None and not specification.unrouted):
             return await next(exchange)
         if specification.trouble:
@@ -96,49 +96,55 @@ class ExternalAuthorizer:
                 )
             if held:
                 body, partial = held[: specification.most_body], len(held) > specification.most_body
-        answer = await exchange.ask(self._form.question(exchange, body, partial=partial))
-        found = self._settle(exchange, answer, self._asking.because(rule))
+        answer = await exchange.ask(self._protocol.question(exchange, body, partial=partial))
+        found = self._apply(exchange, answer, self._rules.because(rule))
         if isinstance(found, Reply):
             return found
         response = await next(exchange)
         edit_headers(response.head.headers, found.response)
         return response
 
-    def _settle(self, exchange: Exchange, answer: Answer, asked: str) -> Reply | Verdict:
+    def _apply(self, exchange: Exchange, answer: Answer, authorizer: str) -> Reply | Verdict:
         """Apply a response: return the reply for a denied request, or the verdict after changing the allowed request."""
         specification = self._specification
         try:
-            verdict = self._form.verdict(exchange, answer)
+            verdict = self._protocol.verdict(exchange, answer)
             if verdict.metadata:
                 exchange.note({ENVOY_NAME: verdict.metadata})
             if verdict.reply is None and not verdict.failure:
                 edit_request(exchange.request, verdict)
         except ValueError as error:
-            self._counted.count("invalid", exchange)
+            self._counters.count("invalid", exchange)
             return _refusal(
-                Reply(500), "ext_authz_invalid", f"{asked} sent an invalid response: {error}: correct the authorizer"
+                Reply(500),
+                "ext_authz_invalid",
+                f"{authorizer} sent an invalid response: {error}: correct the authorizer",
             )
         if verdict.failure:
-            self._counted.count("error", exchange)
+            self._counters.count("error", exchange)
             if specification.fail_open:
-                self._counted.count("failure_mode_allowed", exchange)
+                self._counters.count("failure_mode_allowed", exchange)
                 return Verdict()
             reply = verdict.reply or Reply(0)
             reply.status = reply.status or specification.error_status
             return _refusal(
-                reply, "ext_authz_error", f"{asked} failed: {verdict.failure}: start the authorizer, or set failOpen"
+                reply,
+                "ext_authz_error",
+                f"{authorizer} failed: {verdict.failure}: start the authorizer, or set failOpen",
             )
         if verdict.reply is not None:
-            self._counted.count("denied", exchange)
-            return _refusal(verdict.reply, "ext_authz_denied", f"{asked} denied the request ({verdict.reply.status})")
-        self._counted.count("ok", exchange)
+            self._counters.count("denied", exchange)
+            return _refusal(
+                verdict.reply, "ext_authz_denied", f"{authorizer} denied the request ({verdict.reply.status})"
+            )
+        self._counters.count("ok", exchange)
         if specification.reroute and verdict.changes_request:
             exchange.reroute = True
         return verdict
 
     def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
         """Report to a recorder which rule would call which authorizer, without a call."""
-        return self._asking.explain(exchange, record)
+        return self._rules.explain(exchange, record)
 
 
 class CustomRules:
@@ -175,15 +181,17 @@ class CustomRules:
                 continue
             if specification.trouble:
                 return deny_without_provider(specification, rule)
-            record(Step("provider", -1, matched=True, because=_told(specification), name=specification.provider))
+            record(
+                Step("provider", -1, matched=True, because=_describe_call(specification), name=specification.provider)
+            )
             return None
         return None
 
 
-def _told(specification: ExternalAuthorization) -> str:
-    form = "gRPC" if specification.grpc else "HTTP"
+def _describe_call(specification: ExternalAuthorization) -> str:
+    protocol = "gRPC" if specification.grpc else "HTTP"
     otherwise = "the request is allowed" if specification.fail_open else str(specification.error_status)
-    return f"called over {form} at {specification.cluster}; without a response after {specification.timeout:g} s: {otherwise}"
+    return f"called over {protocol} at {specification.cluster}; without a response after {specification.timeout:g} s: {otherwise}"
 
 
 def _refusal(reply: Reply, detail: str, reason: str) -> Reply:
@@ -202,7 +210,7 @@ def deny_without_provider(specification: ExternalAuthorization, rule: Rule) -> R
     )
 
 
-class Counts:
+class Counters:
     """Envoy's counters, by the cluster of the request."""
 
     def __init__(self, registry: Registry) -> None:
@@ -235,15 +243,15 @@ class ConnectionAuthorizer:
         ConfigError: a rule is invalid.
     """
 
-    __slots__ = ("_asking", "_clock", "_specification")
+    __slots__ = ("_clock", "_rules", "_specification")
 
     def __init__(self, specification: ExternalAuthorization, context: FilterContext) -> None:
-        self._asking = CustomRules(specification, http=False)
+        self._rules = CustomRules(specification, http=False)
         self._specification = specification
         self._clock = context.wall_clock
 
     async def __call__(self, connection: ConnectionInfo, ask: Ask) -> Denial | None:
-        rule = self._asking.match(ConnectionSubject(connection))
+        rule = self._rules.match(ConnectionSubject(connection))
         if rule is None:
             return None
         specification = self._specification
@@ -253,17 +261,19 @@ class ConnectionAuthorizer:
         # Most proxies with such rules have no connection that matches them.
         from meshd.policy.ext_authz.grpc import GrpcAuthorizer
 
-        form = GrpcAuthorizer(specification, self._clock)
-        asked = self._asking.because(rule)
+        protocol = GrpcAuthorizer(specification, self._clock)
+        authorizer = self._rules.because(rule)
         try:
-            verdict = form.verdict(None, await ask(form.connection_question(connection)))
+            verdict = protocol.verdict(None, await ask(protocol.connection_question(connection)))
         except ValueError as error:
-            return Denial("ext_authz_invalid", f"{asked} sent an invalid response: {error}: correct the authorizer")
+            return Denial(
+                "ext_authz_invalid", f"{authorizer} sent an invalid response: {error}: correct the authorizer"
+            )
         if verdict.failure:
-            why = f"{asked} failed: {verdict.failure}: start the authorizer, or set failOpen"
+            why = f"{authorizer} failed: {verdict.failure}: start the authorizer, or set failOpen"
             return None if specification.fail_open else Denial("ext_authz_error", why)
-        return None if verdict.reply is None else Denial("ext_authz_denied", f"{asked} denied the connection")
+        return None if verdict.reply is None else Denial("ext_authz_denied", f"{authorizer} denied the connection")
 
     def explain(self, connection: ConnectionInfo, record: Recorder) -> Denial | None:
-        reply = self._asking.explain(ConnectionSubject(connection), record)
+        reply = self._rules.explain(ConnectionSubject(connection), record)
         return None if reply is None else Denial(reply.detail, reply.reason)

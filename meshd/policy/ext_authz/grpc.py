@@ -83,7 +83,7 @@ MESSAGES: Final = declare(
 
 # The client for external authorizers with Envoy's gRPC interface.
 
-_HOWS: Final[Mapping[int, HeaderAppendMode]] = {
+_APPEND_MODES: Final[Mapping[int, HeaderAppendMode]] = {
     1: HeaderAppendMode.ADD_IF_ABSENT,
     2: HeaderAppendMode.SET,
     3: HeaderAppendMode.SET_IF_PRESENT,
@@ -129,17 +129,17 @@ class GrpcAuthorizer:
         return self._call(attributes)
 
     def _attributes(self, connection: ConnectionInfo) -> Any:
-        made = MESSAGES.AttributeContext()
+        attributes = MESSAGES.AttributeContext()
         now = self._clock()
-        made.request.time.seconds = int(now)
-        made.request.time.nanos = int(now % 1 * 1_000_000_000)
-        _place(made.source, connection.peer)
-        _place(made.destination, connection.local)
+        attributes.request.time.seconds = int(now)
+        attributes.request.time.nanos = int(now % 1 * 1_000_000_000)
+        _set_address(attributes.source, connection.peer)
+        _set_address(attributes.destination, connection.local)
         if connection.principal:
-            made.source.principal = f"spiffe://{connection.principal}"
+            attributes.source.principal = f"spiffe://{connection.principal}"
         if connection.mtls:
-            made.destination.principal = self._specification.identity
-        return made
+            attributes.destination.principal = self._specification.identity
+        return attributes
 
     def _call(self, attributes: Any) -> Question:
         specification = self._specification
@@ -150,25 +150,25 @@ class GrpcAuthorizer:
         if answer.head is None:
             return Verdict(failure=answer.failure)
         try:
-            said = decode(MESSAGES.CheckResponse, response_message(answer))
+            message = decode(MESSAGES.CheckResponse, response_message(answer))
         except CallFailed as error:
             return Verdict(failure=str(error))
-        verdict = _understood(said)
+        verdict = _read_verdict(message)
         # Most responses have no metadata, and the library needs much time to convert them.
-        told = plain(said.dynamic_metadata) if said.HasField("dynamic_metadata") else {}
-        return attrs.evolve(verdict, metadata=told) if told else verdict
+        metadata = plain(message.dynamic_metadata) if message.HasField("dynamic_metadata") else {}
+        return attrs.evolve(verdict, metadata=metadata) if metadata else verdict
 
 
-def _understood(said: Any) -> Verdict:
-    if said.status.code == Code.OK:
-        return _yes(said)
-    if said.HasField("error_response"):
-        return Verdict(_reply(said.error_response, 0), failure=f"it reported an error: {_why(said)}")
-    return Verdict(_reply(said.denied_response, 403))
+def _read_verdict(message: Any) -> Verdict:
+    if message.status.code == Code.OK:
+        return _read_permission(message)
+    if message.HasField("error_response"):
+        return Verdict(_reply(message.error_response, 0), failure=f"it reported an error: {_error_text(message)}")
+    return Verdict(_reply(message.denied_response, 403))
 
 
-def _yes(said: Any) -> Verdict:
-    ok = said.ok_response
+def _read_permission(message: Any) -> Verdict:
+    ok = message.ok_response
     response = tuple(_edits(ok.response_headers_to_add, HeaderAppendMode.ADD, HeaderAppendMode.ADD))
     # Check the changes of the response now, while the proxy can still refuse the request.
     edit_headers(Headers(), response)
@@ -181,42 +181,42 @@ def _yes(said: Any) -> Verdict:
     )
 
 
-def _reply(said: Any, status: int) -> Reply:
+def _reply(message: Any, status: int) -> Reply:
     """The reply for the client; ``status`` applies if the authorizer names none."""
     headers = Headers()
     edit_headers(
         headers,
         (
             AuthorizerHeaderEdit(each.name, each.value, HeaderAppendMode.ADD)
-            for each in _edits(said.headers, HeaderAppendMode.ADD, HeaderAppendMode.ADD)
+            for each in _edits(message.headers, HeaderAppendMode.ADD, HeaderAppendMode.ADD)
         ),
     )
-    code = said.status.code
-    return Reply(code if 200 <= code <= 599 else status, said.body.encode(), tuple(headers.items()))
+    code = message.status.code
+    return Reply(code if 200 <= code <= 599 else status, message.body.encode(), tuple(headers.items()))
 
 
 def _edits(
-    options: Iterable[Any], silent: HeaderAppendMode, appended: HeaderAppendMode
+    options: Iterable[Any], default: HeaderAppendMode, appended: HeaderAppendMode
 ) -> Iterable[AuthorizerHeaderEdit]:
     """Convert ``HeaderValueOption`` messages to changes.
 
     Args:
         options: The list.
-        silent: The treatment if an option does not define it.
+        default: The treatment if an option does not define it.
         appended: The meaning of the older field ``append``.
     """
     for option in options:
-        how = _HOWS.get(option.append_action, silent)
+        mode = _APPEND_MODES.get(option.append_action, default)
         if option.HasField("append"):
-            how = appended if option.append.value else HeaderAppendMode.SET
-        yield AuthorizerHeaderEdit(option.header.key.lower().encode(), option.header.value.encode(), how)
+            mode = appended if option.append.value else HeaderAppendMode.SET
+        yield AuthorizerHeaderEdit(option.header.key.lower().encode(), option.header.value.encode(), mode)
 
 
-def _why(said: Any) -> str:
-    return said.status.message or f"status {said.status.code}"
+def _error_text(message: Any) -> str:
+    return message.status.message or f"status {message.status.code}"
 
 
-def _place(peer: Any, address: Address) -> None:
+def _set_address(peer: Any, address: Address) -> None:
     peer.address.socket_address.address = address.host
     peer.address.socket_address.port_value = address.port
 

@@ -21,8 +21,8 @@ from meshd.protocol.snapshot.matching import compile_any
 
 PARTIAL: Final = b"x-envoy-auth-partial-body"
 REMOVED: Final = b"x-envoy-auth-headers-to-remove"
-_ALWAYS_TOLD: Final = frozenset((b"authorization",))
-_ALWAYS_SHOWN: Final = frozenset((b"www-authenticate", b"location"))
+_ALWAYS_SENT: Final = frozenset((b"authorization",))
+_ALWAYS_RETURNED: Final = frozenset((b"www-authenticate", b"location"))
 """The client always gets these headers, because a 401 or a redirect is useless without them."""
 
 
@@ -33,11 +33,11 @@ class HttpAuthorizer:
         ConfigError: a header for all requests to the authorizer is invalid.
     """
 
-    __slots__ = ("_add", "_allowed", "_denied", "_specification", "_told", "_upstream")
+    __slots__ = ("_add", "_allowed", "_denied", "_sent", "_specification", "_upstream")
 
     def __init__(self, specification: ExternalAuthorization) -> None:
         self._specification = specification
-        self._told = _names(specification.request_headers)
+        self._sent = _names(specification.request_headers)
         self._upstream = _names(specification.upstream_headers)
         self._allowed = _names(specification.allowed_headers)
         self._denied = _names(specification.denied_headers) if specification.denied_headers else None
@@ -45,19 +45,19 @@ class HttpAuthorizer:
 
     def question(self, exchange: Exchange, body: bytes, *, partial: bool | None) -> Question:
         request, specification = exchange.request, self._specification
-        told: dict[bytes, bytes] = {}
+        sent: dict[bytes, bytes] = {}
         for name, value in request.headers.items():
-            if name in told:
-                told[name] = b"%b,%b" % (told[name], value)
-            elif name in _ALWAYS_TOLD or (self._told(name) and name != PARTIAL):
-                told[name] = value
+            if name in sent:
+                sent[name] = b"%b,%b" % (sent[name], value)
+            elif name in _ALWAYS_SENT or (self._sent(name) and name != PARTIAL):
+                sent[name] = value
         if partial is not None:
-            told[PARTIAL] = b"true" if partial else b"false"
+            sent[PARTIAL] = b"true" if partial else b"false"
         head = RequestHead(
             request.method,
             specification.path_prefix.encode() + request.target,
             request.authority,
-            Headers.of(told.items()),
+            Headers.of(sent.items()),
             length=len(body),
         )
         if self._add is not None:
@@ -89,7 +89,7 @@ class HttpAuthorizer:
             # The proxy's own reason replaces that of the authorizer's proxy, because it has more details.
             if name == REASON_HEADER or (grpc and name == b"content-type"):
                 return False
-            return self._denied is None or name in _ALWAYS_SHOWN or bool(self._denied(name))
+            return self._denied is None or name in _ALWAYS_RETURNED or bool(self._denied(name))
 
         return Reply(status, body, tuple(item for item in items if shown(item[0])))
 

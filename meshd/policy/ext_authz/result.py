@@ -39,7 +39,7 @@ class AuthorizerHeaderEdit:
 
     name: bytes
     value: bytes
-    how: HeaderAppendMode = HeaderAppendMode.SET
+    mode: HeaderAppendMode = HeaderAppendMode.SET
 
 
 @attrs.frozen
@@ -100,11 +100,11 @@ def _edit(headers: Headers, edit: AuthorizerHeaderEdit) -> None:
     name, value = _checked(_NAME, edit.name), edit.value
     if name in _FIXED:
         return
-    if edit.how is HeaderAppendMode.SET or (edit.how is HeaderAppendMode.SET_IF_PRESENT and name in headers):
+    if edit.mode is HeaderAppendMode.SET or (edit.mode is HeaderAppendMode.SET_IF_PRESENT and name in headers):
         headers.set(name, value)
-    elif edit.how is HeaderAppendMode.ADD or (edit.how is HeaderAppendMode.ADD_IF_ABSENT and name not in headers):
+    elif edit.mode is HeaderAppendMode.ADD or (edit.mode is HeaderAppendMode.ADD_IF_ABSENT and name not in headers):
         headers.add(name, value)
-    elif edit.how is HeaderAppendMode.JOIN and name in headers:
+    elif edit.mode is HeaderAppendMode.JOIN and name in headers:
         headers.set(name, b",".join((*headers.get_all(name), value)))
 
 
@@ -119,6 +119,6 @@ def _with_parameters(target: bytes, verdict: Verdict) -> bytes:
     path, _, query = target.partition(b"?")
     changed = {*verdict.dropped, *(name for name, _ in verdict.parameters)}
     kept = [pair for pair in query.split(b"&") if pair and pair.partition(b"=")[0] not in changed]
-    told = [b"%b=%b" % pair for pair in dict(verdict.parameters).items() if pair[0] not in verdict.dropped]
-    query = b"&".join((*kept, *told))
+    added = [b"%b=%b" % pair for pair in dict(verdict.parameters).items() if pair[0] not in verdict.dropped]
+    query = b"&".join((*kept, *added))
     return b"%b?%b" % (path, query) if query else path

@@ -54,7 +54,7 @@ from meshd.protocol.snapshot.route import RouteMatch
 from meshd.telemetry.logs.operators import HEADER_OPERATORS, Value, parse_format
 
 _FRAMING: Final = "controls the message format or the connection, which each proxy decides for itself"
-_OF_REQUESTS: Final[Mapping[str, str]] = {
+_REQUEST_HEADERS: Final[Mapping[str, str]] = {
     "host": "is the host of the request; use rewrite: {authority: ...} instead",
     ":authority": "is the host of the request; use rewrite: {authority: ...} instead",
     "x-forwarded-client-cert": "contains the identity of the caller, which only the certificate of the connection can prove",
@@ -77,8 +77,8 @@ def immutable_header_reason(name: str, *, request: bool) -> str:
     name = name.strip().lower()
     if name in FRAMING:
         return _FRAMING
-    if request and name in _OF_REQUESTS:
-        return _OF_REQUESTS[name]
+    if request and name in _REQUEST_HEADERS:
+        return _REQUEST_HEADERS[name]
     if not request and name in _HARMLESS:
         return ""
     return next((why for prefix, why in _PREFIXES.items() if name.startswith(prefix)), "")
@@ -86,7 +86,7 @@ def immutable_header_reason(name: str, *, request: bool) -> str:
 
 # Combines the header changes of several rules into one.
 
-MOST_KEPT: Final = 256
+MOST_CACHED: Final = 256
 """The maximum number of cached sets of conditions. Beyond it, the whole cache is cleared."""
 
 Edits = tuple[RequestEdit | None, ResponseEdit | None]
@@ -99,18 +99,18 @@ Matches = Sequence[tuple[Bits, RouteMatch]]
 class _Exact:
     """Conditions for exact values: the bits of all of them, and the bits that each value satisfies."""
 
-    asking: Bits
+    mask: Bits
     satisfied: Mapping[bytes, Bits]
 
     @classmethod
     def of(cls, wanted: Iterable[tuple[Bits, StringMatch]]) -> _Exact:
         """The exact conditions among ``wanted``."""
-        asking, satisfied = 0, dict[bytes, Bits]()
+        mask, satisfied = 0, dict[bytes, Bits]()
         for bit, match in wanted:
             if _is_exact(match):
-                asking |= bit
+                mask |= bit
                 satisfied[match.value.encode()] = satisfied.get(match.value.encode(), 0) | bit
-        return cls(asking, satisfied)
+        return cls(mask, satisfied)
 
 
 def _is_exact(match: StringMatch) -> bool:
@@ -120,32 +120,32 @@ def _is_exact(match: StringMatch) -> bool:
 class Batch:
     """Rules that are evaluated together."""
 
-    __slots__ = ("_all", "_exact_paths", "_headers", "_known", "_paths", "_read", "_rest", "_rule_of", "_rules")
+    __slots__ = ("_all", "_cache", "_exact_paths", "_headers", "_paths", "_read", "_rest", "_rule_of", "_rules")
 
     def __init__(self, rules: Iterable[HeaderRule]) -> None:
         self._rules = tuple(rules)
-        ways = [(at, match) for at, rule in enumerate(self._rules) for match in rule.matches or (RouteMatch(),)]
-        self._rule_of = tuple(at for at, _ in ways)
-        self._all = (1 << len(ways)) - 1
-        matches = [(1 << bit, match) for bit, (_, match) in enumerate(ways)]
+        alternatives = [(at, match) for at, rule in enumerate(self._rules) for match in rule.matches or (RouteMatch(),)]
+        self._rule_of = tuple(at for at, _ in alternatives)
+        self._all = (1 << len(alternatives)) - 1
+        matches = [(1 << bit, match) for bit, (_, match) in enumerate(alternatives)]
         paths = [(bit, match.path) for bit, match in matches if match.path is not None]
         self._exact_paths = _Exact.of(paths)
-        self._paths = tuple(_once((bit, path) for bit, path in paths if not _is_exact(path)))
+        self._paths = tuple(_distinct_predicates((bit, path) for bit, path in paths if not _is_exact(path)))
         names = sorted({each.name for _, match in matches for each in match.headers if each.name not in ELSEWHERE})
         self._read = _reader(names)
-        self._headers = tuple(_OfHeader.of(name, matches) for name in names)
-        self._rest = tuple(_others(matches))
+        self._headers = tuple(_HeaderConditions.of(name, matches) for name in names)
+        self._rest = tuple(_other_conditions(matches))
         # The whole mutable state: the combined changes by the matching conditions.
-        self._known: dict[Bits, Edits] = {0: (None, None)}
+        self._cache: dict[Bits, Edits] = {0: (None, None)}
 
     def edits_for(self, head: RequestHead) -> Edits:
         """The changes of all rules that match a request."""
         left = self._all
         exact = self._exact_paths
-        if exact.asking or self._paths:
+        if exact.mask or self._paths:
             path = head.target.partition(b"?")[0]
-            if exact.asking:
-                left &= exact.satisfied.get(path, 0) | ~exact.asking
+            if exact.mask:
+                left &= exact.satisfied.get(path, 0) | ~exact.mask
             for bits, holds in self._paths:
                 if not holds(path):
                     left &= ~bits
@@ -153,49 +153,49 @@ class Batch:
             headers = head.headers
             values = self._read(headers)
             for at, header in enumerate(self._headers, 1):
-                if left & header.asking:
+                if left & header.mask:
                     left &= header.satisfied(values.get(at), headers)
         for bits, all_hold in self._rest:
             if left & bits and not all_hold(head):
                 left &= ~bits
-        found = self._known.get(left)
-        return self._make(left) if found is None else found
+        found = self._cache.get(left)
+        return self._combine(left) if found is None else found
 
-    def _make(self, holding: Bits) -> Edits:
+    def _combine(self, matching: Bits) -> Edits:
         rules = [
-            self._rules[at] for at in dict.fromkeys(at for bit, at in enumerate(self._rule_of) if holding >> bit & 1)
+            self._rules[at] for at in dict.fromkeys(at for bit, at in enumerate(self._rule_of) if matching >> bit & 1)
         ]
-        if len(self._known) > MOST_KEPT:
-            self._known = {0: (None, None)}
+        if len(self._cache) > MOST_CACHED:
+            self._cache = {0: (None, None)}
         request, response = HeaderOperations(), HeaderOperations()
         for rule in rules:
             request, response = (
                 merge_header_operations(request, rule.request),
                 merge_header_operations(response, rule.response),
             )
-        made = self._known[holding] = compile_request(request), compile_response(response)
-        return made
+        edits = self._cache[matching] = compile_request(request), compile_response(response)
+        return edits
 
 
-def _once(wanted: Iterable[tuple[Bits, StringMatch]]) -> Iterator[tuple[Bits, Predicate]]:
+def _distinct_predicates(wanted: Iterable[tuple[Bits, StringMatch]]) -> Iterator[tuple[Bits, Predicate]]:
     """Each different comparison once, with the bits of all conditions that need it."""
     bits: dict[StringMatch, Bits] = {}
     for bit, match in wanted:
         bits[match] = bits.get(match, 0) | bit
-    return ((asking, compile_string(match)) for match, asking in bits.items())
+    return ((mask, compile_string(match)) for match, mask in bits.items())
 
 
-def _others(matches: Matches) -> Iterator[tuple[Bits, RequestPredicate]]:
+def _other_conditions(matches: Matches) -> Iterator[tuple[Bits, RequestPredicate]]:
     """The conditions that are neither for the path nor for a header, each once."""
     bits: dict[RouteMatch, Bits] = {}
     for bit, match in matches:
         headers = tuple(each for each in match.headers if each.name in ELSEWHERE)
         rest = attrs.evolve(match, path=None, headers=headers)
         bits[rest] = bits.get(rest, 0) | bit
-    for rest, asking in bits.items():
+    for rest, mask in bits.items():
         holds = compile_rest(rest)
         if holds is not None:
-            yield asking, holds
+            yield mask, holds
 
 
 def _reader(names: Sequence[str]) -> Callable[[Headers], Mapping[int, bytes]]:
@@ -209,16 +209,16 @@ def _reader(names: Sequence[str]) -> Callable[[Headers], Mapping[int, bytes]]:
 
 
 @attrs.frozen(eq=False)
-class _OfHeader:
+class _HeaderConditions:
     """All conditions for one header."""
 
     name: bytes
-    asking: Bits
+    mask: Bits
     exact: _Exact
     others: tuple[tuple[Bits, Callable[[Headers], object]], ...]
 
     @classmethod
-    def of(cls, name: str, matches: Matches) -> _OfHeader:
+    def of(cls, name: str, matches: Matches) -> _HeaderConditions:
         """Collect all conditions for a header."""
         wanted = [(bit, each) for bit, match in matches for each in match.headers if each.name == name]
         plain = [(bit, each.match) for bit, each in wanted if _is_plain(each)]
@@ -229,13 +229,13 @@ class _OfHeader:
         """The bits of all conditions except those that the value (None if it is missing) does not satisfy."""
         exact = self.exact
         left = -1
-        if exact.asking:
+        if exact.mask:
             found = 0 if value is None else exact.satisfied.get(value, 0)
             if value is not None and b"," in value:
                 # Several lines count as one value joined by commas, and each of them also counts alone.
                 for each in headers.get_all(self.name):
                     found |= exact.satisfied.get(each, 0)
-            left = found | ~exact.asking
+            left = found | ~exact.mask
         for bits, holds in self.others:
             if not holds(headers):
                 left &= ~bits
@@ -261,8 +261,10 @@ def is_independent_rule(rule: HeaderRule, before: Sequence[HeaderRule]) -> bool:
     written = {name for each in before for name in _written(each.request)}
     if written and any("%" in value for _, value in (*rule.request.set, *rule.request.add)):
         return False
-    answered = {name for each in before for name in _written(each.response)}
-    if not answered.isdisjoint(_perhaps_set(rule.response)) or not written.isdisjoint(_perhaps_set(rule.request)):
+    response_headers = {name for each in before for name in _written(each.response)}
+    if not response_headers.isdisjoint(_conditionally_set(rule.response)) or not written.isdisjoint(
+        _conditionally_set(rule.request)
+    ):
         return False
     return written.isdisjoint(header.name for match in rule.matches for header in match.headers)
 
@@ -272,7 +274,7 @@ def _written(operations: HeaderOperations) -> Iterable[str]:
     yield from (name for name, _ in (*operations.set, *operations.add))
 
 
-def _perhaps_set(operations: HeaderOperations) -> Iterable[str]:
+def _conditionally_set(operations: HeaderOperations) -> Iterable[str]:
     """The headers that keep their old value if the new one is empty."""
     return (name for name, value in operations.set if "%" in value or not value.strip())
 
@@ -286,19 +288,19 @@ _HOST = re.compile(rb"[A-Za-z0-9\-._~\[\]:]+")
 """The valid characters of a host from a request: a name or an address, with or without a port."""
 _DOTS = frozenset((b"", b".", b".."))
 
-Made = Callable[[Exchange], bytes | None]
+Template = Callable[[Exchange], bytes | None]
 """Creates a text for one request; None if the request lacks a value."""
 
 
-def _pieces(form: str) -> list[bytes | Value]:
+def _pieces(template: str) -> list[bytes | Value]:
     """The literal parts and the operators of a format."""
     found: list[bytes | Value] = []
     end = 0
-    for match in OPERATOR.finditer(form):
-        found.append(form[end : match.start()].encode())
+    for match in OPERATOR.finditer(template):
+        found.append(template[end : match.start()].encode())
         found += [part for part in parse_format(match[0], HEADER_OPERATORS) if not isinstance(part, str)]
         end = match.end()
-    return [piece for piece in (*found, form[end:].encode()) if piece != b""]
+    return [piece for piece in (*found, template[end:].encode()) if piece != b""]
 
 
 def _read(value: Value, exchange: Exchange) -> bytes:
@@ -306,14 +308,14 @@ def _read(value: Value, exchange: Exchange) -> bytes:
     return b"" if found is None else str(found).encode("utf-8", "surrogateescape")
 
 
-def compile_path(form: str) -> Made:
+def compile_path(template: str) -> Template:
     """Compile a path, possibly with a query. Each operator stands for one segment or one parameter.
 
     Raises:
         ConfigError: an operator is unknown, or a character is not valid in a path.
     """
-    check_path(OPERATOR.sub("", form))
-    pieces = _pieces(form)
+    check_path(OPERATOR.sub("", template))
+    pieces = _pieces(template)
     if len(pieces) == 1 and isinstance(pieces[0], bytes):
         whole = pieces[0]
         return lambda _: whole
@@ -333,17 +335,17 @@ def compile_path(form: str) -> Made:
     return made
 
 
-def compile_host(form: str) -> Made:
+def compile_host(template: str) -> Template:
     """Compile a host, with or without a port.
 
     Raises:
         ConfigError: an operator is unknown, or a character is not valid in a host.
     """
-    literal = OPERATOR.sub("", form)
+    literal = OPERATOR.sub("", template)
     if "%" in literal:
-        raise ConfigError(f"the host {form!r} has a % without an operator such as %REQ(x-tenant)%")
+        raise ConfigError(f"the host {template!r} has a % without an operator such as %REQ(x-tenant)%")
     check_host(literal)
-    pieces = _pieces(form)
+    pieces = _pieces(template)
 
     def made(exchange: Exchange) -> bytes | None:
         values = [piece if isinstance(piece, bytes) else _read(piece, exchange) for piece in pieces]
@@ -353,7 +355,7 @@ def compile_host(form: str) -> Made:
     return made
 
 
-def _compile_target(rule: HeaderRule, match: RouteMatch) -> Made | None:
+def _compile_target(rule: HeaderRule, match: RouteMatch) -> Template | None:
     """The new path with its query; None if it does not change."""
     if rule.regex is not None:
         check_path(rule.regex[1])
@@ -382,7 +384,7 @@ def _with_query(path: bytes, request: RequestHead) -> bytes:
 
 
 @attrs.frozen(eq=False)
-class _Way:
+class _Match:
     """One match of a rule with its new path."""
 
     match: RouteMatch
@@ -390,10 +392,10 @@ class _Way:
     """The condition for the path; None for any path."""
     rest: RequestPredicate | None
     """The other conditions; None if there are none."""
-    target: Made | None
+    target: Template | None
 
     @classmethod
-    def of(cls, rule: HeaderRule, match: RouteMatch) -> _Way:
+    def of(cls, rule: HeaderRule, match: RouteMatch) -> _Match:
         """Compile one match."""
         path = None if match.path is None else compile_string(match.path)
         return cls(match, path, compile_rest(match), _compile_target(rule, match))
@@ -402,52 +404,52 @@ class _Way:
 class _Rule:
     """One compiled rule."""
 
-    __slots__ = ("_edit", "_host", "_normalize", "_pages", "_redirect", "edit_answer", "said", "ways")
+    __slots__ = ("_edit", "_host", "_normalize", "_pages", "_redirect", "edit_response", "matches", "specification")
 
-    def __init__(self, said: HeaderRule, normalize: Callable[[bytes], bytes]) -> None:
-        self.said = said
-        self.ways = tuple(_Way.of(said, match) for match in said.matches or (RouteMatch(),))
-        self.edit_answer = compile_response(said.response)
-        self._edit = compile_request(said.request)
-        self._host = compile_host(said.host) if said.host else None
-        self._redirect = None if said.redirect is None else redirector(RouteMatch(), said.redirect)
+    def __init__(self, specification: HeaderRule, normalize: Callable[[bytes], bytes]) -> None:
+        self.specification = specification
+        self.matches = tuple(_Match.of(specification, match) for match in specification.matches or (RouteMatch(),))
+        self.edit_response = compile_response(specification.response)
+        self._edit = compile_request(specification.request)
+        self._host = compile_host(specification.host) if specification.host else None
+        self._redirect = None if specification.redirect is None else redirector(RouteMatch(), specification.redirect)
         self._normalize = normalize
-        page = said.error_page
+        page = specification.error_page
         self._pages = {} if page is None else dict.fromkeys(page.statuses, page.html.encode())
 
     @property
     def plain(self) -> bool:
         """Whether the rule changes only headers."""
-        if self.said.compression is not None or self._pages:
+        if self.specification.compression is not None or self._pages:
             return False
-        return self._host is None and self._redirect is None and all(way.target is None for way in self.ways)
+        return self._host is None and self._redirect is None and all(matched.target is None for matched in self.matches)
 
-    def way_of(self, head: RequestHead) -> _Way | None:
+    def first_match(self, head: RequestHead) -> _Match | None:
         """The first match that applies to a request."""
         path = head.target.partition(b"?")[0]
-        for way in self.ways:
-            if (way.path is None or way.path(path)) and (way.rest is None or way.rest(head)):
-                return way
+        for matched in self.matches:
+            if (matched.path is None or matched.path(path)) and (matched.rest is None or matched.rest(head)):
+                return matched
         return None
 
-    def follow(self, way: _Way, exchange: Exchange) -> Reply | bool:
+    def apply(self, matched: _Match, exchange: Exchange) -> Reply | bool:
         """Apply a rule to a request. Return False if the request lacks a value for the new path or host."""
         head = exchange.request
-        here = b"%b://%b%b" % (head.scheme, head.authority, head.target) if self._redirect is not None else b""
+        url = b"%b://%b%b" % (head.scheme, head.authority, head.target) if self._redirect is not None else b""
         target = head.target
-        if way.target is not None and target[:1] == b"/":
-            made = way.target(exchange)
-            if made is None:
+        if matched.target is not None and target[:1] == b"/":
+            rendered = matched.target(exchange)
+            if rendered is None:
                 return False
-            target = self._normalize(made)
+            target = self._normalize(rendered)
         host = head.authority
         if self._host is not None:
-            made = self._host(exchange)
-            if made is None:
+            rendered = self._host(exchange)
+            if rendered is None:
                 return False
-            host = made
-        if self.said.compression is not None:
-            exchange.set_state(self.said.compression)
+            host = rendered
+        if self.specification.compression is not None:
+            exchange.set_state(self.specification.compression)
         if self._pages:
             exchange.set_state(SelectedPages((exchange.get_state(SelectedPages) or {}) | self._pages))
         if self._edit is not None:
@@ -463,7 +465,7 @@ class _Rule:
             return True
         reply = self._redirect(exchange)
         # A redirect to the same URL would never end.
-        return True if reply.headers == ((b"location", here),) else reply
+        return True if reply.headers == ((b"location", url),) else reply
 
 
 class HeaderRules:
@@ -477,7 +479,7 @@ class HeaderRules:
         self._rules = tuple(_compiled(rule, normalize) for rule in specification.rules)
         self._steps = tuple(_steps(self._rules))
         self._reroutes = specification.reroute
-        self.decides_only = all(rule.edit_answer is None for rule in self._rules)
+        self.decides_only = all(rule.edit_response is None for rule in self._rules)
         """``response`` does nothing, so the filter chain does not need to call it (``proxy/compiler.py``)."""
 
     def request(self, exchange: Exchange) -> Reply | None:
@@ -486,22 +488,22 @@ class HeaderRules:
         changed = False
         for step in self._steps:
             if isinstance(step, Batch):
-                edit, edit_answer = step.edits_for(exchange.request)
+                edit, edit_response = step.edits_for(exchange.request)
                 if edit is not None:
                     edit(exchange, exchange.request)
                     changed = True
-                if edit_answer is not None:
-                    edits.append(edit_answer)
+                if edit_response is not None:
+                    edits.append(edit_response)
                 continue
-            way = step.way_of(exchange.request)
-            followed = way is not None and step.follow(way, exchange)
-            if followed is False:
+            matched = step.first_match(exchange.request)
+            applied = matched is not None and step.apply(matched, exchange)
+            if applied is False:
                 continue
             changed = True
-            if step.edit_answer is not None:
-                edits.append(step.edit_answer)
-            if isinstance(followed, Reply):
-                return followed
+            if step.edit_response is not None:
+                edits.append(step.edit_response)
+            if isinstance(applied, Reply):
+                return applied
         if changed and self._reroutes:
             exchange.reroute = True
         return None
@@ -514,46 +516,50 @@ class HeaderRules:
         """The same as ``request``, but one rule after the other, with a report about each to a recorder."""
         head = exchange.request
         for rule in self._rules:
-            way = rule.way_of(head)
-            if way is None:
-                failures = [why_not(each.match, head) for each in rule.ways]
+            matched = rule.first_match(head)
+            if matched is None:
+                failures = [why_not(each.match, head) for each in rule.matches]
                 more = f" (and {len(failures) - 1} other matches)" if failures[1:] else ""
-                _tell(record, rule, f"{failures[0]}{more}", matched=False)
+                _record_step(record, rule, f"{failures[0]}{more}", matched=False)
                 continue
-            number = rule.ways.index(way) if rule.said.matches else -1
+            number = rule.matches.index(matched) if rule.specification.matches else -1
             path, host = head.target, head.authority
-            followed = rule.follow(way, exchange)
-            if followed is False:
-                _tell(record, rule, "the request lacks a value for the new path or host", matched=False, match=number)
+            applied = rule.apply(matched, exchange)
+            if applied is False:
+                _record_step(
+                    record, rule, "the request lacks a value for the new path or host", matched=False, match=number
+                )
                 continue
-            done = [*_described(rule.said), *_changes((path, head.target), (host, head.authority))]
-            because = f"{describe_route_match(way.match)}: {'; '.join(done) or 'nothing changes'}"
-            _tell(record, rule, because, matched=True, match=number)
-            if isinstance(followed, Reply):
-                return followed
+            changes = [*_describe_edits(rule.specification), *_changes((path, head.target), (host, head.authority))]
+            because = f"{describe_route_match(matched.match)}: {'; '.join(changes) or 'nothing changes'}"
+            _record_step(record, rule, because, matched=True, match=number)
+            if isinstance(applied, Reply):
+                return applied
         return None
 
 
 def _steps(rules: Iterable[_Rule]) -> Iterator[Batch | _Rule]:
     """Combine rules that change only headers into as few batches as possible; the others remain single."""
-    together: list[HeaderRule] = []
+    batch: list[HeaderRule] = []
     for rule in rules:
-        if together and not (rule.plain and is_independent_rule(rule.said, together)):
-            yield Batch(together)
-            together = []
+        if batch and not (rule.plain and is_independent_rule(rule.specification, batch)):
+            yield Batch(batch)
+            batch = []
         if rule.plain:
-            together.append(rule.said)
+            batch.append(rule.specification)
         else:
             yield rule
-    if together:
-        yield Batch(together)
+    if batch:
+        yield Batch(batch)
 
 
-def _tell(record: Recorder, rule: _Rule, because: str, *, matched: bool, match: int = -1) -> None:
-    record(Step("filter", rule.said.rule, matched, because, rule.said.resource, "header-policy", match))
+def _record_step(record: Recorder, rule: _Rule, because: str, *, matched: bool, match: int = -1) -> None:
+    record(
+        Step("filter", rule.specification.rule, matched, because, rule.specification.resource, "header-policy", match)
+    )
 
 
-def _described(rule: HeaderRule) -> Iterable[str]:
+def _describe_edits(rule: HeaderRule) -> Iterable[str]:
     """The header changes of a rule as text."""
     for side, operations in (("", rule.request), (" in the response", rule.response)):
         for verb, names in _edited(operations):

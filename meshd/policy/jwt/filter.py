@@ -40,7 +40,7 @@ from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.protocol.snapshot.matching import text
 from meshd.text import to_base64url
 
-REMEMBERED: Final = 512
+MOST_CACHED: Final = 512
 """The maximum number of cached tokens for one place, about 4 KiB each. Beyond it, the oldest one is removed."""
 MISSING: Final = "Jwt is missing"
 """Envoy's message for a request without a required token. Its response names no error (RFC 6750, section 3.1)."""
@@ -53,16 +53,16 @@ _UNSENDABLE: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 
 @attrs.frozen(eq=False)
 class _Rule:
-    """One compiled rule. ``own``: the keys in the configuration; without them, ``source`` loads the keys."""
+    """One compiled rule. ``inline_keys``: the keys in the configuration; without them, ``source`` loads the keys."""
 
     rule: TokenRule
-    own: tuple[Key, ...]
+    inline_keys: tuple[Key, ...]
     source: KeySource | None
     audiences: frozenset[str]
 
     @property
     def keys(self) -> tuple[Key, ...]:
-        return self.own if self.source is None else self.source.keys
+        return self.inline_keys if self.source is None else self.source.keys
 
     def verify(self, token: Token, now: float) -> VerifiedToken:
         """Verify a token in Envoy's order: time, audience, signature."""
@@ -139,8 +139,8 @@ def _as_header(value: Any) -> str:
         return ""
     if isinstance(value, float) and value.is_integer():
         value = int(value)
-    said = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
-    return to_base64url(said.encode()) if isinstance(value, list | dict) else said
+    encoded = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+    return to_base64url(encoded.encode()) if isinstance(value, list | dict) else encoded
 
 
 class TokenCheck:
@@ -150,11 +150,11 @@ class TokenCheck:
 
     def __init__(self, specification: TokenRules, context: FilterContext) -> None:
         compiled = [(rule, _compile(rule, context)) for rule in specification.rules]
-        self.places = token_locations(compiled)
-        self._required = tuple(made for rule, made in compiled if rule.required)
+        self.locations = token_locations(compiled)
+        self._required = tuple(compiled_rule for rule, compiled_rule in compiled if rule.required)
         self._reroute = specification.reroute
         named = ((rule.payload_header, *(header for header, _ in rule.claim_headers)) for rule in specification.rules)
-        self._told = _lines_of({name.lower().encode() for names in named for name in names if name})
+        self._own_headers = _header_pattern({name.lower().encode() for names in named for name in names if name})
         self._clock: Callable[[], float] = context.wall_clock
         self._refused = context.registry.counter(
             "meshd_refused_tokens_total", "Requests refused because of an invalid token (401, 403).", ()
@@ -167,22 +167,22 @@ class TokenCheck:
         found: list[tuple[TokenLocation, VerifiedToken]] = []
         if head.method != b"OPTIONS" or not is_preflight(head):
             try:
-                for place in self.places:
-                    said = place.read(head)
-                    if said is None:
+                for location in self.locations:
+                    value = location.read(head)
+                    if value is None:
                         continue
-                    known = place.known.get(said)
-                    if known is None or not known.holds(now):
-                        known = _verify(place, said, now)
-                        if known is None:
+                    cached = location.cache.get(value)
+                    if cached is None or not cached.holds(now):
+                        cached = _verify(location, value, now)
+                        if cached is None:
                             continue
-                    found.append((place, known))
+                    found.append((location, cached))
                 if self._required:
                     self._check_required(found)
             except BadToken as error:
                 self._refused.labels().inc()
                 return _refuse(head, error)
-        self._pass(exchange, found)
+        self._apply(exchange, found)
         return None
 
     def _check_required(self, found: Sequence[tuple[TokenLocation, VerifiedToken]]) -> None:
@@ -191,16 +191,16 @@ class TokenCheck:
             if not any(token.by is rule for _, token in found):
                 raise BadToken(MISSING, f"every request needs a token of {rule.rule.issuer or 'the configured issuer'}")
 
-    def _pass(self, exchange: Exchange, verified: list[tuple[TokenLocation, VerifiedToken]]) -> None:
+    def _apply(self, exchange: Exchange, verified: list[tuple[TokenLocation, VerifiedToken]]) -> None:
         head = exchange.request
-        if self._told is not None:
-            head.headers.cut(self._told)
+        if self._own_headers is not None:
+            head.headers.cut(self._own_headers)
         if not verified:
             return
         head.claims = verified[0][1].claims
-        for place, token in verified:
+        for location, token in verified:
             if not token.by.rule.keep:
-                place.take(head)
+                location.remove(head)
             if token.lines:
                 head.headers.append(token.lines)
         if self._reroute:
@@ -215,16 +215,19 @@ class TokenCheck:
         An explanation shows the effect of a token, not its origin.
         """
         try:
-            believed = [(place, _believe(place, token, record)) for place, token in self.found(exchange.request)]
+            accepted = [
+                (location, _accept_unverified(location, token, record))
+                for location, token in self.found(exchange.request)
+            ]
             if not is_preflight(exchange.request):
-                self._check_required(believed)
+                self._check_required(accepted)
         except BadToken as error:
             refusal = _refuse(exchange.request, error)
             record(_step(refusal.reason))
             return refusal
-        if not believed:
+        if not accepted:
             record(_step("the request has no token; this filter allows such requests"))
-        self._pass(exchange, believed)
+        self._apply(exchange, accepted)
         return None
 
     def found(self, head: RequestHead) -> Iterator[tuple[TokenLocation, bytes]]:
@@ -234,14 +237,14 @@ class TokenCheck:
             BadToken: there are several tokens in one place.
         """
         if not is_preflight(head):
-            for place in self.places:
-                said = place.read(head)
-                token = place.token(said) if said is not None else None
+            for location in self.locations:
+                value = location.read(head)
+                token = location.token(value) if value is not None else None
                 if token is not None:
-                    yield place, token
+                    yield location, token
 
 
-def _lines_of(names: set[bytes]) -> re.Pattern[bytes] | None:
+def _header_pattern(names: set[bytes]) -> re.Pattern[bytes] | None:
     """A pattern for the headers that only the proxy may set. Many servers (CGI, WSGI) treat ``x_user`` as ``x-user``."""
     patterns = (re.escape(name).replace(rb"\-", b"[-_]") for name in sorted(names))
     return re.compile(rb"\r\n(?:%b):[^\r\n]*+" % b"|".join(patterns)) if names else None
@@ -252,30 +255,30 @@ def is_preflight(head: RequestHead) -> bool:
     return head.method == b"OPTIONS" and ORIGIN in head.headers and REQUESTED_METHOD in head.headers
 
 
-def _verify(place: TokenLocation, said: bytes, now: float) -> VerifiedToken | None:
+def _verify(location: TokenLocation, value: bytes, now: float) -> VerifiedToken | None:
     """Verify the value of a place that is not cached; None if it is not a token."""
-    place.known.pop(said, None)
-    found = place.token(said)
+    location.cache.pop(value, None)
+    found = location.token(value)
     if found is None:
         return None
     token = read_token(found)
     problem = BadToken("Jwt issuer is not configured", f"it is {token.issuer!r:.200}")
-    for rule in rules_for(place, token):
+    for rule in rules_for(location, token):
         try:
-            made = rule.verify(token, now)
+            verified = rule.verify(token, now)
         except BadToken as error:
             problem = error
             continue
-        if len(place.known) >= REMEMBERED:
-            del place.known[next(iter(place.known))]
-        place.known[said] = made
-        return made
+        if len(location.cache) >= MOST_CACHED:
+            del location.cache[next(iter(location.cache))]
+        location.cache[value] = verified
+        return verified
     raise problem
 
 
-def _believe(place: TokenLocation, text: bytes, record: Recorder) -> VerifiedToken:
+def _accept_unverified(location: TokenLocation, text: bytes, record: Recorder) -> VerifiedToken:
     token = read_token(text)
-    for rule in rules_for(place, token):
+    for rule in rules_for(location, token):
         if rule.audiences:
             check_audience(token.claims, rule.audiences)
         record(_step(f"a token of {token.issuer}; the explanation assumes that it is signed and not expired"))
@@ -290,16 +293,16 @@ def _step(because: str) -> Step:
 def _compile(rule: TokenRule, context: FilterContext) -> _Rule:
     source = None
     if not rule.keys and context.surroundings is not None:
-        surroundings = context.surroundings
+        deps = context.surroundings
         key = ("keys of tokens", rule.issuer, rule.keys_url)
-        source = context.kept.find(key, lambda: KeySource(rule.issuer, rule.keys_url, surroundings, context.registry))
-    own = read_keys(json.loads(rule.keys)) if rule.keys else ()
-    return _Rule(rule, own, source, frozenset(map(audience, rule.audiences)))
+        source = context.kept.find(key, lambda: KeySource(rule.issuer, rule.keys_url, deps, context.registry))
+    inline_keys = read_keys(json.loads(rule.keys)) if rule.keys else ()
+    return _Rule(rule, inline_keys, source, frozenset(map(audience, rule.audiences)))
 
 
-def rules_for(place: TokenLocation, token: Token) -> Iterator[_Rule]:
+def rules_for(location: TokenLocation, token: Token) -> Iterator[_Rule]:
     """The rules of a place for the issuer of a token."""
-    return (rule for rule in place.rules if rule.rule.issuer in ("", token.issuer))
+    return (rule for rule in location.rules if rule.rule.issuer in ("", token.issuer))
 
 
 def _refuse(head: RequestHead, error: BadToken) -> Reply:
@@ -327,21 +330,21 @@ class FetchedTokens:
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
         now = trio.current_time()
-        for source, patience in self._sources.items():
-            if now >= source.next:
-                await source.stay_fresh(exchange, patience)
-        await self._see_to_keys(exchange)
+        for source, timeout in self._sources.items():
+            if now >= source.next_fetch:
+                await source.refresh_if_due(exchange, timeout)
+        await self._wait_for_keys(exchange)
         reply = self._check.request(exchange)
         return reply if reply is not None else await next(exchange)
 
-    async def _see_to_keys(self, exchange: Exchange) -> None:
+    async def _wait_for_keys(self, exchange: Exchange) -> None:
         head = exchange.request
-        if all((said := place.read(head)) is None or said in place.known for place in self._check.places):
+        if all((value := location.read(head)) is None or value in location.cache for location in self._check.locations):
             return
         try:
-            for place, found in self._check.found(head):
+            for location, found in self._check.found(head):
                 token = read_token(found)
-                for rule in rules_for(place, token):
+                for rule in rules_for(location, token):
                     if rule.source is not None:
                         await rule.source.wait_for(exchange, token.key, token.algorithm, rule.rule.timeout)
         except BadToken:
@@ -352,6 +355,9 @@ def make_tokens(specification: TokenRules, context: FilterContext) -> HeadFilter
     """Create the filter for the rules of a proxy. It waits only if keys must be loaded."""
     check = TokenCheck(specification, context)
     sources = {
-        rule.source: rule.rule.timeout for place in check.places for rule in place.rules if rule.source is not None
+        rule.source: rule.rule.timeout
+        for location in check.locations
+        for rule in location.rules
+        if rule.source is not None
     }
     return FetchedTokens(check, sources) if sources else check

@@ -4,7 +4,7 @@ Theory of operation. The first token starts the load. After that, the keys are l
 ``REFRESH``, while requests use the existing keys. Existing keys remain active until new ones are loaded, so a failure
 of the issuer's server locks no user out. If a token names an unknown key, its request waits for another load, because
 issuers change keys without notice. Clients could send any number of unknown names, so this happens at most every
-``AGAIN``.
+``LEAST_INTERVAL``.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ REFRESH: Final = 20 * MINUTES
 """The same interval as in istiod (``PILOT_JWT_PUB_KEY_REFRESH_INTERVAL``)."""
 AFTER_FAILURE: Final = 1 * MINUTES
 """The maximum pause after a failure; the first pauses are shorter."""
-AGAIN: Final = 10.0
+LEAST_INTERVAL: Final = 10.0
 """The minimum number of seconds between two loads because of unknown keys."""
 LARGEST: Final = 1024 * 1024
 DISCOVERY: Final = "/.well-known/openid-configuration"
@@ -42,95 +42,95 @@ _log = logging.getLogger(__name__)
 class KeySource:
     """The keys of one issuer. They continue to exist when the configuration changes."""
 
-    def __init__(self, issuer: str, url: str, surroundings: ServiceClientContext, registry: Registry) -> None:
+    def __init__(self, issuer: str, url: str, deps: ServiceClientContext, registry: Registry) -> None:
         """``url``: the URL of the keys; "" to get it from the issuer."""
         self._issuer = issuer
         self._url = url
-        self._world = surroundings
-        counted = registry.counter(
+        self._deps = deps
+        fetches = registry.counter(
             "meshd_token_keys_fetched_total", "Attempts to load the keys of an issuer.", ("issuer", "outcome")
         )
-        self._answered, self._failed = counted.labels(issuer, "answered"), counted.labels(issuer, "failed")
+        self._succeeded, self._failed = fetches.labels(issuer, "answered"), fetches.labels(issuer, "failed")
         # The whole mutable state: the keys, the time of the next load, the time of the last one, the number of
         # failures, and the event for waiting requests.
         self.keys: tuple[Key, ...] = ()
-        self.next = 0.0
-        self._asked = -AGAIN
+        self.next_fetch = 0.0
+        self._last_fetch = -LEAST_INTERVAL
         self._failures = 0
-        self._coming: trio.Event | None = None
+        self._loaded: trio.Event | None = None
 
-    def refresh(self, exchange: Exchange, patience: float) -> trio.Event:
+    def refresh(self, exchange: Exchange, seconds: float) -> trio.Event:
         """Load the keys in the background, unless this is already in progress.
 
         Args:
             exchange: The request that needs them.
-            patience: The timeout in seconds.
+            seconds: The timeout in seconds.
 
         Returns:
             An event for the end of the load.
         """
-        if self._coming is None:
-            coming = self._coming = trio.Event()
-            self.next = trio.current_time() + REFRESH
+        if self._loaded is None:
+            loaded = self._loaded = trio.Event()
+            self.next_fetch = trio.current_time() + REFRESH
 
             async def fetch() -> None:
                 try:
-                    await self._fetch(patience)
+                    await self._fetch(seconds)
                 finally:
-                    self._coming = None
-                    coming.set()
+                    self._loaded = None
+                    loaded.set()
 
             exchange.beside(fetch)
-            return coming
-        return self._coming
+            return loaded
+        return self._loaded
 
-    async def stay_fresh(self, exchange: Exchange, patience: float) -> None:
+    async def refresh_if_due(self, exchange: Exchange, seconds: float) -> None:
         """Load the existing keys again when it is time."""
-        late = trio.current_time() - self.next
+        late = trio.current_time() - self.next_fetch
         if self.keys and late >= 0:
-            coming = self.refresh(exchange, patience)
+            loaded = self.refresh(exchange, seconds)
             if late >= REFRESH:
                 # There was no request for a long time, and the issuer may have revoked the keys since.
-                await coming.wait()
+                await loaded.wait()
 
-    async def wait_for(self, exchange: Exchange, key: str, algorithm: str, patience: float) -> None:
+    async def wait_for(self, exchange: Exchange, key: str, algorithm: str, seconds: float) -> None:
         """Wait for the keys if there are none, or if this one is missing and a new load may help."""
         now = trio.current_time()
         if has_matching_key(self.keys, key, algorithm):
             return
         # Without any keys, the pauses after failures define the time of the next attempt.
-        again = now >= self._asked + AGAIN if self.keys else now >= self.next
-        if again or self._coming is not None:
-            await self.refresh(exchange, patience).wait()
+        again = now >= self._last_fetch + LEAST_INTERVAL if self.keys else now >= self.next_fetch
+        if again or self._loaded is not None:
+            await self.refresh(exchange, seconds).wait()
 
-    async def _fetch(self, patience: float) -> None:
-        self._asked = trio.current_time()
+    async def _fetch(self, seconds: float) -> None:
+        self._last_fetch = trio.current_time()
         try:
-            with trio.move_on_after(patience) as limit:
-                url = self._url or await self._discover(patience)
-                keys = read_keys(await self._ask(url, patience))
+            with trio.move_on_after(seconds) as limit:
+                url = self._url or await self._discover(seconds)
+                keys = read_keys(await self._get_json(url, seconds))
                 if not keys:
                     raise ConfigError("the response contains no usable public key", origin=url)
             if limit.cancelled_caught:
-                raise ConfigError(f"no response within {patience:g} s", origin=self._url or self._issuer)
+                raise ConfigError(f"no response within {seconds:g} s", origin=self._url or self._issuer)
         except MeshdError as error:
             self._failures += 1
             self._failed.inc()
-            self.next = trio.current_time() + min(AFTER_FAILURE, 2.0 ** min(self._failures, 10) / 2)
-            said = "cannot load the keys of an issuer; the proxy continues with the known keys"
-            _log.warning(said, extra={"issuer": self._issuer, "url": self._url, "reason": str(error)})
+            self.next_fetch = trio.current_time() + min(AFTER_FAILURE, 2.0 ** min(self._failures, 10) / 2)
+            message = "cannot load the keys of an issuer; the proxy continues with the known keys"
+            _log.warning(message, extra={"issuer": self._issuer, "url": self._url, "reason": str(error)})
             return
         self._failures = 0
-        self._answered.inc()
+        self._succeeded.inc()
         self.keys = keys
 
-    async def _discover(self, patience: float) -> str:
+    async def _discover(self, seconds: float) -> str:
         """Return the URL of the keys from the issuer's document.
 
         The document must name the same issuer (OpenID Connect Discovery 1.0, section 4.3). Otherwise another issuer
         could sign tokens for this one. Documents without an issuer are accepted, although the name is required.
         """
-        found = await self._ask(self._issuer.rstrip("/") + DISCOVERY, patience)
+        found = await self._get_json(self._issuer.rstrip("/") + DISCOVERY, seconds)
         url, issuer = (found.get("jwks_uri"), found.get("issuer")) if isinstance(found, dict) else (None, None)
         if issuer is not None and issuer != self._issuer:
             raise ConfigError(
@@ -141,10 +141,10 @@ class KeySource:
             raise ConfigError("the issuer does not publish the URL of its keys; set jwksUri", origin=self._issuer)
         return url
 
-    async def _ask(self, url: str, patience: float) -> Any:
-        limits = Limits(answer=patience, total=patience, body=LARGEST, connections=1)
+    async def _get_json(self, url: str, seconds: float) -> Any:
+        limits = Limits(answer=seconds, total=seconds, body=LARGEST, connections=1)
         client = ServiceClient(
-            Service(f"the issuer's server at {url.partition('?')[0]}", url, limits=limits), client_context(self._world)
+            Service(f"the issuer's server at {url.partition('?')[0]}", url, limits=limits), client_context(self._deps)
         )
         try:
             answer = await client.request("GET", headers=(("accept", "application/json"),))

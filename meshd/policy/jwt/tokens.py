@@ -25,20 +25,20 @@ RemoveToken = Callable[[RequestHead], None]
 class TokenLocation:
     """One place, with the rules that use it."""
 
-    __slots__ = ("_name", "_prefix", "known", "others", "read", "rules", "take")
+    __slots__ = ("_name", "_prefix", "cache", "others", "read", "remove", "rules")
 
     def __init__(self, name: str, prefix: str, make: Callable[[bytes], tuple[ReadToken, RemoveToken]]) -> None:
         self._name = name
         self._prefix = prefix.lower().encode()
-        self.read, self.take = make(name.encode())
+        self.read, self.remove = make(name.encode())
         """Returns the values in this place, joined by commas (None if there are none), and a function to remove them."""
         self.others: tuple[bytes, ...] = ()
         """Longer prefixes of the same header, whose tokens belong to another place."""
         self.rules: list[Any] = []
-        self.known: dict[bytes, Any] = {}
+        self.cache: dict[bytes, Any] = {}
         """For the filter: the verified tokens by their text."""
 
-    def token(self, said: bytes) -> bytes | None:
+    def token(self, text: bytes) -> bytes | None:
         """The token in a value of ``read``; None if the value is something else, such as a password.
 
         Raises:
@@ -47,7 +47,7 @@ class TokenLocation:
         prefix = self._prefix
         length = len(prefix)
         # Tokens contain no commas. The case of a scheme does not matter (RFC 9110, section 11.1).
-        values = [each.strip(b" \t") for each in said.split(b",")]
+        values = [each.strip(b" \t") for each in text.split(b",")]
         found = [
             each[length:].strip(b" ")
             for each in values
@@ -67,13 +67,13 @@ def token_locations(rules: Sequence[tuple[TokenRule, Any]]) -> tuple[TokenLocati
     found: dict[tuple[int, str, str], TokenLocation] = {}
     for index, key in used_token_locations([rule for rule, _ in rules]):
         kind, name, prefix = key
-        place = found.get(key)
-        if place is None:
-            place = found[key] = TokenLocation(name, prefix, _KINDS[kind])
-        place.rules.append(rules[index][1])
-    for (kind, name, prefix), place in found.items():
+        location = found.get(key)
+        if location is None:
+            location = found[key] = TokenLocation(name, prefix, _KINDS[kind])
+        location.rules.append(rules[index][1])
+    for (kind, name, prefix), location in found.items():
         longer = [key[2] for key in found if key[:2] == (kind, name) and key[2] != prefix and key[2].startswith(prefix)]
-        place.others = tuple(each.lower().encode() for each in longer)
+        location.others = tuple(each.lower().encode() for each in longer)
     return tuple(found[key] for key in sorted(found))
 
 
@@ -114,27 +114,27 @@ def _parameter(name: bytes) -> tuple[ReadToken, RemoveToken]:
         pairs = (pair.partition(b"=") for pair in head.query.split(b"&"))
         return b",".join(value for key, _, value in pairs if key == name) or None
 
-    def take(head: RequestHead) -> None:
+    def remove(head: RequestHead) -> None:
         path, _, query = head.target.partition(b"?")
         rest = b"&".join(pair for pair in query.split(b"&") if pair.partition(b"=")[0] != name)
         head.target = b"%b?%b" % (path, rest) if rest else path
 
-    return read, take
+    return read, remove
 
 
 def _cookie(name: bytes) -> tuple[ReadToken, RemoveToken]:
     def read(head: RequestHead) -> bytes | None:
-        said = head.headers.find(b"\r\ncookie:")
-        if said is None or name not in said:
+        text = head.headers.find(b"\r\ncookie:")
+        if text is None or name not in text:
             return None
         # Several lines are joined by commas, which no token contains.
-        pairs = (pair.partition(b"=") for pair in re.split(rb"[;,] *", said))
+        pairs = (pair.partition(b"=") for pair in re.split(rb"[;,] *", text))
         return b",".join(value.strip(b'" ') for key, _, value in pairs if key.strip() == name) or None
 
-    def leave(_head: RequestHead) -> None:
+    def keep(_head: RequestHead) -> None:
         """The cookie remains in the request, as in Envoy, because cookies belong to the application."""
 
-    return read, leave
+    return read, keep
 
 
 _KINDS: Final[Mapping[int, Callable[[bytes], tuple[ReadToken, RemoveToken]]]] = {0: _header, 1: _parameter, 2: _cookie}

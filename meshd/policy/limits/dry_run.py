@@ -13,15 +13,15 @@ from meshd.telemetry.metrics.prometheus import Registry
 class DryRunLimits:
     """All limits of a proxy in dry run."""
 
-    def __init__(self, meters: Iterable[CompiledLimit], registry: Registry) -> None:
+    def __init__(self, compiled_limits: Iterable[CompiledLimit], registry: Registry) -> None:
         # Each resource is evaluated alone, because the dry run of one can end before that of the others.
         documents: dict[str, list[CompiledLimit]] = {}
-        for meter in meters:
-            documents.setdefault(policy_name(meter.limit.resource), []).append(meter)
+        for compiled in compiled_limits:
+            documents.setdefault(policy_name(compiled.limit.resource), []).append(compiled)
         self._documents = tuple((name, Limits(found)) for name, found in documents.items())
         self._counted = dry_run_requests_counter(registry)
 
-    def judge(self, exchange: Exchange) -> None:
+    def evaluate(self, exchange: Exchange) -> None:
         """Count a request that no active limit refuses, and add the result to the access log."""
         refusing = []
         for name, limits in self._documents:

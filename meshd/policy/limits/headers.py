@@ -21,16 +21,16 @@ ENVOY_NAME: Final = "envoy.filters.http.local_ratelimit"
 
 def record_lowest_remaining(exchange: Exchange, found: Iterable[tuple[CompiledLimit, float]]) -> None:
     """Remember the limit with the smallest remaining number, among those with these headers."""
-    told = [(left, meter) for meter, left in found if meter.limit.told]
-    if told:
-        left, meter = min(told, key=lambda each: each[0])
-        reset = math.ceil(round(meter.room.wait(left), 3))
-        exchange.note({ENVOY_NAME: {"limit": meter.limit.burst, "remaining": int(left), "reset": reset}})
+    candidates = [(left, compiled) for compiled, left in found if compiled.limit.told]
+    if candidates:
+        left, compiled = min(candidates, key=lambda each: each[0])
+        reset = math.ceil(round(compiled.counter.wait(left), 3))
+        exchange.note({ENVOY_NAME: {"limit": compiled.limit.burst, "remaining": int(left), "reset": reset}})
 
 
 def add_headers(exchange: Exchange, response: ResponseHead) -> None:
     """Add the headers to the response. They replace those of another proxy or the application."""
-    said = getattr(exchange, "metadata", {}).get(ENVOY_NAME, {})
+    values = getattr(exchange, "metadata", {}).get(ENVOY_NAME, {})
     for name in ("limit", "remaining", "reset"):
-        if name in said:
-            response.headers.set(b"x-ratelimit-%b" % name.encode(), b"%d" % said[name])
+        if name in values:
+            response.headers.set(b"x-ratelimit-%b" % name.encode(), b"%d" % values[name])

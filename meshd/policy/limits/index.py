@@ -110,15 +110,15 @@ def _header(name: bytes) -> Key:
     (``x_user``).
     """
     line = b"\r\n%b:" % name
-    twins = tuple(b"_%b" % part for part in name.split(b"-")[1:])
+    equivalents = tuple(b"_%b" % part for part in name.split(b"-")[1:])
 
     def read(exchange: Exchange) -> bytes | None:
         headers = exchange.request.headers
         value = headers.find(line) or b""
         if b"," in value:
             return None
-        for twin in twins:
-            if headers.mentions(twin):
+        for equivalent in equivalents:
+            if headers.mentions(equivalent):
                 return None
         return value
 

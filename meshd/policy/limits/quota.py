@@ -22,7 +22,7 @@ from meshd.protocol.messages.quota import SEPARATOR, consumer_name
 from meshd.protocol.snapshot.filters import Quota, Quotas
 from meshd.protocol.snapshot.matches import Recorder, Step
 
-TRY_AGAIN: Final = 5
+RETRY_AFTER: Final = 5
 """The value of retry-after in seconds if the quota cannot be counted."""
 UNAVAILABLE: Final = 14
 """The gRPC status."""
@@ -30,7 +30,7 @@ UNAVAILABLE: Final = 14
 Headers = tuple[tuple[bytes, bytes], ...]
 
 
-class Meter:
+class CompiledQuota:
     """One compiled quota."""
 
     def __init__(self, quota: Quota, context: FilterContext) -> None:
@@ -43,7 +43,7 @@ class Meter:
         self.name = quota.allowance.name
         self._readers = tuple(reader_of(attribute) for attribute in quota.by)
         self._cost_header = quota.cost_header.encode()
-        self._courier: LeaseClient = open_lease_client(quota.allowance, quota.redis, context)
+        self._lease_client: LeaseClient = open_lease_client(quota.allowance, quota.redis, context)
 
     def consumer(self, exchange: Exchange) -> str:
         """The consumer of a request."""
@@ -51,27 +51,27 @@ class Meter:
 
     async def find(self, exchange: Exchange) -> HeldLease:
         """The share of the consumer. This waits until it is known whether the share is enough."""
-        courier, quota = self._courier, self.quota
-        share = courier.shares.touch(self.consumer(exchange), exchange.started, quota.cost)
+        lease_client, quota = self._lease_client, self.quota
+        share = lease_client.shares.touch(self.consumer(exchange), exchange.started, quota.cost)
         if not share.knows(exchange.started, quota.cost):
-            await courier.wait(share, exchange.beside, quota.cost)
+            await lease_client.wait(share, exchange.beside, quota.cost)
         return share
 
-    def judge(self, share: HeldLease, now: float) -> Reply | None:
+    def check(self, share: HeldLease, now: float) -> Reply | None:
         """Refuse the request if the quota is used up."""
         quota = self.quota
-        if share.look(now) >= quota.cost:
+        if share.available(now) >= quota.cost:
             return None
         # A quota that was used up before the connection to the pool failed remains used up until its period ends.
-        if now < share.void and share.left(now) < quota.cost:
+        if now < share.expires and share.left(now) < quota.cost:
             return self._refuse(share, now)
-        if self._courier.is_alone() and quota.failure_deny:
+        if self._lease_client.is_unavailable() and quota.failure_deny:
             return Reply(
                 503,
                 b"quota_unknown",
-                headers=((b"retry-after", b"%d" % TRY_AGAIN),),
+                headers=((b"retry-after", b"%d" % RETRY_AFTER),),
                 detail="quota_unknown",
-                reason=f"{self.name} cannot be counted: {self._courier.silent}: start the control plane, or remove"
+                reason=f"{self.name} cannot be counted: {self._lease_client.failure}: start the control plane, or remove"
                 " failureModeDeny",
                 grpc_status=UNAVAILABLE,
             )
@@ -79,9 +79,9 @@ class Meter:
 
     def _refuse(self, share: HeldLease, now: float) -> Reply:
         quota = self.quota
-        after = max(1, math.ceil(share.void - now))
-        who = share.key.replace(SEPARATOR, ", ")
-        whose = f" for {who!r}" if quota.by else ""
+        after = max(1, math.ceil(share.expires - now))
+        consumer = share.key.replace(SEPARATOR, ", ")
+        whose = f" for {consumer!r}" if quota.by else ""
         return Reply(
             429,
             b"quota_exceeded",
@@ -99,18 +99,18 @@ class Meter:
         return (
             (b"x-quota-limit", b"%d" % self.quota.allowance.amount),
             (b"x-quota-remaining", b"%d" % share.left(now)),
-            (b"x-quota-reset", b"%d" % max(0, math.ceil(share.void - now))),
+            (b"x-quota-reset", b"%d" % max(0, math.ceil(share.expires - now))),
         )
 
     def take(self, share: HeldLease, now: float, exchange: Exchange) -> None:
         """Count the request."""
-        self._courier.take(share, now, exchange.beside, self.quota.cost)
+        self._lease_client.take(share, now, exchange.beside, self.quota.cost)
 
-    def settle(self, share: HeldLease, exchange: Exchange, response: Response) -> None:
+    def correct_cost(self, share: HeldLease, exchange: Exchange, response: Response) -> None:
         """Correct the cost of the request with the value in the response."""
-        said = response.head.headers.get(self._cost_header) if self._cost_header else None
-        if said is not None and said.isdigit() and len(said) < 10:
-            self._courier.correct(share, int(said) - self.quota.cost, exchange.beside)
+        value = response.head.headers.get(self._cost_header) if self._cost_header else None
+        if value is not None and value.isdigit() and len(value) < 10:
+            self._lease_client.correct(share, int(value) - self.quota.cost, exchange.beside)
 
     def __str__(self) -> str:
         allowance = self.quota.allowance
@@ -122,45 +122,45 @@ class Meter:
 class QuotaFilter:
     """The filter with all quotas of a proxy."""
 
-    __slots__ = ("_meters", "_refused", "_tried")
+    __slots__ = ("_dry_run_refused", "_quotas", "_refused")
 
     def __init__(self, specification: Quotas, context: FilterContext) -> None:
-        self._meters = tuple(Meter(quota, context) for quota in specification.quotas)
+        self._quotas = tuple(CompiledQuota(quota, context) for quota in specification.quotas)
         self._refused = context.registry.counter(
             "meshd_quota_refused_requests_total", "Requests refused because a quota was used up (429).", ("policy",)
         )
-        self._tried = context.registry.counter(
+        self._dry_run_refused = context.registry.counter(
             "meshd_quota_dry_run_refused_requests_total",
             "Requests that a quota in dry run would have refused.",
             ("policy",),
         )
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
-        found = [(meter, await meter.find(exchange)) for meter in self._meters]
+        found = [(compiled, await compiled.find(exchange)) for compiled in self._quotas]
         now = trio.current_time()
-        for meter, share in found:
-            reply = meter.judge(share, now)
+        for compiled, share in found:
+            reply = compiled.check(share, now)
             if reply is None:
                 continue
-            name = meter.name.partition(" ")[2]
-            if not meter.quota.dry_run:
+            name = compiled.name.partition(" ")[2]
+            if not compiled.quota.dry_run:
                 self._refused.labels(name).inc()
                 return reply
-            self._tried.labels(name).inc()
-        for meter, share in found:
-            meter.take(share, now, exchange)
+            self._dry_run_refused.labels(name).inc()
+        for compiled, share in found:
+            compiled.take(share, now, exchange)
         response = await next(exchange)
-        for meter, share in found:
-            meter.settle(share, exchange, response)
-            if meter.quota.told:
-                for header, value in meter.headers(share, trio.current_time()):
+        for compiled, share in found:
+            compiled.correct_cost(share, exchange, response)
+            if compiled.quota.told:
+                for header, value in compiled.headers(share, trio.current_time()):
                     response.head.headers.set(header, value)
         return response
 
     def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
         """Report every quota that applies to the request. It is unknown whether a quota is used up."""
-        for meter in self._meters:
-            who = meter.consumer(exchange).replace(SEPARATOR, ", ") if meter.quota.by else ""
-            said = f"{'in dry run, ' if meter.quota.dry_run else ''}{meter}{f' (here {who!r})' if who else ''}"
-            record(Step("filter", -1, matched=True, because=said, resource=meter.name, name="quota"))
+        for compiled in self._quotas:
+            consumer = compiled.consumer(exchange).replace(SEPARATOR, ", ") if compiled.quota.by else ""
+            because = f"{'in dry run, ' if compiled.quota.dry_run else ''}{compiled}{f' (here {consumer!r})' if consumer else ''}"
+            record(Step("filter", -1, matched=True, because=because, resource=compiled.name, name="quota"))
         return None

@@ -106,16 +106,16 @@ KeyAndCounters = tuple[Reader, tuple[LimitCounter, ...]]
 class CompiledLimit:
     """One limit with its conditions and its counter."""
 
-    __slots__ = ("key", "limit", "room", "rule")
+    __slots__ = ("counter", "key", "limit", "rule")
 
-    def __init__(self, limit: RateLimit, room: LimitCounter) -> None:
+    def __init__(self, limit: RateLimit, counter: LimitCounter) -> None:
         """Compile the limit.
 
         Raises:
             ConfigError: requests do not have one of the attributes.
         """
         self.limit = limit
-        self.room = room
+        self.counter = counter
         self.key = _bounded(tuple(map(reader_of, limit.by)))
         """Reads the value that selects the counter of a request."""
         self.rule: Rule | None = None
@@ -128,8 +128,8 @@ class CompiledLimit:
         limit, rule = self.limit, self.rule
         why_not = rule.why_not(exchange) if rule is not None else ""
         value = self.key(exchange).decode("utf-8", "replace").replace("\n", ", ") if limit.by else ""
-        said = f"{'in dry run, ' if limit.dry_run else ''}at most {self}{f' (here {value!r})' if value else ''}"
-        record(Step("filter", limit.rule, not why_not, why_not or said, limit.resource, name="rate-limit"))
+        because = f"{'in dry run, ' if limit.dry_run else ''}at most {self}{f' (here {value!r})' if value else ''}"
+        record(Step("filter", limit.rule, not why_not, why_not or because, limit.resource, name="rate-limit"))
 
     def __str__(self) -> str:
         limit = self.limit
@@ -159,15 +159,15 @@ def _bounded(readers: tuple[Reader, ...]) -> Reader:
 class Limits:
     """Limits that apply together: a request that one of them refuses does not count for the others."""
 
-    __slots__ = ("_always", "_choose", "meters")
+    __slots__ = ("_always", "_choose", "compiled_limits")
 
-    def __init__(self, meters: Iterable[CompiledLimit]) -> None:
-        self.meters = tuple(meters)
-        self._always = _by_key(each for each in self.meters if each.rule is None)
+    def __init__(self, compiled_limits: Iterable[CompiledLimit]) -> None:
+        self.compiled_limits = tuple(compiled_limits)
+        self._always = _by_key(each for each in self.compiled_limits if each.rule is None)
         self._choose: Callable[[Exchange], list[KeyAndCounters]] | None = None
         some: list[tuple[KeyAndCounters, AuthorizationRule, Rule]] = [
-            ((each.key, (each.room,)), each.limit.only, each.rule)
-            for each in self.meters
+            ((each.key, (each.counter,)), each.limit.only, each.rule)
+            for each in self.compiled_limits
             if each.limit.only is not None and each.rule is not None
         ]
         if some:
@@ -182,32 +182,32 @@ class Limits:
             None if the request is allowed; else the reached limit with the longest wait, and its remaining number.
         """
         found: list[tuple[bytes, tuple[LimitCounter, ...]]] = []
-        for key_of, rooms in self._always if self._choose is None else (*self._always, *self._choose(exchange)):
+        for key_of, counters in self._always if self._choose is None else (*self._always, *self._choose(exchange)):
             key = key_of(exchange)
-            for room in rooms:
-                if room.left(key, exchange) < 1.0:
-                    return max(self.concerning(exchange), key=lambda each: each[0].room.wait(each[1]))
-            found.append((key, rooms))
-        for key, rooms in found:
-            for room in rooms:
-                room.take(key, exchange)
+            for counter in counters:
+                if counter.left(key, exchange) < 1.0:
+                    return max(self.matching(exchange), key=lambda each: each[0].counter.wait(each[1]))
+            found.append((key, counters))
+        for key, counters in found:
+            for counter in counters:
+                counter.take(key, exchange)
         return None
 
-    def concerning(self, exchange: Exchange) -> list[tuple[CompiledLimit, float]]:
+    def matching(self, exchange: Exchange) -> list[tuple[CompiledLimit, float]]:
         """The limits that apply to a request, each with its remaining number."""
         return [
-            (meter, meter.room.left(meter.key(exchange), exchange))
-            for meter in self.meters
-            if meter.rule is None or meter.rule.test(exchange)
+            (compiled, compiled.counter.left(compiled.key(exchange), exchange))
+            for compiled in self.compiled_limits
+            if compiled.rule is None or compiled.rule.test(exchange)
         ]
 
 
-def _by_key(meters: Iterable[CompiledLimit]) -> tuple[KeyAndCounters, ...]:
+def _by_key(compiled_limits: Iterable[CompiledLimit]) -> tuple[KeyAndCounters, ...]:
     """Combine limits with the same attributes."""
-    alike: dict[tuple[str, ...], list[CompiledLimit]] = {}
-    for meter in meters:
-        alike.setdefault(meter.limit.by, []).append(meter)
-    return tuple((found[0].key, tuple(each.room for each in found)) for found in alike.values())
+    group: dict[tuple[str, ...], list[CompiledLimit]] = {}
+    for compiled in compiled_limits:
+        group.setdefault(compiled.limit.by, []).append(compiled)
+    return tuple((found[0].key, tuple(each.counter for each in found)) for found in group.values())
 
 
 def compile_limits(limits: Iterable[RateLimit], context: FilterContext) -> list[CompiledLimit]:
@@ -217,10 +217,10 @@ def compile_limits(limits: Iterable[RateLimit], context: FilterContext) -> list[
         ConfigError: as ``CompiledLimit``.
     """
     counted: dict[tuple[object, ...], int] = {}
-    meters: list[CompiledLimit] = []
+    compiled_limits: list[CompiledLimit] = []
     for limit in limits:
         # The index in the list is not part of the key. Otherwise, a new limit would get the counter of the next one.
-        alike = ("rate limit", limit.resource, limit.by)
-        counted[alike] = counted.get(alike, 0) + 1
-        meters.append(CompiledLimit(limit, counter_for(limit, (*alike, counted[alike]), context)))
-    return meters
+        group = ("rate limit", limit.resource, limit.by)
+        counted[group] = counted.get(group, 0) + 1
+        compiled_limits.append(CompiledLimit(limit, counter_for(limit, (*group, counted[group]), context)))
+    return compiled_limits

@@ -84,14 +84,18 @@ class Descriptor:
     rule: Rule | None
 
     @classmethod
-    def of(cls, said: RateLimitDescriptor, resource: str, index: int) -> Descriptor:
+    def of(cls, specification: RateLimitDescriptor, resource: str, index: int) -> Descriptor:
         """Compile one descriptor.
 
         Raises:
             ConfigError: requests do not have one of the attributes.
         """
-        keys = tuple((each.key, each.value, reader_of(each.by) if each.by else None) for each in said.entries)
-        rule = None if said.only is None else compile_rule(said.only, resource, index, http=True, denies=True)
+        keys = tuple((each.key, each.value, reader_of(each.by) if each.by else None) for each in specification.entries)
+        rule = (
+            None
+            if specification.only is None
+            else compile_rule(specification.only, resource, index, http=True, denies=True)
+        )
         return cls(keys, rule)
 
     def read(self, exchange: Exchange) -> Entries:
@@ -120,10 +124,10 @@ class Verdict:
     """Data for the access log."""
 
 
-def make_rate_limit_request(specification: RateLimitService, asked: Iterable[Entries]) -> Question:
+def make_rate_limit_request(specification: RateLimitService, descriptors: Iterable[Entries]) -> Question:
     """Create the request to the service for one request of a client."""
     message = MESSAGES.RateLimitRequest(domain=specification.domain)
-    for entries in asked:
+    for entries in descriptors:
         descriptor = message.descriptors.add()
         for key, value in entries:
             descriptor.entries.add(key=key, value=value)
@@ -137,26 +141,26 @@ def parse_rate_limit_response(answer: Answer, *, told: bool) -> Verdict:
     if answer.head is None:
         return Verdict(failure=answer.failure)
     try:
-        made = _understood(decode(MESSAGES.RateLimitResponse, response_message(answer)), told=told)
-        for edits in (made.request, made.response):
+        verdict = _read_verdict(decode(MESSAGES.RateLimitResponse, response_message(answer)), told=told)
+        for edits in (verdict.request, verdict.response):
             # Check the headers now, before they have any effect.
             edit_headers(Headers(), edits)
     except (CallFailed, ValueError) as error:
         return Verdict(failure=str(error))
-    return made
+    return verdict
 
 
-def _understood(said: Any, *, told: bool) -> Verdict:
-    over = said.overall_code == OVER_LIMIT
-    response = [*_edits(said.response_headers_to_add), *(_left(said.statuses) if told else ())]
+def _read_verdict(message: Any, *, told: bool) -> Verdict:
+    over = message.overall_code == OVER_LIMIT
+    response = [*_edits(message.response_headers_to_add), *(_limit_headers(message.statuses) if told else ())]
     if over:
-        waits = (each.duration_until_reset.seconds for each in said.statuses if each.code == OVER_LIMIT)
+        waits = (each.duration_until_reset.seconds for each in message.statuses if each.code == OVER_LIMIT)
         wait = max(waits, default=0)
         response += [AuthorizerHeaderEdit(b"retry-after", b"%d" % wait)] if wait > 0 else []
         # This header prevents a retry by the caller's proxy.
         response.append(AuthorizerHeaderEdit(b"x-envoy-ratelimited", b"true"))
-    metadata = plain(said.dynamic_metadata) if said.HasField("dynamic_metadata") else {}
-    return Verdict(over, "", said.raw_body, tuple(_edits(said.request_headers_to_add)), tuple(response), metadata)
+    metadata = plain(message.dynamic_metadata) if message.HasField("dynamic_metadata") else {}
+    return Verdict(over, "", message.raw_body, tuple(_edits(message.request_headers_to_add)), tuple(response), metadata)
 
 
 def _edits(headers: Iterable[Any]) -> Iterator[AuthorizerHeaderEdit]:
@@ -165,7 +169,7 @@ def _edits(headers: Iterable[Any]) -> Iterator[AuthorizerHeaderEdit]:
     )
 
 
-def _left(statuses: Iterable[Any]) -> Iterator[AuthorizerHeaderEdit]:
+def _limit_headers(statuses: Iterable[Any]) -> Iterator[AuthorizerHeaderEdit]:
     """The headers ``x-ratelimit-*`` for the limit with the smallest remaining number.
 
     The first one also has the quotas of all limits: ``10, 10;w=1, 1000;w=3600``.
@@ -196,7 +200,7 @@ class ServiceLimiter:
         ConfigError: a descriptor uses an attribute that requests do not have.
     """
 
-    __slots__ = ("_counted", "_descriptors", "_name", "_refused", "_specification", "_tried")
+    __slots__ = ("_counters", "_descriptors", "_dry_run", "_name", "_refused", "_specification")
 
     def __init__(self, specification: RateLimitService, context: FilterContext) -> None:
         self._specification = specification
@@ -205,8 +209,8 @@ class ServiceLimiter:
             Descriptor.of(each, specification.resource, index) for index, each in enumerate(specification.descriptors)
         )
         self._refused = rate_limited_requests_counter(context.registry)
-        self._tried = dry_run_requests_counter(context.registry) if specification.dry_run else None
-        self._counted = {
+        self._dry_run = dry_run_requests_counter(context.registry) if specification.dry_run else None
+        self._counters = {
             outcome: context.registry.counter(f"envoy_cluster_ratelimit_{outcome}", text, ("cluster_name",))
             for outcome, text in (
                 ("ok", "Requests that a rate limit service allowed."),
@@ -218,62 +222,62 @@ class ServiceLimiter:
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
         specification = self._specification
-        asked = self._asked(exchange)
-        if not asked or exchange.route is None:
+        descriptors = self._descriptors_for(exchange)
+        if not descriptors or exchange.route is None:
             return await next(exchange)
         if specification.trouble:
-            said = Verdict(failure=specification.trouble)
+            verdict = Verdict(failure=specification.trouble)
         else:
-            said = parse_rate_limit_response(
-                await exchange.ask(make_rate_limit_request(specification, asked)), told=specification.told
+            verdict = parse_rate_limit_response(
+                await exchange.ask(make_rate_limit_request(specification, descriptors)), told=specification.told
             )
-        if said.metadata:
-            exchange.note({ENVOY_NAME: said.metadata})
-        reply = self._settle(exchange, said)
+        if verdict.metadata:
+            exchange.note({ENVOY_NAME: verdict.metadata})
+        reply = self._apply(exchange, verdict)
         if reply is not None:
             return reply
         if specification.dry_run:
             return await next(exchange)
-        edit_headers(exchange.request.headers, said.request)
+        edit_headers(exchange.request.headers, verdict.request)
         response = await next(exchange)
-        edit_headers(response.head.headers, said.response)
+        edit_headers(response.head.headers, verdict.response)
         return response
 
-    def _asked(self, exchange: Exchange) -> list[Entries]:
+    def _descriptors_for(self, exchange: Exchange) -> list[Entries]:
         if exchange.connection.destination_port in self._specification.own_ports:
             return []
         matching = (each for each in self._descriptors if each.rule is None or each.rule.test(exchange))
         return [found for each in matching if (found := each.read(exchange))]
 
-    def _settle(self, exchange: Exchange, said: Verdict) -> Reply | None:
+    def _apply(self, exchange: Exchange, verdict: Verdict) -> Reply | None:
         """Count the decision, and refuse the request if necessary."""
         specification = self._specification
-        if said.failure:
+        if verdict.failure:
             self._count("error", exchange)
             if specification.failure_deny and not specification.dry_run:
                 return Reply(
                     500,
                     flags=(ResponseFlag.RATE_LIMIT_SERVICE_ERROR,),
                     detail="rate_limiter_error",
-                    reason=f"{specification.resource}: the rate limit service failed: {said.failure}: start it, or remove"
+                    reason=f"{specification.resource}: the rate limit service failed: {verdict.failure}: start it, or remove"
                     " failureModeDeny",
                 )
             self._count("failure_mode_allowed", exchange)
             return None
-        self._count("over_limit" if said.over else "ok", exchange)
-        if self._tried is not None:
-            self._tried.labels(self._name, "denied" if said.over else "allowed").inc()
-            exchange.note({ENVOY_NAME: dry_run_log_metadata([self._name] if said.over else [])})
+        self._count("over_limit" if verdict.over else "ok", exchange)
+        if self._dry_run is not None:
+            self._dry_run.labels(self._name, "denied" if verdict.over else "allowed").inc()
+            exchange.note({ENVOY_NAME: dry_run_log_metadata([self._name] if verdict.over else [])})
             return None
-        return self._refuse(said) if said.over else None
+        return self._refuse(verdict) if verdict.over else None
 
-    def _refuse(self, said: Verdict) -> Reply:
+    def _refuse(self, verdict: Verdict) -> Reply:
         self._refused.labels(self._name).inc()
         headers = Headers()
-        edit_headers(headers, said.response)
+        edit_headers(headers, verdict.response)
         return Reply(
             429,
-            said.body,
+            verdict.body,
             tuple(headers.items()),
             flags=(ResponseFlag.RATE_LIMITED,),
             detail="request_rate_limited",
@@ -284,7 +288,7 @@ class ServiceLimiter:
     def _count(self, outcome: str, exchange: Exchange) -> None:
         action = exchange.route.action if exchange.route is not None else None
         cluster = action.clusters[0].cluster if isinstance(action, Forward) else ""
-        self._counted[outcome].labels(cluster).inc()
+        self._counters[outcome].labels(cluster).inc()
 
     def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
         """Report to a recorder which data the service would get, without a call."""
@@ -297,18 +301,18 @@ class ServiceLimiter:
                 why_not = failed
             else:
                 why_not = "" if found else "the request lacks one of its values"
-            because = why_not or self._told(found)
+            because = why_not or self._describe_call(found)
             record(Step("filter", -1, not why_not, because, self._specification.resource, "rate-limit-service"))
         return None
 
-    def _told(self, entries: Entries) -> str:
+    def _describe_call(self, entries: Entries) -> str:
         specification = self._specification
-        tried = "in dry run, " if specification.dry_run else ""
+        prefix = "in dry run, " if specification.dry_run else ""
         if specification.trouble:
-            return f"{tried}the rate limit service cannot be called: {specification.trouble}"
-        told = ", ".join(f"{key} {value!r}" for key, value in entries)
+            return f"{prefix}the rate limit service cannot be called: {specification.trouble}"
+        described = ", ".join(f"{key} {value!r}" for key, value in entries)
         otherwise = "the request is refused" if specification.failure_deny else "the request is allowed"
         return (
-            f"{tried}{specification.host} decides about {told}; "
+            f"{prefix}{specification.host} decides about {described}; "
             f"if it does not respond within {specification.timeout:g} s, {otherwise}"
         )

@@ -16,14 +16,14 @@ from meshd.filter_state import Notes
 from meshd.policy.limits.buckets import ROUNDING
 from meshd.protocol.snapshot.filters import RateLimit
 
-REMEMBERED: Final = 10_000
+MOST_CACHED: Final = 10_000
 """The number of cached numbers of values, because a lookup is faster than the computation."""
 
 
 class WorkerBuckets:
     """Implements ``LimitCounter`` for several processes."""
 
-    __slots__ = ("_burst", "_name", "_next", "_notes", "_rate", "_things")
+    __slots__ = ("_burst", "_name", "_next", "_notes", "_rate", "_subjects")
 
     def __init__(self, limit: RateLimit, owner: tuple[object, ...], notes: Notes) -> None:
         """``owner`` identifies the counters in every process and configuration."""
@@ -34,19 +34,19 @@ class WorkerBuckets:
         # The mutable state of this process: the note for the current request, which is written if it is allowed, and
         # the numbers of values.
         self._next = (0, (0.0, 0.0, 0.0, 0.0))
-        self._things: dict[bytes, int] = {}
+        self._subjects: dict[bytes, int] = {}
 
     def left(self, key: bytes, exchange: Exchange) -> float:
-        thing = self._things.get(key) or self._number(key)
-        notes = self._notes.read(thing)
+        subject = self._subjects.get(key) or self._number(key)
+        notes = self._notes.read(subject)
         now = exchange.started + self._notes.ahead
-        everybody = level = counted = since = 0.0
+        total = level = counted = since = 0.0
         for passed, noted_level, noted_count, moment in notes:
-            everybody += passed
+            total += passed
             if moment > since:
                 level, counted, since = noted_level, noted_count, moment
-        if everybody > counted:
-            level += everybody - counted
+        if total > counted:
+            level += total - counted
         if now > since:
             level -= self._rate * (now - since)
         else:
@@ -55,15 +55,15 @@ class WorkerBuckets:
             level = 0.0
         elif level > self._burst:
             level = self._burst
-        self._next = (thing, (notes[0][0] + 1.0, level + 1.0, everybody + 1.0, now))
+        self._next = (subject, (notes[0][0] + 1.0, level + 1.0, total + 1.0, now))
         return self._burst - level + ROUNDING
 
     def _number(self, key: bytes) -> int:
         """The number of a value in the notes. It is a hash, so equal numbers for two values are very unlikely."""
-        if len(self._things) >= REMEMBERED:
-            self._things.clear()
+        if len(self._subjects) >= MOST_CACHED:
+            self._subjects.clear()
         digest = blake2b(key, digest_size=6, key=blake2b(self._name, digest_size=32).digest()).digest()
-        number = self._things[key] = int.from_bytes(digest) + 1
+        number = self._subjects[key] = int.from_bytes(digest) + 1
         return number
 
     def take(self, key: bytes, exchange: Exchange) -> None:  # noqa: ARG002 - required by LimitCounter

@@ -60,7 +60,7 @@ def kind_of(by: str) -> Kind:
     raise ConfigError(f"access lists cannot use the attribute {by!r:.80}")
 
 
-def _looking(by: str, *, allows: bool) -> tuple[Find, DescribeCaller]:
+def _lookup_functions(by: str, *, allows: bool) -> tuple[Find, DescribeCaller]:
     if by == "source.principal":
         return (
             lambda members, subject: members.find(found) if (found := attributes.principal(subject)) else 0,
@@ -82,15 +82,15 @@ def _looking(by: str, *, allows: bool) -> tuple[Find, DescribeCaller]:
         return min(lines, default=0)
 
     def denied(members: SearchableList, subject: Subject) -> int:
-        return next((line for value in _said(subject, name) if (line := members.find(value))), 0)
+        return next((line for value in _header_values(subject, name) if (line := members.find(value))), 0)
 
-    def say(subject: Subject) -> str:
+    def describe_caller(subject: Subject) -> str:
         return by if name in subject.request.headers else ""
 
-    return allowed if allows else denied, say
+    return allowed if allows else denied, describe_caller
 
 
-def _said(subject: Subject, name: bytes) -> Iterator[bytes]:
+def _header_values(subject: Subject, name: bytes) -> Iterator[bytes]:
     """All values that an application could read for a header.
 
     These are also the members of comma-separated lists, and the values of names that CGI treats as equal.
@@ -98,8 +98,8 @@ def _said(subject: Subject, name: bytes) -> Iterator[bytes]:
     headers = subject.request.headers
     found = headers.get_all(name)
     if headers.mentions(b"_") or b"_" in name:
-        meant = name.replace(b"_", b"-")
-        found = [value for other, value in headers.items() if other.replace(b"_", b"-") == meant]
+        normalized = name.replace(b"_", b"-")
+        found = [value for other, value in headers.items() if other.replace(b"_", b"-") == normalized]
     for value in found:
         yield value
         if b"," in value:
@@ -116,7 +116,7 @@ class CompiledList:
     contents: tuple[Content, ...]
     """The entries that the proxy loads."""
     find: Find
-    say: DescribeCaller
+    describe_caller: DescribeCaller
 
     def holds(self, subject: Subject) -> bool:
         """Tell whether a caller is on the list, or counts as such because the list was never loaded."""
@@ -130,7 +130,7 @@ class CompiledList:
                 return True
         return False
 
-    def place(self, subject: Subject) -> tuple[int, str]:
+    def locate(self, subject: Subject) -> tuple[int, str]:
         """The number of the matching entry in the resource (0 for none), and the matching entry as text."""
         line = self.find(self.own, subject) if self.own is not None else 0
         if line:
@@ -157,76 +157,82 @@ class CompiledLists:
         Raises:
             ConfigError: a list is invalid.
         """
-        self.gates = tuple(_gate(each, context) for each in specification.lists)
-        self._denying = tuple(each for each in self.gates if not each.specification.allows)
-        self._allowing = tuple(each for each in self.gates if each.specification.allows)
-        self._contents = tuple(content for each in self.gates for content in each.contents)
+        self.lists = tuple(_compile_list(each, context) for each in specification.lists)
+        self._denying = tuple(each for each in self.lists if not each.specification.allows)
+        self._allowing = tuple(each for each in self.lists if each.specification.allows)
+        self._contents = tuple(content for each in self.lists for content in each.contents)
         self.waits = bool(self._contents) and context.surroundings is not None
         """Whether the proxy loads lists that may not be available yet."""
         self._refused = context.registry.counter(
             "meshd_access_list_refusals_total", "Requests and connections that an AccessList refused.", ("policy",)
         )
 
-    async def settle(self) -> None:
+    async def wait_loaded(self) -> None:
         """Wait for the first attempt to load each list, up to a limit."""
         for content in self._contents:
-            if not content.tried.is_set():
-                await content.settle()
+            if not content.attempted.is_set():
+                await content.wait_loaded()
 
     def decide(self, subject: Subject) -> Denial | None:
         """The reason why a caller is refused; None if it is allowed."""
-        for gate in self._denying:
-            if gate.holds(subject):
-                return self._refuse(gate, _why_denied(gate, subject))
+        for access_list in self._denying:
+            if access_list.holds(subject):
+                return self._refuse(access_list, _why_denied(access_list, subject))
         if not self._allowing:
             return None
-        for gate in self._allowing:
-            if gate.holds(subject):
+        for access_list in self._allowing:
+            if access_list.holds(subject):
                 return None
         return self._refuse(self._allowing[0], _why_not_allowed(self._allowing, subject))
 
-    def _refuse(self, gate: CompiledList, reason: str) -> Denial:
-        name = gate.specification.resource.partition(" ")[2]
+    def _refuse(self, access_list: CompiledList, reason: str) -> Denial:
+        name = access_list.specification.resource.partition(" ")[2]
         self._refused.labels(name).inc()
         return Denial(f"access_list_denied[{name}]", reason)
 
     def explain(self, subject: Subject, record: Recorder) -> Denial | None:
         """Decide with the entries in the resources, and name the other sources that the proxy would use."""
-        for gate in (*self._denying, *self._allowing):
-            said = gate.specification
-            entry, place = gate.place(subject)
-            elsewhere = " and ".join(filter(None, (said.file if not said.content else "", said.url.partition("?")[0])))
-            shown = gate.say(subject)
+        for access_list in (*self._denying, *self._allowing):
+            specification = access_list.specification
+            entry, place = access_list.locate(subject)
+            elsewhere = " and ".join(
+                filter(
+                    None, (specification.file if not specification.content else "", specification.url.partition("?")[0])
+                )
+            )
+            shown = access_list.describe_caller(subject)
             because = (
-                f"{shown} is {f'on the list ({place})' if place else 'not on the list'}" if shown else _ABSENT % said.by
+                f"{shown} is {f'on the list ({place})' if place else 'not on the list'}"
+                if shown
+                else _ABSENT % specification.by
             )
             if elsewhere and not place:
                 because += f"; the proxy also uses {elsewhere}, which this explanation does not load"
-            record(Step("filter", entry - 1, bool(place), because, said.resource, said.resource))
+            record(Step("filter", entry - 1, bool(place), because, specification.resource, specification.resource))
             if place:
                 break
-            if elsewhere and said.allows:
+            if elsewhere and specification.allows:
                 return None
         return self.decide(subject)
 
 
-def _why_denied(gate: CompiledList, subject: Subject) -> str:
-    said = gate.specification
-    _, place = gate.place(subject)
+def _why_denied(access_list: CompiledList, subject: Subject) -> str:
+    specification = access_list.specification
+    _, place = access_list.locate(subject)
     if not place:
-        return f"{said.resource} refuses all callers: {gate.unloaded()}"
-    return f"denied by {said.resource}: {gate.say(subject) or said.by} is on the list ({place})"
+        return f"{specification.resource} refuses all callers: {access_list.unloaded()}"
+    return f"denied by {specification.resource}: {access_list.describe_caller(subject) or specification.by} is on the list ({place})"
 
 
-def _why_not_allowed(gates: tuple[CompiledList, ...], subject: Subject) -> str:
-    who = ", ".join(dict.fromkeys(each.say(subject) or f"no {each.specification.by}" for each in gates))
-    names = ", ".join(each.specification.resource for each in gates[:3])
-    more = f" and {len(gates) - 3} more" if len(gates) > 3 else ""
-    missing = "; ".join(filter(None, (each.unloaded() for each in gates)))
-    return f"not on any list of allowed callers ({names}{more}): {who}{'; ' if missing else ''}{missing}"
+def _why_not_allowed(lists: tuple[CompiledList, ...], subject: Subject) -> str:
+    callers = ", ".join(dict.fromkeys(each.describe_caller(subject) or f"no {each.specification.by}" for each in lists))
+    names = ", ".join(each.specification.resource for each in lists[:3])
+    more = f" and {len(lists) - 3} more" if len(lists) > 3 else ""
+    missing = "; ".join(filter(None, (each.unloaded() for each in lists)))
+    return f"not on any list of allowed callers ({names}{more}): {callers}{'; ' if missing else ''}{missing}"
 
 
-def _gate(specification: AccessList, context: FilterContext) -> CompiledList:
+def _compile_list(specification: AccessList, context: FilterContext) -> CompiledList:
     kind = kind_of(specification.by)
     own = None
     if specification.entries:
@@ -251,7 +257,7 @@ def _gate(specification: AccessList, context: FilterContext) -> CompiledList:
             for place in (specification.file, specification.url)
             if place
         )
-    return CompiledList(specification, own, contents, *_looking(specification.by, allows=specification.allows))
+    return CompiledList(specification, own, contents, *_lookup_functions(specification.by, allows=specification.allows))
 
 
 class AccessCheck:
@@ -259,18 +265,18 @@ class AccessCheck:
 
     decides_only = True
 
-    def __init__(self, gates: CompiledLists) -> None:
-        self._gates = gates
+    def __init__(self, lists: CompiledLists) -> None:
+        self._lists = lists
 
     def request(self, exchange: Exchange) -> Reply | None:
         """Refuse the request with 403."""
-        return _reply(self._gates.decide(exchange))
+        return _reply(self._lists.decide(exchange))
 
     def response(self, exchange: Exchange, response: ResponseHead) -> None:
         pass
 
     def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
-        return _reply(self._gates.explain(exchange, record))
+        return _reply(self._lists.explain(exchange, record))
 
 
 def _reply(denial: Denial | None) -> Reply | None:
@@ -280,30 +286,30 @@ def _reply(denial: Denial | None) -> Reply | None:
 class WaitingAccessCheck:
     """The filter for loaded lists. The first requests wait until the lists are available."""
 
-    def __init__(self, gates: CompiledLists) -> None:
-        self._gates = gates
+    def __init__(self, lists: CompiledLists) -> None:
+        self._lists = lists
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
-        await self._gates.settle()
-        reply = _reply(self._gates.decide(exchange))
+        await self._lists.wait_loaded()
+        reply = _reply(self._lists.decide(exchange))
         return reply if reply is not None else await next(exchange)
 
 
 class ConnectionAccessCheck:
     """The filter for TCP connections. It may wait."""
 
-    def __init__(self, gates: CompiledLists) -> None:
-        self._gates = gates
+    def __init__(self, lists: CompiledLists) -> None:
+        self._lists = lists
 
     async def __call__(self, connection: ConnectionInfo, _: Ask) -> Denial | None:
-        await self._gates.settle()
-        return self._gates.decide(ConnectionSubject(connection))
+        await self._lists.wait_loaded()
+        return self._lists.decide(ConnectionSubject(connection))
 
     def explain(self, connection: ConnectionInfo, record: Recorder) -> Denial | None:
-        return self._gates.explain(ConnectionSubject(connection), record)
+        return self._lists.explain(ConnectionSubject(connection), record)
 
 
 def make_access_list(specification: AccessLists, context: FilterContext) -> AccessCheck | WaitingAccessCheck:
     """Create the filter for requests. It waits only if the proxy loads a list."""
-    gates = CompiledLists(specification, context)
-    return WaitingAccessCheck(gates) if gates.waits else AccessCheck(gates)
+    lists = CompiledLists(specification, context)
+    return WaitingAccessCheck(lists) if lists.waits else AccessCheck(lists)

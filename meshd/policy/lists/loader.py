@@ -6,7 +6,7 @@ which never connects to the metadata service of a cloud.
 Theory of operation. A background task of the proxy loads the list when a configuration first names it, and then after
 every ``refresh``. So the list is ready before the first request, and errors appear without any request. A loaded list
 remains active until a newer one is valid. Requests that arrive during the first attempt wait for its end, at most
-``PATIENCE`` after its start.
+``LONGEST_WAIT`` after its start.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 
 SECONDS: Final = 1.0
-LOOK_EVERY: Final = 1 * SECONDS
+CHECK_INTERVAL: Final = 1 * SECONDS
 """The interval for checking files. A changed file is read when it has not changed since the previous check."""
 LIMITS: Final = Limits(answer=15 * SECONDS, total=15 * SECONDS, body=LARGEST, connections=1, tries=1)
 """There are no retries, because the caller repeats the request later."""
@@ -58,16 +58,16 @@ class Origin(Protocol):
 class FromUrl:
     """Loads a list from a server, which does not send unchanged content again."""
 
-    def __init__(self, url: str, given: ServiceClientContext) -> None:
+    def __init__(self, url: str, deps: ServiceClientContext) -> None:
         self.name = url.partition("?")[0]
-        self._world = client_context(given)
+        self._deps = client_context(deps)
         self._service = Service(f"the server of {self.name}", url, limits=LIMITS)
         # The whole mutable state: the headers that identify the last version for the server.
         self._version: tuple[tuple[str, str], ...] = ()
 
     async def read(self) -> bytes | None:
         # The connection is not kept, because the next request comes much later.
-        client = ServiceClient(self._service, self._world)
+        client = ServiceClient(self._service, self._deps)
         try:
             answer = await client.request("GET", headers=(("accept", "text/plain, */*;q=0.5"), *self._version))
         except ServiceError as error:
@@ -119,7 +119,7 @@ class FromFile:
 
 # Keeps a list up to date in the background.
 
-PATIENCE: Final = 5 * SECONDS
+LONGEST_WAIT: Final = 5 * SECONDS
 AFTER_FAILURE: Final = Backoff(first=1 * SECONDS, most=60 * SECONDS)
 SPREAD: Final = 0.1
 """The random part of ``refresh``. It prevents that proxies that started together load the list at the same time."""
@@ -143,13 +143,13 @@ class Content:
     confirmed: float = 0.0
     """The last time at which the list was equal to its source."""
     began: float = -1.0
-    tried: trio.Event = attrs.field(factory=trio.Event)
+    attempted: trio.Event = attrs.field(factory=trio.Event)
 
-    async def settle(self) -> None:
+    async def wait_loaded(self) -> None:
         """Wait for the end of the first attempt, up to a limit."""
         began = self.began if self.began >= 0 else trio.current_time()
-        with trio.move_on_at(began + PATIENCE):
-            await self.tried.wait()
+        with trio.move_on_at(began + LONGEST_WAIT):
+            await self.attempted.wait()
 
 
 @attrs.frozen
@@ -161,7 +161,7 @@ class ListReader:
 
 
 @attrs.frozen
-class Counts:
+class ListMetrics:
     """The metrics of a list."""
 
     loaded: Counter
@@ -170,7 +170,7 @@ class Counts:
     entries: Gauge
 
     @classmethod
-    def of(cls, registry: Registry, owner: str, name: str) -> Counts:
+    def of(cls, registry: Registry, owner: str, name: str) -> ListMetrics:
         """Create the metrics of one list."""
         loads = registry.counter(
             "meshd_list_loads_total", "Attempts to load lists of callers.", ("of", "list", "outcome")
@@ -191,7 +191,7 @@ class ListRefresher:
     origin: Origin
     refresh: float
     rng: Randomness
-    counts: Counts
+    metrics: ListMetrics
     on_trouble: Callable[[str, str, str], None]
     refused: str = ""
     """The error in the content that was last read. This is the whole mutable state."""
@@ -209,24 +209,24 @@ class ListRefresher:
             except MeshdError as error:
                 failures += 1
                 self._fail(str(error))
-            content.tried.set()
+            content.attempted.set()
             pause = self.refresh * (1 + SPREAD * (2 * self.rng.random() - 1))
             await trio.sleep(min(pause, AFTER_FAILURE.after(failures, self.rng.random())) if failures else pause)
 
     async def _load(self) -> None:
         data = await self.origin.read()
         if data is not None:
-            await self._take(data)
+            await self._parse(data)
         elif self.refused:
             raise ConfigError(self.refused)
         else:
-            self.counts.unchanged.inc()
+            self.metrics.unchanged.inc()
         if self.content.problem:
             self.content.problem = ""
             self.on_trouble(self.owner, self.content.name, "")
         self.content.confirmed = trio.current_time()
 
-    async def _take(self, data: bytes) -> None:
+    async def _parse(self, data: bytes) -> None:
         steps = self.read(data)
         while True:
             try:
@@ -241,57 +241,57 @@ class ListRefresher:
             await trio.lowlevel.checkpoint()
         self.refused = ""
         self.content.members = members
-        self.counts.loaded.inc()
-        told = {"of": self.owner, "list": self.content.name, "entries": members.entries}
-        _log.info("list loaded", extra=told)
+        self.metrics.loaded.inc()
+        fields = {"of": self.owner, "list": self.content.name, "entries": members.entries}
+        _log.info("list loaded", extra=fields)
 
     def _fail(self, problem: str) -> None:
-        self.counts.failed.inc()
+        self.metrics.failed.inc()
         content = self.content
         if problem != content.problem:
             kept = "; the previous list remains active" if content.members is not None else ""
-            told = {"of": self.owner, "list": content.name, "error": problem}
-            _log.error("cannot load a list%s", kept, extra=told)
+            fields = {"of": self.owner, "list": content.name, "error": problem}
+            _log.error("cannot load a list%s", kept, extra=fields)
             self.on_trouble(self.owner, content.name, f"cannot load a list{kept}: {problem}")
         content.problem = problem
 
 
-def keep_list(owner: str, place: str, refresh: float, reading: ListReader, context: FilterContext) -> Content:
+def keep_list(owner: str, source: str, refresh: float, reader: ListReader, context: FilterContext) -> Content:
     """Keep a list from a URL or a file up to date while any configuration names it.
 
     ``context.surroundings`` must be set.
     """
-    given = context.surroundings
-    assert given is not None
-    remote = "://" in place
-    name = place.partition("?")[0]
-    counts = Counts.of(context.registry, owner, name)
+    deps = context.surroundings
+    assert deps is not None
+    remote = "://" in source
+    name = source.partition("?")[0]
+    metrics = ListMetrics.of(context.registry, owner, name)
 
     def make() -> Content:
-        made = Content(name)
-        counts.entries.follow(lambda: made.members.entries if made.members is not None else 0)
-        return made
+        created = Content(name)
+        metrics.entries.follow(lambda: created.members.entries if created.members is not None else 0)
+        return created
 
     def forget(_: Content) -> None:
-        counts.entries.follow(float)
-        given.on_trouble(owner, name, "")
+        metrics.entries.follow(float)
+        deps.on_trouble(owner, name, "")
 
-    content = context.kept.find(("list", owner, place, reading), make, forget)
+    content = context.kept.find(("list", owner, source, reader), make, forget)
 
     def begin() -> Callable[[], None]:
-        origin: Origin = FromUrl(place, given) if remote else FromFile(place, given.lists)
-        keeping = ListRefresher(
+        origin: Origin = FromUrl(source, deps) if remote else FromFile(source, deps.lists)
+        refresher = ListRefresher(
             owner,
-            reading.read,
+            reader.read,
             content,
             origin,
-            refresh if remote else LOOK_EVERY,
+            refresh if remote else CHECK_INTERVAL,
             context.rng,
-            counts,
-            given.on_trouble,
+            metrics,
+            deps.on_trouble,
         )
-        return given.errands.start(keeping.run)
+        return deps.errands.start(refresher.run)
 
     # Another ``refresh`` needs another task, but uses the same content.
-    context.kept.find(("keeping a list", owner, place, reading, refresh), begin, lambda stop: stop())
+    context.kept.find(("keeping a list", owner, source, reader, refresh), begin, lambda stop: stop())
     return content

@@ -133,7 +133,7 @@ def _value(line: str) -> str:
 
 SLICE: Final = 200
 """The number of entries for one step of work: less than a millisecond, also for IPv6."""
-REMEMBERED: Final = 1024
+MOST_CACHED: Final = 1024
 """The number of addresses whose result is cached, because every request of a connection needs it again."""
 LONGEST_ADDRESS: Final = 64
 """The maximum number of characters in an address, including the zone."""
@@ -165,7 +165,7 @@ def read_block(text: str) -> Block:
     try:
         network = ip_network(text.partition("%")[0] if "/" not in text else text, strict=False)
     except ValueError:
-        raise InvalidListEntry(text, f"is not an IP address{_remedy(text)}") from None
+        raise InvalidListEntry(text, f"is not an IP address{_hint(text)}") from None
     first, bits = int(network.network_address), network.prefixlen
     if isinstance(network, IPv6Network):
         mapped = network.network_address.ipv4_mapped
@@ -173,7 +173,7 @@ def read_block(text: str) -> Block:
     return False, first, bits
 
 
-def _remedy(text: str) -> str:
+def _hint(text: str) -> str:
     if re.fullmatch(r"[\d.]+/\d+", text):
         return "; an IPv4 prefix has at most 32 bits, and each part of an address is at most 255"
     if re.fullmatch(r"\s*[\da-fA-F.:]+\s*-\s*[\da-fA-F.:]+\s*", text):
@@ -216,25 +216,25 @@ class _Family:
 
 
 class Blocks:
-    """The searchable blocks, created by ``BlocksMaker``. They never change, except for the cached results."""
+    """The searchable blocks, created by ``BlocksBuilder``. They never change, except for the cached results."""
 
-    __slots__ = ("_four", "_remembered", "_six")
+    __slots__ = ("_cache", "_four", "_six")
 
     def __init__(self, four: _Family, six: _Family) -> None:
         self._four = four
         self._six = six
-        self._remembered: dict[str, int] = {}
+        self._cache: dict[str, int] = {}
 
     def find(self, host: str) -> int:
         """The line of the block that contains an address (an IP literal); 0 if none does."""
-        known = self._remembered.get(host)
+        known = self._cache.get(host)
         if known is not None:
             return known
-        if len(self._remembered) >= REMEMBERED:
-            self._remembered.clear()
+        if len(self._cache) >= MOST_CACHED:
+            self._cache.clear()
         found = self._find(host)
         if len(host) <= LONGEST_ADDRESS:
-            self._remembered[host] = found
+            self._cache[host] = found
         return found
 
     def _find(self, host: str) -> int:
@@ -253,7 +253,7 @@ class Blocks:
         return self._four.find(int(address))
 
 
-class BlocksMaker:
+class BlocksBuilder:
     """Collects entries, and then creates ``Blocks`` from them."""
 
     def __init__(self) -> None:
@@ -272,7 +272,7 @@ class BlocksMaker:
             runs[-1].sort()
             runs.append([])
 
-    def made(self) -> Iterator[Blocks | None]:
+    def build(self) -> Iterator[Blocks | None]:
         """Yield None after each step of work, and at the end the blocks."""
         families = _Family(32), _Family(128)
         for family, runs in zip(families, self._runs, strict=True):
@@ -287,7 +287,7 @@ LONGEST_VALUE = 4096
 """The maximum size of an entry in bytes. Only few servers accept longer headers."""
 
 
-class _Beginnings:
+class _Prefixes:
     """A sorted list of prefixes."""
 
     __slots__ = ("_lines", "_texts")
@@ -306,14 +306,14 @@ class _Beginnings:
 
 
 class Values:
-    """The searchable values, created by ``ValuesMaker``. They never change."""
+    """The searchable values, created by ``ValuesBuilder``. They never change."""
 
     __slots__ = ("_begin", "_end", "_exact")
 
     def __init__(self, exact: dict[bytes, int], begin: dict[bytes, int], end: dict[bytes, int]) -> None:
         self._exact = exact
-        self._begin = _Beginnings(begin) if begin else None
-        self._end = _Beginnings(end) if end else None
+        self._begin = _Prefixes(begin) if begin else None
+        self._end = _Prefixes(end) if end else None
 
     def find(self, value: bytes) -> int:
         """The line of the entry that matches a value; 0 if none does."""
@@ -325,7 +325,7 @@ class Values:
         return found
 
 
-class ValuesMaker:
+class ValuesBuilder:
     """Collects entries, and then creates ``Values`` from them."""
 
     def __init__(self) -> None:
@@ -351,7 +351,7 @@ class ValuesMaker:
         else:
             self._exact.setdefault(value, line)
 
-    def made(self) -> Iterator[Values | None]:
+    def build(self) -> Iterator[Values | None]:
         yield Values(self._exact, self._begin, self._end)
 
 
@@ -362,7 +362,7 @@ LARGEST: Final = 16 * MIB
 """The maximum size of a list in bytes. It is enough for half a million entries with comments."""
 MOST: Final = 500_000
 """The maximum number of entries. The longest published lists of addresses have about 200,000."""
-TOLD: Final = 3
+MOST_REPORTED: Final = 3
 """The maximum number of invalid lines in an error."""
 
 T = TypeVar("T")
@@ -373,7 +373,7 @@ Steps = Generator[None, None, T]
 class ListSearcher(Protocol):
     """Searches in a list."""
 
-    def find(self, who: Any, /) -> int: ...
+    def find(self, caller: Any, /) -> int: ...
 
 
 @attrs.frozen(eq=False)
@@ -383,9 +383,9 @@ class SearchableList:
     found: ListSearcher
     entries: int
 
-    def find(self, who: Any) -> int:
+    def find(self, caller: Any) -> int:
         """The line that contains a caller (an IP literal, or bytes); 0 if none does."""
-        return self.found.find(who)
+        return self.found.find(caller)
 
 
 Reader = Callable[[bytes], Steps[SearchableList]]
@@ -440,8 +440,8 @@ def run_all_steps(steps: Steps[T]) -> T:
         try:
             next(steps)
         except StopIteration as done:
-            made: T = done.value
-            return made
+            result: T = done.value
+            return result
 
 
 def numbered(text: str) -> Iterator[tuple[int, str]]:
@@ -458,8 +458,8 @@ def numbered(text: str) -> Iterator[tuple[int, str]]:
 def _read(
     lines: Iterable[tuple[int, str]], kind: Kind, *, written: bool = False, repeats: bool = True
 ) -> Steps[SearchableList]:
-    maker = BlocksMaker() if kind is Kind.ADDRESSES else ValuesMaker()
-    wrong: list[str] = []
+    builder = BlocksBuilder() if kind is Kind.ADDRESSES else ValuesBuilder()
+    errors: list[str] = []
     repeats = repeats and kind is not Kind.VALUES
     entries = 0
     for number, line in lines:
@@ -469,19 +469,19 @@ def _read(
             entry = line.strip() if written else parse_line_entry(line, kind)
             if not entry or (not entries and not written and is_heading(entry, kind)):
                 continue
-            maker.add(read_principal(entry) if kind is Kind.PRINCIPALS else entry, number)
+            builder.add(read_principal(entry) if kind is Kind.PRINCIPALS else entry, number)
         except InvalidListEntry as error:
-            wrong.append(f"line {number}: {error.message}" if repeats else f"line {number} {error.problem}")
-            if len(wrong) > TOLD:
+            errors.append(f"line {number}: {error.message}" if repeats else f"line {number} {error.problem}")
+            if len(errors) > MOST_REPORTED:
                 break
         entries += 1
         if entries > MOST:
             raise ConfigError(f"has more than {MOST} entries")
-    if wrong:
-        more = "; and more" if len(wrong) > TOLD else ""
-        raise ConfigError(f"{'; '.join(wrong[:TOLD])}{more}")
-    for made in maker.made():
-        if made is not None:
-            return SearchableList(made, entries)
+    if errors:
+        more = "; and more" if len(errors) > MOST_REPORTED else ""
+        raise ConfigError(f"{'; '.join(errors[:MOST_REPORTED])}{more}")
+    for result in builder.build():
+        if result is not None:
+            return SearchableList(result, entries)
         yield
     raise AssertionError("the generator must end with a result")

@@ -91,10 +91,10 @@ def describe_quota_usage(action: MixerAction, instance: Instance) -> str:
     """The amount that a request uses of a quota, and its limit, as text. Raises as ``limit_for``."""
     values = {name: to_text(value) for name, value in instance.values.items()}
     whose = ", ".join(f"{name}={value}" for name, value in values.items())
-    said = f"uses {instance.amount} of {action.instance.partition('.')[0]}{f' for {whose}' if whose else ''}"
+    usage = f"uses {instance.amount} of {action.instance.partition('.')[0]}{f' for {whose}' if whose else ''}"
     if not action.limits:
-        return f"{said}; the limit is in {action.handler}"
+        return f"{usage}; the limit is in {action.handler}"
     limit = limit_for(action, values)
     period = f" in {limit.seconds:g} s" if limit.seconds else ""
     where = f", counted in Redis at {action.redis}" if action.redis else ""
-    return f"{said}: there are {limit.amount}{period}{where}"
+    return f"{usage}: there are {limit.amount}{period}{where}"

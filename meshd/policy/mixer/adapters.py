@@ -94,13 +94,15 @@ class QuotaWindows:
         return fits
 
 
-def _check(action: MixerAction, _place: AdapterContext) -> Ask:
+def _check(action: MixerAction, _context: AdapterContext) -> Ask:
     check = make_check(action)
     return lambda instance: check(instance.values)
 
 
-def _memquota(action: MixerAction, place: AdapterContext) -> Ask:
-    windows = place.context.kept.find(("memquota", place.rule, action.handler, action.instance), QuotaWindows)
+def _memquota(action: MixerAction, adapter_context: AdapterContext) -> Ask:
+    windows = adapter_context.context.kept.find(
+        ("memquota", adapter_context.rule, action.handler, action.instance), QuotaWindows
+    )
 
     def ask(instance: Instance) -> Refusal | None:
         values = {name: to_text(value) for name, value in instance.values.items()}
@@ -113,31 +115,31 @@ def _memquota(action: MixerAction, place: AdapterContext) -> Ask:
     return ask
 
 
-def _redisquota(action: MixerAction, place: AdapterContext) -> AskAndWait:
+def _redisquota(action: MixerAction, adapter_context: AdapterContext) -> AskAndWait:
     # Only few proxies count in Redis.
     from meshd.policy.mixer.redisquota import make_redis_quota
 
-    return make_redis_quota(action, place)
+    return make_redis_quota(action, adapter_context)
 
 
-def _program(action: MixerAction, place: AdapterContext) -> AskAndWait:
+def _program(action: MixerAction, adapter_context: AdapterContext) -> AskAndWait:
     # Only few rules use external adapters.
     from meshd.policy.mixer.grpc import make_check
 
-    return make_check(action, place)
+    return make_check(action, adapter_context)
 
 
-def _counting_program(action: MixerAction, place: AdapterContext) -> AskAndWait:
+def _counting_program(action: MixerAction, adapter_context: AdapterContext) -> AskAndWait:
     from meshd.policy.mixer.grpc import make_quota
 
-    return make_quota(action, place)
+    return make_quota(action, adapter_context)
 
 
-def _provided_list(action: MixerAction, place: AdapterContext) -> AskAndWait:
+def _provided_list(action: MixerAction, adapter_context: AdapterContext) -> AskAndWait:
     # Most lists are part of their handler.
     from meshd.policy.mixer.listchecker import make_provided_list
 
-    return make_provided_list(action, place)
+    return make_provided_list(action, adapter_context)
 
 
 ADAPTERS: Final[Mapping[str, Adapter]] = {

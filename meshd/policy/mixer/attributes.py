@@ -34,8 +34,8 @@ def _text(value: bytes) -> str:
 def vocabulary_of(rule: MixerRule) -> Mapping[str, ValueType]:
     """The attributes for the header operations of a rule, including the outputs of its adapters."""
     remotes = [action.remote for action in rule.actions if action.remote is not None]
-    given = {f"{each.name}.output.{one.name}": ValueType(one.type) for each in remotes for one in each.outputs}
-    return {**VOCABULARY, **given}
+    outputs = {f"{each.name}.output.{one.name}": ValueType(one.type) for each in remotes for one in each.outputs}
+    return {**VOCABULARY, **outputs}
 
 
 class RequestAttributes(Mapping[str, Any]):
@@ -54,13 +54,13 @@ class RequestAttributes(Mapping[str, Any]):
         if name in self._known:
             return self._known[name]
         finder = self._finders.get(name)
-        value = finder(self) if finder is not None else self._given(name)
+        value = finder(self) if finder is not None else self._output(name)
         if value is None or value == "":
             raise KeyError(name)
         self._known[name] = value
         return value
 
-    def _given(self, name: str) -> Any:
+    def _output(self, name: str) -> Any:
         """An output of an adapter."""
         outputs: Mapping[str, Any] = getattr(self.exchange, "metadata", {}).get(OUTPUTS, {})
         return outputs.get(name)
@@ -76,8 +76,8 @@ class RequestAttributes(Mapping[str, Any]):
         return _text(self.exchange.request.headers.get(name) or b"")
 
 
-def _headers(facts: RequestAttributes) -> dict[str, str]:
-    return headers_to_dict(facts.exchange.request.headers)
+def _headers(attributes: RequestAttributes) -> dict[str, str]:
+    return headers_to_dict(attributes.exchange.request.headers)
 
 
 def headers_to_dict(headers: Headers) -> dict[str, str]:
@@ -96,89 +96,97 @@ def _address(host: str) -> Any:
         return None
 
 
-def _source_labels(facts: RequestAttributes) -> dict[str, str] | None:
-    peer = facts.exchange.downstream_peer
+def _source_labels(attributes: RequestAttributes) -> dict[str, str] | None:
+    peer = attributes.exchange.downstream_peer
     if peer is None:
         return None
     return {"app": peer.app, "version": peer.version, **dict(peer.labels)}
 
 
 def _of_peer(field: str) -> Finder:
-    return lambda facts: getattr(facts.exchange.downstream_peer, field, None)
+    return lambda attributes: getattr(attributes.exchange.downstream_peer, field, None)
 
 
-def _claims(facts: RequestAttributes) -> dict[str, str] | None:
-    claims = getattr(facts.exchange.request, "claims", None)
+def _claims(attributes: RequestAttributes) -> dict[str, str] | None:
+    claims = getattr(attributes.exchange.request, "claims", None)
     return None if claims is None else {name: str(value) for name, value in claims.items() if isinstance(value, str)}
 
 
 def _claim(name: str) -> Finder:
-    return lambda facts: (_claims(facts) or {}).get(name)
+    return lambda attributes: (_claims(attributes) or {}).get(name)
 
 
-def _time(facts: RequestAttributes) -> datetime.datetime:
-    return datetime.datetime.fromtimestamp(facts.now(), datetime.UTC)
+def _time(attributes: RequestAttributes) -> datetime.datetime:
+    return datetime.datetime.fromtimestamp(attributes.now(), datetime.UTC)
 
 
-def _protocol(facts: RequestAttributes) -> str:
-    return "grpc" if facts.exchange.grpc else "http"
+def _protocol(attributes: RequestAttributes) -> str:
+    return "grpc" if attributes.exchange.grpc else "http"
 
 
-def _target(facts: RequestAttributes) -> str:
-    return _text(facts.exchange.request.target)
+def _target(attributes: RequestAttributes) -> str:
+    return _text(attributes.exchange.request.target)
 
 
-def _caller(facts: RequestAttributes) -> str:
-    return facts.exchange.connection.principal
+def _caller(attributes: RequestAttributes) -> str:
+    return attributes.exchange.connection.principal
 
 
 def _part_of_host(index: int) -> Finder:
-    return lambda facts: facts.own.service.split(".")[index] if facts.own.service.count(".") > 1 else None
+    return lambda attributes: (
+        attributes.own.service.split(".")[index] if attributes.own.service.count(".") > 1 else None
+    )
 
 
 FINDERS: Final[Mapping[str, Finder]] = {
     "request.headers": _headers,
-    "request.method": lambda facts: _text(facts.exchange.request.method),
+    "request.method": lambda attributes: _text(attributes.exchange.request.method),
     "request.path": _target,
-    "request.url_path": lambda facts: _target(facts).partition("?")[0],
-    "request.query_params": lambda facts: dict(parse_qsl(_target(facts).partition("?")[2], keep_blank_values=True)),
-    "request.host": lambda facts: _text(facts.exchange.request.authority),
-    "request.scheme": lambda facts: _text(facts.exchange.request.scheme),
-    "request.useragent": lambda facts: facts.header(b"user-agent"),
-    "request.referer": lambda facts: facts.header(b"referer"),
-    "request.api_key": lambda facts: facts.header(b"x-api-key"),
-    "request.id": lambda facts: _text(facts.exchange.request_id),
-    "request.size": lambda facts: facts.exchange.request.length,
+    "request.url_path": lambda attributes: _target(attributes).partition("?")[0],
+    "request.query_params": lambda attributes: dict(
+        parse_qsl(_target(attributes).partition("?")[2], keep_blank_values=True)
+    ),
+    "request.host": lambda attributes: _text(attributes.exchange.request.authority),
+    "request.scheme": lambda attributes: _text(attributes.exchange.request.scheme),
+    "request.useragent": lambda attributes: attributes.header(b"user-agent"),
+    "request.referer": lambda attributes: attributes.header(b"referer"),
+    "request.api_key": lambda attributes: attributes.header(b"x-api-key"),
+    "request.id": lambda attributes: _text(attributes.exchange.request_id),
+    "request.size": lambda attributes: attributes.exchange.request.length,
     "request.time": _time,
     "request.auth.claims": _claims,
-    "request.auth.principal": lambda facts: "/".join(filter(None, (_claim("iss")(facts), _claim("sub")(facts)))),
+    "request.auth.principal": lambda attributes: "/".join(
+        filter(None, (_claim("iss")(attributes), _claim("sub")(attributes)))
+    ),
     "request.auth.audiences": _claim("aud"),
     "request.auth.presenter": _claim("azp"),
     "source.principal": _caller,
     "source.user": _caller,
-    "source.ip": lambda facts: _address(facts.exchange.connection.peer.host),
-    "origin.ip": lambda facts: _address(facts.exchange.remote_host or facts.exchange.connection.peer.host),
+    "source.ip": lambda attributes: _address(attributes.exchange.connection.peer.host),
+    "origin.ip": lambda attributes: _address(
+        attributes.exchange.remote_host or attributes.exchange.connection.peer.host
+    ),
     "source.labels": _source_labels,
-    "source.namespace": lambda facts: facts.exchange.connection.namespace,
+    "source.namespace": lambda attributes: attributes.exchange.connection.namespace,
     "source.name": _of_peer("workload"),
     "source.workload.name": _of_peer("workload"),
     "source.workload.namespace": _of_peer("namespace"),
-    "source.serviceAccount": lambda facts: _caller(facts).rpartition("/")[2],
-    "destination.labels": lambda facts: dict(facts.own.labels),
-    "destination.namespace": lambda facts: facts.own.namespace,
-    "destination.name": lambda facts: facts.own.workload,
-    "destination.workload.name": lambda facts: facts.own.workload,
-    "destination.workload.namespace": lambda facts: facts.own.namespace,
-    "destination.principal": lambda facts: facts.own.identity,
-    "destination.serviceAccount": lambda facts: facts.own.identity.rpartition("/")[2],
-    "destination.port": lambda facts: facts.exchange.connection.destination_port,
-    "destination.ip": lambda facts: _address(facts.exchange.connection.local.host),
-    "destination.service": lambda facts: facts.own.service,
-    "destination.service.host": lambda facts: facts.own.service,
+    "source.serviceAccount": lambda attributes: _caller(attributes).rpartition("/")[2],
+    "destination.labels": lambda attributes: dict(attributes.own.labels),
+    "destination.namespace": lambda attributes: attributes.own.namespace,
+    "destination.name": lambda attributes: attributes.own.workload,
+    "destination.workload.name": lambda attributes: attributes.own.workload,
+    "destination.workload.namespace": lambda attributes: attributes.own.namespace,
+    "destination.principal": lambda attributes: attributes.own.identity,
+    "destination.serviceAccount": lambda attributes: attributes.own.identity.rpartition("/")[2],
+    "destination.port": lambda attributes: attributes.exchange.connection.destination_port,
+    "destination.ip": lambda attributes: _address(attributes.exchange.connection.local.host),
+    "destination.service": lambda attributes: attributes.own.service,
+    "destination.service.host": lambda attributes: attributes.own.service,
     "destination.service.name": _part_of_host(0),
     "destination.service.namespace": _part_of_host(1),
-    "connection.mtls": lambda facts: facts.exchange.connection.mtls,
-    "connection.requested_server_name": lambda facts: facts.exchange.connection.server_name,
+    "connection.mtls": lambda attributes: attributes.exchange.connection.mtls,
+    "connection.requested_server_name": lambda attributes: attributes.exchange.connection.server_name,
     "context.protocol": _protocol,
     "context.time": _time,
     "context.timestamp": _time,
@@ -189,9 +197,9 @@ FINDERS: Final[Mapping[str, Finder]] = {
 """The attributes that are known before the request is served. All others have no value then."""
 
 
-def service_of(facts: RequestAttributes) -> str:
+def service_of(attributes: RequestAttributes) -> str:
     """The host of the service to which the request goes."""
-    exchange = facts.exchange
+    exchange = attributes.exchange
     cluster = exchange.cluster
     action = exchange.route.action if exchange.route is not None and not cluster else None
     if isinstance(action, Forward) and action.clusters:
@@ -201,8 +209,8 @@ def service_of(facts: RequestAttributes) -> str:
 
 
 def _part_of_service(index: int) -> Finder:
-    def find(facts: RequestAttributes) -> str | None:
-        host = service_of(facts)
+    def find(attributes: RequestAttributes) -> str | None:
+        host = service_of(attributes)
         if ".svc." in host:
             return host.split(".")[index]
         return host if index == 0 else None
@@ -211,34 +219,34 @@ def _part_of_service(index: int) -> Finder:
 
 
 def _upstream(field: str) -> Finder:
-    return lambda facts: getattr(facts.exchange.upstream_peer, field, None)
+    return lambda attributes: getattr(attributes.exchange.upstream_peer, field, None)
 
 
-def _upstream_labels(facts: RequestAttributes) -> dict[str, str] | None:
-    peer = facts.exchange.upstream_peer
+def _upstream_labels(attributes: RequestAttributes) -> dict[str, str] | None:
+    peer = attributes.exchange.upstream_peer
     if peer is None:
         return None
     known = {"app": peer.app, "version": peer.version, **dict(peer.labels)}
     return {name: value for name, value in known.items() if value}
 
 
-def _upstream_address(facts: RequestAttributes) -> tuple[str, str]:
-    host, _, port = facts.exchange.upstream_host.rpartition(":")
+def _upstream_address(attributes: RequestAttributes) -> tuple[str, str]:
+    host, _, port = attributes.exchange.upstream_host.rpartition(":")
     return host.strip("[]"), port
 
 
-def _upstream_port(facts: RequestAttributes) -> int | None:
-    port = _upstream_address(facts)[1]
+def _upstream_port(attributes: RequestAttributes) -> int | None:
+    port = _upstream_address(attributes)[1]
     return int(port) if port.isdecimal() else None
 
 
-def _upstream_principal(facts: RequestAttributes) -> str | None:
-    peer = facts.exchange.upstream_peer
-    return peer.principal if peer is not None and facts.exchange.upstream_mtls else None
+def _upstream_principal(attributes: RequestAttributes) -> str | None:
+    peer = attributes.exchange.upstream_peer
+    return peer.principal if peer is not None and attributes.exchange.upstream_mtls else None
 
 
-def _own_ip(facts: RequestAttributes) -> Any:
-    connection = facts.exchange.connection
+def _own_ip(attributes: RequestAttributes) -> Any:
+    connection = attributes.exchange.connection
     # A captured connection comes from the application at its own address. Otherwise, the client called the proxy's
     # address.
     return _address((connection.peer if connection.captured else connection.local).host)
@@ -247,21 +255,21 @@ def _own_ip(facts: RequestAttributes) -> Any:
 OUTWARD: Final[Mapping[str, Finder]] = {
     **FINDERS,
     "source.ip": _own_ip,
-    "source.labels": lambda facts: dict(facts.own.labels),
-    "source.namespace": lambda facts: facts.own.namespace,
-    "source.name": lambda facts: facts.own.workload,
-    "source.workload.name": lambda facts: facts.own.workload,
-    "source.workload.namespace": lambda facts: facts.own.namespace,
-    "source.serviceAccount": lambda facts: facts.own.identity.rpartition("/")[2],
+    "source.labels": lambda attributes: dict(attributes.own.labels),
+    "source.namespace": lambda attributes: attributes.own.namespace,
+    "source.name": lambda attributes: attributes.own.workload,
+    "source.workload.name": lambda attributes: attributes.own.workload,
+    "source.workload.namespace": lambda attributes: attributes.own.namespace,
+    "source.serviceAccount": lambda attributes: attributes.own.identity.rpartition("/")[2],
     "destination.labels": _upstream_labels,
     "destination.namespace": _upstream("namespace"),
     "destination.name": _upstream("workload"),
     "destination.workload.name": _upstream("workload"),
     "destination.workload.namespace": _upstream("namespace"),
     "destination.principal": _upstream_principal,
-    "destination.serviceAccount": lambda facts: (_upstream_principal(facts) or "").rpartition("/")[2],
+    "destination.serviceAccount": lambda attributes: (_upstream_principal(attributes) or "").rpartition("/")[2],
     "destination.port": _upstream_port,
-    "destination.ip": lambda facts: _address(_upstream_address(facts)[0]),
+    "destination.ip": lambda attributes: _address(_upstream_address(attributes)[0]),
     "destination.service": service_of,
     "destination.service.host": service_of,
     "destination.service.name": _part_of_service(0),
@@ -294,59 +302,65 @@ def _size(headers: Headers | None) -> int:
     return sum(len(name) + len(value) for name, value in headers.items()) if headers is not None else 0
 
 
-def _request_size(facts: RequestAttributes) -> int:
-    request = facts.exchange.request
+def _request_size(attributes: RequestAttributes) -> int:
+    request = attributes.exchange.request
     line = sum(map(len, (b":method:path:authority:scheme", request.method, request.target, request.authority)))
-    return facts.exchange.bytes_received + line + len(request.scheme) + _size(request.headers)
+    return attributes.exchange.bytes_received + line + len(request.scheme) + _size(request.headers)
 
 
 def _field(name: bytes) -> Callable[[RequestAttributes], str | None]:
-    def find(facts: RequestAttributes) -> str | None:
-        headers = facts.exchange.response_headers
+    def find(attributes: RequestAttributes) -> str | None:
+        headers = attributes.exchange.response_headers
         value = headers.get(name) if headers is not None else None
         return value.decode("utf-8", "surrogateescape") if value is not None else None
 
     return find
 
 
-def _grpc_status(facts: RequestAttributes) -> str | None:
-    return str(facts.exchange.grpc_status) if facts.exchange.grpc and facts.exchange.grpc_status >= 0 else None
+def _grpc_status(attributes: RequestAttributes) -> str | None:
+    return (
+        str(attributes.exchange.grpc_status)
+        if attributes.exchange.grpc and attributes.exchange.grpc_status >= 0
+        else None
+    )
 
 
-def _began(facts: Any) -> datetime.datetime:
-    return datetime.datetime.fromtimestamp(facts.now() - facts.duration, datetime.UTC)
+def _began(attributes: Any) -> datetime.datetime:
+    return datetime.datetime.fromtimestamp(attributes.now() - attributes.duration, datetime.UTC)
 
 
-def _ended(facts: RequestAttributes) -> datetime.datetime:
-    return datetime.datetime.fromtimestamp(facts.now(), datetime.UTC)
+def _ended(attributes: RequestAttributes) -> datetime.datetime:
+    return datetime.datetime.fromtimestamp(attributes.now(), datetime.UTC)
 
 
-def _refusal(facts: RequestAttributes) -> str | None:
+def _refusal(attributes: RequestAttributes) -> str | None:
     """The reason of a refusal by a Mixer policy: ``PERMISSION_DENIED:...``."""
-    return facts.exchange.reason if facts.exchange.detail.startswith(REFUSED) else None
+    return attributes.exchange.reason if attributes.exchange.detail.startswith(REFUSED) else None
 
 
-def _refusal_code(facts: RequestAttributes) -> int | None:
-    name = (_refusal(facts) or "").partition(":")[0]
+def _refusal_code(attributes: RequestAttributes) -> int | None:
+    name = (_refusal(attributes) or "").partition(":")[0]
     return int(Code[name]) if name in Code.__members__ else None
 
 
 _ALWAYS: Final[Mapping[str, Callable[[Any], Any]]] = {
-    "context.proxy_error_code": lambda facts: ",".join(flag.value for flag in facts.exchange.flags) or "-",
+    "context.proxy_error_code": lambda attributes: ",".join(flag.value for flag in attributes.exchange.flags) or "-",
     "check.error_code": _refusal_code,
     "check.error_message": _refusal,
 }
 REQUEST: Final[Mapping[str, Callable[[Any], Any]]] = {
     **_ALWAYS,
     "request.time": _began,
-    "request.size": lambda facts: facts.exchange.bytes_received,
+    "request.size": lambda attributes: attributes.exchange.bytes_received,
     "request.total_size": _request_size,
     "response.time": _ended,
-    "response.code": lambda facts: facts.exchange.status or None,
-    "response.duration": lambda facts: facts.duration,
-    "response.size": lambda facts: facts.exchange.bytes_sent,
-    "response.total_size": lambda facts: facts.exchange.bytes_sent + _size(facts.exchange.response_headers),
-    "response.headers": lambda facts: headers_to_dict(facts.exchange.response_headers or Headers()),
+    "response.code": lambda attributes: attributes.exchange.status or None,
+    "response.duration": lambda attributes: attributes.duration,
+    "response.size": lambda attributes: attributes.exchange.bytes_sent,
+    "response.total_size": lambda attributes: (
+        attributes.exchange.bytes_sent + _size(attributes.exchange.response_headers)
+    ),
+    "response.headers": lambda attributes: headers_to_dict(attributes.exchange.response_headers or Headers()),
     "response.grpc_status": _grpc_status,
     "response.grpc_message": _field(b"grpc-message"),
 }
@@ -358,11 +372,11 @@ CONNECTION: Final[Mapping[str, Callable[[Any], Any]]] = {
     "context.protocol": lambda _: "tcp",
     "api.protocol": lambda _: "tcp",
     "connection.event": lambda _: "close",
-    "connection.duration": lambda facts: facts.duration,
-    "connection.received.bytes": lambda facts: facts.exchange.bytes_received,
-    "connection.received.bytes_total": lambda facts: facts.exchange.bytes_received,
-    "connection.sent.bytes": lambda facts: facts.exchange.bytes_sent,
-    "connection.sent.bytes_total": lambda facts: facts.exchange.bytes_sent,
+    "connection.duration": lambda attributes: attributes.duration,
+    "connection.received.bytes": lambda attributes: attributes.exchange.bytes_received,
+    "connection.received.bytes_total": lambda attributes: attributes.exchange.bytes_received,
+    "connection.sent.bytes": lambda attributes: attributes.exchange.bytes_sent,
+    "connection.sent.bytes_total": lambda attributes: attributes.exchange.bytes_sent,
 }
 """The attributes of a TCP connection."""
 _ENDED: Final[Mapping[tuple[bool, bool], Mapping[str, Callable[[Any], Any]]]] = {

@@ -65,19 +65,24 @@ class CompiledAction:
     values: tuple[tuple[str, Evaluate], ...]
     charges: tuple[tuple[int, Evaluate], ...]
 
-    def instance(self, facts: RequestAttributes, now: float) -> Instance | None:
+    def instance(self, attributes: RequestAttributes, now: float) -> Instance | None:
         """The instance for a request. None if the request uses nothing of the quota, or is itself a call of an adapter."""
-        if self.action.remote is not None and facts.exchange.connection.destination_port in facts.own.adapter_ports:
+        if (
+            self.action.remote is not None
+            and attributes.exchange.connection.destination_port in attributes.own.adapter_ports
+        ):
             return None
-        amount = sum(amount for amount, when in self.charges if _holds(when, facts))
+        amount = sum(amount for amount, when in self.charges if _holds(when, attributes))
         if self.adapter.counts and not amount:
             return None
-        return Instance(facts.exchange, {name: evaluate(facts) for name, evaluate in self.values}, amount, now)
+        return Instance(
+            attributes.exchange, {name: evaluate(attributes) for name, evaluate in self.values}, amount, now
+        )
 
 
-def _holds(when: Evaluate, facts: RequestAttributes) -> bool:
+def _holds(when: Evaluate, attributes: RequestAttributes) -> bool:
     try:
-        return bool(when(facts))
+        return bool(when(attributes))
     except EvaluationError:
         return False
 
@@ -95,8 +100,8 @@ class Rule:
 
 def make_mixer_filter(specification: MixerRules, context: FilterContext) -> MixerFilter | AsyncMixerFilter:
     """Create the filter for the rules of a workload. It waits only if an adapter waits."""
-    mixing = MixerFilter(specification, context)
-    return AsyncMixerFilter(mixing) if mixing.waits else mixing
+    mixer = MixerFilter(specification, context)
+    return AsyncMixerFilter(mixer) if mixer.waits else mixer
 
 
 class MixerFilter:
@@ -107,45 +112,49 @@ class MixerFilter:
     def __init__(self, specification: MixerRules, context: FilterContext) -> None:
         self._specification = specification
         self._now = context.wall_clock
-        self._rules = tuple(_rule(rule, context) for rule in specification.rules)
+        self._rules = tuple(_compile_rule(rule, context) for rule in specification.rules)
         self.waits = any(each.adapter.waits for rule in self._rules for each in rule.actions)
 
     def request(self, exchange: Exchange) -> Reply | None:
-        case = self.open(exchange, None)
+        matched = self.open(exchange, None)
         try:
-            refused = [(each, found) for each, instance in case.checks() if (found := each.ask(instance)) is not None]
-            for each, instance in case.quotas() if not refused else ():
+            refused = [
+                (each, found) for each, instance in matched.checks() if (found := each.ask(instance)) is not None
+            ]
+            for each, instance in matched.quotas() if not refused else ():
                 found = each.ask(instance)
                 if found is not None:
                     refused.append((each, found))
                     break
         except EvaluationError as error:
-            return _unanswered(error, case)
-        return case.close(refused)
+            return _evaluation_failure(error, matched)
+        return matched.close(refused)
 
     def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
         """The same as ``request``, with a recorder. It uses nothing of any quota and calls no external adapter."""
-        case = self.open(exchange, record)
+        matched = self.open(exchange, record)
         try:
-            checks = tuple(case.checks())
+            checks = tuple(matched.checks())
             for each, _ in checks:
                 if each.action.remote is not None:
                     because = f"{each.action.handler} at {each.action.remote.host} decides; explanations do not call it"
                     record(Step("filter", -1, matched=True, because=because, name="mixer"))
             decided = ((each, each.ask(instance)) for each, instance in checks if not each.adapter.waits)
             refused = [(each, found) for each, found in decided if found is not None]
-            for each, instance in case.quotas() if not refused else ():
+            for each, instance in matched.quotas() if not refused else ():
                 record(
                     Step("filter", -1, matched=True, because=describe_quota_usage(each.action, instance), name="mixer")
                 )
-            return case.close(refused)
+            return matched.close(refused)
         except EvaluationError as error:
-            return _unanswered(error, case)
+            return _evaluation_failure(error, matched)
 
     def open(self, exchange: Exchange, record: Recorder | None) -> MatchedRules:
         """Find the rules that match a request."""
-        facts = RequestAttributes(exchange, self._specification, self._now)
-        return MatchedRules(facts, tuple(rule for rule in self._rules if _matches(rule, facts, record)), self._now())
+        attributes = RequestAttributes(exchange, self._specification, self._now)
+        return MatchedRules(
+            attributes, tuple(rule for rule in self._rules if _matches(rule, attributes, record)), self._now()
+        )
 
     def response(self, exchange: Exchange, response: ResponseHead) -> None:
         self.edit(exchange, response.headers)
@@ -154,70 +163,70 @@ class MixerFilter:
         """Apply the header changes of the rules to a response."""
         if not any(rule.response for rule in self._rules):
             return
-        facts = RequestAttributes(exchange, self._specification, self._now)
+        attributes = RequestAttributes(exchange, self._specification, self._now)
         for rule in self._rules:
-            if rule.response and _matches(rule, facts, None):
-                _edit(headers, rule.response, facts)
+            if rule.response and _matches(rule, attributes, None):
+                _edit(headers, rule.response, attributes)
 
 
 class AsyncMixerFilter:
     """The filter for rules with an adapter that waits."""
 
-    __slots__ = ("_mixing", "explain")
+    __slots__ = ("_mixer", "explain")
 
-    def __init__(self, mixing: MixerFilter) -> None:
-        self._mixing = mixing
-        self.explain = mixing.explain
+    def __init__(self, mixer: MixerFilter) -> None:
+        self._mixer = mixer
+        self.explain = mixer.explain
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
-        reply = await self._decide(self._mixing.open(exchange, None))
+        reply = await self._decide(self._mixer.open(exchange, None))
         if reply is None:
             response = await next(exchange)
-            self._mixing.edit(exchange, response.head.headers)
+            self._mixer.edit(exchange, response.head.headers)
             return response
         headers = Headers.of(reply.headers)
-        self._mixing.edit(exchange, headers)
+        self._mixer.edit(exchange, headers)
         reply.headers = tuple(headers.items())
         return reply
 
-    async def _decide(self, case: MatchedRules) -> Reply | None:
+    async def _decide(self, matched: MatchedRules) -> Reply | None:
         refused: list[tuple[CompiledAction, Refusal]] = []
         try:
-            for each, instance in case.checks():
+            for each, instance in matched.checks():
                 found = await each.ask(instance) if each.adapter.waits else each.ask(instance)
                 if found is not None:
                     refused.append((each, found))
-            for each, instance in case.quotas() if not refused else ():
+            for each, instance in matched.quotas() if not refused else ():
                 found = await each.ask(instance) if each.adapter.waits else each.ask(instance)
                 if found is not None:
                     refused.append((each, found))
                     break
         except EvaluationError as error:
-            return _unanswered(error, case)
-        return case.close(refused)
+            return _evaluation_failure(error, matched)
+        return matched.close(refused)
 
 
 @attrs.frozen(eq=False)
 class MatchedRules:
     """A request with the rules that match it."""
 
-    facts: RequestAttributes
+    attributes: RequestAttributes
     rules: tuple[Rule, ...]
     now: float
 
     def checks(self) -> Iterator[tuple[CompiledAction, Instance]]:
         """The checks with their instances, which come first."""
-        return self._asked(counts=False)
+        return self._instances(counts=False)
 
     def quotas(self) -> Iterator[tuple[CompiledAction, Instance]]:
         """The quotas with their instances, which come only if no check refuses the request."""
-        return self._asked(counts=True)
+        return self._instances(counts=True)
 
-    def _asked(self, *, counts: bool) -> Iterator[tuple[CompiledAction, Instance]]:
+    def _instances(self, *, counts: bool) -> Iterator[tuple[CompiledAction, Instance]]:
         for rule in self.rules:
             for each in rule.actions:
                 if each.adapter.counts is counts:
-                    instance = each.instance(self.facts, self.now)
+                    instance = each.instance(self.attributes, self.now)
                     if instance is not None:
                         yield each, instance
 
@@ -225,15 +234,15 @@ class MatchedRules:
         """Refuse the request, or change its headers."""
         if refused:
             return _refusal(refused)
-        exchange = self.facts.exchange
+        exchange = self.attributes.exchange
         for rule in self.rules:
-            _edit(exchange.request.headers, rule.request, self.facts)
+            _edit(exchange.request.headers, rule.request, self.attributes)
             exchange.reroute = exchange.reroute or bool(rule.request)
         return None
 
 
-def _unanswered(error: EvaluationError, case: MatchedRules) -> Reply | None:
-    if case.facts.own.fail_open:
+def _evaluation_failure(error: EvaluationError, matched: MatchedRules) -> Reply | None:
+    if matched.attributes.own.fail_open:
         return None
     return Reply(
         503,
@@ -243,10 +252,10 @@ def _unanswered(error: EvaluationError, case: MatchedRules) -> Reply | None:
     )
 
 
-def _matches(rule: Rule, facts: RequestAttributes, record: Recorder | None) -> bool:
+def _matches(rule: Rule, attributes: RequestAttributes, record: Recorder | None) -> bool:
     because = "the match condition is true"
     try:
-        matched = bool(rule.match(facts))
+        matched = bool(rule.match(attributes))
         because = because if matched else "the match condition is false"
     except EvaluationError as error:
         matched, because = False, str(error)
@@ -258,11 +267,11 @@ def _matches(rule: Rule, facts: RequestAttributes, record: Recorder | None) -> b
 def _refusal(refused: Sequence[tuple[CompiledAction, Refusal]]) -> Reply:
     """The reply with the code of the first refusal and the messages of all."""
     code = Code(refused[0][1].code)
-    said = ", ".join(
-        refusal.message if asked.adapter.counts else f"{asked.action.handler}:{refusal.message}"
-        for asked, refusal in refused
+    messages = ", ".join(
+        refusal.message if each.adapter.counts else f"{each.action.handler}:{refusal.message}"
+        for each, refusal in refused
     )
-    text = f"{code.name}:{said}"
+    text = f"{code.name}:{messages}"
     reply = refused[0][1].reply
     if reply is not None:
         status = reply.status or HTTP_STATUS[code]
@@ -273,7 +282,7 @@ def _refusal(refused: Sequence[tuple[CompiledAction, Refusal]]) -> Reply:
 
 
 def _edit(
-    headers: Headers, operations: tuple[tuple[MixerHeader, tuple[Evaluate, ...]], ...], facts: RequestAttributes
+    headers: Headers, operations: tuple[tuple[MixerHeader, tuple[Evaluate, ...]], ...], attributes: RequestAttributes
 ) -> None:
     for operation, expressions in operations:
         name = operation.name.lower().encode("latin-1", "replace")
@@ -281,22 +290,24 @@ def _edit(
             headers.remove(name)
         for evaluate in expressions if operation.operation != "REMOVE" else ():
             try:
-                value = to_text(evaluate(facts)).encode("utf-8", "surrogateescape")
+                value = to_text(evaluate(attributes)).encode("utf-8", "surrogateescape")
             except EvaluationError:
                 continue
             if b"\r" in value or b"\n" in value or b"\0" in value:
                 continue
-            if headers is not facts.exchange.request.headers or not edit_line(facts.exchange.request, name, value):
+            if headers is not attributes.exchange.request.headers or not edit_line(
+                attributes.exchange.request, name, value
+            ):
                 headers.add(name, value)
 
 
-def _rule(rule: MixerRule, context: FilterContext) -> Rule:
+def _compile_rule(rule: MixerRule, context: FilterContext) -> Rule:
     known = vocabulary_of(rule)
     try:
         return Rule(
             rule,
             _compiled(rule.match),
-            tuple(_asked(rule, action, context) for action in rule.actions),
+            tuple(_compile_action(rule, action, context) for action in rule.actions),
             tuple((each, tuple(_compiled(text, known) for text in each.values)) for each in rule.request),
             tuple((each, tuple(_compiled(text, known) for text in each.values)) for each in rule.response),
         )
@@ -304,7 +315,7 @@ def _rule(rule: MixerRule, context: FilterContext) -> Rule:
         raise ConfigError(error.message, origin=rule.resource) from error
 
 
-def _asked(rule: MixerRule, action: MixerAction, context: FilterContext) -> CompiledAction:
+def _compile_action(rule: MixerRule, action: MixerAction, context: FilterContext) -> CompiledAction:
     adapter = ADAPTERS[action.adapter]
     return CompiledAction(
         action,

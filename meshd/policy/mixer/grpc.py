@@ -40,15 +40,15 @@ from meshd.protocol.snapshot.mixer_rules import MixerAction
 from meshd.telemetry.metrics.prometheus import Counter, Registry
 
 KIB: Final = 1024
-MOST_KEPT: Final = 10_000
+MOST_CACHED: Final = 10_000
 """The maximum number of cached responses for one action; the one with the oldest use is removed first. Source: the cache
 of Istio 1.4's proxies."""
-LARGEST_KEPT: Final = 2 * KIB
+LARGEST_CACHED: Final = 2 * KIB
 """The maximum size of a cached response in bytes. A full cache needs 30 MB."""
 INSTANCE, CONFIG, DEDUPLICATION, AMOUNTS = 1, 2, 3, 4
 """The field numbers in the request message of a template's service. ``mixgen`` uses the same numbers for every template."""
 DIRECT_RESPONSE: Final = "istio.policy.v1beta1.DirectHttpResponse"
-SILENT: Final = "an external Mixer adapter did not respond correctly"
+ADAPTER_FAILED: Final = "an external Mixer adapter did not respond correctly"
 _COOKIES: Final = b"set-cookie"
 
 _log = logging.getLogger(__name__)
@@ -66,7 +66,7 @@ class Verdict:
 
 
 @attrs.define
-class _Kept:
+class _CachedVerdict:
     verdict: Verdict
     until: float
     uses: int
@@ -77,26 +77,26 @@ class ResultCache:
 
     def __init__(self) -> None:
         # The whole mutable state: the responses; the one with the oldest use is first.
-        self._answers: dict[bytes, _Kept] = {}
+        self._answers: dict[bytes, _CachedVerdict] = {}
 
     def find(self, key: bytes, now: float) -> Verdict | None:
         """Use a cached response once more; None if there is no valid one."""
-        kept = self._answers.pop(key, None)
-        if kept is None or now >= kept.until:
+        cached = self._answers.pop(key, None)
+        if cached is None or now >= cached.until:
             return None
-        if kept.uses != 1:
-            kept.uses -= bool(kept.uses)
-            self._answers[key] = kept
-        return kept.verdict
+        if cached.uses != 1:
+            cached.uses -= bool(cached.uses)
+            self._answers[key] = cached
+        return cached.verdict
 
     def keep(self, key: bytes, verdict: Verdict, now: float) -> None:
         """Cache a response for as long as it is valid."""
         # The request that caused the response was its first use.
         if verdict.valid_duration <= 0 or verdict.valid_uses == 1:
             return
-        if len(self._answers) >= MOST_KEPT:
+        if len(self._answers) >= MOST_CACHED:
             del self._answers[next(iter(self._answers))]
-        self._answers[key] = _Kept(verdict, now + verdict.valid_duration, max(verdict.valid_uses - 1, 0))
+        self._answers[key] = _CachedVerdict(verdict, now + verdict.valid_duration, max(verdict.valid_uses - 1, 0))
 
 
 @attrs.frozen(eq=False)
@@ -106,7 +106,7 @@ class AdapterClient:
     remote: MixerRemote
     rule: str
     handler: str
-    tell: Callable[[str], None]
+    log_failure: Callable[[str], None]
     """Logs a failure."""
     answered: Counter
     failed: Counter
@@ -137,7 +137,7 @@ class AdapterClient:
     def fail(self, why: str) -> EvaluationError:
         """Log and count a failed call."""
         self.failed.inc()
-        self.tell(why)
+        self.log_failure(why)
         return EvaluationError(f"{self.handler} of {self.rule} at {self.remote.host} did not respond correctly: {why}")
 
 
@@ -157,45 +157,47 @@ def counters_of(registry: Registry, rule: str, handler: str) -> tuple[Counter, C
     return counted.labels(name, handler, "answered"), counted.labels(name, handler, "failed")
 
 
-def make_adapter_client(action: MixerAction, place: AdapterContext) -> AdapterClient:
+def make_adapter_client(action: MixerAction, adapter_context: AdapterContext) -> AdapterClient:
     """Create the client for an action of a rule."""
-    remote, context = action.remote, place.context
+    remote, context = action.remote, adapter_context.context
     assert remote is not None
     timers = context.surroundings.timers if context.surroundings is not None else None
     limit = context.kept.find("mixer adapters' log", lambda: LogLimit(timers)) if timers is not None else None
 
-    def tell(why: str) -> None:
+    def log_failure(why: str) -> None:
         if limit is not None:
-            kind = {"rule": place.rule.removeprefix("rule "), "handler": action.handler}
-            limit.log(_log, logging.WARNING, SILENT, kind=kind, extra={"address": remote.host, "error": why})
+            kind = {"rule": adapter_context.rule.removeprefix("rule "), "handler": action.handler}
+            limit.log(_log, logging.WARNING, ADAPTER_FAILED, kind=kind, extra={"address": remote.host, "error": why})
 
-    counters = counters_of(context.registry, place.rule, action.handler)
-    return AdapterClient(remote, place.rule, action.handler, tell, *counters, count(int(context.rng.random() * 2**63)))
+    counters = counters_of(context.registry, adapter_context.rule, action.handler)
+    return AdapterClient(
+        remote, adapter_context.rule, action.handler, log_failure, *counters, count(int(context.rng.random() * 2**63))
+    )
 
 
-def make_check(action: MixerAction, place: AdapterContext) -> Callable[[Instance], Awaitable[Refusal | None]]:
+def make_check(action: MixerAction, adapter_context: AdapterContext) -> Callable[[Instance], Awaitable[Refusal | None]]:
     """Create the adapter of a check."""
     remote = action.remote
     assert remote is not None
-    asker = make_adapter_client(action, place)
+    client = make_adapter_client(action, adapter_context)
     # With another configuration, the adapter may decide differently.
-    memory = place.context.kept.find(
-        ("mixer answers", place.rule, action.handler, action.instance, remote), ResultCache
+    cache = adapter_context.context.kept.find(
+        ("mixer answers", adapter_context.rule, action.handler, action.instance, remote), ResultCache
     )
 
     async def ask(instance: Instance) -> Refusal | None:
-        asked = write_message(remote.parts, instance.values)
-        key = sha256(asked).digest()
-        verdict = memory.find(key, trio.current_time())
+        message = write_message(remote.parts, instance.values)
+        key = sha256(message).digest()
+        verdict = cache.find(key, trio.current_time())
         if verdict is None:
-            data = await asker.ask(instance.exchange, field(INSTANCE, asked))
+            data = await client.ask(instance.exchange, field(INSTANCE, message))
             try:
                 verdict = read_verdict(remote, data)
             except (BrokenMessage, ValueError) as error:
-                raise asker.fail(f"its response does not match its template: {error}") from error
-            asker.answered.inc()
-            if len(data) <= LARGEST_KEPT:
-                memory.keep(key, verdict, trio.current_time())
+                raise client.fail(f"its response does not match its template: {error}") from error
+            client.answered.inc()
+            if len(data) <= LARGEST_CACHED:
+                cache.keep(key, verdict, trio.current_time())
         if verdict.outputs:
             instance.exchange.note({OUTPUTS: dict(verdict.outputs)})
         return verdict.refusal
@@ -203,24 +205,24 @@ def make_check(action: MixerAction, place: AdapterContext) -> Callable[[Instance
     return ask
 
 
-def make_quota(action: MixerAction, place: AdapterContext) -> Callable[[Instance], Awaitable[Refusal | None]]:
+def make_quota(action: MixerAction, adapter_context: AdapterContext) -> Callable[[Instance], Awaitable[Refusal | None]]:
     """Create the adapter of a quota."""
     remote = action.remote
     assert remote is not None
-    asker = make_adapter_client(action, place)
+    client = make_adapter_client(action, adapter_context)
     name = action.instance.encode()
 
     async def ask(instance: Instance) -> Refusal | None:
         amounts = field(1, field(1, name) + field(2, integer_field(1, instance.amount)))
-        asked = field(INSTANCE, write_message(remote.parts, instance.values))
-        data = await asker.ask(instance.exchange, asked + field(AMOUNTS, amounts))
+        message = field(INSTANCE, write_message(remote.parts, instance.values))
+        data = await client.ask(instance.exchange, message + field(AMOUNTS, amounts))
         try:
             granted = read_granted(data, name)
         except BrokenMessage as error:
-            raise asker.fail(f"its response is not a valid quota result: {error}") from error
+            raise client.fail(f"its response is not a valid quota result: {error}") from error
         if granted is None:
-            raise asker.fail(f"its response does not contain the quota {action.instance}")
-        asker.answered.inc()
+            raise client.fail(f"its response does not contain the quota {action.instance}")
+        client.answered.inc()
         if granted > 0:
             # Istio 1.4's proxies also accept a part of the requested amount.
             return None
@@ -248,10 +250,10 @@ def read_verdict(remote: MixerRemote, data: bytes) -> Verdict:
     """
     found = fields_of(data) if remote.gives else {1: data}
     result = fields_of(inner(found, 1))
-    given = read_outputs(inner(found, 2), remote.outputs) if remote.outputs else {}
+    outputs = read_outputs(inner(found, 2), remote.outputs) if remote.outputs else {}
     return Verdict(
         _refusal(inner(result, 1)),
-        tuple((f"{remote.name}.output.{name}", value) for name, value in given.items()),
+        tuple((f"{remote.name}.output.{name}", value) for name, value in outputs.items()),
         read_seconds(inner(result, 2)),
         signed(result, 3),
     )

@@ -19,27 +19,27 @@ from meshd.policy.mixer.language.values import EvaluationError, to_text
 from meshd.protocol.snapshot.mixer_rules import MixerAction
 
 
-async def _unasked(_: Instance) -> Refusal | None:
+async def _allow_unchecked(_: Instance) -> Refusal | None:
     """The function for explanations, which load no list."""
     return None
 
 
-def make_provided_list(action: MixerAction, place: AdapterContext) -> AskAndWait:
+def make_provided_list(action: MixerAction, adapter_context: AdapterContext) -> AskAndWait:
     """Create the adapter."""
-    if place.context.surroundings is None:
-        return _unasked
+    if adapter_context.context.surroundings is None:
+        return _allow_unchecked
     key = (action.entry_type, action.entries)
     content = keep_list(
         f"listchecker {action.handler}",
         action.provider,
         action.refresh,
         ListReader(key, reader_of(*key)),
-        place.context,
+        adapter_context.context,
     )
 
     async def ask(instance: Instance) -> Refusal | None:
-        if not content.tried.is_set():
-            await content.settle()
+        if not content.attempted.is_set():
+            await content.wait_loaded()
         members = content.members
         if members is None or trio.current_time() - content.confirmed > action.ttl:
             raise EvaluationError(f"{action.handler} has no valid list: {content.problem}")

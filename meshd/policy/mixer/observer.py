@@ -56,7 +56,7 @@ def _make(reports: MixerReports, context: ObserverContext) -> Observe:
     def observe(exchange: Exchange, now: float) -> None:
         ended = FinishedRequestAttributes(exchange, own, context.wall_clock, now - exchange.started)
         for rule in rules:
-            rule.tell(ended)
+            rule.report(ended)
 
     return observe
 
@@ -66,10 +66,10 @@ class Rule:
     """One compiled rule."""
 
     match: Callable[[Mapping[str, Any]], Any] | None
-    tells: tuple[Report, ...]
+    reporters: tuple[Report, ...]
     failures: Counter
 
-    def tell(self, ended: FinishedRequestAttributes) -> None:
+    def report(self, ended: FinishedRequestAttributes) -> None:
         """Create the reports if the rule matches the request."""
         try:
             if self.match is not None and not self.match(ended):
@@ -77,7 +77,7 @@ class Rule:
         except EvaluationError:
             # As in Istio, a rule whose condition cannot be evaluated does not match.
             return
-        for each in self.tells:
+        for each in self.reporters:
             try:
                 each(ended)
             except EvaluationError:
@@ -86,23 +86,23 @@ class Rule:
 
 def _rule(report: MixerReport, context: ObserverContext, failures: Counter) -> Rule:
     try:
-        tells: list[Report] = [_metric(each, context) for each in report.metrics]
+        reporters: list[Report] = [_metric(each, context) for each in report.metrics]
         for each in report.told:
             # Only few rules use external adapters.
             from meshd.policy.mixer.sender import make_batches
 
-            tells.append(make_batches(each, report.resource, context))
+            reporters.append(make_batches(each, report.resource, context))
         for record in report.records:
             # Only few rules use Fluentd.
             from meshd.policy.mixer.sender import make_records
 
-            tells.append(make_records(record, report.resource, context))
+            reporters.append(make_records(record, report.resource, context))
         if context.log_writer is not None:
-            tells += [_line(each, context) for each in report.lines]
+            reporters += [_line(each, context) for each in report.lines]
         match = _compiled(report.match).evaluate if report.match else None
     except ConfigError as error:
         raise ConfigError(error.message, origin=report.resource) from error
-    return Rule(match, tuple(tells), failures)
+    return Rule(match, tuple(reporters), failures)
 
 
 def _compiled(text: str) -> Expression:
@@ -149,7 +149,7 @@ def _metric(metric: MixerMetric, context: ObserverContext) -> Report:
     key = ("mixer metric", attrs.evolve(metric, value="", labels=tuple((name, "") for name, _ in metric.labels)))
     page = context.kept.find(key, partial(ReportedMetric, context.registry, metric), ReportedMetric.end, stays=True)
 
-    def tell(ended: FinishedRequestAttributes) -> None:
+    def report(ended: FinishedRequestAttributes) -> None:
         amount = as_number(value.type, value.evaluate(ended))
         child = page.find(tuple(as_text(each.type, each.evaluate(ended)) for each in labels))
         if isinstance(child, Histogram):
@@ -161,7 +161,7 @@ def _metric(metric: MixerMetric, context: ObserverContext) -> Report:
                 raise EvaluationError(f"{metric.name} only grows")
             child.inc(amount)
 
-    return tell
+    return report
 
 
 def _line(line: MixerLine, context: ObserverContext) -> Report:
@@ -173,7 +173,7 @@ def _line(line: MixerLine, context: ObserverContext) -> Report:
     levels, least = dict(line.levels), LEVELS.index(line.least)
     now = _compiled("context.time")
 
-    def tell(ended: FinishedRequestAttributes) -> None:
+    def report(ended: FinishedRequestAttributes) -> None:
         level = line.level if severity is None else levels.get(severity.evaluate(ended), LEVELS[0])
         if LEVELS.index(level) < least:
             return
@@ -181,7 +181,7 @@ def _line(line: MixerLine, context: ObserverContext) -> Report:
         found = {name: as_json(each.type, each.evaluate(ended)) for name, each in variables}
         writer.append_later(write_line, line, level, moment, found)
 
-    return tell
+    return report
 
 
 def write_line(line: MixerLine, level: str, moment: datetime.datetime, found: Mapping[str, Any]) -> bytes:

@@ -1,7 +1,7 @@
 """The Mixer adapter redisquota: quotas that all proxies count in one Redis.
 
 Each request that uses a quota sends a script to Redis. Redis decides and counts in one step with its own clock. A
-request waits at most ``PATIENCE``, and not at all while Redis is known to be unavailable. Requests that cannot be
+request waits at most ``TIMEOUT``, and not at all while Redis is known to be unavailable. Requests that cannot be
 counted are allowed: Istio's proxies also allow requests if the backend of a quota is unavailable
 (``src/istio/mixerclient/quota_cache.cc`` of its proxy, 1.4).
 
@@ -23,7 +23,7 @@ from meshd.policy.mixer.abc import AdapterContext, AskAndWait, Instance, Refusal
 from meshd.policy.mixer.language.values import to_text
 from meshd.protocol.snapshot.mixer_rules import MixerAction, MixerLimit
 
-PATIENCE: Final = 0.25
+TIMEOUT: Final = 0.25
 """The maximum time in seconds that a request waits for Redis. A near server responds within a millisecond, but machines
 can be busy."""
 LONGEST_KEY: Final = 200
@@ -67,22 +67,22 @@ return 1
 """)
 
 
-def make_redis_quota(action: MixerAction, place: AdapterContext) -> AskAndWait:
+def make_redis_quota(action: MixerAction, adapter_context: AdapterContext) -> AskAndWait:
     """Create the adapter of one quota.
 
     Raises:
         ConfigError: the address of Redis is missing or invalid.
     """
-    context = place.context
-    client, given = open_redis(action.redis, context), context.surroundings
-    if client is None or given is None:
-        return _uncounted
-    log = context.kept.find(("log of Redis",), lambda: LogLimit(given.timers, first=1))
+    context = adapter_context.context
+    client, deps = open_redis(action.redis, context), context.surroundings
+    if client is None or deps is None:
+        return _allow_uncounted
+    log = context.kept.find(("log of Redis",), lambda: LogLimit(deps.timers, first=1))
     uncounted = context.registry.counter(
         "meshd_mixer_uncounted_total",
         "Requests that a quota did not count because Redis did not respond.",
         ("rule",),
-    ).labels(place.rule.partition(" ")[2])
+    ).labels(adapter_context.rule.partition(" ")[2])
 
     async def ask(instance: Instance) -> Refusal | None:
         client.keep(instance.exchange.beside)
@@ -92,8 +92,8 @@ def make_redis_quota(action: MixerAction, place: AdapterContext) -> AskAndWait:
             fits = await consume_quota(client, _key(action.instance, values), limit, instance.amount)
         except ServiceError as error:
             uncounted.inc()
-            said = "a quota allowed a request without counting it"
-            log.log(_log, logging.WARNING, said, kind={"rule": place.rule}, extra={"reason": str(error)})
+            message = "a quota allowed a request without counting it"
+            log.log(_log, logging.WARNING, message, kind={"rule": adapter_context.rule}, extra={"reason": str(error)})
             return None
         if fits:
             return None
@@ -104,11 +104,11 @@ def make_redis_quota(action: MixerAction, place: AdapterContext) -> AskAndWait:
 
 async def consume_quota(client: RedisClient, key: bytes, limit: MixerLimit, amount: int) -> bool:
     """Use an amount, if enough is left."""
-    words = (limit.amount, _milliseconds(limit.seconds), amount)
+    arguments = (limit.amount, _milliseconds(limit.seconds), amount)
     if limit.rolls_by:
-        rolling = (*words, _milliseconds(limit.rolls_by))
-        return await client.evaluate(ROLLING_WINDOW, (b"%b:rolling" % key,), *rolling, within=PATIENCE) == 1
-    return await client.evaluate(FIXED_WINDOW, (b"%b:fixed" % key,), *words, within=PATIENCE) == 1
+        rolling = (*arguments, _milliseconds(limit.rolls_by))
+        return await client.evaluate(ROLLING_WINDOW, (b"%b:rolling" % key,), *rolling, within=TIMEOUT) == 1
+    return await client.evaluate(FIXED_WINDOW, (b"%b:fixed" % key,), *arguments, within=TIMEOUT) == 1
 
 
 def _key(instance: str, values: Mapping[str, str]) -> bytes:
@@ -123,5 +123,5 @@ def _milliseconds(seconds: float) -> int:
     return max(1, round(seconds * 1000))
 
 
-async def _uncounted(_: Instance) -> None:
+async def _allow_uncounted(_: Instance) -> None:
     """The function for explanations, which do not call Redis."""

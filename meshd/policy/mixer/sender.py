@@ -24,10 +24,10 @@ from meshd.net.protobuf import field
 from meshd.policy.grpc import response_message
 from meshd.policy.mixer.attributes import FinishedRequestAttributes
 from meshd.policy.mixer.grpc import (
+    ADAPTER_FAILED,
     CONFIG,
     DEDUPLICATION,
     INSTANCE,
-    SILENT,
     counters_of,
     make_adapter_request,
 )
@@ -41,7 +41,7 @@ from meshd.telemetry.observers import ObserverContext
 
 SECONDS: Final = 1.0
 MIB: Final = 1024 * 1024
-QUIET: Final = 60 * SECONDS
+LOG_INTERVAL: Final = 60 * SECONDS
 """The minimum time between two log lines about one adapter."""
 
 _log = logging.getLogger(__name__)
@@ -54,8 +54,8 @@ Deliver = Callable[[Exchange, Sequence[bytes]], Awaitable[str]]
 class ReportBatchLimits:
     """The limits for waiting reports. The size and time of a batch are those of Istio 1.4."""
 
-    patience: float = 1 * SECONDS
-    together: int = 100
+    interval: float = 1 * SECONDS
+    batch_size: int = 100
     """The number of instances that are sent without waiting; also the maximum in one batch."""
     held: int = 1000
     """The maximum number of waiting instances."""
@@ -67,11 +67,11 @@ class Batches:
     """The waiting reports of one rule for one adapter. They continue to exist when the configuration changes."""
 
     def __init__(
-        self, names: tuple[str, str, str], terms: ReportBatchLimits, deliver: Deliver, context: ObserverContext
+        self, names: tuple[str, str, str], limits: ReportBatchLimits, deliver: Deliver, context: ObserverContext
     ) -> None:
         """``names``: the rule, the handler, and the address of the adapter."""
         rule, handler, _ = self._names = names
-        self._terms = terms
+        self._limits = limits
         self._deliver = deliver
         self._answered, self._failed = counters_of(context.registry, rule, handler)
         self._dropped = context.registry.counter(
@@ -82,22 +82,22 @@ class Batches:
         # The whole mutable state: the instances with their size, the exchange that sends them, and the time of the next
         # possible log line.
         self._last: Exchange | None = None
-        self._held: list[bytes] = []
+        self._waiting: list[bytes] = []
         self._bytes = 0
         self._sending = False
         self._enough = trio.Event()
-        self._quiet_until = 0.0
+        self._next_log = 0.0
 
     def add(self, instance: bytes, exchange: Exchange) -> None:
         """Add an instance; ``exchange`` can be used to send it."""
-        if len(self._held) >= self._terms.held or self._bytes + len(instance) > self._terms.size:
+        if len(self._waiting) >= self._limits.held or self._bytes + len(instance) > self._limits.size:
             self._dropped.inc()
             return
         # The latest exchange knows the clusters of the latest configuration.
         self._last = exchange
-        self._held.append(instance)
+        self._waiting.append(instance)
         self._bytes += len(instance)
-        if len(self._held) >= self._terms.together:
+        if len(self._waiting) >= self._limits.batch_size:
             self._enough.set()
         if not self._sending:
             self._sending = True
@@ -105,18 +105,18 @@ class Batches:
 
     async def _send(self) -> None:
         """Send all waiting instances."""
-        together = self._terms.together
+        batch_size = self._limits.batch_size
         try:
-            while self._held:
-                with trio.move_on_after(self._terms.patience):
+            while self._waiting:
+                with trio.move_on_after(self._limits.interval):
                     await self._enough.wait()
-                held, self._held, self._bytes, self._enough = self._held, [], 0, trio.Event()
-                for first in range(0, len(held), together):
-                    await self._tell(held[first : first + together])
+                waiting, self._waiting, self._bytes, self._enough = self._waiting, [], 0, trio.Event()
+                for first in range(0, len(waiting), batch_size):
+                    await self._send_batch(waiting[first : first + batch_size])
         finally:
             self._sending, self._last = False, None
 
-    async def _tell(self, instances: Sequence[bytes]) -> None:
+    async def _send_batch(self, instances: Sequence[bytes]) -> None:
         assert self._last is not None
         failure = await self._deliver(self._last, instances)
         if not failure:
@@ -125,11 +125,11 @@ class Batches:
         self._failed.inc()
         self._dropped.inc(len(instances))
         now = trio.current_time()
-        if now >= self._quiet_until:
-            self._quiet_until = now + QUIET
+        if now >= self._next_log:
+            self._next_log = now + LOG_INTERVAL
             rule, handler, address = self._names
-            told = {"rule": rule.removeprefix("rule "), "handler": handler, "address": address, "error": failure}
-            _log.warning(SILENT, extra=told)
+            fields = {"rule": rule.removeprefix("rule "), "handler": handler, "address": address, "error": failure}
+            _log.warning(ADAPTER_FAILED, extra=fields)
 
 
 def is_report(ended: FinishedRequestAttributes) -> bool:
@@ -138,31 +138,33 @@ def is_report(ended: FinishedRequestAttributes) -> bool:
     return connection.direction is Direction.INBOUND and connection.destination_port in ended.own.adapter_ports
 
 
-def make_batches(told: MixerTold, rule: str, context: ObserverContext) -> Callable[[FinishedRequestAttributes], None]:
+def make_batches(
+    specification: MixerTold, rule: str, context: ObserverContext
+) -> Callable[[FinishedRequestAttributes], None]:
     """Create the function that reports exchanges to an external adapter."""
-    remote = told.remote
+    remote = specification.remote
     config = field(CONFIG, b64decode(remote.config)) if remote.config else b""
     numbers = count(int(context.wall_clock() * 1_000_000))
 
     async def deliver(exchange: Exchange, instances: Sequence[bytes]) -> str:
-        asked = b"".join(field(INSTANCE, each) for each in instances)
+        message = b"".join(field(INSTANCE, each) for each in instances)
         number = field(DEDUPLICATION, b"%d" % next(numbers))
         try:
-            response_message(await exchange.ask(make_adapter_request(remote, asked + config + number)))
+            response_message(await exchange.ask(make_adapter_request(remote, message + config + number)))
         except CallFailed as error:
             return str(error)
         return ""
 
-    make = partial(Batches, (rule, told.handler, remote.host), ReportBatchLimits(), deliver, context)
-    batches = context.kept.find(("mixer reports", rule, told), make)
-    values = tuple((name, compile_expression(text, VOCABULARY)) for name, text in told.values)
+    make = partial(Batches, (rule, specification.handler, remote.host), ReportBatchLimits(), deliver, context)
+    batches = context.kept.find(("mixer reports", rule, specification), make)
+    values = tuple((name, compile_expression(text, VOCABULARY)) for name, text in specification.values)
 
-    def tell(ended: FinishedRequestAttributes) -> None:
+    def report(ended: FinishedRequestAttributes) -> None:
         if not is_report(ended):
             found = {name: each.evaluate(ended) for name, each in values}
             batches.add(write_message(remote.parts, found), ended.exchange)
 
-    return tell
+    return report
 
 
 # The adapter ``fluentd``: log entries as records of Fluentd's forward protocol.
@@ -181,8 +183,8 @@ def make_records(
         answer = await exchange.ask(Question(record.cluster, head, b"".join(records), record.timeout, opaque=True))
         return answer.failure
 
-    terms = ReportBatchLimits(record.interval, record.held, record.held, record.batch)
-    make = partial(Batches, (rule, record.handler, record.cluster.partition("||")[2]), terms, deliver, context)
+    limits = ReportBatchLimits(record.interval, record.held, record.held, record.batch)
+    make = partial(Batches, (rule, record.handler, record.cluster.partition("||")[2]), limits, deliver, context)
     batches = context.kept.find(("mixer records", rule, record), make)
     severity, moment = (
         compile_expression(text or otherwise, VOCABULARY)
@@ -190,7 +192,7 @@ def make_records(
     )
     variables = tuple((name, compile_expression(text, VOCABULARY)) for name, text in record.variables)
 
-    def tell(ended: FinishedRequestAttributes) -> None:
+    def report(ended: FinishedRequestAttributes) -> None:
         if is_report(ended):
             return
         found = {name: _plain(each, ended, record) for name, each in variables}
@@ -201,7 +203,7 @@ def make_records(
         seconds = int(moment.evaluate(ended).timestamp())
         batches.add(pack([record.instance if tag is None else str(tag), seconds, found]), ended.exchange)
 
-    return tell
+    return report
 
 
 def _plain(expression: Expression, ended: FinishedRequestAttributes, record: MixerRecord) -> Any:

@@ -42,7 +42,7 @@ def admitted(item: RateLimiter, moments: list[float], **of: str) -> int:
 
 def levels(item: RateLimiter) -> dict[bytes, list[float]]:
     """What the first limit keeps in memory."""
-    room = item._meters[0].room
+    room = item._compiled_limits[0].counter
     assert isinstance(room, Buckets)
     return room._levels
 
@@ -187,8 +187,8 @@ def test_a_dry_run_refuses_nobody_and_tells() -> None:
     found = [getattr(each, "metadata", {}).get("envoy.filters.http.local_ratelimit") for each in asked]
     allowed, denied = {"dry_run_result": "allowed"}, {"dry_run_result": "denied", "dry_run_policy": "default/new"}
     assert found == [allowed, allowed, denied, *[{**denied, "dry_run_policy": "default/new,default/newer"}] * 2, None]
-    assert item._trial is not None
-    counted = {name: item._trial._counted.labels("default/new", name).value for name in ("allowed", "denied")}
+    assert item._dry_run is not None
+    counted = {name: item._dry_run._counted.labels("default/new", name).value for name in ("allowed", "denied")}
     assert counted == {"allowed": 2, "denied": 3}
     steps: list[Step] = []
     item.explain(exchange(0.0), steps.append)

@@ -60,7 +60,7 @@ def test_a_process_that_has_long_slept_knows_what_others_did() -> None:
 
 def test_requests_of_the_same_moment_are_not_lost() -> None:
     """Two processes look before either has written."""
-    one, two = (item._meters[0].room for item in processes(2, attrs.evolve(LIMIT, burst=3)))
+    one, two = (item._compiled_limits[0].counter for item in processes(2, attrs.evolve(LIMIT, burst=3)))
     asked = exchange(0.0), exchange(17.0)
     for room, request in ((one, asked[0]), (two, asked[1])):
         assert room.left(b"", request) >= 1.0

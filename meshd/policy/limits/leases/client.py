@@ -1,7 +1,7 @@
 """Requests leases of shared limits from the control plane or Redis in the background, and returns how many requests may pass.
 
 The background task starts with the first request that counts, and ends when everything is reported. A request waits
-only if its process has nothing left for its key, and at most ``PATIENCE``. If the pool does not respond, no request
+only if its process has nothing left for its key, and at most ``LONGEST_WAIT``. If the pool does not respond, no request
 waits any more until it responds again.
 """
 
@@ -17,7 +17,7 @@ import trio
 from meshd.errors import MeshdError
 from meshd.exchange import Exchange
 from meshd.policy.context import FilterContext
-from meshd.policy.limits.leases.ledger import LOOK, HeldLease, HeldLeases, LeaseStore, NoLeaseStore
+from meshd.policy.limits.leases.ledger import CHECK_INTERVAL, HeldLease, HeldLeases, LeaseStore, NoLeaseStore
 from meshd.protocol.snapshot.filters import RateLimit
 from meshd.protocol.snapshot.limits import Allowance
 from meshd.telemetry.metrics.prometheus import Registry
@@ -29,20 +29,20 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 SECONDS: Final = 1.0
-PATIENCE: Final = 0.25 * SECONDS
+LONGEST_WAIT: Final = 0.25 * SECONDS
 """The maximum time that a request waits."""
-ANSWER: Final = 2 * SECONDS
+RESPONSE_TIMEOUT: Final = 2 * SECONDS
 """The timeout for the response of the pool."""
 GAP: Final = 0.01 * SECONDS
 """The pause between two requests to the pool. Reports of this time are sent together."""
-FAREWELL: Final = 0.5 * SECONDS
+LAST_REPORT_TIMEOUT: Final = 0.5 * SECONDS
 """The additional time for the last report when a proxy stops."""
 FIRST_PAUSE: Final = 0.5 * SECONDS
 LAST_PAUSE: Final = 5 * SECONDS
 """The maximum pause after failed requests. It doubles with each failure up to this value."""
 
 StartInBackground = Callable[[Callable[[], Awaitable[None]]], None]
-"""The method ``Exchange.beside``."""
+"""The method ``Exchange.start_task``."""
 
 
 class LeaseClient:
@@ -61,61 +61,61 @@ class LeaseClient:
         # The rest of the mutable state: the reason why no request waits for the pool ("" if they wait); the number of
         # responses; whether the task runs, and how to start it; the event that ends a pause; and the event for the next
         # response.
-        self.silent = ""
+        self.failure = ""
         self._answers = 0
         self._running = False
-        self._beside: StartInBackground | None = None
-        self._bell = trio.Event()
-        self._news = trio.Event()
+        self._start_task: StartInBackground | None = None
+        self._wakeup = trio.Event()
+        self._responded = trio.Event()
 
-    def is_alone(self) -> bool:
+    def is_unavailable(self) -> bool:
         """Whether the pool does not respond at present."""
-        return bool(self.silent)
+        return bool(self.failure)
 
     def start(self, work: Callable[[], Awaitable[None]]) -> None:
         """Start a background task for a pool that needs it. This is possible after the first request."""
-        assert self._beside is not None
-        self._beside(work)
+        assert self._start_task is not None
+        self._start_task(work)
 
-    def take(self, share: HeldLease, now: float, beside: StartInBackground, cost: int = 1) -> None:
+    def take(self, share: HeldLease, now: float, start_task: StartInBackground, cost: int = 1) -> None:
         """Count a request."""
         share.take(now, cost)
         self.shares.reopen(share)
-        self.provide(share, now, beside)
+        self.provide(share, now, start_task)
 
-    def correct(self, share: HeldLease, more: int, beside: StartInBackground) -> None:
+    def correct(self, share: HeldLease, more: int, start_task: StartInBackground) -> None:
         """Correct the cost of a counted request by a difference."""
         share.correct(more)
         self.shares.reopen(share)
-        self.provide(share, trio.current_time(), beside)
+        self.provide(share, trio.current_time(), start_task)
 
-    def provide(self, share: HeldLease, now: float, beside: StartInBackground) -> None:
+    def provide(self, share: HeldLease, now: float, start_task: StartInBackground) -> None:
         """Called for each request: start the task so that the next requests find a reserve and this one is reported."""
-        hurry = self.shares.hurry(share, now)
-        self._beside = beside
+        urgent = self.shares.request_more(share, now)
+        self._start_task = start_task
         if not self._running:
             self._running = True
-            beside(self._run)
-        elif hurry:
-            self._bell.set()
+            start_task(self._run)
+        elif urgent:
+            self._wakeup.set()
 
-    async def wait(self, share: HeldLease, beside: StartInBackground, cost: int = 1) -> None:
+    async def wait(self, share: HeldLease, start_task: StartInBackground, cost: int = 1) -> None:
         """Wait until it is known whether this cost is allowed, or until the pool counts as unavailable."""
-        if self.is_alone():
+        if self.is_unavailable():
             return
         self._waited.inc()
-        share.wanting += cost
-        question, answers = share.questions, self._answers
+        share.waiting_amount += cost
+        report, answers = share.reports, self._answers
         try:
-            with trio.move_on_after(PATIENCE) as patience:
-                while not self.is_alone() and not share.knows_since(question, trio.current_time(), cost):
-                    news = self._news
-                    self.provide(share, trio.current_time(), beside)
-                    await news.wait()
+            with trio.move_on_after(LONGEST_WAIT) as scope:
+                while not self.is_unavailable() and not share.knows_since(report, trio.current_time(), cost):
+                    responded = self._responded
+                    self.provide(share, trio.current_time(), start_task)
+                    await responded.wait()
         finally:
-            share.wanting -= cost
-        if patience.cancelled_caught and answers == self._answers:
-            self._fall_silent(f"no response within {PATIENCE:g} s")
+            share.waiting_amount -= cost
+        if scope.cancelled_caught and answers == self._answers:
+            self._mark_unavailable(f"no response within {LONGEST_WAIT:g} s")
 
     async def _run(self) -> None:
         pause = 0.0
@@ -124,10 +124,10 @@ class LeaseClient:
                 pause = await self._round(pause)
         finally:
             self._running = False
-            with trio.move_on_after(FAREWELL, shield=True):
-                await self._say_farewell()
+            with trio.move_on_after(LAST_REPORT_TIMEOUT, shield=True):
+                await self._return_leases()
 
-    async def _say_farewell(self) -> None:
+    async def _return_leases(self) -> None:
         """Return the unused leases when the proxy stops."""
         with suppress(MeshdError):
             while asks := self.shares.give_back():
@@ -135,11 +135,11 @@ class LeaseClient:
 
     async def _round(self, pause: float) -> float:
         """Send one request, or wait for something to report. Return the pause after a failure."""
-        self._bell = trio.Event()
+        self._wakeup = trio.Event()
         due = self.shares.due(trio.current_time())
         if not due:
-            with trio.move_on_after(LOOK):
-                await self._bell.wait()
+            with trio.move_on_after(CHECK_INTERVAL):
+                await self._wakeup.wait()
             return pause
         if await self._ask(due):
             await trio.sleep(GAP)
@@ -151,13 +151,13 @@ class LeaseClient:
     async def _ask(self, due: list[HeldLease]) -> bool:
         shares, now = self.shares, trio.current_time()
         asks = [shares.ask(share, now) for share in due]
-        why = f"no response within {ANSWER:g} s"
+        why = f"no response within {RESPONSE_TIMEOUT:g} s"
         try:
-            with trio.move_on_after(ANSWER):
+            with trio.move_on_after(RESPONSE_TIMEOUT):
                 leases = await self.pool.ask(shares.allowance, asks)
                 for share, ask, lease in zip(due, asks, leases, strict=True):
                     shares.settle(share, ask, lease)
-                self._answered()
+                self._mark_available()
                 return True
         except MeshdError as error:
             why = str(error)
@@ -166,28 +166,28 @@ class LeaseClient:
                 # A response has already done this.
                 share.asking = False
         self._failed.inc()
-        self._fall_silent(why)
+        self._mark_unavailable(why)
         return False
 
-    def _answered(self) -> None:
-        if self.silent:
+    def _mark_available(self) -> None:
+        if self.failure:
             log.info("the proxies count a shared limit together again", extra={"limit": self.shares.allowance.name})
-        self.silent = ""
+        self.failure = ""
         self._answers += 1
-        self._ring()
+        self._wake_requests()
 
-    def _fall_silent(self, why: str) -> None:
-        if not self.silent:
+    def _mark_unavailable(self, why: str) -> None:
+        if not self.failure:
             log.warning(
                 "the proxies cannot count a shared limit together; this proxy continues with its last share",
                 extra={"limit": self.shares.allowance.name, "reason": why},
             )
-        self.silent = why
-        self._ring()
+        self.failure = why
+        self._wake_requests()
 
-    def _ring(self) -> None:
-        self._news.set()
-        self._news = trio.Event()
+    def _wake_requests(self) -> None:
+        self._responded.set()
+        self._responded = trio.Event()
 
 
 # Finds or creates the leases of a process for a shared allowance.
@@ -209,12 +209,12 @@ def open_lease_client(allowance: Allowance, redis: str, context: FilterContext) 
     def make() -> LeaseClient:
         holder = f"{int(context.rng.random() * 2**48):012x}"
         pool = (None if redis else context.pool) or NoLeaseStore()
-        courier = LeaseClient(HeldLeases(allowance, holder), pool, context.registry)
+        lease_client = LeaseClient(HeldLeases(allowance, holder), pool, context.registry)
         if client is not None:
             from meshd.policy.limits.leases.redis import RedisLeaseStore
 
-            courier.pool = RedisLeaseStore(client, courier.start, context.wall_clock)
-        return courier
+            lease_client.pool = RedisLeaseStore(client, lease_client.start, context.wall_clock)
+        return lease_client
 
     return context.kept.find(("shared", allowance, redis), make)
 
@@ -232,39 +232,43 @@ def _open_redis(url: str, context: FilterContext) -> RedisClient | None:
 class SharedCounter:
     """Implements ``LimitCounter`` for all proxies (``policy/limits/rules.py``)."""
 
-    __slots__ = ("_courier", "_rate", "_share")
+    __slots__ = ("_lease_client", "_rate", "_share")
 
-    def __init__(self, courier: LeaseClient) -> None:
-        self._courier = courier
-        self._rate = courier.shares.allowance.per_second
+    def __init__(self, lease_client: LeaseClient) -> None:
+        self._lease_client = lease_client
+        self._rate = lease_client.shares.allowance.per_second
         # The mutable state: the share of the last call.
         self._share: HeldLease | None = None
 
     def left(self, key: bytes, exchange: Exchange) -> float:
-        courier, now = self._courier, exchange.started
-        share = self._share = courier.shares.touch(key.decode("latin-1"), now, 0)
+        lease_client, now = self._lease_client, exchange.started
+        share = self._share = lease_client.shares.touch(key.decode("latin-1"), now, 0)
         # If clients send more new values than the pool can answer in time, some shares have no response yet.
-        alone = courier.is_alone() or not share.answers
-        if not alone and (holds := share.look(now)):
+        offline = lease_client.is_unavailable() or not share.answered_report
+        if not offline and (holds := share.available(now)):
             return float(max(holds, share.left(now)))
-        courier.provide(share, now, exchange.beside)
-        return courier.shares.alone(share, now) if alone else 1.0 - max(1e-3, share.seconds_left(now)) * self._rate
+        lease_client.provide(share, now, exchange.beside)
+        return (
+            lease_client.shares.available_offline(share, now)
+            if offline
+            else 1.0 - max(1e-3, share.seconds_left(now)) * self._rate
+        )
 
     def take(self, key: bytes, exchange: Exchange) -> None:  # noqa: ARG002 - required by LimitCounter
         assert self._share is not None
-        if self._courier.is_alone():
-            self._share.room -= 1.0
+        if self._lease_client.is_unavailable():
+            self._share.offline_amount -= 1.0
         else:
-            self._courier.take(self._share, exchange.started, exchange.beside)
+            self._lease_client.take(self._share, exchange.started, exchange.beside)
 
     def wait(self, left: float) -> float:
         return max(0.0, 1.0 - left) / self._rate
 
-    async def know(self, key: bytes, exchange: Exchange) -> None:
+    async def wait_known(self, key: bytes, exchange: Exchange) -> None:
         """Called for each request: wait until ``left`` is known, which is usually the case at once."""
-        share = self._courier.shares.touch(key.decode("latin-1"), exchange.started)
+        share = self._lease_client.shares.touch(key.decode("latin-1"), exchange.started)
         if not share.knows(exchange.started):
-            await self._courier.wait(share, exchange.beside)
+            await self._lease_client.wait(share, exchange.beside)
 
 
 def open_shared_counter(limit: RateLimit, context: FilterContext) -> SharedCounter:

@@ -12,7 +12,7 @@ from meshd.protocol.snapshot.filters import RateLimits
 class SharedLimits:
     """Comes directly before the ``RateLimiter``, which never waits."""
 
-    __slots__ = ("_meters",)
+    __slots__ = ("_compiled_limits",)
 
     def __init__(self, specification: RateLimits, context: FilterContext) -> None:
         """Find the existing leases of this process, or start without any.
@@ -20,13 +20,13 @@ class SharedLimits:
         Raises:
             ConfigError: as ``CompiledLimit``.
         """
-        rooms = ((limit, open_shared_counter(limit, context)) for limit in specification.limits if limit.shared)
-        self._meters: tuple[tuple[CompiledLimit, SharedCounter], ...] = tuple(
-            (CompiledLimit(limit, room), room) for limit, room in rooms
+        counters = ((limit, open_shared_counter(limit, context)) for limit in specification.limits if limit.shared)
+        self._compiled_limits: tuple[tuple[CompiledLimit, SharedCounter], ...] = tuple(
+            (CompiledLimit(limit, counter), counter) for limit, counter in counters
         )
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response:
-        for meter, room in self._meters:
-            if meter.rule is None or meter.rule.test(exchange):
-                await room.know(meter.key(exchange), exchange)
+        for compiled, counter in self._compiled_limits:
+            if compiled.rule is None or compiled.rule.test(exchange):
+                await counter.wait_known(compiled.key(exchange), exchange)
         return await next(exchange)

@@ -17,7 +17,7 @@ The process asks for more when half of the reserve for the next seconds is used,
 the rest is used. Only the first request for a key, or the first one after a pause, finds no reserve. If nothing is
 available, the response of the pool contains the time for the next attempt, and the process does not ask earlier.
 
-Each report contains the used amount; there is one at least every ``TOLD_AFTER``. Unused amounts return to the pool
+Each report contains the used amount; there is one at least every ``REPORT_INTERVAL``. Unused amounts return to the pool
 after ``IDLE``.
 """
 
@@ -69,8 +69,8 @@ SECONDS: Final = 1.0
 MOST_SHARES: Final = 10_000
 """The maximum number of shares for one allowance: 3 MB, and as many as a RateLimit stores. Beyond it, the share with the
 oldest use is forgotten."""
-TOLD_AFTER: Final = 0.5 * SECONDS
-LOOK: Final = 0.1 * SECONDS
+REPORT_INTERVAL: Final = 0.5 * SECONDS
+CHECK_INTERVAL: Final = 0.1 * SECONDS
 """The pause between two checks for shares with something to report."""
 IDLE: Final = 1 * SECONDS
 """The idle time for a bucket, because others need the rest of it."""
@@ -96,9 +96,9 @@ class HeldLease:
     """The amount that was used since the last report."""
     moments: float = 0.0
     """The sum of the times at which it was used."""
-    void: float = 0.0
+    expires: float = 0.0
     """The time at which the whole share expires."""
-    shut: float = 0.0
+    empty_until: float = 0.0
     """Until this time, the pool has nothing more."""
     calls: int = 0
     """The amount that requests needed since ``asked``, including refused ones."""
@@ -108,37 +108,37 @@ class HeldLease:
     """The time of the last report."""
     touched: float = 0.0
     """The time of the last request."""
-    wanting: int = 0
+    waiting_amount: int = 0
     """The amount that waiting requests need."""
     asking: bool = False
     """Whether a report is in progress."""
-    questions: int = 0
+    reports: int = 0
     """The number of reports."""
-    answers: int = 0
+    answered_report: int = 0
     """The number of the last report with a response."""
     lease: Lease = Lease(0)
     """The last response."""
-    room: float = 0.0
+    offline_amount: float = 0.0
     """The available amount while the pool does not respond."""
     since: float = -math.inf
     """The time of this amount."""
 
-    def look(self, now: float) -> int:
+    def available(self, now: float) -> int:
         """The number of requests that are possible now."""
-        if now >= self.void:
+        if now >= self.expires:
             self.holds = 0
         return self.holds
 
     def knows(self, now: float, cost: int = 1) -> bool:
         """Tell whether the decision about this cost is possible without a call."""
-        return self.look(now) >= cost or now < self.shut
+        return self.available(now) >= cost or now < self.empty_until
 
-    def knows_since(self, question: int, now: float, cost: int) -> bool:
+    def knows_since(self, report: int, now: float, cost: int) -> bool:
         """The same as ``knows``, for a request that arrived after this number of reports.
 
         The responses to these reports were for other requests.
         """
-        return self.knows(now, cost) or (self.answers > question and not self.lease.left)
+        return self.knows(now, cost) or (self.answered_report > report and not self.lease.left)
 
     def take(self, now: float, cost: int = 1) -> None:
         """Count a request, if necessary without a lease."""
@@ -157,7 +157,7 @@ class HeldLease:
 
     def left(self, now: float) -> int:
         """The remaining amount here and in the pool, as far as it is known."""
-        return max(0, self.look(now) + self.lease.left - self.credit)
+        return max(0, self.available(now) + self.lease.left - self.credit)
 
     def need(self) -> int:
         """The amount that lasts until the next response and the one after it."""
@@ -165,14 +165,14 @@ class HeldLease:
 
     def lacks(self, now: float) -> bool:
         """Tell whether it is time to ask for more."""
-        if self.asking or now < self.shut:
+        if self.asking or now < self.empty_until:
             return False
-        holds, need = self.look(now), self.need()
-        return holds < self.wanting or (holds < need and 2 * holds <= need)
+        holds, need = self.available(now), self.need()
+        return holds < self.waiting_amount or (holds < need and 2 * holds <= need)
 
     def seconds_left(self, now: float) -> float:
         """The seconds until more may be available."""
-        return max(0.0, self.shut - now)
+        return max(0.0, self.empty_until - now)
 
 
 class HeldLeases:
@@ -189,7 +189,7 @@ class HeldLeases:
         self._open: dict[HeldLease, None] = {}
         self._lacking: dict[HeldLease, None] = {}
         self._late: list[HeldLease] = []
-        self._next_look = 0.0
+        self._next_check = 0.0
         self._holders = 1
         """The number of holders for the key of the last response."""
 
@@ -214,7 +214,7 @@ class HeldLeases:
         """Mark a share that has something to report."""
         self._open[share] = None
 
-    def hurry(self, share: HeldLease, now: float) -> bool:
+    def request_more(self, share: HeldLease, now: float) -> bool:
         """Check that a share has enough reserve. Return True if the pool must be called for this."""
         if not share.lacks(now):
             return False
@@ -230,15 +230,15 @@ class HeldLeases:
             if share.lacks(now):
                 share.asking = True
                 found.append(share)
-        if not self._late and now >= self._next_look:
+        if not self._late and now >= self._next_check:
             # The check of ten thousand shares takes some milliseconds.
-            self._next_look = now + LOOK
+            self._next_check = now + CHECK_INTERVAL
             for share in [each for each in self._open if self._is_done(each, now)]:
                 del self._open[share]
-            self._late = [share for share in self._open if self._has_to_tell(share, now)]
+            self._late = [share for share in self._open if self._must_report(share, now)]
         while self._late and len(found) < MOST_ASKS:
             share = self._late.pop()
-            if self._has_to_tell(share, now):
+            if self._must_report(share, now):
                 share.asking = True
                 found.append(share)
         return found
@@ -249,19 +249,19 @@ class HeldLeases:
         return BUDGET_IDLE if self.allowance.period else IDLE
 
     def _is_done(self, share: HeldLease, now: float) -> bool:
-        busy = share.asking or share.wanting or share.used != share.told
-        return not busy and not share.look(now) and now - share.touched >= self.idle
+        busy = share.asking or share.waiting_amount or share.used != share.told
+        return not busy and not share.available(now) and now - share.touched >= self.idle
 
-    def _has_to_tell(self, share: HeldLease, now: float) -> bool:
+    def _must_report(self, share: HeldLease, now: float) -> bool:
         if share.asking:
             return False
         if share.used > share.told:
-            return now - share.asked >= TOLD_AFTER
-        return share.look(now) > 0 and now - share.touched >= self.idle
+            return now - share.asked >= REPORT_INTERVAL
+        return share.available(now) > 0 and now - share.touched >= self.idle
 
     def ask(self, share: HeldLease, now: float) -> Ask:
         """The report for a share."""
-        share.questions += 1
+        share.reports += 1
         pace = share.lease.pace
         passed = now - share.asked
         rate = share.calls / max(passed, pace)
@@ -269,15 +269,15 @@ class HeldLeases:
         share.rate = max(rate, share.rate + (rate - share.rate) * min(1.0, passed))
         ago = round(max(0.0, now - share.moments / share.recent), 3) if share.recent else 0.0
         share.calls, share.asked, share.recent, share.moments = 0, now, 0, 0.0
-        if now - share.touched >= self.idle and not share.wanting:
+        if now - share.touched >= self.idle and not share.waiting_amount:
             share.holds = 0
-            return self._say(share, ago)
+            return self._report(share, ago)
         first = 0 if share.told or share.rate else min(MOST_AT_FIRST, self.allowance.amount // FIRST)
-        if now < share.shut:
-            return self._say(share, ago)
-        holds = share.look(now)
-        needed = max(0, share.wanting - holds)
-        return self._say(share, ago, max(needed + first, share.need() - holds), needed)
+        if now < share.empty_until:
+            return self._report(share, ago)
+        holds = share.available(now)
+        needed = max(0, share.waiting_amount - holds)
+        return self._report(share, ago, max(needed + first, share.need() - holds), needed)
 
     def give_back(self) -> list[Ask]:
         """The last reports for some of the shares with something to report. These shares are closed."""
@@ -285,36 +285,38 @@ class HeldLeases:
         for share in found:
             del self._open[share]
             share.holds = 0
-        return [self._say(share, 0.0) for share in found]
+        return [self._report(share, 0.0) for share in found]
 
-    def _say(self, share: HeldLease, ago: float, wanted: int = 0, needed: int = 0) -> Ask:
+    def _report(self, share: HeldLease, ago: float, wanted: int = 0, needed: int = 0) -> Ask:
         return Ask(share.key, self._holder, wanted, needed, share.holds, share.used, share.told, ago)
 
     def settle(self, share: HeldLease, ask: Ask, lease: Lease) -> None:
         """Apply the response of the pool."""
         share.asking = False
-        share.answers, share.lease, share.since = share.questions, lease, -math.inf
+        share.answered_report, share.lease, share.since = share.reports, lease, -math.inf
         self._holders = lease.holders
         share.told = ask.used
         share.holds += lease.granted
         share.credit = 0
         # The pool measures the time at the latest from the start of the report.
-        share.void = share.asked + lease.lasts
-        share.shut = share.asked + lease.wait if lease.wait else 0.0
+        share.expires = share.asked + lease.lasts
+        share.empty_until = share.asked + lease.wait if lease.wait else 0.0
 
-    def alone(self, share: HeldLease, now: float) -> float:
+    def available_offline(self, share: HeldLease, now: float) -> float:
         """The available amount of a bucket while the pool does not respond.
 
         It is the last known share of this process, or else an equal part.
         """
-        part = share.lease.part if share.answers else 1 / self._holders
+        part = share.lease.part if share.answered_report else 1 / self._holders
         most = max(1.0, self.allowance.amount * part)
         if share.since < 0:
-            share.room = float(share.look(now)) if share.answers else most
+            share.offline_amount = float(share.available(now)) if share.answered_report else most
         else:
-            share.room = min(most, share.room + self.allowance.per_second * part * (now - share.since))
+            share.offline_amount = min(
+                most, share.offline_amount + self.allowance.per_second * part * (now - share.since)
+            )
         share.since = now
-        return share.room
+        return share.offline_amount
 
     @property
     def quiet(self) -> bool:

@@ -35,18 +35,18 @@ def open_redis(url: str, context: FilterContext) -> RedisClient | None:
         ConfigError: the URL is not that of a Redis server.
     """
     server = read_server(url)
-    given = context.surroundings
-    if given is None:
+    deps = context.surroundings
+    if deps is None:
         return None
-    world = client_context(given)
-    logins = given.redis_logins
+    world = client_context(deps)
+    logins = deps.redis_logins
     return context.kept.find(("redis", server), lambda: RedisClient(server, world, logins=logins), RedisClient.close)
 
 
 # A pool in Redis, for proxies without a control plane or with several ones.
 
 SECONDS: Final = 1.0
-PATIENCE: Final = 1 * SECONDS
+TIMEOUT: Final = 1 * SECONDS
 """The timeout for a response. The caller defines how long a request waits."""
 PARTS: Final = 1_000_000
 """Redis returns only integers, so shares are returned in this fraction."""
@@ -174,15 +174,15 @@ class RedisLeaseStore:
         try:
             begun, end = await self._period(allowance) if allowance.period else (0, 0)
             common = (allowance.amount, repr(allowance.per_second / 1000), begun, end)
-            calls = [(_keys(allowance, ask), (*common, *_words(ask))) for ask in asks]
-            answers = await self._client.evaluate_all(LEND, calls, within=PATIENCE)
+            calls = [(_keys(allowance, ask), (*common, *_arguments(ask))) for ask in asks]
+            answers = await self._client.evaluate_all(LEND, calls, within=TIMEOUT)
         except ServiceError as error:
             raise LeaseStoreError(str(error)) from error
         return [self._lease(answer) for answer in answers]
 
     async def _period(self, allowance: Allowance) -> tuple[int, int]:
         if self._ahead is None:
-            match await self._client.ask(("TIME",), within=PATIENCE):
+            match await self._client.ask(("TIME",), within=TIMEOUT):
                 case ((bytes(seconds), bytes()),) if seconds.isdigit():
                     self._ahead = int(seconds) - self._wall_clock()
                 case _:
@@ -205,5 +205,5 @@ def _keys(allowance: Allowance, ask: Ask) -> tuple[str, str]:
     return account, f"{account}:heard"
 
 
-def _words(ask: Ask) -> tuple[str | int, ...]:
+def _arguments(ask: Ask) -> tuple[str | int, ...]:
     return ask.holder, ask.wanted, ask.needed, ask.holds, ask.used, ask.told, round(ask.ago * 1000)

@@ -20,7 +20,7 @@ def pack(value: Any) -> bytes:
     if isinstance(value, bool):
         return b"\xc3" if value else b"\xc2"
     if isinstance(value, int):
-        return _whole(value)
+        return _integer(value)
     if isinstance(value, float):
         return struct.pack(">Bd", 0xCB, value)
     if isinstance(value, str):
@@ -32,7 +32,7 @@ def pack(value: Any) -> bytes:
     return _head(len(value), 0x90, 16, (0, 0xDC, 0xDD)) + b"".join(map(pack, value))
 
 
-def _whole(value: int) -> bytes:
+def _integer(value: int) -> bytes:
     if -32 <= value < _SMALL:
         return struct.pack("b", value)
     if -(2**63) <= value < 2**63:

@@ -61,7 +61,7 @@ class Call:
 
 Node = Constant | Attribute | Call
 
-STRENGTHS = {"||": 1, "&&": 2, "==": 3, "!=": 3, "<": 3, "<=": 3, ">": 3, ">=": 3, "+": 4, "|": 4}
+PRECEDENCE = {"||": 1, "&&": 2, "==": 3, "!=": 3, "<": 3, "<=": 3, ">": 3, ">=": 3, "+": 4, "|": 4}
 _TOKEN = re.compile(
     r"""(?P<space>\s+|//[^\n]*|/\*.*?\*/)
     |(?P<float>\d+\.\d*(?:[eE][-+]?\d+)?|\.\d+(?:[eE][-+]?\d+)?|\d+[eE][-+]?\d+)
@@ -128,7 +128,7 @@ class _Reader:
         self._next = min(self._next + 1, len(self._tokens) - 1)
         return token
 
-    def _sees(self, text: str) -> bool:
+    def _is_next(self, text: str) -> bool:
         token = self._tokens[self._next]
         return token.kind == "mark" and token.text == text
 
@@ -137,22 +137,22 @@ class _Reader:
         if token.kind != "mark" or token.text != text:
             raise ExpressionError(f"expected {text!r}, found {token.text!r}", token.at)
 
-    def expression(self, weakest: int) -> Node:
-        """Parse an expression whose operators have a higher precedence than ``weakest``."""
+    def expression(self, lowest: int) -> Node:
+        """Parse an expression whose operators have a higher precedence than ``lowest``."""
         self._depth += 1
         if self._depth > DEEPEST:
             raise ExpressionError(f"more than {DEEPEST} nested levels", self._tokens[self._next].at)
         left = self._operand()
         while True:
             token = self._tokens[self._next]
-            strength = STRENGTHS.get(token.text, 0) if token.kind == "mark" else 0
-            if strength <= weakest:
+            precedence = PRECEDENCE.get(token.text, 0) if token.kind == "mark" else 0
+            if precedence <= lowest:
                 break
             self.take()
             self._operators += 1
             if self._operators > MOST_OPERATORS:
                 raise ExpressionError(f"more than {MOST_OPERATORS} operators", token.at)
-            left = Call(token.text, (left, self.expression(strength)), token.at)
+            left = Call(token.text, (left, self.expression(precedence)), token.at)
         self._depth -= 1
         return left
 
@@ -174,10 +174,10 @@ class _Reader:
     def _name(self, first: Token) -> Node:
         """Parse an attribute, a function call or a method call on an attribute."""
         names = [first.text]
-        while self._sees("."):
+        while self._is_next("."):
             self.take()
             names.append(self._member().text)
-        if self._sees("("):
+        if self._is_next("("):
             target = Attribute(".".join(names[:-1]), first.at) if names[1:] else None
             return Call(names[-1], self._arguments(), first.at, target)
         if names[1:] or first.text.lower() not in {"true", "false"}:
@@ -189,12 +189,12 @@ class _Reader:
         grouped = grouped or isinstance(found, Call)
         while True:
             at = self._tokens[self._next].at
-            if self._sees("["):
+            if self._is_next("["):
                 self.take()
                 key = self.expression(0)
                 self._expect("]")
                 found, grouped = Call("[]", (found, key), at), False
-            elif self._sees("."):
+            elif self._is_next("."):
                 if not grouped:
                     raise ExpressionError("put the value before the method into parentheses", at)
                 self.take()
@@ -212,9 +212,9 @@ class _Reader:
     def _arguments(self) -> tuple[Node, ...]:
         self._expect("(")
         found: list[Node] = []
-        while not self._sees(")"):
+        while not self._is_next(")"):
             found.append(self.expression(0))
-            if not self._sees(")"):
+            if not self._is_next(")"):
                 self._expect(",")
         self.take()
         return tuple(found)

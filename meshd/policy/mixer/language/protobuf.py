@@ -139,16 +139,16 @@ def write_message(parts: Iterable[MixerPart], values: Mapping[str, Any]) -> byte
     Raises:
         EvaluationError: a value does not fit its field.
     """
-    open_ones: list[tuple[int, bytearray]] = []
+    enclosing: list[tuple[int, bytearray]] = []
     written = bytearray()
     for part in parts:
         if part.kind == "raw":
             written += b64decode(part.text)
         elif part.kind == "open":
-            open_ones.append((part.number, written))
+            enclosing.append((part.number, written))
             written = bytearray()
         elif part.kind == "close":
-            number, around = open_ones.pop()
+            number, around = enclosing.pop()
             around += field(number, bytes(written))
             written = around
         else:
@@ -257,7 +257,7 @@ def _moment(data: bytes) -> datetime.datetime:
     return EPOCH + datetime.timedelta(seconds=read_seconds(data))
 
 
-def _whole_of(kind: str, value: Any) -> int:
+def _read_integer(kind: str, value: Any) -> int:
     if kind.startswith("sint"):
         return int(value >> 1 ^ -(value & 1))
     return int(value - 2**64 if value >= 2**63 else value)
@@ -266,7 +266,7 @@ def _whole_of(kind: str, value: Any) -> int:
 _READERS: Final[Mapping[str, Callable[[str, Any], Any]]] = {
     "string": lambda _, value: _read_text(value),
     "bool": lambda _, value: bool(value + 0),
-    **dict.fromkeys(("int32", "int64", "uint32", "uint64", "enum", "sint32", "sint64"), _whole_of),
+    **dict.fromkeys(("int32", "int64", "uint32", "uint64", "enum", "sint32", "sint64"), _read_integer),
     "fixed64": lambda _, value: struct.unpack("<Q", value)[0],
     "sfixed64": lambda _, value: struct.unpack("<q", value)[0],
     "fixed32": lambda _, value: struct.unpack("<I", value)[0],

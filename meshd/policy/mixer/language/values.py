@@ -87,7 +87,7 @@ def _text(value: object) -> str:
     return value
 
 
-def _whole(value: object) -> int:
+def _integer(value: object) -> int:
     if type(value) is not int:
         raise TypeError
     return value
@@ -99,7 +99,7 @@ def _number(value: object) -> float:
     return float(value)  # type: ignore[arg-type]
 
 
-def _truth(value: object) -> bool:
+def _boolean(value: object) -> bool:
     if not isinstance(value, bool):
         raise TypeError
     return value
@@ -126,9 +126,9 @@ def _texts(value: object) -> Mapping[str, str]:
 
 _READERS: Mapping[ValueType, Callable[[object], Any]] = {
     ValueType.STRING: _text,
-    ValueType.INT64: _whole,
+    ValueType.INT64: _integer,
     ValueType.DOUBLE: _number,
-    ValueType.BOOL: _truth,
+    ValueType.BOOL: _boolean,
     ValueType.TIMESTAMP: _time,
     ValueType.IP_ADDRESS: _address,
     ValueType.EMAIL_ADDRESS: _text,

@@ -15,7 +15,7 @@ from meshd.exchange import ConnectionInfo, Exchange
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
 from meshd.policy.limits.leases import ledger
-from meshd.policy.limits.leases.client import ANSWER, LAST_PAUSE, PATIENCE, LeaseClient, SharedCounter
+from meshd.policy.limits.leases.client import LAST_PAUSE, LONGEST_WAIT, RESPONSE_TIMEOUT, LeaseClient, SharedCounter
 from meshd.policy.limits.leases.ledger import IDLE, HeldLeases, LeaseStoreError
 from meshd.protocol.snapshot.limits import MOST_ASKS, Allowance, Ask, Lease
 from meshd.protocol.snapshot.matches import Direction
@@ -75,20 +75,20 @@ class Proxy:
     passed: list[float] = attrs.field(factory=list)
     slowest: float = 0.0
     registry: Registry = attrs.field(factory=Registry)
-    room: SharedCounter = attrs.field(init=False)
-    courier: LeaseClient = attrs.field(init=False)
+    offline_amount: SharedCounter = attrs.field(init=False)
+    lease_client: LeaseClient = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.courier = LeaseClient(HeldLeases(self.limit, self.name), self.pool, self.registry)
-        self.room = SharedCounter(self.courier)
+        self.lease_client = LeaseClient(HeldLeases(self.limit, self.name), self.pool, self.registry)
+        self.offline_amount = SharedCounter(self.lease_client)
 
     async def request(self, key: bytes = b"") -> bool:
         exchange = Heard(Exchange(WHERE, RequestHead(b"GET", b"/", b"reviews"), trio.current_time()), self.nursery)
-        await self.room.know(key, exchange)
+        await self.offline_amount.wait_known(key, exchange)
         self.slowest = max(self.slowest, trio.current_time() - exchange.started)
-        if self.room.left(key, exchange) < 1.0:
+        if self.offline_amount.left(key, exchange) < 1.0:
             return False
-        self.room.take(key, exchange)
+        self.offline_amount.take(key, exchange)
         self.passed.append(trio.current_time())
         return True
 
@@ -157,7 +157,7 @@ async def test_below_the_limit_nobody_is_refused_and_hardly_anybody_waits(
     proxies = [Proxy(str(number), pool, nursery) for number in range(4)]
     began = trio.current_time()
     await run_load(proxies, (25, 10, 3, 2), 20)
-    sent = sum(proxy.courier.shares.touch("", trio.current_time(), 0).used for proxy in proxies)
+    sent = sum(proxy.lease_client.shares.touch("", trio.current_time(), 0).used for proxy in proxies)
     assert sent == passed_since(proxies, began)
     assert sent == pytest.approx(40 * 20, rel=0.1)
     assert sum(map(waits, proxies)) < 0.05 * sent
@@ -205,11 +205,11 @@ async def test_without_the_pool_each_goes_on_with_its_share_and_comes_back(
     began = trio.current_time()
     await run_load(proxies, loads, 10)
     assert passed_since(proxies, began) / 10 == pytest.approx(50, rel=0.1)
-    assert max(proxy.slowest for proxy in proxies) <= PATIENCE + 0.01
+    assert max(proxy.slowest for proxy in proxies) <= LONGEST_WAIT + 0.01
     assert caplog.text.count("cannot count a shared limit together") == 4
     setattr(pool, how, False)
-    await run_load(proxies, loads, ANSWER + LAST_PAUSE + 3)
-    assert not any(proxy.courier.is_alone() for proxy in proxies)
+    await run_load(proxies, loads, RESPONSE_TIMEOUT + LAST_PAUSE + 3)
+    assert not any(proxy.lease_client.is_unavailable() for proxy in proxies)
     began = trio.current_time()
     await run_load(proxies, loads, 5)
     assert passed_since(proxies, began) / 5 == pytest.approx(50, rel=0.1)
@@ -225,11 +225,11 @@ async def test_strangers_make_neither_memory_nor_questions_grow(
         async with trio.open_nursery() as clients:
             for more in range(100):
                 clients.start_soon(proxy.request, b"%d" % (number + more))
-    assert len(proxy.courier.shares) == 1000
+    assert len(proxy.lease_client.shares) == 1000
     assert pool.largest == MOST_ASKS
     await trio.sleep(60)
     # Everything is told, and nobody asks any more.
-    assert proxy.courier.shares.quiet
+    assert proxy.lease_client.shares.quiet
     before = pool.asked
     await trio.sleep(60)
     assert pool.asked == before
