@@ -20,8 +20,6 @@ from meshd.config.yaml.parser import parse
 from meshd.errors import ConfigError
 from meshd.net.clients.service import Limits, Service, Trust
 
-# Reads the address of a Kubernetes API server and the credential for it from a kubeconfig file.
-
 REFUSED = {
     "exec": "programs that create credentials are not supported: use a token or a tokenFile",
     "auth-provider": "auth-providers are not supported: use a token or a tokenFile",
@@ -122,9 +120,6 @@ def _text(fields: Mapping[str, Any], name: str) -> str:
     if not isinstance(found, str):
         raise ConfigError("expected text", path=name)
     return found
-
-
-# The client for a Kubernetes API server.
 
 
 def api_server(access: KubeAccess, limits: Limits) -> Service:

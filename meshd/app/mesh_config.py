@@ -14,8 +14,7 @@ from meshd.config.kinds.problems import SYNTAX_ERROR, Level
 from meshd.config.model.findings import CANNOT_BE_READ, Finding, of_loading, of_problem
 from meshd.config.validation.registry import validate
 from meshd.config.yaml.document import Origin
-from meshd.config.yaml.loader import Loaded as LoadedObject
-from meshd.config.yaml.loader import Loader
+from meshd.config.yaml.loader import Loaded, Loader
 from meshd.errors import UNUSABLE, StartError
 from meshd.text import NotText, read_text
 
@@ -36,11 +35,10 @@ class MeshConfigOverrideStore:
 
     @property
     def name(self) -> str:
-        """See ``Store``."""
         return self.store.name
 
     def read(self) -> SourceSet:
-        """See ``Store``. Invalid settings never replace valid ones."""
+        """Invalid settings never replace valid ones."""
         found = self.store.read()
         entries = list(found.entries)
         findings: list[Finding] = []
@@ -100,7 +98,7 @@ def apply_settings(loader: Loader, entries: list[Entry], findings: list[Finding]
     entries.append(Entry(document.key, document, (), math.inf, document.origin.file))
 
 
-def _settings(loader: Loader, text: str, file: str, name: str) -> LoadedObject:
+def _settings(loader: Loader, text: str, file: str, name: str) -> Loaded:
     """Settings from a plain file, or from the ConfigMap in which Istio keeps them."""
     for loaded in loader.load(text, file):
         if loaded.key is not None and loaded.key.kind == "ConfigMap":

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from meshd.protocol.snapshot.root import Probe
 
 
-# The settings of the commands as values. ``cli`` or tests create them, and the modes read them.
-
 DRAIN_TIMEOUT = 5.0
 """Seconds for active requests to finish (Istio's terminationDrainDuration)."""
 
@@ -166,9 +164,6 @@ class SidecarSettings(ProxySettings):
     """Whether the mesh's configuration may run commands on this machine, to probe the application."""
 
 
-# Files with the settings of a mesh.
-
-
 def is_empty_directory(path: Path) -> bool:
     """Whether a path of ``--config`` is a directory without files."""
     return path.is_dir() and not any(path.iterdir())
@@ -186,9 +181,6 @@ class MeshFiles:
         """The given files, by the ConfigMap's keys."""
         both = (("mesh", self.mesh_config), ("meshNetworks", self.mesh_networks))
         return tuple((name, file) for name, file in both if file is not None)
-
-
-# The settings of ``meshd agent``.
 
 
 @attrs.frozen
@@ -220,9 +212,6 @@ class AgentSettings:
     """Also store the private keys of programs on disk."""
     admin: Listening = Listening(None)
     logging: Logging = Logging(access_log="off")
-
-
-# The settings that only ``meshd gateway`` has.
 
 
 @attrs.frozen

@@ -12,17 +12,19 @@ from meshd.app.settings import ControlAccess
 from meshd.certs import files
 from meshd.errors import ConfigError, StartError
 
-# The default paths of meshd's files.
+logger = logging.getLogger(__name__)
+
 
 AGENTS_SOCKET = "agent.sock"
-"""The name of the agent's directory in a user's runtime directory."""
+"""The name of the agent's socket in a user's runtime directory."""
 JOINED = "joined"
 """The directory of ``meshd join`` in a user's state directory."""
 MACHINES_SOCKET = Path("/run/meshd-agent") / AGENTS_SOCKET
-"""The directory of the agent that serves all users.
+"""The socket of the agent that serves all users.
 
 It is not inside of ``/run/meshd``, which others cannot open.
 """
+CONTROL = "control.json"
 
 
 def state_home(environ: Mapping[str, str]) -> Path:
@@ -48,13 +50,6 @@ def node_name(hostname: str, service: str, version: str, port: int) -> str:
     parts = [part for part in (service, version) if part]
     host = "".join(each if each.isalnum() or each in "-." else "-" for each in hostname).strip("-.")
     return f"{'-'.join(parts) or 'sidecar'}.{host or 'localhost'}.{port}"
-
-
-# The proxy's control plane, stored in its state directory.
-
-logger = logging.getLogger(__name__)
-
-CONTROL = "control.json"
 
 
 def remember_control(state: Path, access: ControlAccess) -> None:

@@ -29,7 +29,7 @@ def probes(text: str) -> AppProbes:
 
 def metrics(text: str) -> Probe:
     """Parse the port and path. See ``app/proxy/health.py``."""
-    from meshd.app.proxy.health import parse
+    from meshd.app.proxy.app_metrics import parse
 
     try:
         return parse(text)

@@ -9,6 +9,9 @@ A behaviour defines the response to one request:
   ``await request.call("GET http://ratings/")``.
 
 A list of behaviours is a script: one for each request. The last one is repeated.
+
+An application with plain TCP sends bytes (or a text) at once to every client. ``echo()``, ``hang()`` and ``reset()``
+are also possible, and an async function gets the connection.
 """
 
 from __future__ import annotations
@@ -28,9 +31,8 @@ from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.http.server import serve_connection
 from meshd.net.timers import Timers
 from meshd.testing.responses import Answer, Fields, FieldView, headers_of
-from meshd.testing.tcp_app import Talk, echo_bytes, listen_only, reset_at_once, to_tcp_behaviour
 
-# Fake services: applications with scripted responses. They record their requests.
+DENIED = 403
 
 
 @attrs.frozen(eq=False)
@@ -52,6 +54,7 @@ class Received:
 
 
 Act = Callable[[ServerStream, Received], Awaitable[None]]
+Talk = Callable[[Connection], Awaitable[None]]
 
 
 @attrs.frozen
@@ -91,7 +94,7 @@ def respond(
     async def act(stream: ServerStream, received: Received) -> None:
         if delay:
             await trio.sleep(delay)
-        data = received.served_by.encode() if body is None else _bytes(body)
+        data = received.served_by.encode() if body is None else as_bytes(body)
         if not len(ending):
             await stream.respond(ResponseHead(status, fields.copy(), length=len(data)), data, end=True)
             return
@@ -290,13 +293,9 @@ class FakeApp:
         return self._script.pop(0) if len(self._script) > 1 else self._script[0]
 
 
-def _bytes(body: bytes | str) -> bytes:
+def as_bytes(body: bytes | str) -> bytes:
+    """A body as a test writes it, in UTF-8."""
     return body.encode() if isinstance(body, str) else body
-
-
-# An external authorizer for AuthorizationPolicies with the action CUSTOM.
-
-DENIED = 403
 
 
 def authorizer(decide: Callable[[Received], bool | int]) -> Action:
@@ -352,4 +351,53 @@ def _grpc_answer(status: int) -> Action:
         frame(response.SerializeToString()),
         {"content-type": "application/grpc"},
         trailers={"grpc-status": "0"},
+    )
+
+
+async def echo_bytes(connection: Connection) -> None:
+    """Send all received data back, until the client closes its side."""
+    while data := await connection.receive():
+        await connection.send(data)
+    await connection.aclose()
+
+
+async def listen_only(connection: Connection) -> None:
+    """Receive data and send nothing."""
+    while await connection.receive():
+        pass
+
+
+async def reset_at_once(connection: Connection) -> None:
+    """Reset the connection."""
+    connection.abort(ConnectionLost("reset by the fake service"))
+
+
+def greeting(data: bytes) -> Talk:
+    """Send this at once, then receive."""
+
+    async def talk(connection: Connection) -> None:
+        await connection.send(data)
+        await listen_only(connection)
+        await connection.aclose()
+
+    return talk
+
+
+def to_tcp_behaviour(behaviour: Any) -> Talk:
+    """Convert any behaviour of a TCP application.
+
+    Raises:
+        TypeError: it is not a behaviour.
+    """
+    known: Talk | None = getattr(behaviour, "talk", None)
+    if known is not None:
+        return known
+    if isinstance(behaviour, bytes | str):
+        return greeting(as_bytes(behaviour))
+    if inspect.iscoroutinefunction(behaviour):
+        found: Talk = behaviour
+        return found
+    raise TypeError(
+        f"{behaviour!r} is not a behaviour for a TCP connection: give bytes to send at once, echo(),"
+        " hang(), reset(), an async function of the connection, or a list of these, one for each connection"
     )

@@ -17,8 +17,6 @@ from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
 from meshd.errors import ConfigError
 
-# Loads configuration files for a test mesh, and reports errors in them.
-
 SUFFIXES = (".yaml", ".yml")
 
 
@@ -86,9 +84,6 @@ class Settling:
 
     def __await__(self) -> Generator[Any, None, None]:
         yield from self._wait().__await__()
-
-
-# A store in memory, which replaces a directory with files.
 
 
 @attrs.frozen
@@ -159,7 +154,6 @@ class MemoryStore:
         return tuple(entry.document for entry in entries if entry.document is not None)
 
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
-        """See ``Source``."""
         while True:
             changed, self._read = self._changed, self._changes
             publish(self._set())

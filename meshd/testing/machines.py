@@ -26,8 +26,6 @@ from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork, Wire
 from meshd.net.timers import Timers
 
-# A meshd process inside a test: the real program of a mode, with a simulated network.
-
 T = TypeVar("T")
 P = TypeVar("P", bound=Program)
 
@@ -50,13 +48,11 @@ class ProcessNetwork:
         self._dead = False
 
     async def connect(self, address: Address, *, source: str = "") -> Connection:
-        """See ``Network``."""
         if self._dead:
             raise ConnectionLost("this process has ended")
         return self.hold(await self._machine.connect(address, source=source))
 
     def listen(self, address: Address, *, backlog: int = 1024) -> Listener:
-        """See ``Network``."""
         listener = _ProcessListener(self._machine.listen(address, backlog=backlog), self)
         self._listeners.append(listener)
         return listener
@@ -103,7 +99,7 @@ class SimulatedMachine:
     """Returns a new random number generator for a name."""
     nursery: trio.Nursery
     listens: Callable[[Address], bool] = lambda _address: False
-    """See ``World``."""
+    """Whether a program listens at an address of the machine."""
 
 
 @attrs.frozen(eq=False)

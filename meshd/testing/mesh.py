@@ -34,12 +34,14 @@ from meshd.testing.apps import OWN_NAME, Script
 from meshd.testing.client import TIMEOUT, Call, UnknownWorkload
 from meshd.testing.config import MemoryStore, Settling, read_all, refuse, yaml_files
 from meshd.testing.machines import Clocks, unplugged, wires_of
-from meshd.testing.processes import HOST as CONTROL_HOST
-from meshd.testing.processes import ControlProcess, ProxyProcess
+from meshd.testing.processes import CONTROL_HOST, ControlProcess, ProxyProcess
 from meshd.testing.responses import Answer, Fields
 from meshd.testing.workloads import Gateway, Machines, Outsider, Service, Workload, WorkloadSpec
 
-# Finds calls without ``await`` in a test. Such calls are never sent.
+SETTLE = 0.03
+"""Seconds until a registration is part of the configuration (``control/registry/proxies.py`` waits 0.02)."""
+POLL_INTERVAL = 0.01
+"""Seconds between two checks."""
 
 
 class PendingCalls:
@@ -62,14 +64,6 @@ class PendingCalls:
 
     def _waiting(self) -> list[tuple[Coroutine[Any, Any, Any], str]]:
         return [each for each in self._made if inspect.getcoroutinestate(each[0]) == inspect.CORO_CREATED]
-
-
-# A complete mesh in one process, with simulated time.
-
-SETTLE = 0.03
-"""Seconds until a registration is part of the configuration (``control/registry/proxies.py`` waits 0.02)."""
-POLL_INTERVAL = 0.01
-"""Seconds between two checks."""
 
 
 @attrs.frozen
@@ -266,7 +260,7 @@ class Mesh:
             labels: Additional labels.
             port: The port of the applications. The default is that of the Service in the store, or else 9080.
             protocol: The protocol of the service's port, unless a Service in the store declares the port: ``http``,
-                ``http2``, ``grpc`` or ``tcp``. For ``tcp``, ``testing/tcp_app.py`` describes the behaviours.
+                ``http2``, ``grpc`` or ``tcp``.
             binds: Services for ``Workload.connect``: ``("db:5432",)``. The sidecar opens a local port for each, as
                 with ``meshd sidecar --bind``.
             sidecar: False creates machines without a sidecar. The mesh knows them only if the configuration has them.

@@ -40,8 +40,6 @@ from meshd.testing.config import MemoryStore
 from meshd.testing.logs import AccessRecord, Records
 from meshd.testing.machines import Process, SimulatedMachine
 
-# Sidecars and gateways of a test mesh: the real programs, with access to their data.
-
 LOOPBACK = "127.0.0.1"
 OUTBOUND = Address(LOOPBACK, 15001)
 INBOUND_PORT = 15006
@@ -51,6 +49,9 @@ POLL_INTERVAL = 0.01
 
 Access = Callable[[], ControlAccess]
 """Returns the settings for the control plane. Called at every start, because a join token is valid only once."""
+CONTROL_HOST = "10.0.0.1"
+API = Address(CONTROL_HOST, 15012)
+CONSOLE = Address(CONTROL_HOST, 15014)
 
 
 class ProxyProcess(Process[Proxy]):
@@ -199,13 +200,6 @@ def gateway_program(
         return Proxy(settings, GatewayRole(settings), (observer,))
 
     return make
-
-
-# The control plane of a test mesh: the real program with a store in memory.
-
-HOST = "10.0.0.1"
-API = Address(HOST, 15012)
-CONSOLE = Address(HOST, 15014)
 
 
 class ControlProcess(Process[ControlPlane]):

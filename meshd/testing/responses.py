@@ -16,11 +16,13 @@ from meshd.net.http.headers import Headers
 from meshd.protocol.snapshot.regex import full_match
 from meshd.testing.logs import AccessRecord
 
-# Compares a response with the expected values.
-
 MILLISECOND = 0.001
 LONGEST = 200
 """Maximum characters of a text in a message."""
+Fields = Mapping[str, str] | Iterable[tuple[str, str]]
+"""Headers as a test writes them."""
+LONGEST_BODY = 80
+"""Maximum bytes of a body in an error message."""
 
 
 @attrs.frozen
@@ -169,12 +171,6 @@ def _cut(text: str) -> str:
     return text if len(text) <= LONGEST else text[:LONGEST] + "..."
 
 
-# Header fields for tests: a mapping of text, with names in upper or lower case.
-
-Fields = Mapping[str, str] | Iterable[tuple[str, str]]
-"""Headers as a test writes them."""
-
-
 class FieldView(Mapping[str, str]):
     """A message's header fields.
 
@@ -215,12 +211,6 @@ def headers_of(fields: Fields) -> Headers:
     """Header fields for a message."""
     items = fields.items() if isinstance(fields, Mapping) else fields
     return Headers.of([(name.lower().encode("latin-1"), value.encode("latin-1")) for name, value in items])
-
-
-# The response to a call in a test, and the check against the expected values.
-
-LONGEST_BODY = 80
-"""Maximum bytes of a body in an error message."""
 
 
 @attrs.frozen(repr=False)
@@ -276,7 +266,7 @@ class Answer:
 
     @property
     def cluster(self) -> str:
-        """The endpoint that the calling proxy selected."""
+        """The cluster that the calling proxy selected."""
         return self.record.cluster if self.record else ""
 
     @property

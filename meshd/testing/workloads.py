@@ -21,7 +21,7 @@ from meshd.net.abc import Connection
 from meshd.net.address import Address
 from meshd.net.memory import MemoryMachine, MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
-from meshd.testing.apps import FakeApp, Received, Script, Site
+from meshd.testing.apps import FakeApp, Received, Script, Site, as_bytes
 from meshd.testing.client import TIMEOUT, Call, Client, MeshView, UnknownWorkload
 from meshd.testing.logs import OF_A_COPY, AccessRecord, Journal
 from meshd.testing.machines import Clocks, SimulatedMachine, make_seeded_random
@@ -37,8 +37,6 @@ from meshd.testing.processes import (
     sidecar_program,
 )
 from meshd.testing.responses import Answer, Fields
-
-# The parts of a test mesh: services with their workloads, gateways, and external clients.
 
 DEFAULT_PORTS = {"http": 80, "https": 443}
 
@@ -121,7 +119,7 @@ class Workload:
             MeshdError: the connection to the sidecar was refused or broken.
             ValueError: the request is not valid.
         """
-        call = Call.of(request, url, headers=headers, body=_bytes(body), timeout=timeout, protocol=protocol)
+        call = Call.of(request, url, headers=headers, body=as_bytes(body), timeout=timeout, protocol=protocol)
         if call.url.startswith("https:"):
             raise ValueError(f"{call.url}: applications use plain HTTP for their sidecar, which adds TLS: use http://")
         await self._ready()
@@ -247,7 +245,7 @@ class Outsider:
             MeshdError: the connection was refused or broken.
             ValueError: the request is not valid.
         """
-        more = {"headers": headers, "body": _bytes(body), "timeout": timeout, "protocol": protocol}
+        more = {"headers": headers, "body": as_bytes(body), "timeout": timeout, "protocol": protocol}
         call = Call.of(request, url, **more)
         parts = urlsplit(call.url)
         port = parts.port or DEFAULT_PORTS.get(parts.scheme, 80)
@@ -296,13 +294,6 @@ class Gateway:
 
     def __repr__(self) -> str:
         return f"<Gateway {self.name} {self.ip}>"
-
-
-def _bytes(body: bytes | str) -> bytes:
-    return body.encode() if isinstance(body, str) else body
-
-
-# The machines of a test mesh, with applications, sidecars, gateways and external clients.
 
 
 @attrs.frozen

@@ -11,14 +11,14 @@ import attrs
 import trio
 
 from meshd.app.pem import read_pem
-from meshd.app.process import runtime as process_runtime
+from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies, listen
 from meshd.app.process.systemd import Service
 from meshd.app.proxy import discovery
 from meshd.app.proxy.sources.late import NO_CONTROL_PLANE, SEARCH_INTERVAL
 from meshd.app.settings import AgentSettings, ControlAccess, MachineCertificate
 from meshd.app.state import agent_socket, remember_control, state_home
-from meshd.certs import files as certs_files
+from meshd.certs.files import ensure_directory
 from meshd.certs.spiffe import x509pop
 from meshd.certs.workload_api.server import Arrival, WorkloadApiServer, open_socket
 from meshd.certs.x509.crypto import LocalKeyMaker
@@ -29,15 +29,14 @@ from meshd.protocol.messages.node import JoinRequest
 from meshd.proxy.agent.enrolment import Prove
 from meshd.proxy.agent.node import NodeAgent, attestation_token_getter
 from meshd.proxy.agent.node_svids import NodeFile
-from meshd.proxy.agent.settings import AgentConfig, AgentLimits
-from meshd.proxy.agent.settings import AgentDependencies as AgentWorld
+from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, AgentLimits
 
 logger = logging.getLogger(__name__)
 
 KEYS = "keys.json"
 """The name of a file in the state directory."""
 LOCAL = "local."
-"""The first characters of the credential of such a control plane."""
+"""The first characters of the credential of this user's own control plane on this machine."""
 
 
 @attrs.define(eq=False)
@@ -54,7 +53,6 @@ class AgentProgram:
         return self._agent
 
     async def run(self, deps: ProcessDependencies) -> None:
-        """See ``Program``."""
         settings = self.settings
         state = settings.state or state_home(os.environ) / "agent"
         access = await self._find_control(deps)
@@ -79,10 +77,10 @@ class AgentProgram:
             agent.close()
 
     async def drain(self) -> None:
-        """See ``Program``. There is nothing to finish: programs keep their certificates and connect again."""
+        """There is nothing to finish: programs keep their certificates and connect again."""
 
     def reload(self) -> None:
-        """See ``Program``. There is nothing to reload, because the agent receives all changes itself."""
+        """There is nothing to reload, because the agent receives all changes itself."""
 
     async def _find_control(self, deps: ProcessDependencies) -> ControlAccess:
         """The control plane of the flags, or this user's own on this machine as soon as it runs."""
@@ -95,13 +93,13 @@ class AgentProgram:
         return access
 
     def _open_socket(self, deps: ProcessDependencies) -> tuple[Path, SocketListener[Arrival]]:
-        runtime = runtime_directory(os.environ)
-        path = self.settings.socket or agent_socket(runtime, os.environ, os.geteuid())
+        directory = runtime_directory(os.environ)
+        path = self.settings.socket or agent_socket(directory, os.environ, os.geteuid())
         assert isinstance(deps.network, SocketNetwork), "the kernel identifies the programs that connect"
         try:
-            if path.parent == runtime:
+            if path.parent == directory:
                 # A control plane of this user stores its credential here.
-                certs_files.ensure_directory(runtime)
+                ensure_directory(directory)
             elif not path.parent.exists():
                 path.parent.mkdir(parents=True)
                 path.parent.chmod(0o755)
@@ -127,7 +125,7 @@ class AgentProgram:
         # A machine has only one agent, and it creates many keys. It therefore does not start a child process for each
         # key.
         keys = deps.key_maker or LocalKeyMaker()
-        agent_deps = AgentWorld(deps.network, deps.resolver, deps.rng, keys, deps.wall_clock, deps.resources)
+        agent_deps = AgentDependencies(deps.network, deps.resolver, deps.rng, keys, deps.wall_clock, deps.resources)
         file = NodeFile(state / KEYS)
         proof = self._proof(access, config.limits, deps)
         try:
@@ -184,4 +182,4 @@ def _read(path: Path, flag: str) -> str:
 
 def run(settings: AgentSettings) -> None:
     """Run the agent until a signal stops it."""
-    process_runtime.run(Service(AgentProgram(settings)), settings.logging)
+    runtime.run(Service(AgentProgram(settings)), settings.logging)

@@ -60,7 +60,6 @@ class StoredTurn:
     _until: float = attrs.field(default=0.0, init=False)
 
     async def take(self) -> bool:
-        """See ``Turn``."""
         if self.wall_clock() < self._until - LEASE / 2:
             return True
         try:
@@ -134,7 +133,6 @@ class GatewayCertificates:
     """The hosts without a certificate, for each kind of gateway."""
 
     def add(self, half: Half, scope: ProxyAttributes) -> Half:
-        """See ``OrderedCertificates``."""
         if scope.kind != GATEWAY:
             return half
         hosts = self._hosts[scope] = hosts_without_certificate(half.snapshot)
@@ -145,7 +143,6 @@ class GatewayCertificates:
         return Half(with_additions(half.snapshot, additions), half.place)
 
     def secret(self, name: str) -> SecretResponse | None:
-        """See ``OrderedCertificates``."""
         found = self.certificates.secret(name)
         return None if found is None else SecretResponse(name, found.version, found.certificate_pem, found.key_pem)
 

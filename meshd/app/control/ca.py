@@ -13,8 +13,8 @@ import trio
 from meshd.app.control.settings import CaFiles, ControlSettings
 from meshd.app.pem import read_pem
 from meshd.app.process.runtime import ProcessDependencies
-from meshd.certs import files as certs_files
 from meshd.certs.authority import CaMaterial, Lifetimes
+from meshd.certs.files import ensure_directory
 from meshd.certs.tls.clients import client_context
 from meshd.certs.x509.crypto import describe
 from meshd.control.ca.authority import Authority, Lists, open_authority
@@ -44,11 +44,9 @@ class FileSource:
 
     @property
     def origin(self) -> str:
-        """See ``Source``."""
         return self.files.flags
 
     def stamp(self) -> tuple[int, ...]:
-        """See ``Source``."""
         found: list[int] = []
         for path in (self.files.certificate, self.files.key, self.files.chain, self.files.roots):
             with contextlib.suppress(OSError):
@@ -59,7 +57,6 @@ class FileSource:
         return tuple(found)
 
     def read(self) -> CaMaterial:
-        """See ``Source``."""
         files = self.files
         issuers = ((files.chain, "--ca-chain"), (files.roots, "--ca-dir"))
         return CaMaterial(
@@ -113,7 +110,7 @@ class Upstream:
     """Vault as the CA above the mesh's, while a control plane runs."""
 
     def __init__(self, vault: VaultAt, settings: ControlSettings, state: Path, deps: ProcessDependencies) -> None:
-        certs_files.ensure_directory(state)
+        ensure_directory(state)
         context = client_context(deps)
         self._vault = Vault(vault, context)
         # Certificates expire with the CA that signs them. The CA must be valid long enough.

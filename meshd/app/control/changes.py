@@ -26,8 +26,6 @@ from meshd.control.store.changes import Change
 from meshd.control.store.history import VersionHistory
 from meshd.control.store.plan import Held, WritableStore
 
-# Changes of the control plane's configuration: who made them, the earlier versions, and their names.
-
 logger = logging.getLogger(__name__)
 
 REPEAT_INTERVAL = 3600.0
@@ -119,9 +117,6 @@ def _is_actionable(finding: Finding) -> bool:
 def _without_position(finding: Finding) -> tuple[str, str, str, str]:
     """A finding without its position, because lines move."""
     return finding.code, finding.resource, finding.path, finding.message
-
-
-# Analyzes the current resources in a separate thread. Publishing does not wait for the result.
 
 
 @attrs.define(eq=False)

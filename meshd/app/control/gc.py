@@ -19,7 +19,7 @@ CHECK_INTERVAL: Final = 0.5
 IDLE_SHARE: Final = 0.1
 """The share of a processor below which there is time for it."""
 MIN_YOUNG: Final = 20_000
-"""The number of young objects that is worth a collection, the same as for proxies (``process_runtime.GC_THRESHOLD``)."""
+"""The number of young objects that is worth a collection, the same as for proxies (``runtime.GC_THRESHOLD``)."""
 MAX_YOUNG: Final = 100_000
 """The number of young objects at which it no longer waits: at most some 30 MB, and 50 ms."""
 OLDER_EVERY: Final = 20

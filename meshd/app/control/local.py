@@ -18,21 +18,18 @@ from meshd.control.api.listener import ApiListener
 from meshd.control.ca.authority import Authority
 from meshd.errors import ConfigError
 from meshd.net.abc import Connection
-from meshd.net.address import Address
+from meshd.net.address import Address, is_everywhere
 from meshd.net.http.handler import Handler
 from meshd.net.network import SocketListener, SocketNetwork
 from meshd.net.unix import listen_unix
 
-# The descriptor file by which this user's proxies find a control plane without a flag.
-
-log = logging.getLogger(__name__)
-
-ANYWHERE = frozenset({"", "0.0.0.0", "::"})  # noqa: S104 - to recognise it
+logger = logging.getLogger(__name__)
+SOCKET = "control.sock"
 
 
 @attrs.define(eq=False)
 class ControlPlaneDescriptor:
-    """Created by the control plane's mode."""
+    """The file by which this user's proxies find a control plane without a flag."""
 
     authority: Authority
     secret: str = attrs.field(repr=False)
@@ -49,7 +46,7 @@ class ControlPlaneDescriptor:
 
         The control plane also works without this file, for example for a user without a home directory.
         """
-        host = "127.0.0.1" if self.api.host in ANYWHERE else self.api.host
+        host = "127.0.0.1" if is_everywhere(self.api.host) else self.api.host
         descriptor = discovery.describe(
             f"https://{Address(host, self.api.port)}",
             self.authority.trust_domain,
@@ -61,7 +58,7 @@ class ControlPlaneDescriptor:
         try:
             written = discovery.write(self.directory, descriptor)
         except ConfigError as error:
-            log.warning(
+            logger.warning(
                 "proxies on this machine cannot find this control plane: start them with --control %s, or set "
                 "XDG_RUNTIME_DIR to a directory that you can write",
                 descriptor.url,
@@ -71,7 +68,7 @@ class ControlPlaneDescriptor:
         if written:
             self._written = descriptor
         elif self._written is None:
-            log.warning(
+            logger.warning(
                 "proxies without --control use another control plane of yours, which started first; for this one, start "
                 "them with --control %s",
                 descriptor.url,
@@ -81,13 +78,6 @@ class ControlPlaneDescriptor:
         """Remove the descriptor, if it belongs to this control plane."""
         if self._written is not None:
             discovery.remove(self.directory, self._written)
-
-
-# The control plane's API for its own user: a Unix socket in the state directory.
-
-logger = logging.getLogger(__name__)
-
-SOCKET = "control.sock"
 
 
 async def serve_owner(deps: ProcessDependencies, handler: Handler, state: Path) -> None:

@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, ClassVar, Final, TypeVar
+from typing import ClassVar, Final, TypeVar
 from urllib.parse import parse_qsl, urlsplit
 
 import attrs
@@ -21,22 +21,36 @@ from meshd.certs.tls.clients import client_context
 from meshd.certs.tls.contexts import Credential
 from meshd.config.documents.source import Source
 from meshd.errors import ConfigError, StartError
-from meshd.net.clients.http import ClientContext
 from meshd.net.clients.service import Limits, Service, Trust
 
-# ``--registry URL``: additional sources of services. Each scheme has a line in a table.
+Maker = Callable[[RegistryUrl, ControlSettings, ProcessDependencies], Source | None]
+"""Creates the source of a registry.
 
-if TYPE_CHECKING:
-    from meshd.app.process.runtime import ProcessDependencies
-    from meshd.config.documents.source import Source
+Its name is the URL. None when another source already has these services.
 
-    Maker = Callable[[RegistryUrl, ControlSettings, ProcessDependencies], Source | None]
-    """Creates the source of a registry.
-
-    Its name is the URL. None when another source already has these services.
-
-    It raises a ``StartError`` with the name of the flag when the description is not valid.
-    """
+It raises a ``StartError`` with the name of the flag when the description is not valid.
+"""
+TRUE: Final = frozenset({"1", "t", "true"})
+"""Go's spellings of booleans, in lower case."""
+CONSUL_VARIABLES: Final[Mapping[str, str]] = {
+    "token-file": "CONSUL_HTTP_TOKEN_FILE",
+    "ca-file": "CONSUL_CACERT",
+    "cert-file": "CONSUL_CLIENT_CERT",
+    "key-file": "CONSUL_CLIENT_KEY",
+    "tls": "CONSUL_HTTP_SSL",
+    "dc": "",
+}
+"""The options after the ``?`` of the URL, and the environment variable for each."""
+NOMAD_VARIABLES: Final[Mapping[str, str]] = {
+    "token-file": "",
+    "ca-file": "NOMAD_CACERT",
+    "cert-file": "NOMAD_CLIENT_CERT",
+    "key-file": "NOMAD_CLIENT_KEY",
+    "tls": "",
+    # Nomad sets NOMAD_NAMESPACE and NOMAD_REGION for each task, so they would describe the control plane's own job.
+    "namespace": "",
+    "region": "",
+}
 
 
 def _kubernetes(url: RegistryUrl, settings: ControlSettings, deps: ProcessDependencies) -> Source | None:
@@ -49,14 +63,14 @@ def _consul(url: RegistryUrl, _settings: ControlSettings, deps: ProcessDependenc
     from meshd.control.sources.consul import ConsulSource
 
     agent = _parse_agent(url, parse_consul)
-    return ConsulSource(str(url), partial(read_service, agent), _client_context(deps), agent.datacenter)
+    return ConsulSource(str(url), partial(read_service, agent), client_context(deps), agent.datacenter)
 
 
 def _nomad(url: RegistryUrl, _settings: ControlSettings, deps: ProcessDependencies) -> Source:
     from meshd.control.sources.nomad import NomadSource
 
     agent = _parse_agent(url, parse_nomad)
-    return NomadSource(str(url), partial(read_service, agent), _client_context(deps), agent.namespace, agent.region)
+    return NomadSource(str(url), partial(read_service, agent), client_context(deps), agent.namespace, agent.region)
 
 
 MAKERS: Final[Mapping[str, Maker]] = {"kubernetes": _kubernetes, "consul": _consul, "nomad": _nomad}
@@ -83,31 +97,6 @@ def sources_of(settings: ControlSettings, deps: ProcessDependencies) -> tuple[So
     """
     sources = (MAKERS[url.scheme](url, settings, deps) for url in dict.fromkeys(settings.registries))
     return tuple(source for source in sources if source is not None)
-
-
-# ``--registry consul://`` and ``nomad://``: the address of an agent, and the credential for it.
-
-TRUE: Final = frozenset({"1", "t", "true"})
-"""Go's spellings of booleans, in lower case."""
-CONSUL_VARIABLES: Final[Mapping[str, str]] = {
-    "token-file": "CONSUL_HTTP_TOKEN_FILE",
-    "ca-file": "CONSUL_CACERT",
-    "cert-file": "CONSUL_CLIENT_CERT",
-    "key-file": "CONSUL_CLIENT_KEY",
-    "tls": "CONSUL_HTTP_SSL",
-    "dc": "",
-}
-"""The options after the ``?`` of the URL, and the environment variable for each."""
-NOMAD_VARIABLES: Final[Mapping[str, str]] = {
-    "token-file": "",
-    "ca-file": "NOMAD_CACERT",
-    "cert-file": "NOMAD_CLIENT_CERT",
-    "key-file": "NOMAD_CLIENT_KEY",
-    "tls": "",
-    # Nomad sets NOMAD_NAMESPACE and NOMAD_REGION for each task, so they would describe the control plane's own job.
-    "namespace": "",
-    "region": "",
-}
 
 
 @attrs.frozen
@@ -151,10 +140,6 @@ def _parse_agent(url: RegistryUrl, parse_agent: Callable[[str, Mapping[str, str]
     except ConfigError as error:
         raise StartError(f"--registry {url}: {error}") from error
     return agent
-
-
-def _client_context(deps: ProcessDependencies) -> ClientContext:
-    return client_context(deps)
 
 
 def parse_consul(place: str, environ: Mapping[str, str]) -> ConsulAgent:

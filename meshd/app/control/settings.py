@@ -114,5 +114,5 @@ class ControlSettings:
 
     @property
     def without_certificate(self) -> Level | None:
-        """See ``Loader``."""
+        """The level of the finding for a server without a certificate; None: the certificate is ordered."""
         return Level.ERROR if self.acme is None else None

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Final, Protocol
 import attrs
 
 from meshd.app.control.changes import Changes
-from meshd.app.control.kubernetes import store as kubernetes_store
+from meshd.app.control.kubernetes.store import is_kubernetes, store_of
 from meshd.app.control.settings import ControlSettings
 from meshd.app.mesh_config import with_settings_of
 from meshd.app.pem import read_pem
 from meshd.app.process.runtime import ProcessDependencies
-from meshd.certs import files as certs_files
+from meshd.certs.files import permission_problem
 from meshd.certs.tls.clients import client_context
 from meshd.certs.tls.contexts import Credential
 from meshd.config.documents.directory import DirectoryStore
@@ -35,14 +35,13 @@ if TYPE_CHECKING:
     from meshd.control.store.etcd import EtcdStore
 
 
-# ``--store etcd://HOST:PORT``: the configuration of a mesh in an etcd, for several control planes.
-
 SCHEME: Final = "etcd:"
 """The beginning of the URL after its conversion to a path, which cannot have two slashes in a row."""
 PREFIX: Final = "meshd"
 PORT: Final = 2379
 LIMITS: Final = Limits(answer=10.0, total=20.0, body=256 * 1024 * 1024, tries=2)
 """Maximum bytes of a response. A page has at most 200 values of 1.5 MiB, in base64."""
+FILES = "files"
 
 
 @attrs.frozen
@@ -141,21 +140,16 @@ def services_of(etcd: EtcdSettings) -> tuple[Service, ...]:
     )
 
 
-# The store of a control plane: a directory, a Kubernetes cluster, or an etcd.
-
-FILES = "files"
-
-
 class RefreshableSource(Protocol):
     """A source that can be read again on request."""
 
     @property
     def looking(self) -> bool:
-        """See ``FileSource``."""
+        """Whether a requested read is not finished yet."""
         ...
 
     def look(self) -> None:
-        """See ``FileSource``."""
+        """Read the source again, soon."""
         ...
 
 
@@ -178,7 +172,7 @@ def open_store(given: Source | None, settings: ControlSettings, state: Path, dep
     if given is not None:
         history = History(state / "history", given.name)
         return OpenStore(given, Changes(VersionHistory(history, deps.work, deps.wall_clock)))
-    if kubernetes_store.is_kubernetes(settings.store):
+    if is_kubernetes(settings.store):
         return _open_cluster(settings, state, deps)
     shared = _etcd_store(settings, state, deps)
     if shared is not None:
@@ -206,7 +200,7 @@ def _open_cluster(settings: ControlSettings, state: Path, deps: ProcessDependenc
     history = History(state / "history", "kubernetes")
     history.past = mark_unknown_content(history.past)
     memory = RecordingMemory(LastValidResourceStore(state / "last-good"), str, history.keep_texts)
-    cluster = kubernetes_store.store_of(settings, history, memory, deps)
+    cluster = store_of(settings, history, memory, deps)
     history.authors = cluster.source.objects.authors
     changes = Changes(
         VersionHistory(history, deps.work, deps.wall_clock), validating=cluster, held=lambda: cluster.held
@@ -231,6 +225,6 @@ def check_store(store: Path) -> None:
         hint = "a URL must begin with etcd:// or kubernetes://" if "://" in typed else "create it; it can be empty"
         raise StartError(f"--store {typed}: no such directory; {hint}") from None
     except PermissionError as error:
-        raise StartError(f"--store {store}: {certs_files.permission_problem(store)}") from error
+        raise StartError(f"--store {store}: {permission_problem(store)}") from error
     except OSError as error:
         raise StartError(f"--store {store}: {error.strerror}") from error

@@ -27,7 +27,8 @@ import trio
 from meshd.app.demo.page import Hop, ProductPage, render
 from meshd.errors import MeshdError
 
-# The data of Bookinfo's services, and their responses.
+logger = logging.getLogger(__name__)
+
 
 Json = dict[str, Any]
 
@@ -56,6 +57,25 @@ STAR_COLOURS = {"v2": "black", "v3": "red"}
 RATINGS_UNAVAILABLE = {"error": "Ratings service is currently unavailable"}
 DETAILS_UNAVAILABLE = {"error": "Sorry, product details are currently unavailable for this book."}
 REVIEWS_UNAVAILABLE = {"error": "Sorry, product reviews are currently unavailable for this book."}
+Headers = tuple[tuple[bytes, bytes], ...]
+PASSED_ON = (
+    b"x-request-id",
+    b"traceparent",
+    b"tracestate",
+    b"b3",
+    b"x-b3-traceid",
+    b"x-b3-spanid",
+    b"x-b3-parentspanid",
+    b"x-b3-sampled",
+    b"x-b3-flags",
+    b"baggage",
+    b"user-agent",
+)
+"""Headers that the applications forward to other services."""
+STATIC = {"bookinfo.css": b"text/css; charset=utf-8", "book.svg": b"image/svg+xml"}
+PRODUCT_PATH = re.compile(r"/api/v1/products/(\d+)(?:/(reviews|ratings))?")
+MOST_USER = 40
+"""Maximum characters of a user's name."""
 
 
 def details_answer(version: str, product: int) -> Json:
@@ -102,33 +122,6 @@ def reviews_answer(version: str, product: int, rated: Mapping[str, Any] | None) 
             answer["rating"] = {"stars": stars, "color": colour} if stars is not None else dict(RATINGS_UNAVAILABLE)
         answers.append(answer)
     return {"id": str(product), "podname": f"reviews-{version}", "clustername": "null", "reviews": answers}
-
-
-# The four applications of Bookinfo. They handle a request, call other services, and send a response.
-
-logger = logging.getLogger(__name__)
-
-Headers = tuple[tuple[bytes, bytes], ...]
-
-PASSED_ON = (
-    b"x-request-id",
-    b"traceparent",
-    b"tracestate",
-    b"b3",
-    b"x-b3-traceid",
-    b"x-b3-spanid",
-    b"x-b3-parentspanid",
-    b"x-b3-sampled",
-    b"x-b3-flags",
-    b"baggage",
-    b"user-agent",
-)
-"""Headers that the applications forward to other services."""
-
-STATIC = {"bookinfo.css": b"text/css; charset=utf-8", "book.svg": b"image/svg+xml"}
-PRODUCT_PATH = re.compile(r"/api/v1/products/(\d+)(?:/(reviews|ratings))?")
-MOST_USER = 40
-"""Maximum characters of a user's name."""
 
 
 @attrs.frozen

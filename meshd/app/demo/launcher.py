@@ -10,18 +10,17 @@ import signal
 import sys
 import tempfile
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
 from importlib import resources
 from pathlib import Path
 
 import attrs
 import trio
 
-from meshd.app.demo import plan as demo_plan
 from meshd.app.demo import tour
 from meshd.app.demo.plan import (
     CERTIFICATE_TTL,
     PORTS_NEEDED,
+    PROMETHEUS_FILE,
     TOUR_CERTIFICATE_TTL,
     VERSIONS,
     DemoSettings,
@@ -29,6 +28,7 @@ from meshd.app.demo.plan import (
     Plan,
     environment,
     make_plan,
+    prometheus_targets_json,
 )
 from meshd.app.demo.processes import Children, PortReservations
 from meshd.app.demo.tour import Visitor
@@ -37,7 +37,6 @@ from meshd.app.process.runtime import expected_error, open_dependencies
 from meshd.app.process.signals import Effect, effect_of, handle_faults_and_timers, handled_signals, name_of
 from meshd.certs.files import ensure_directory, permission_problem
 from meshd.control import discovery
-from meshd.control.discovery import runtime_directory
 from meshd.errors import ConfigError, MeshdError, StartError
 
 READY_WITHIN = 90.0
@@ -111,7 +110,7 @@ async def _main(settings: DemoSettings, directory: Path) -> int:
             gateway = ports.gateway_address(settings.port)
             ttl = TOUR_CERTIFICATE_TTL if settings.check else CERTIFICATE_TTL
             plan = make_plan(directory, gateway, ports.take(PORTS_NEEDED, deps.rng), certificate_ttl=ttl)
-            (directory / demo_plan.NAME).write_text(demo_plan.prometheus_targets_json(plan))
+            (directory / PROMETHEUS_FILE).write_text(prometheus_targets_json(plan))
             demo = Demo(plan, Children(environment(plan, os.environ), plan.logs, say))
             return await demo.run(Visitor.make(plan, deps), settings)
 
@@ -231,7 +230,7 @@ Bookinfo runs: {services} services in {count} versions with a sidecar each, a ga
   store    {store}
            (Istio's YAML; a new file is active within a second)
   logs     {plan.logs}
-  metrics  {plan.directory / demo_plan.NAME}
+  metrics  {plan.directory / PROMETHEUS_FILE}
            (the addresses for Prometheus: file_sd_configs)
 
 Reload the page: the reviews have no stars, black stars or red stars, because the three versions take turns.
@@ -249,18 +248,18 @@ def _meshd() -> str:
     return sys.argv[0] if Path(sys.argv[0]).name == "meshd" else f"{sys.executable} -m meshd"
 
 
-@contextmanager
+@contextlib.contextmanager
 def advertise_demo(runtime: Path, environ: Mapping[str, str]) -> Iterator[None]:
     """Within the block, commands find the demo with this runtime directory. Errors are ignored."""
-    link = runtime_directory(environ) / DEMO_LINK
-    with suppress(OSError, ConfigError):
+    link = discovery.runtime_directory(environ) / DEMO_LINK
+    with contextlib.suppress(OSError, ConfigError):
         ensure_directory(link.parent)
         link.unlink(missing_ok=True)
         link.symlink_to(runtime.absolute())
     try:
         yield
     finally:
-        with suppress(OSError):
+        with contextlib.suppress(OSError):
             # Another demo may have started in the meantime.
             if link.readlink() == runtime.absolute():
                 link.unlink()

@@ -11,7 +11,15 @@ import attrs
 from meshd.app.settings import Listening
 from meshd.net.address import Address
 
-# The settings of ``meshd demo``.
+Command = tuple[str, ...]
+HOST = "127.0.0.1"
+CERTIFICATE_TTL = "24h"
+TOUR_CERTIFICATE_TTL = "40s"
+"""The lifetime of certificates.
+
+It is short, so that a tour of one minute sees a renewal, after half of it.
+"""
+PROMETHEUS_FILE = "prometheus.json"
 
 
 @attrs.frozen(kw_only=True)
@@ -27,19 +35,6 @@ class DemoSettings:
     check: bool = False
     visits: float = 180.0
     """Seconds for which the demo loads the page every second, so that there is traffic to see."""
-
-
-# The processes of the demo, with their ports and command lines.
-
-Command = tuple[str, ...]
-
-HOST = "127.0.0.1"
-CERTIFICATE_TTL = "24h"
-TOUR_CERTIFICATE_TTL = "40s"
-"""The lifetime of certificates.
-
-It is short, so that a tour of one minute sees a renewal, after half of it.
-"""
 
 
 @attrs.frozen
@@ -194,11 +189,6 @@ def environment(plan: Plan, inherited: Mapping[str, str]) -> dict[str, str]:
     """The processes' environment, without the user's own settings for meshd."""
     kept = {key: value for key, value in inherited.items() if not key.startswith("MESHD_")}
     return kept | {"MESHD_RUNTIME_DIR": str(plan.runtime), "PYTHONUNBUFFERED": "1"}
-
-
-# The addresses of the proxies' metrics, as a file for Prometheus (``file_sd_configs``).
-
-NAME = "prometheus.json"
 
 
 def prometheus_targets_json(plan: Plan) -> str:

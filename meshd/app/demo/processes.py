@@ -17,13 +17,11 @@ from typing import Self
 import attrs
 import trio
 
-from meshd.app.demo.plan import Member
+from meshd.app.demo.plan import HOST, Member
 from meshd.app.process.children import die_with_parent, how_ended, wait_ended
 from meshd.app.settings import Listening
 from meshd.errors import StartError
 from meshd.net.address import Address
-
-# The demo's processes. They are started, restarted after a crash, and always stopped at the end.
 
 RESTART_DELAY = 1.0
 """Seconds between a crash and a new start."""
@@ -37,11 +35,15 @@ LOG_LINES = 3
 """Lines of a failed process's log to show."""
 
 Say = Callable[[str], None]
+RANGE = range(20_000, 32_000)
+"""Below the ports that Linux gives to outgoing connections (ip_local_port_range)."""
+GATEWAY_PORTS_TRIED = 200
+"""How many ports to try for the gateway."""
 
 
 @attrs.define(eq=False)
 class Children:
-    """The processes. ``run`` belongs in a nursery; ``stop_all`` ends them."""
+    """The processes. ``keep`` runs one of them; ``stop_all`` ends them."""
 
     environment: Mapping[str, str]
     logs: Path
@@ -132,15 +134,6 @@ class Children:
     def _log_tail(self, member: Member) -> str:
         lines = self._log(member).read_text(encoding="utf-8", errors="replace").splitlines()
         return " | ".join(lines[-LOG_LINES:]) or f"its log is empty; see {self._log(member)}"
-
-
-# Finds free ports for processes that bind them shortly afterwards. Two demos never choose the same port.
-
-HOST = "127.0.0.1"
-RANGE = range(20_000, 32_000)
-"""Below the ports that Linux gives to outgoing connections (ip_local_port_range)."""
-GATEWAY_PORTS_TRIED = 200
-"""How many ports to try for the gateway."""
 
 
 @attrs.define(eq=False)

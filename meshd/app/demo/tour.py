@@ -30,8 +30,6 @@ from meshd.net.http.client import HttpClient
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.tls.connection import wrap_client
 
-# A client outside of the demo's mesh. It reads the page, the admin interfaces and the plain ports.
-
 MOST_BODY = 4 * 1024 * 1024
 """Maximum bytes of a page or a configuration dump."""
 PAGE_TIMEOUT = 12.0
@@ -40,6 +38,29 @@ PAGE_TIMEOUT = 12.0
 _HOP = re.compile(
     r"<strong>([\w-]+)</strong> <code>(v\d)</code></td><td>(?:<code title=\"SHA-256 (\w*)\">([^<]+)</code>|none: plain text)"
 )
+HANDSHAKE_EVERY = 0.2
+"""Seconds between two checks of a certificate."""
+LIVE_WITHIN = 1.0
+"""Seconds from a new file in the store to its effect on an idle machine. A busy machine takes longer."""
+STEP_WITHIN = 60.0
+"""Time limit in seconds for most steps. It is far above what a step needs, because the machine may be busy."""
+ROTATION_WITHIN = 90.0
+"""Seconds. Certificates of the tour are valid for 40 s and are renewed after half of it."""
+TOUR_WITHIN = 300.0
+"""Time limit in seconds for all steps. They take half a minute on an idle machine."""
+POLL_INTERVAL = 0.02
+PAGES_TO_TRUST = 8
+"""Number of correct pages in a row after which a change counts as complete."""
+PAGES_TO_COUNT = 120
+PAGES_AT_ONCE = 6
+FEWEST_PERCENT, MOST_PERCENT = 6, 36
+"""The allowed range around 20 of 120 random choices: four standard deviations in both directions."""
+LEAST_TRAFFIC = 40
+"""Minimum number of requests for the result "none failed"."""
+TRAFFIC_EVERY = 0.02
+"""Seconds between the requests that run during a step."""
+SLOW_TRAFFIC_EVERY = 0.15
+"""The same while the tour waits for the renewal of a certificate, which takes many seconds."""
 
 
 @attrs.frozen
@@ -166,33 +187,6 @@ class Visitor:
         finally:
             connection.close()
         raise ConnectionLost(f"the TLS handshake with the sidecar of {workload.name} failed")
-
-
-# ``meshd demo --check``: tests the main functions of a mesh, and prints the results.
-
-HANDSHAKE_EVERY = 0.2
-"""Seconds between two checks of a certificate."""
-LIVE_WITHIN = 1.0
-"""Seconds from a new file in the store to its effect on an idle machine. A busy machine takes longer."""
-STEP_WITHIN = 60.0
-"""Time limit in seconds for most steps. It is far above what a step needs, because the machine may be busy."""
-ROTATION_WITHIN = 90.0
-"""Seconds. Certificates of the tour are valid for 40 s and are renewed after half of it."""
-TOUR_WITHIN = 300.0
-"""Time limit in seconds for all steps. They take half a minute on an idle machine."""
-POLL_INTERVAL = 0.02
-PAGES_TO_TRUST = 8
-"""Number of correct pages in a row after which a change counts as complete."""
-PAGES_TO_COUNT = 120
-PAGES_AT_ONCE = 6
-FEWEST_PERCENT, MOST_PERCENT = 6, 36
-"""The allowed range around 20 of 120 random choices: four standard deviations in both directions."""
-LEAST_TRAFFIC = 40
-"""Minimum number of requests for the result "none failed"."""
-TRAFFIC_EVERY = 0.02
-"""Seconds between the requests that run during a step."""
-SLOW_TRAFFIC_EVERY = 0.15
-"""The same while the tour waits for the renewal of a certificate, which takes many seconds."""
 
 
 class FeatureCheckFailed(MeshdError):

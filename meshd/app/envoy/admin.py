@@ -22,8 +22,6 @@ from meshd.protocol.snapshot.cluster import OutlierDetection
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.upstream.endpoint import ConsecutiveErrors, Ejection
 
-# Requests to an Envoy's admin interface. Only this user can reach it.
-
 SECONDS = 1.0
 MIB = 1024 * 1024
 
@@ -92,7 +90,6 @@ _ROWS: Final = {
 """The fields of ``OutlierDetection`` with the duration of each ejection."""
 
 OnEjection = Callable[[str, str, Ejection | None], None]
-"""See ``ProxyDependencies.on_ejection``."""
 
 
 class EjectionReporter:

@@ -34,8 +34,6 @@ from meshd.telemetry.metrics.istio import RequestMetrics, TcpMetrics
 from meshd.telemetry.metrics.labels import Callers
 from meshd.telemetry.metrics.prometheus import MILLISECOND_BUCKETS, Registry
 
-# Istio's metrics for a proxy with an Envoy.
-
 logger = logging.getLogger(__name__)
 
 USUAL: Final = tuple(map(float, MILLISECOND_BUCKETS))
@@ -44,7 +42,7 @@ BOUNDS: Final = {
     stats.REQUEST_BYTES: USUAL,
     stats.RESPONSE_BYTES: USUAL,
 }
-"""Our metrics for Envoy's histograms."""
+"""The bounds of the buckets of Envoy's histograms."""
 FILTER: Final = f"^{stats.PREFIX}[.]"
 _TAGS: Final = ",".join(f'{tag}="([^"]*)"' for tag in ("side", *stats.TAGS))
 _LINE: Final = re.compile(
@@ -54,10 +52,14 @@ _NOWHERE: Final = Address("", 0)
 
 Series = tuple[str, ...]
 """The values of Envoy's tags."""
+OTHERS = "^([^m]|m[^e]|me[^s])"
+"""Envoy's statistics that do not begin with ``stats.PREFIX``."""
+SLICE = 256 * 1024
+"""Bytes that are sent in one call."""
 
 
 def bucket_settings() -> list[Json]:
-    """The tags for Envoy's bootstrap."""
+    """The buckets of histograms, for Envoy's bootstrap."""
     return stats.buckets(BOUNDS)
 
 
@@ -186,14 +188,6 @@ def _flags(text: str) -> Iterator[ResponseFlag]:
         # Envoy has some values that meshd does not use.
         with suppress(ValueError):
             yield ResponseFlag(each)
-
-
-# The admin interface of a proxy with an Envoy: Envoy's pages, and the metrics of both.
-
-OTHERS = "^([^m]|m[^e]|me[^s])"
-"""Envoy's statistics that do not begin with ``stats_access_loggers.PREFIX``."""
-SLICE = 256 * 1024
-"""Bytes that are sent in one call."""
 
 
 class EnvoyAdminPages:

@@ -27,11 +27,10 @@ class HeldListener:
         self._sock = bound.sock
 
     async def accept(self) -> Connection:
-        """See ``Listener``: Envoy accepts the connections."""
+        """Envoy accepts the connections."""
         await trio.sleep_forever()
 
     def close(self) -> None:
-        """See ``Listener``."""
         self._sock.close()
 
 
@@ -42,11 +41,10 @@ class HeldNetwork:
         self._resources = resources
 
     async def connect(self, address: Address, *, source: str = "") -> NoReturn:
-        """See ``Network``: this process forwards nothing."""
+        """This process forwards nothing."""
         raise AssertionError(f"Envoy connects, its supervisor does not: {address}, {source}")
 
     def listen(self, address: Address, *, backlog: int = 1024) -> HeldListener:  # noqa: ARG002
-        """See ``Network``."""
         taken = self._resources.take(address)
         if taken is not None and self._is_systemds(address):
             taken.close()

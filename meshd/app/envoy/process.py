@@ -1,4 +1,4 @@
-"""The Envoy process: finds the program, starts and restarts it, updates its configuration in order, and removes old directories.
+"""The Envoy process: starts and restarts it, reads its log, and updates its configuration in order.
 
 A new configuration replaces the old one without a gap: first clusters and their endpoints, then listeners and routes,
 and finally the removal of old resources.
@@ -8,13 +8,9 @@ from __future__ import annotations
 
 import logging
 import os
-import re
-import shutil
-import socket
 import subprocess
 from collections import deque
 from collections.abc import Callable, Mapping
-from pathlib import Path
 from typing import Final
 
 import attrs
@@ -25,10 +21,7 @@ from meshd.app.envoy.xds import XdsServer
 from meshd.app.process.children import RestartBackoff, die_with_parent, how_ended, wait_ended
 from meshd.certs.x509.keygen import child_environment
 from meshd.errors import StartError
-from meshd.proxy.envoy.context import EnvoySockets
 from meshd.proxy.envoy.resources import CLUSTERS, LISTENERS, Key, Resource, Resources, answer
-
-# One Envoy process, and its log.
 
 logger = logging.getLogger(__name__)
 
@@ -56,6 +49,20 @@ LEVELS = {
     "error": logging.ERROR,
     "critical": logging.ERROR,
 }
+SECONDS = 1.0
+APPLY_TIMEOUT = 10 * SECONDS
+"""Seconds for Envoy to apply a part of a configuration.
+
+It may wait for a certificate that does not exist yet.
+"""
+FIRST_POLL = 0.002 * SECONDS
+LAST_POLL = 0.1 * SECONDS
+"""Seconds between checks whether it is ready; doubled each time."""
+EXIT_TIMEOUT = 2 * SECONDS
+"""Seconds for Envoy to write its last log lines and end. Then it is killed."""
+WARMING: Final = "^(cluster_manager[.]warming_clusters|listener_manager[.]total_listeners_warming)$"
+STARTED: Final = "^listener_manager[.]workers_started$"
+STARTING: Final = "Envoy is starting"
 
 
 class EnvoyProcess:
@@ -124,26 +131,6 @@ class EnvoyProcess:
         if number >= logging.WARNING:
             self.errors.append(message)
         logger.log(number, "Envoy: %s", message, extra={"component": name} if name else {})
-
-
-# Starts an Envoy, configures it, and starts it again when it ends.
-
-SECONDS = 1.0
-
-APPLY_TIMEOUT = 10 * SECONDS
-"""Seconds for Envoy to apply a part of a configuration.
-
-It may wait for a certificate that does not exist yet.
-"""
-FIRST_POLL = 0.002 * SECONDS
-LAST_POLL = 0.1 * SECONDS
-"""Seconds between checks whether it is ready; doubled each time."""
-EXIT_TIMEOUT = 2 * SECONDS
-"""Seconds for Envoy to write its last log lines and end. Then it is killed."""
-
-WARMING: Final = "^(cluster_manager[.]warming_clusters|listener_manager[.]total_listeners_warming)$"
-STARTED: Final = "^listener_manager[.]workers_started$"
-STARTING: Final = "Envoy is starting"
 
 
 @attrs.frozen
@@ -263,8 +250,6 @@ class EnvoyManager:
             with trio.move_on_after(EXIT_TIMEOUT):
                 await self.process.ended.wait()
 
-    # Telling it what to do.
-
     async def _configure(self, xds: XdsServer) -> None:
         sent, done = SentConfiguration(), -1
         while True:
@@ -333,121 +318,3 @@ class EnvoyManager:
     def _why(self) -> str:
         rejections = [each for each in self.process.errors if "rejected" in each]
         return rejections[-1] if rejections else "it gives no reason"
-
-
-# Finds an Envoy program, and builds its command line.
-
-OLDEST = (1, 40)
-"""The oldest supported release. meshd is tested with it, and older ones do not know some settings."""
-VERSION_TIMEOUT = 10.0
-"""Seconds for an Envoy to print its version."""
-DRAIN_TIME = 600
-"""Seconds for which TCP connections may stay with a changed filter chain (Envoy's default)."""
-FLUSH = 1000
-"""Milliseconds between writes of the access log.
-
-Envoy's default of 10 s is too long for users who watch it.
-"""
-ENVOY_LEVELS = {"debug": "info", "info": "warning", "warning": "warning", "error": "warning", "critical": "warning"}
-"""Envoy's log levels for those of meshd.
-
-Its warnings are always needed, because they have the reasons of rejected configurations.
-"""
-
-
-@attrs.frozen
-class EnvoyProgram:
-    """An Envoy program."""
-
-    path: str
-    version: str
-
-
-def find(named: str) -> EnvoyProgram:
-    """Find the program of ``--envoy``.
-
-    Args:
-        named: Its path, or its name on PATH.
-
-    Raises:
-        StartError: it does not exist, is not an Envoy, or is too old.
-    """
-    path = shutil.which(named)
-    if path is None:
-        where = "is not an executable program" if "/" in named else "is not on PATH"
-        raise StartError(f"--envoy {named}: it {where}; install Envoy (https://www.envoyproxy.io), or give its path")
-    try:
-        result = subprocess.run(  # noqa: S603 - what the user has named
-            [path, "--version"], capture_output=True, text=True, timeout=VERSION_TIMEOUT, check=False
-        )
-    except (OSError, subprocess.TimeoutExpired) as error:
-        raise StartError(f"--envoy {path}: it does not print its version: {error}") from error
-    found = re.search(r"version: [^/\s]*/((\d+)\.(\d+)[^/\s]*)/", result.stdout)
-    oldest = ".".join(map(str, OLDEST))
-    if found is None:
-        raise StartError(f"--envoy {path}: this is not an Envoy; give one of release {oldest} or newer")
-    if (int(found[2]), int(found[3])) < OLDEST:
-        raise StartError(f"--envoy {path}: this is Envoy {found[1]}, and meshd needs {oldest} or newer")
-    return EnvoyProgram(path, found[1])
-
-
-def command(program: EnvoyProgram, bootstrap: str, *, workers: int, level: str) -> list[str]:
-    """The command line that starts it.
-
-    Args:
-        program: The Envoy.
-        bootstrap: The path of the bootstrap file.
-        workers: Number of worker threads.
-        level: meshd's log level.
-    """
-    return [
-        program.path,
-        *("-c", bootstrap),
-        *("--concurrency", str(workers)),
-        "--disable-hot-restart",
-        # During a drain, Envoy closes connections with the next response, and not only with some random later one.
-        *("--drain-strategy", "immediate"),
-        *("--drain-time-s", str(DRAIN_TIME)),
-        *("--file-flush-interval-msec", str(FLUSH)),
-        *("-l", ENVOY_LEVELS[level]),
-        *("--log-format", "%l %n %v"),
-        "--log-format-escaped",
-    ]
-
-
-# Removes the directories of killed proxies.
-
-PREFIX: Final = "meshd-envoy-"
-"""The beginning of the directory names. The process ID follows."""
-
-
-def sweep(parent: Path) -> None:
-    """Remove unused directories. Several proxies may do this at the same time."""
-    for folder in parent.glob(f"{PREFIX}*"):
-        number = folder.name.removeprefix(PREFIX).partition("-")[0]
-        if number.isdecimal() and not Path(f"/proc/{number}").exists() and _is_abandoned(folder):
-            remove(folder)
-
-
-def remove(folder: Path) -> None:
-    """Remove one directory with its content. Another process may have removed it already."""
-    shutil.rmtree(folder, ignore_errors=True)
-
-
-def _is_abandoned(folder: Path) -> bool:
-    """Whether the directory is ours and no process listens there.
-
-    Containers may share directories, but not process IDs.
-    """
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
-        probe.settimeout(0)
-        try:
-            if folder.stat().st_uid != os.geteuid():
-                return False
-            probe.connect(EnvoySockets(str(folder)).configuration)
-        except ConnectionRefusedError:
-            return True
-        except OSError:
-            # It does not exist yet or any more, or its queue of connections is full.
-            return False
-    return False

@@ -17,6 +17,7 @@ from __future__ import annotations
 import json
 import logging
 import os
+import shutil
 import socket
 import sys
 import tempfile
@@ -29,8 +30,9 @@ import attrs
 import trio
 
 from meshd.app.envoy.admin import EjectionReporter, EnvoyAdmin, wait_idle
+from meshd.app.envoy.binary import ENVOY_LEVELS, EnvoyProgram, command, find
 from meshd.app.envoy.pages import EnvoyAdminPages, EnvoyMetrics, bucket_settings
-from meshd.app.envoy.process import ENVOY_LEVELS, PREFIX, EnvoyManager, EnvoyProgram, command, find, remove, sweep
+from meshd.app.envoy.process import EnvoyManager
 from meshd.app.envoy.translation import SnapshotTranslator, bounds_of, secrets_for
 from meshd.app.process.resources import AUTO, workers_for
 from meshd.app.process.runtime import ProcessDependencies
@@ -58,7 +60,6 @@ from meshd.proxy.limits import Readiness
 if TYPE_CHECKING:
     from meshd.protocol.messages.calls import ComparedNames, RecordedCalls
 
-# The supervisor of ``--envoy``: a proxy whose traffic an Envoy handles.
 
 logger = logging.getLogger(__name__)
 
@@ -73,9 +74,12 @@ MOST_COUNTING = 20
 APPLY_TIMEOUT = 10 * SECONDS
 """Seconds to wait until Envoy runs a new configuration."""
 MAX_COMMANDS: Final = 16
-"""Seconds between two checks whether Envoy has finished."""
+"""Maximum number of commands that wait to be sent to Envoy's admin interface."""
 MAX_REQUESTS: Final = 1_000_000
 """Maximum open requests. Envoy has one for each resource."""
+OFF = "off"
+PREFIX: Final = "meshd-envoy-"
+"""The beginning of the directory names. The process ID follows."""
 
 
 @attrs.frozen(eq=False)
@@ -86,7 +90,6 @@ class EnvoySupervisorSettings:
     identity: IdentitySource
     secrets: Mapping[str, Secret]
     log: str
-    """See ``SnapshotTranslator``."""
     log_level: str
     threads: int = AUTO
     """Number of worker threads. ``AUTO``: the first configuration sets it, at most ``most``."""
@@ -122,8 +125,6 @@ class EnvoyDataPlane:
         self._level = envoy_settings.log_level
         self._refusals: dict[str, str] = {}
         self._commands, self._queued_commands = trio.open_memory_channel[tuple[str, Query]](MAX_COMMANDS)
-
-    # Configuration.
 
     def pack(self, snapshot: Snapshot) -> Resources:
         """Translate a snapshot for Envoy. Unsupported settings are rejected before anything changes.
@@ -169,8 +170,6 @@ class EnvoyDataPlane:
         with trio.move_on_after(APPLY_TIMEOUT):
             await self._manager.wait_done()
 
-    # Running.
-
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run an Envoy until cancelled; then it ends, too.
 
@@ -199,7 +198,7 @@ class EnvoyDataPlane:
                 task_status.started()
         finally:
             self._admin.close()
-            remove(folder)
+            shutil.rmtree(folder, ignore_errors=True)
 
     def _listen(self) -> SocketListener[Connection]:
         network = self._deps.network
@@ -246,8 +245,6 @@ class EnvoyDataPlane:
                 logger.error("Envoy keeps its old certificate: %s", error)  # noqa: TRY400 - no bug
                 self._identity = self._settings.identity.current
 
-    # Ending.
-
     def expect_end(self) -> None:
         """The proxy is about to stop: an Envoy that ends now is not replaced."""
         self._manager.ending = True
@@ -278,11 +275,8 @@ class EnvoyDataPlane:
             await self._metrics.poll()
         await self._manager.end()
 
-    # Looking at it.
-
     @property
     def ready(self) -> Readiness:
-        """See ``Engine``."""
         engine = self._engine
         if engine.draining or engine.live is None:
             return engine.ready
@@ -299,7 +293,6 @@ class EnvoyDataPlane:
         self._queue_command("/logging", {"level": ENVOY_LEVELS[level]})
 
     def reopen_logs(self) -> None:
-        """See ``DataPlane``."""
         self._queue_command("/reopen_logs", {})
 
     def _queue_command(self, path: str, query: Query) -> None:
@@ -311,15 +304,14 @@ class EnvoyDataPlane:
             await self._admin.post(path, query)
 
     def count_calls(self, names: ComparedNames | None) -> None:
-        """See ``DataPlane``: Envoy does not report them."""
+        """Envoy does not report them."""
 
     async def kinds_of_calls(self) -> tuple[RecordedCalls, ...]:
-        """See ``DataPlane``."""
         await trio.lowlevel.checkpoint()
         return ()
 
     async def requests(self, query: Query) -> Page:
-        """See ``DataPlane``: Envoy does not record requests."""
+        """Envoy does not record requests."""
         del query
         return Page(b'{"requests": []}\n', content_type="application/json")
 
@@ -341,11 +333,6 @@ def _temporary() -> Path:
         return runtime_directory(os.environ)
 
 
-# Creates the Envoy of a proxy.
-
-OFF = "off"
-
-
 def create_envoy(
     settings: ProxySettings, most: int, engine: Engine, deps: ProcessDependencies, feed: Feed
 ) -> EnvoyDataPlane:
@@ -362,3 +349,30 @@ def create_envoy(
         find(settings.envoy), feed.identity, feed.secrets, log, logs.level, settings.workers, most
     )
     return EnvoyDataPlane(engine, deps, envoy_settings)
+
+
+def sweep(parent: Path) -> None:
+    """Remove the directories of killed proxies. Several proxies may do this at the same time."""
+    for folder in parent.glob(f"{PREFIX}*"):
+        number = folder.name.removeprefix(PREFIX).partition("-")[0]
+        if number.isdecimal() and not Path(f"/proc/{number}").exists() and _is_abandoned(folder):
+            shutil.rmtree(folder, ignore_errors=True)
+
+
+def _is_abandoned(folder: Path) -> bool:
+    """Whether the directory is ours and no process listens there.
+
+    Containers may share directories, but not process IDs.
+    """
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
+        probe.settimeout(0)
+        try:
+            if folder.stat().st_uid != os.geteuid():
+                return False
+            probe.connect(EnvoySockets(str(folder)).configuration)
+        except ConnectionRefusedError:
+            return True
+        except OSError:
+            # It does not exist yet or any more, or its queue of connections is full.
+            return False
+    return False

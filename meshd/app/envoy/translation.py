@@ -104,7 +104,6 @@ class SnapshotTranslator:
 
     @property
     def known(self) -> Mapping[str, EndpointIdentity]:
-        """See ``Translator``."""
         return self._translator.known
 
     def _peers_of(self, identity: Identity | None) -> AcceptedIdentities:

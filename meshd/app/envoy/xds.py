@@ -28,14 +28,23 @@ from meshd.net.protobuf import field, read
 from meshd.proxy.envoy.context import PATIENCE
 from meshd.proxy.envoy.resources import CLUSTERS, LISTENERS, Key, Resource
 
-# One stream that sends the endpoints of all clusters to an Envoy (the aggregated discovery service).
-
 logger = logging.getLogger(__name__)
 
 METHOD: Final = "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources"
 KIND: Final = b"type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment"
 _NAMES, _KIND, _NONCE, _TROUBLE = 3, 4, 5, 6
 """Fields of a ``DiscoveryRequest``."""
+SECONDS = 1.0
+MIB = 1024 * 1024
+PATH = "/v3/discovery:"
+MAX_REQUEST = 1 * MIB
+"""Maximum bytes of a request. Envoy 1.40 sends 80 kB about itself each time."""
+HOLD = 0.9 * PATIENCE
+"""Seconds to hold a request. Then Envoy gets "no change" and asks again."""
+FIRST_DELAY = 0.1 * SECONDS
+"""Seconds until a rejected resource is sent again; doubled each time."""
+WHOLE = (CLUSTERS, LISTENERS)
+"""Resource types with exactly one subscriber during Envoy's lifetime."""
 
 
 @attrs.define(eq=False)
@@ -122,22 +131,6 @@ class Endpoints:
             self._changed.set()
 
 
-# The server from which an Envoy gets its configuration.
-
-SECONDS = 1.0
-MIB = 1024 * 1024
-
-PATH = "/v3/discovery:"
-MAX_REQUEST = 1 * MIB
-"""Maximum bytes of a request. Envoy 1.40 sends 80 kB about itself each time."""
-HOLD = 0.9 * PATIENCE
-"""Seconds to hold a request. Then Envoy gets "no change" and asks again."""
-FIRST_DELAY = 0.1 * SECONDS
-"""Seconds until a rejected resource is sent again; doubled each time."""
-WHOLE = (CLUSTERS, LISTENERS)
-"""Resource types with exactly one subscriber during Envoy's lifetime."""
-
-
 @attrs.define(eq=False)
 class _ResourceState:
     """The state of one resource."""
@@ -145,9 +138,9 @@ class _ResourceState:
     changed: trio.Event = attrs.field(factory=trio.Event)
     """Set when there is a new version, or when Envoy has accepted one."""
     sent: str = ""
+    """The version of the last response."""
     accepted: str = ""
     refusals: int = 0
-    """The version of the last response."""
 
 
 class XdsServer:
@@ -195,10 +188,8 @@ class XdsServer:
         state.changed.set()
         state.changed = trio.Event()
 
-    # Answering.
-
     async def handle(self, stream: ServerStream) -> None:
-        """Answer a request when there is a new version (``server_handler_and_drain.Handler``)."""
+        """Answer a request when there is a new version (a ``Handler``)."""
         path = stream.request.path.decode("ascii", "replace")
         if path == METHOD:
             await self._calls.handle(stream)

@@ -49,8 +49,6 @@ if TYPE_CHECKING:
     from meshd.app.hot_restart.takeover import Takeover
 
 
-# The side of the running process in a takeover.
-
 logger = logging.getLogger(__name__)
 
 SECONDS = 1.0
@@ -137,9 +135,6 @@ class Handover:
         await channel.send(GOING)
 
 
-# A program that can replace a running one without a gap, and can be replaced itself.
-
-
 class DrainableProgram(Program, Protocol):
     """A program that can end while another one serves in its place."""
 
@@ -185,7 +180,7 @@ class RestartableProgram:
         return Notifier.of(self.environ)
 
     async def run(self, deps: ProcessDependencies) -> None:
-        """See ``Program``. It also ends when a successor has taken over and no request is active any more."""
+        """It also ends when a successor has taken over and no request is active any more."""
         resources = deps.resources
         receive(resources, self.environ)
         directory = handover_socket_directory(self.environ)
@@ -246,12 +241,10 @@ class RestartableProgram:
         return takeover
 
     async def drain(self) -> None:
-        """See ``Program``."""
         self._notifier.stopping()
         await (self.program.hand_over() if self._handed_over else self.program.drain())
 
     def reload(self) -> None:
-        """See ``Program``."""
         if self._ready:
             self._notifier.reloading()
         self.program.reload()

@@ -33,12 +33,14 @@ from meshd.certs import files
 from meshd.errors import ConfigError, ConnectionLost
 from meshd.net.address import Address
 
-# The messages between a process and its successor.
-
 PROTOCOL = 1
 TAKE, READY, GOING = b"take", b"ready", b"going"
 RENAMED = b"renamed"
 """The successor is ready, and has another name in the mesh. So the old process must unregister."""
+MEETING = "takeover"
+"""The name of the private directory in this user's runtime directory."""
+MOST_PATH = 100
+"""Bytes for the path of a Unix socket on every system (unix(7): 108 on Linux, 104 on others)."""
 
 
 @attrs.frozen
@@ -130,14 +132,6 @@ def _object(data: bytes) -> dict[str, Any]:
     if not isinstance(plain, dict):
         raise ConnectionLost("the received data cannot be read")
     return plain
-
-
-# The Unix sockets at which a process and its successor connect.
-
-MEETING = "takeover"
-"""The name of the private directory in this user's runtime directory."""
-MOST_PATH = 100
-"""Bytes for the path of a Unix socket on every system (unix(7): 108 on Linux, 104 on others)."""
 
 
 def create_handover_socket(directory: Path) -> tuple[Path, socket.socket]:

@@ -12,8 +12,6 @@ from typing import Final
 import attrs
 import trio
 
-# Decides how soon a process that has ended is started again, and when to give up.
-
 SECONDS = 1.0
 
 MIN_UPTIME: Final = 10 * SECONDS
@@ -23,6 +21,10 @@ LAST_DELAY: Final = 30 * SECONDS
 """Seconds before the start of a successor; doubled after each early end."""
 MOST_STARTS: Final = 3
 """Number of attempts of a process that has never served, before the proxy gives up."""
+PR_SET_PDEATHSIG = 1
+"""prctl(2)."""
+POLL_INTERVAL = 0.05
+"""Seconds between checks of a process where the kernel does not report its end."""
 
 
 def restart_delay(failures: int, first: float = FIRST_DELAY) -> float:
@@ -49,14 +51,6 @@ class RestartBackoff:
     def exhausted(self) -> bool:
         """Whether to give up on a process that has never served."""
         return self.early_exits >= MOST_STARTS
-
-
-# Child processes that always end with this process.
-
-PR_SET_PDEATHSIG = 1
-"""prctl(2)."""
-POLL_INTERVAL = 0.05
-"""Seconds between checks of a process where the kernel does not report its end."""
 
 
 def die_with_parent(number: signal.Signals = signal.SIGKILL) -> Callable[[], None]:

@@ -1,7 +1,7 @@
 """Loads the module of a child process quickly, and runs it: ``python -m meshd.app.process.launcher MODULE ...``.
 
 The command ``meshd`` loads its modules in the same way (``cli/main.py``). The function ``main`` of the module must turn
-the garbage collector on again, as ``process_runtime.freeze_loaded_objects`` does.
+the garbage collector on again, as ``runtime.freeze_loaded_objects`` does.
 """
 
 from __future__ import annotations

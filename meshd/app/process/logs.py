@@ -76,7 +76,6 @@ class LogHandler(logging.StreamHandler[TextIO]):
         self._files = RedirectedStreams.of_process(() if stream else (2,))
 
     def emit(self, record: logging.LogRecord) -> None:
-        """See ``logging.Handler``."""
         self._files.follow()
         super().emit(record)
 

@@ -9,8 +9,6 @@ from pathlib import Path
 
 from meshd.proxy.limits import Memory
 
-# The memory of this process, and its limit, on Linux. On other systems both are unknown.
-
 STATM = Path("/proc/self/statm")
 CGROUP_LIMITS = (Path("/sys/fs/cgroup/memory.max"), Path("/sys/fs/cgroup/memory/memory.limit_in_bytes"))
 """Files of cgroup version 2 and version 1."""
@@ -18,6 +16,13 @@ SHARE = 0.9
 """The share of the cgroup's limit that a process may use. At the full limit the kernel kills it."""
 UNLIMITED = 1 << 50
 """cgroup version 1 writes "no limit" as a number greater than the memory of any machine."""
+CPU_MAX = Path("/sys/fs/cgroup/cpu.max")
+"""A file of cgroup version 2.
+
+It has the microseconds of processor time in each period, or ``max``, and the period.
+"""
+AUTO = 0
+"""For ``--workers``: use ProxyConfig's ``concurrency``, or else the number of processors."""
 
 
 def process_memory() -> Memory:
@@ -55,17 +60,6 @@ def default_limit(files: tuple[Path, ...] = CGROUP_LIMITS) -> int:
         if text.isdigit() and int(text) < UNLIMITED:
             return int(int(text) * SHARE)
     return 0
-
-
-# The number of processors for this process, and the number of workers of a proxy.
-
-CPU_MAX = Path("/sys/fs/cgroup/cpu.max")
-"""A file of cgroup version 2.
-
-It has the microseconds of processor time in each period, or ``max``, and the period.
-"""
-AUTO = 0
-"""For ``--workers``: use ProxyConfig's ``concurrency``, or else the number of processors."""
 
 
 def processors(quota: Path = CPU_MAX) -> int:

@@ -78,10 +78,10 @@ async def in_thread(function: Callable[[], T], /) -> T:
 
 
 def listens(address: Address) -> bool:
-    """See ``net/linux.py``. It is loaded only when needed."""
-    from meshd.net.linux import listens as ask
+    """Whether a program listens at an address of this machine. Few processes load the module for this."""
+    from meshd.net import linux
 
-    return ask(address)
+    return linux.listens(address)
 
 
 @attrs.frozen

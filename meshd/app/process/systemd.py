@@ -22,8 +22,6 @@ from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.net.handover import BoundSocket, TransferableResources
 
-# The interfaces of systemd for services: sockets that survive a restart, and reports about the state.
-
 logger = logging.getLogger(__name__)
 
 FIRST = 3
@@ -213,9 +211,6 @@ class Notifier:
         return True
 
 
-# A program as a systemd service: it gets its sockets from systemd, and reports its state.
-
-
 @attrs.define(eq=False)
 class Service:
     """A ``Program`` around another one. ``environ``: the environment variables of systemd."""
@@ -231,7 +226,6 @@ class Service:
         return Notifier.of(self.environ)
 
     async def run(self, deps: ProcessDependencies) -> None:
-        """See ``Program``."""
         receive(deps.resources, self.environ)
 
         def on_ready() -> None:
@@ -247,12 +241,10 @@ class Service:
             program_nursery.cancel_scope.cancel()
 
     async def drain(self) -> None:
-        """See ``Program``."""
         self._notifier.stopping()
         await self.program.drain()
 
     def reload(self) -> None:
-        """See ``Program``."""
         if self._ready:
             self._notifier.reloading()
         self.program.reload()

@@ -34,7 +34,7 @@ class DataPlane(Protocol):
 
     @property
     def ready(self) -> Readiness:
-        """See ``Engine``."""
+        """Whether it serves, or why it does not."""
         ...
 
     def pack(self, snapshot: Snapshot) -> Any:
@@ -66,11 +66,11 @@ class DataPlane(Protocol):
         ...
 
     async def drain(self) -> None:
-        """See ``Engine``."""
+        """Accept nothing new, and let active requests finish."""
         ...
 
     async def hand_over(self) -> None:
-        """See ``Engine``."""
+        """Drain while another process accepts in our place."""
         ...
 
     def set_level(self, level: str) -> None:
@@ -86,11 +86,11 @@ class DataPlane(Protocol):
         ...
 
     def count_calls(self, names: ComparedNames | None) -> None:
-        """See ``Proxy``."""
+        """Begin to count the kinds of calls. ``names``: what to record of them; None to end."""
         ...
 
     async def kinds_of_calls(self) -> Sequence[RecordedCalls]:
-        """See ``Proxy``."""
+        """The kinds of the calls since the last time."""
         ...
 
     async def requests(self, query: Query) -> Page:
@@ -130,11 +130,11 @@ def create_data_plane(
         StartError: it is not available.
     """
     if settings.envoy:
-        from meshd.app.envoy.supervisor import create_envoy as hire_envoy
+        from meshd.app.envoy.supervisor import create_envoy
 
-        return hire_envoy(settings, most, engine, deps, feed)
+        return create_envoy(settings, most, engine, deps, feed)
     from meshd.app.workers.sockets import SharedNetwork
-    from meshd.app.workers.supervisor import create_workers as hire_workers
+    from meshd.app.workers.supervisor import create_workers
 
     assert isinstance(network, SharedNetwork)
-    return hire_workers(settings, most, engine, network, feed)
+    return create_workers(settings, most, engine, network, feed)

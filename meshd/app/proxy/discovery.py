@@ -72,7 +72,7 @@ def has_joined(environ: Mapping[str, str]) -> bool:
 
 
 def with_joined(settings: S, environ: Mapping[str, str]) -> S:
-    """See ``identity_sources.with_joined``, which is loaded only on machines that have joined."""
+    """Complete the settings with the data of ``meshd join``. Only machines that have joined load the module for it."""
     if not has_joined(environ):
         return settings
     from meshd.app.proxy import identity

@@ -14,7 +14,7 @@ import trio
 from meshd.app.process.runtime import ProcessDependencies, listen
 from meshd.app.settings import Listening
 from meshd.errors import StartError
-from meshd.net.address import Address, is_ip_literal, is_loopback
+from meshd.net.address import Address, is_everywhere, is_ip_literal, is_loopback
 from meshd.net.dns.client import PORT, ResolvConf, read_resolv_conf
 from meshd.net.handover import BoundSocket
 from meshd.protocol.snapshot.root import Snapshot
@@ -95,7 +95,7 @@ def without(resolv: ResolvConf, own: Address) -> ResolvConf:
     """The machine's name servers, without this one."""
     if own.port != PORT:
         return resolv
-    everywhere = own.host in {"", "0.0.0.0", "::"}  # noqa: S104 - to recognise it
+    everywhere = is_everywhere(own.host)
     kept = tuple(each for each in resolv.servers if each != own.host and not (everywhere and is_loopback(each)))
     return attrs.evolve(resolv, servers=kept)
 

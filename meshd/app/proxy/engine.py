@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 @attrs.frozen(eq=False)
 class EngineDependencies:
-    """The differences between the engines."""
+    """What differs between the engine of a proxy and that of a worker. ``ProxyDependencies`` describes most fields."""
 
     identity: IdentitySource
     secrets: Mapping[str, Secret]
@@ -44,21 +44,14 @@ class EngineDependencies:
     others: OtherWorkers = NoOtherWorkers()
     """The other processes of the same proxy."""
     on_ejection: Callable[[str, str, Ejection | None], None] = ignore_ejection
-    """See ``ProxyDependencies``."""
     reserved: dict[Address, Listener] = attrs.field(factory=dict)
     """Listeners that are already bound. The engine removes those that it uses."""
     redis_logins: str = ""
-    """See ``ProxyDependencies``."""
     observers: tuple[Observer, ...] = ()
-    """See ``ProxyDependencies``."""
     adapters: str = ""
-    """See ``ProxyDependencies``."""
     lists: str = ""
-    """See ``ProxyDependencies``."""
     on_trouble: Callable[[str, str, str], None] = ignore_problem
-    """See ``ProxyDependencies``."""
     pool: LeaseStore | None = None
-    """See ``ProxyDependencies``."""
 
 
 def make_engine(deps: ProcessDependencies, network: Network, engine_deps: EngineDependencies) -> Engine:

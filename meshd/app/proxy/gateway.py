@@ -48,7 +48,7 @@ class GatewayRole:
     """The ports of ``--port`` without a server, as last logged."""
 
     def reserve(self, deps: ProcessDependencies) -> tuple[Bindings, Mapping[Address, Listener]]:
-        """See ``Role``: the ports of ``--port``."""
+        """The ports of ``--port``."""
         ports: list[tuple[int, Binding]] = []
         reserved: dict[Address, Listener] = {}
         for each in self.settings.ports:
@@ -59,7 +59,7 @@ class GatewayRole:
         return Bindings(ports=tuple(ports)), reserved
 
     def make_feed(self, deps: ProcessDependencies, proxy: Proxy) -> Feed:
-        """See ``Role``: files, or a control plane."""
+        """Files, or a control plane."""
         if self.settings.config:
             return self._static_feed(deps, proxy)
         state = self._state(deps)
@@ -88,8 +88,7 @@ class GatewayRole:
         return None if access is None else self._control_feed(access, state, deps, proxy)
 
     def _static_feed(self, deps: ProcessDependencies, proxy: Proxy) -> Feed:
-        from meshd.app.proxy.certs.secrets import MeshSecrets
-        from meshd.app.proxy.sources.files import StaticFeed
+        from meshd.app.proxy.sources.files import MeshSecrets, StaticFeed
         from meshd.config.model.proxy import ProxyAttributes
 
         workload = self.settings.workload
@@ -110,15 +109,15 @@ class GatewayRole:
                 proxy
             )
         # Only gateways with automatic certificates load the library for signatures.
-        from meshd.app.proxy.certs import acme as automatic
+        from meshd.app.proxy.certs import acme
 
         state = self._state(deps)
-        additions = automatic.create_additions(self.settings, state, deps, proxy)
+        additions = acme.create_additions(self.settings, state, deps, proxy)
         given = (additions.apply, deps.wall_clock, secrets, self.settings.mesh)
         files = StaticFeed(
             paths, scope, *given, agent_identity=agent_identity, state=state, automatic_certificates=True
         )
-        return automatic.FeedWithCertificates(files.attach(proxy), additions.certificates, proxy.accepts_traffic.wait)
+        return acme.FeedWithCertificates(files.attach(proxy), additions.certificates, proxy.accepts_traffic.wait)
 
     def _control_feed(self, access: ControlAccess, state: Path, deps: ProcessDependencies, proxy: Proxy) -> Feed:
         from meshd.app.proxy.sources import control
@@ -152,7 +151,7 @@ class GatewayRole:
         return self.settings.workload.service_account or self.settings.workload.service
 
     def adapt(self, snapshot: Snapshot) -> Snapshot:
-        """See ``Role``: the snapshot is not changed. Ports of ``--port`` without a server are logged."""
+        """The snapshot is not changed. Ports of ``--port`` without a server are logged."""
         served = {port for each in snapshot.listeners for port in (each.port, *each.server_ports)}
         unused = frozenset(each.port for each in self.settings.ports) - served if served else frozenset()
         if unused - self._unused_ports:
@@ -165,7 +164,6 @@ class GatewayRole:
         return snapshot
 
     def describe(self, addresses: Mapping[str, Address]) -> dict[str, str]:
-        """See ``Role``."""
         if addresses:
             return {"listeners": ",".join(f"{name}={address}" for name, address in addresses.items())}
         labels = ", ".join(f"{name}={value}" for name, value in self.settings.workload.labels)

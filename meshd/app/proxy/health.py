@@ -1,4 +1,4 @@
-"""The health of the application beside a sidecar, and its metrics on one page with those of the sidecar.
+"""The health of the application beside a sidecar.
 
 There are two checks of the health. The first one always runs: does a program listen at ``--upstream``? It finds a
 wrong port or a crash at once. The second one is the probe in the mesh's configuration, if there is one. It decides
@@ -6,32 +6,26 @@ whether callers may use the application.
 
 The first check asks the kernel, because some servers count or log connections without data. If the kernel does not
 know the server (for example on another machine), the sidecar connects, and less often after the first success.
-
-The common page of metrics is for a Prometheus outside of the mesh, which reads only one page per pod. Source:
-``handleStats`` of Istio's ``pilot-agent``.
 """
 
 from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Callable, Mapping
-from functools import partial
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 import trio
 
-from meshd.errors import ConfigError, ConnectionLost, MeshdError
+from meshd.errors import ConnectionLost
 from meshd.net.address import Address, is_loopback
 from meshd.protocol.snapshot.root import Probe
-from meshd.proxy.admin.server import Action, Page, Query
+from meshd.proxy.admin.server import Page, Query
 
 if TYPE_CHECKING:
     from meshd.app.process.runtime import ProcessDependencies
     from meshd.protocol.snapshot.root import Snapshot
 
-
-# The state of the application beside a sidecar, for the log, the admin pages, the metrics, and the mesh.
 
 logger = logging.getLogger(__name__)
 
@@ -259,62 +253,3 @@ async def _reach(upstream: Address, deps: ProcessDependencies) -> str:
     except ConnectionLost as error:
         why = str(error)
     return why
-
-
-# The metrics of the sidecar and the application on one page of the health port.
-
-METRICS_TIMEOUT: Final = 10 * SECONDS
-"""Seconds for each of the two. Source: Prometheus' ``scrape_timeout``."""
-MAX_METRICS: Final = 32 * 1024 * 1024
-"""Maximum bytes of the application's metrics. The rest is left out."""
-METRICS_PATH: Final = "/stats/prometheus"
-METRICS_TYPE: Final = "text/plain; version=0.0.4"
-
-
-def parse(text: str) -> Probe:
-    """Parse ``8080/metrics``.
-
-    Raises:
-        ConfigError: it is not valid.
-    """
-    port, _, path = text.partition("/")
-    if not (port.isascii() and port.isdigit() and 0 < int(port) < 65536):
-        raise ConfigError(f"{port!r} is not a port: expected PORT/PATH, as in 8080/metrics")
-    return _metrics_probe(int(port), f"/{path}")
-
-
-def pages(application: Probe, stats: Address | None, deps: ProcessDependencies) -> Mapping[str, Action]:
-    """The additional pages of the health port. ``stats``: the sidecar's own metrics."""
-    own = () if stats is None else (_metrics_probe(stats.port, METRICS_PATH),)
-    return {METRICS_PATH: Action(partial(_merged_metrics, (*own, application), deps))}
-
-
-def _metrics_probe(port: int, path: str) -> Probe:
-    return Probe("http", "127.0.0.1", port, path, (("accept", METRICS_TYPE),))
-
-
-async def _merged_metrics(asked: tuple[Probe, ...], deps: ProcessDependencies, _query: Query) -> Page:
-    found: list[bytes] = []
-    for each in asked:
-        why = f"no response within {METRICS_TIMEOUT:g} s"
-        try:
-            with trio.move_on_after(METRICS_TIMEOUT):
-                found += await _fetch(each, deps)
-                continue
-        except (MeshdError, ValueError) as error:
-            why = str(error)
-        found.append(f"# the metrics at port {each.port} are missing: {why}\n".encode())
-    return Page(found, content_type=f"{METRICS_TYPE}; charset=utf-8")
-
-
-async def _fetch(asked: Probe, deps: ProcessDependencies) -> list[bytes]:
-    # Loaded only when the application has metrics.
-    from meshd.net.clients.dialer import Dialer
-    from meshd.proxy.health.probes import fetch, request_of
-
-    place = Address(asked.host, asked.port)
-    connection = await Dialer(deps.network, deps.resolver, METRICS_TIMEOUT).connect(place.host, place.port)
-    head, found = await fetch(connection, request_of(asked, place), MAX_METRICS)
-    if head.status != 200:
-        raise ConfigError(f"status {head.status}")
-    return found if not found or found[-1].endswith(b"\n") else [*found, b"\n"]

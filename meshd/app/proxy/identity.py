@@ -20,7 +20,7 @@ import attrs
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.settings import ControlAccess, ProxySettings, SidecarSettings, Workload
 from meshd.app.state import JOINED, read_control, state_home
-from meshd.certs import files as certs_files
+from meshd.certs import files
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.storage import IDENTITY, JOINED_WITH
 from meshd.certs.x509.keygen import ChildKeyMaker
@@ -29,11 +29,8 @@ from meshd.errors import IdentityError, StartError
 from meshd.net.address import Address
 from meshd.proxy.agent.client import ControlPlaneConnectionStatus
 from meshd.proxy.agent.enrolment import IdentityHolder
-from meshd.proxy.agent.settings import AgentConfig, NodeAgentSocket
-from meshd.proxy.agent.settings import AgentDependencies as AgentWorld
+from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, NodeAgentSocket
 from meshd.proxy.agent.workload_api import WorkloadApiClient
-
-# The control plane and the identities that ``meshd join`` has stored for the proxies of this user.
 
 logger = logging.getLogger(__name__)
 
@@ -101,8 +98,8 @@ def _choose(known: tuple[Joined, ...], workload: Workload) -> Joined | None:
 
 def _all(environ: Mapping[str, str]) -> Iterator[Joined]:
     """All stored identities, the last one first."""
-    files = (state_home(environ) / JOINED).glob(f"*/{IDENTITY}")
-    for file in sorted(files, key=lambda each: -each.stat().st_mtime):
+    paths = (state_home(environ) / JOINED).glob(f"*/{IDENTITY}")
+    for file in sorted(paths, key=lambda each: -each.stat().st_mtime):
         access, identity = read_control(file.parent), _read(file.parent)
         if access is not None and identity is not None:
             yield Joined(attrs.evolve(access, identity=file.parent), SpiffeId.parse(identity["spiffe_id"]))
@@ -130,10 +127,10 @@ def seed_proxy_identity(access: ControlAccess, state: Path, now: float) -> None:
     if not good:
         return
     best = max(good, key=lambda directory: float(found[directory]["not_after"]))
-    certs_files.ensure_directory(state)
+    files.ensure_directory(state)
     for name in (IDENTITY, JOINED_WITH):
-        if (data := certs_files.read(best / name)) is not None:
-            certs_files.write(state / name, data)
+        if (data := files.read(best / name)) is not None:
+            files.write(state / name, data)
 
 
 def seed_for_control_flag(
@@ -184,15 +181,12 @@ def _is_valid(identity: Mapping[str, Any], like: Mapping[str, Any], now: float) 
 def _read(directory: Path) -> dict[str, Any] | None:
     """The needed fields of a stored identity; None when there is none, or it cannot be read."""
     try:
-        found = json.loads(certs_files.read(directory / IDENTITY) or b"null")
+        found = json.loads(files.read(directory / IDENTITY) or b"null")
         SpiffeId.parse(found["spiffe_id"])
         float(found["not_after"])
     except (OSError, ValueError, TypeError, KeyError, RecursionError, IdentityError):
         return None
     return dict(found)
-
-
-# The identity of a proxy with configuration from files.
 
 
 @attrs.frozen(eq=False)
@@ -212,7 +206,7 @@ class NodeAgentIdentity:
         """
         deps = self.deps
         config = AgentConfig(Address("", 0), "", self.namespace, self.service_account)
-        agent_deps = AgentWorld(deps.network, deps.resolver, deps.rng, ChildKeyMaker(), deps.wall_clock)
+        agent_deps = AgentDependencies(deps.network, deps.resolver, deps.rng, ChildKeyMaker(), deps.wall_clock)
         client = WorkloadApiClient(self.node_agent, config, agent_deps, self.identity)
         await client.begin(ControlPlaneConnectionStatus(config, agent_deps))
         on_identity()

@@ -23,11 +23,11 @@ class PortPlaceholder:
     address: Address
 
     async def accept(self) -> Connection:
-        """See ``Listener``: Envoy accepts the connections."""
+        """Envoy accepts the connections."""
         await trio.sleep_forever()
 
     def close(self) -> None:
-        """See ``Listener``."""
+        """There is nothing to close."""
 
 
 @attrs.frozen

@@ -25,7 +25,6 @@ from meshd.app.settings import Listening, ProxySettings
 from meshd.errors import ConfigError, StartError
 from meshd.net.abc import Listener, Network
 from meshd.net.address import Address
-from meshd.net.timers import Timers
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import Bindings, ReservedNetwork
 from meshd.proxy.admin.server import (
@@ -46,7 +45,6 @@ from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.observers import Observer
 
 if TYPE_CHECKING:
-    # Only a proxy whose engine does not handle its traffic needs this.
     from meshd.app.proxy.certs.metrics import ServedCertificateMetrics
     from meshd.app.proxy.data_plane import DataPlane
     from meshd.protocol.messages.calls import ComparedNames, RecordedCalls
@@ -101,7 +99,6 @@ class Proxy:
     settings: ProxySettings
     role: Role
     observers: tuple[Observer, ...] = ()
-    """See ``ProxyDependencies``."""
     beside: Callable[[ProcessDependencies, Engine], tuple[Callable[[], Awaitable[None]], ...]] | None = None
     """Binds additional servers, and returns their tasks.
 
@@ -112,13 +109,12 @@ class Proxy:
     health_pages: Callable[[ProcessDependencies], Mapping[str, Action]] = lambda _deps: {}
     """The role's pages of the health port."""
     istio_agent: Listening = Listening(None)
-    """See ``SidecarSettings``."""
+    """The address for the pages that scripts request from Istio's agent."""
     application_not_ready: Callable[[], str] = lambda: ""
     """Why the application beside the proxy cannot handle requests."""
     on_ejection: Callable[[str, str, Ejection | None], None] = attrs.field(default=ignore_ejection, init=False)
-    """See ``ProxyDependencies``. A proxy with a control plane replaces it."""
+    """Gets ejected endpoints. A proxy with a control plane replaces it."""
     on_trouble: Callable[[str, str, str], None] = attrs.field(default=ignore_problem, init=False)
-    """See ``ProxyDependencies``."""
     on_end: Callable[[], Awaitable[None]] = attrs.field(default=trio.lowlevel.checkpoint, init=False)
     """Called when the last request has ended. The time is limited."""
     agent_status: Callable[[], AgentStatus | None] = attrs.field(default=lambda: None, init=False)
@@ -129,7 +125,7 @@ class Proxy:
     _engine: Engine | None = attrs.field(default=None, init=False)
     _data_plane_network: Network | None = attrs.field(default=None, init=False)
     _data_plane: DataPlane | None = attrs.field(default=None, init=False)
-    """The workers or the Envoy that handle the traffic instead of the engine, and the network on which they listen."""
+    """The workers or the Envoy that handle the traffic instead of the engine."""
     _feed: Feed | None = attrs.field(default=None, init=False)
     _log_writer: LogWriter | None = attrs.field(default=None, init=False)
     _server_addresses: dict[str, str] = attrs.field(factory=dict, init=False)
@@ -352,7 +348,7 @@ class Proxy:
         return attrs.evolve(snapshot, telemetry=attrs.evolve(snapshot.telemetry, access_log=access_log))
 
     async def drain(self) -> None:
-        """See ``Program``: sign off from the mesh, let requests finish, write the last log lines."""
+        """Sign off from the mesh, let requests finish, write the last log lines."""
         if self._data_plane is not None:
             self._data_plane.expect_end()
         await self.leave()
@@ -369,7 +365,7 @@ class Proxy:
             await self._feed.leave()
 
     async def hand_over(self, *, renamed: bool = False) -> None:
-        """See ``DrainableProgram``: the successor has our registration, configuration and certificates."""
+        """The successor has our registration, configuration and certificates."""
         self._handed_over = True
         self._stop_feed()
         if self._traffic_handler is not None:
@@ -391,7 +387,7 @@ class Proxy:
         await self.on_end()
 
     def reload(self) -> None:
-        """See ``Program``. It also opens the access log again, because programs that rotate logs send SIGHUP."""
+        """It also opens the access log again, because programs that rotate logs send SIGHUP."""
         if self._feed is not None:
             self._feed.reload()
         if self._log_writer is not None:
@@ -467,7 +463,7 @@ class Proxy:
         instead = data_plane.pages() if data_plane is not None else {}
         with_application = Action(lambda _query: ready_page(not_ready() or self.application_not_ready()))
         health_pages = {**self.health_pages(deps), "/healthz/application": with_application}
-        timers: Timers = deps.timers
+        timers = deps.timers
         servers: list[tuple[str, Listening, SmallServer]] = [
             (
                 "admin",

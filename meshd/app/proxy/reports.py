@@ -19,9 +19,6 @@ if TYPE_CHECKING:
     from meshd.app.proxy.data_plane import DataPlane
 
 
-# The endpoints that a proxy has ejected, for its control plane. Loaded with the first ejection.
-
-
 class EjectedEndpoints:
     """The ejected endpoints of one proxy, with any number of processes."""
 
@@ -30,7 +27,6 @@ class EjectedEndpoints:
         self._ejections: dict[tuple[str, str], Ejection] = {}
 
     def note(self, cluster: str, host: str, ejection: Ejection | None) -> None:
-        """See ``ProxyDependencies.on_ejection``."""
         if ejection is None:
             self._ejections.pop((cluster, host), None)
         else:
@@ -51,9 +47,6 @@ class EjectedEndpoints:
         """The data about them for a request to the control plane."""
         found = self.ejections()
         return ((EJECTED_HEADER, write(found)),) if found else ()
-
-
-# The recorded requests of a proxy, for its control plane.
 
 
 async def recall(data_plane: DataPlane | None, engine: Engine, query: Mapping[str, str]) -> list[dict[str, Any]]:

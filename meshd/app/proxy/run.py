@@ -70,7 +70,7 @@ class ApplicationRunner:
     _stopping: bool = attrs.field(default=False, init=False)
 
     async def run(self, deps: ProcessDependencies) -> None:
-        """See ``Program``. It ends when the application has ended."""
+        """It ends when the application has ended."""
         ready = trio.Event()
 
         def on_ready() -> None:
@@ -102,7 +102,6 @@ class ApplicationRunner:
                 self._child.wait()
 
     async def drain(self) -> None:
-        """See ``Program``."""
         self._stopping = True
         child = self._child
         if child is not None and child.poll() is None:
@@ -119,7 +118,6 @@ class ApplicationRunner:
         await self.sidecar.program.drain()
 
     def reload(self) -> None:
-        """See ``Program``."""
         self.sidecar.program.reload()
 
     def _start(self) -> subprocess.Popen[bytes]:

@@ -29,7 +29,7 @@ from meshd.app.settings import ControlAccess, Listening, ServiceBind, SidecarSet
 from meshd.app.state import node_name, remember_control, state_home
 from meshd.errors import StartError
 from meshd.net.abc import Listener
-from meshd.net.address import Address, is_ip_literal, is_loopback
+from meshd.net.address import Address, is_everywhere, is_ip_literal, is_loopback
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.root import Probe, Snapshot
 from meshd.proxy.addresses import Binding, Bindings
@@ -41,8 +41,9 @@ if TYPE_CHECKING:
     from meshd.app.proxy.health import Application
     from meshd.proxy.engine import Engine
 
-
-# Answers the kubelet's probes for the application, because injection has redirected them to the sidecar.
+logger = logging.getLogger(__name__)
+OTHER_CONTROL = Address("127.0.0.1", 15012)
+"""The default address of a control plane, which may belong to another user."""
 
 
 def pages(probes: AppProbes, deps: ProcessDependencies, pod_address: str = "") -> Mapping[str, Action]:
@@ -66,15 +67,6 @@ async def _ask(probe: Probe, deps: ProcessDependencies, pod_address: str, _query
     return Page(f"{why}\n".encode(), 500) if why else Page(b"ok\n")
 
 
-# ``meshd sidecar``: the proxy beside one service.
-
-logger = logging.getLogger(__name__)
-
-ANYWHERE = frozenset({"", "0.0.0.0", "::"})  # noqa: S104 - to recognise it
-OTHER_CONTROL = Address("127.0.0.1", 15012)
-"""The default address of a control plane, which may belong to another user."""
-
-
 @attrs.define(eq=False)
 class SidecarRole:
     """The specific part of a sidecar (a ``Role``)."""
@@ -85,7 +77,6 @@ class SidecarRole:
     _inbound: Address | None = attrs.field(default=None, init=False)
     _outbound: Address | None = attrs.field(default=None, init=False)
     _taken_over: bool = attrs.field(default=False, init=False)
-    """See ``InboundPort``."""
     _exposed: str = attrs.field(default="", init=False)
     _warned_of_loopback: bool = attrs.field(default=False, init=False)
     _mistaken_binds: Mapping[ServiceBind, frozenset[int]] = attrs.field(factory=dict, init=False)
@@ -122,7 +113,7 @@ class SidecarRole:
         return self._application
 
     def reserve(self, deps: ProcessDependencies) -> tuple[Bindings, Mapping[Address, Listener]]:
-        """See ``Role``: the address must be known before the registration at the control plane."""
+        """Bind the ports, because their addresses must be known before the registration at the control plane."""
         settings = self.settings
         names: list[tuple[str, Binding]] = []
         reserved: dict[Address, Listener] = {}
@@ -152,7 +143,7 @@ class SidecarRole:
         return Bindings(names=tuple(names)), reserved
 
     def make_feed(self, deps: ProcessDependencies, proxy: Proxy) -> Feed:
-        """See ``Role``: files, a control plane, or a snapshot that forwards everything."""
+        """Files, a control plane, or a snapshot that forwards everything."""
         settings = self.settings
         if settings.config:
             return self._static_feed(deps, proxy)
@@ -211,8 +202,7 @@ class SidecarRole:
 
     def _static_feed(self, deps: ProcessDependencies, proxy: Proxy) -> Feed:
         # Only sidecars with configuration from files need the libraries to read and compile it.
-        from meshd.app.proxy.certs.secrets import MeshSecrets
-        from meshd.app.proxy.sources.files import StaticFeed
+        from meshd.app.proxy.sources.files import MeshSecrets, StaticFeed
         from meshd.config.model.proxy import ProxyAttributes
 
         workload = self.settings.workload
@@ -240,7 +230,7 @@ class SidecarRole:
         reached, advertised = Address("", 0), None
         if inbound is not None:
             advertised = self._advertised_address(inbound)
-            reached = advertised or Address(control.own_address(access), inbound.port)
+            reached = advertised or Address(control.find_route(access)[1], inbound.port)
         application = self._application
         if application is not None and workload.group and deps.resources.opening is None:
             application.expect_probe()
@@ -286,7 +276,7 @@ class SidecarRole:
     def _advertised_address(self, inbound: Address) -> Address | None:
         """The sidecar's address for others, when flags define it."""
         advertised = self.settings.advertise or Address("", 0)
-        host = advertised.host or ("" if inbound.host in ANYWHERE else inbound.host)
+        host = advertised.host or ("" if is_everywhere(inbound.host) else inbound.host)
         return Address(host, advertised.port or inbound.port) if host else None
 
     def _application_host(self) -> str:
@@ -351,7 +341,7 @@ class SidecarRole:
         return open_dns(self.settings.dns, self._names, deps, engine, limits)
 
     def adapt(self, snapshot: Snapshot) -> Snapshot:
-        """See ``Role``: adds ``--bind`` and ``--dns``.
+        """Add ``--bind`` and ``--dns``.
 
         Without ``--upstream`` or ``--captured`` it accepts no incoming requests.
         """
@@ -408,7 +398,6 @@ class SidecarRole:
         self._exposed = exposed
 
     def describe(self, addresses: Mapping[str, Address]) -> dict[str, str]:
-        """See ``Role``."""
         local = "" if self._inbound is None else local_listener_name(Address(LOOPBACK, self._inbound.port))
         return {INBOUND if name == local else name: str(address) for name, address in addresses.items()}
 
@@ -432,9 +421,9 @@ def make(settings: SidecarSettings) -> Sidecar:
         found = pages(settings.app_probes, deps, advertised if is_ip_literal(advertised) else "")
         if settings.app_metrics is None:
             return found
-        from meshd.app.proxy import health
+        from meshd.app.proxy import app_metrics
 
-        return {**found, **health.pages(settings.app_metrics, settings.stats.address, deps)}
+        return {**found, **app_metrics.pages(settings.app_metrics, settings.stats.address, deps)}
 
     proxy = Proxy(
         settings,

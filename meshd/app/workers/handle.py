@@ -59,7 +59,7 @@ class DesiredConfiguration:
 
 
 class SupervisorServices(Protocol):
-    """The functions of the supervisor that members use."""
+    """The functions of the supervisor that handles use."""
 
     @property
     def wanted(self) -> DesiredConfiguration:
@@ -122,7 +122,7 @@ class WorkerHandle:
         self._silence = silence
         # The whole mutable state. All but the first two are reset for each process.
         self.served = False
-        """Whether any process of this member has served."""
+        """Whether any process of this worker has served."""
         self._questions = 0
         self._reset()
 
@@ -254,7 +254,7 @@ class WorkerHandle:
                 os.close(descriptor)
             sent.sockets.add(listener)
 
-    # Hearing.
+    # Receiving.
 
     async def _receive_loop(self, channel: Channel) -> str:
         """Receive until the process closes the connection. Returns the problem, "" when it ended normally."""

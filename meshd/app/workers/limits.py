@@ -38,8 +38,6 @@ from meshd.proxy.downstream.listeners import Acceptor
 from meshd.proxy.engine import Engine
 from meshd.proxy.upstream.breakers import Usage
 
-# Each worker's share of limits that the workers do not count together.
-
 LEAST_MEMORY: Final = 64 * 1024 * 1024
 """Minimum bytes for each worker. It needs about 40 MB at the start."""
 
@@ -101,7 +99,6 @@ class SharedNotes:
         self._tables = (self._mine, *tables)
 
     def read(self, item: int) -> Sequence[Note]:
-        """See ``Notes``."""
         memory, first = self._memory, item % PLACES * _ENTRY.size
         notes: list[Note] = []
         for table in self._tables:
@@ -121,7 +118,6 @@ class SharedNotes:
         return SILENT
 
     def write(self, item: int, note: Note) -> None:
-        """See ``Notes``."""
         at = self._mine + item % PLACES * _ENTRY.size
         if _ENTRY.unpack_from(self._memory, at)[0] != item:
             at = self._place_for(item, at)
@@ -209,7 +205,6 @@ class SharedCounts(trio.abc.Instrument):
         """
         memory = mmap.mmap(descriptor, place.count * (SLOTS * NUMBER + TABLE))
         self.notes = SharedNotes(memory, place.count * SLOTS * NUMBER, place, ahead=ahead)
-        """See ``Processes``."""
         numbers = memoryview(memory)[: place.count * SLOTS * NUMBER].cast("q")
         rows = [numbers[index * SLOTS : (index + 1) * SLOTS] for index in range(place.count)]
         self._mine = rows.pop(place.index)
@@ -225,7 +220,6 @@ class SharedCounts(trio.abc.Instrument):
         return sum([row[slot] for row in self._others])
 
     def connections(self, listener: str) -> int:
-        """See ``OtherWorkers``."""
         slot = self._slots.get(f"listener {listener}") if listener else TOTAL
         return self.elsewhere(slot) if slot is not None else 0
 
@@ -250,7 +244,7 @@ class SharedCounts(trio.abc.Instrument):
         )
 
     def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - trio's form
-        """See ``trio.abc.Instrument``: the end of a cycle."""
+        """The end of a cycle."""
         mine = self._mine
         if self._engine is not None:
             mine[TOTAL] = self._engine.open_connections()
@@ -263,7 +257,7 @@ class SharedCounts(trio.abc.Instrument):
             mine[slot + 3] = usage.retries
 
     def after_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - trio's form
-        """See ``trio.abc.Instrument``: the other workers have continued while this process slept."""
+        """The other workers have continued while this process slept."""
         for _, usage in self._usages:
             usage.refresh()
 

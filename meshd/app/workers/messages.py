@@ -26,7 +26,9 @@ from meshd.proxy.addresses import Bindings
 from meshd.proxy.limits import ProxyLimits
 from meshd.proxy.upstream.endpoint import ConsecutiveErrors
 
-# The messages between supervisor and workers.
+PATH: Final = "/requests"
+CALLS: Final = "/calls"
+"""The path for the kinds of calls since the last request."""
 
 
 @attrs.frozen
@@ -36,8 +38,8 @@ class Start:
     index: int
     count: int
     http_limits: HttpLimits
-    """The worker's share, from ``proxy_limits``."""
     proxy_limits: ProxyLimits
+    """The worker's share of the limits."""
     bindings: Bindings
     log_format: str
     log_level: str
@@ -46,7 +48,7 @@ class Start:
     adapters: str = ""
     lists: str = ""
     counted: str = ""
-    """See ``CountCalls``."""
+    """The names of the last ``CountCalls``."""
     held: bool = False
     """Accept nothing before ``Open``, because another process still serves in this proxy's place."""
 
@@ -214,7 +216,7 @@ class EjectionEnded:
 
 @attrs.frozen
 class ResourceProblem:
-    """From a worker: see ``ProxyDependencies.on_trouble``."""
+    """From a worker: a part of a resource has a problem, or has none any more ("")."""
 
     resource: str
     part: str
@@ -270,20 +272,13 @@ def _read(kind: Any, data: bytes) -> Any:
     return _codec(kind).read(plain, "message"), payload
 
 
-# Merges the recorded requests of the workers into one page.
-
-PATH: Final = "/requests"
-CALLS: Final = "/calls"
-"""The path for the kinds of calls since the last request."""
-
-
 def recorder_path(query: Mapping[str, str]) -> str:
     """The request to the workers: the path and the query."""
     return f"{PATH}?{urlencode(query)}"
 
 
 def query_of(path: str) -> dict[str, str]:
-    """The query of a ``question``."""
+    """The query of a ``recorder_path``."""
     return dict(parse_qsl(path.partition("?")[2]))
 
 

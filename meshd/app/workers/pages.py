@@ -22,13 +22,13 @@ from meshd.proxy.engine import Engine
 if TYPE_CHECKING:
     from meshd.protocol.messages.calls import RecordedCalls
 
-# Merges the admin pages of several workers into one page.
 
 DESCRIBING: Final = frozenset({"weight", "priority", *THRESHOLDS})
 """Numbers that are no counters."""
 HEALTHY: Final = "healthy"
 IDENTIFYING: Final = ("name", "address")
 """The fields that identify the entries of a list in all workers."""
+JSON = "application/json"
 
 
 def merge_text(pages: Iterable[str]) -> str:
@@ -90,11 +90,6 @@ def _merged(key: str, values: Sequence[Any]) -> Any:
 def _identity(entry: Any) -> str:
     found = [str(entry[key]) for key in IDENTIFYING if key in entry] if isinstance(entry, dict) else []
     return " ".join(found) or json.dumps(entry)
-
-
-# The admin interface of a proxy with several workers. It merges their responses into one page.
-
-JSON = "application/json"
 
 
 class WorkerAdminPages:

@@ -73,11 +73,9 @@ class GivenNetwork:
     """Addresses whose sockets were received, but not used yet."""
 
     async def connect(self, address: Address, *, source: str = "") -> Connection:
-        """See ``Network``."""
         return await self.network.connect(address, source=source)
 
     def listen(self, address: Address, *, backlog: int = 1024) -> Listener:
-        """See ``Network``."""
         if address not in self.given:
             raise OSError(errno.EADDRNOTAVAIL, "the supervisor has sent no socket for it")
         self.given.discard(address)
@@ -108,17 +106,16 @@ class LineSink:
     supervisor: SupervisorConnection
 
     async def write(self, data: bytes) -> None:
-        """See ``Sink``."""
         try:
             await self.supervisor.send(messages.Lines(), data)
         except ConnectionLost as error:
             raise BrokenPipeError(errno.EPIPE, str(error)) from error
 
     def reopen(self) -> None:
-        """See ``Sink``: the supervisor does this."""
+        """The supervisor does this."""
 
     def close(self) -> None:
-        """See ``Sink``."""
+        """There is nothing to close."""
 
 
 class Worker:

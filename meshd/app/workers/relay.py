@@ -73,7 +73,6 @@ class SupervisorPool:
         self._waiting: dict[int, _Answer] = {}
 
     async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:
-        """See ``Pool``."""
         self._count += 1
         number = self._count
         answer = self._waiting[number] = _Answer()

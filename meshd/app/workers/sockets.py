@@ -37,7 +37,7 @@ class SharedListener:
         self.closed = False
 
     async def accept(self) -> Connection:
-        """See ``Listener``: the workers accept connections, the supervisor does not."""
+        """The workers accept connections, the supervisor does not."""
         await trio.sleep_forever()
 
     @property
@@ -73,7 +73,6 @@ class SharedListener:
         self._sockets += [self._bind(self.address) for _ in range(len(self._sockets), count)]
 
     def close(self) -> None:
-        """See ``Listener``."""
         self.closed = True
         for each in self._sockets:
             each.sock.close()
@@ -106,11 +105,10 @@ class SharedNetwork:
         self._listeners: list[SharedListener] = []
 
     async def connect(self, address: Address, *, source: str = "") -> NoReturn:
-        """See ``Network``: this process forwards nothing."""
+        """This process forwards nothing."""
         raise AssertionError(f"a supervisor connects nowhere for its workers: {address}, {source}")
 
     def listen(self, address: Address, *, backlog: int = 1024) -> SharedListener:
-        """See ``Network``."""
 
         def bind(own: Address) -> BoundSocket:
             taken = self._resources.take(own)

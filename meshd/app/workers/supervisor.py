@@ -12,7 +12,7 @@ The supervisor runs these tasks:
     WorkerSupervisor
     ├ _watch      sends certificates that change without a new configuration
     ├ _open       lets the workers accept connections when the predecessor has ended
-    └ _keep       one per worker: starts it, reads its messages, restarts it
+    └ _supervise  one per worker: starts it, reads its messages, restarts it
 """
 
 from __future__ import annotations
@@ -32,10 +32,9 @@ from meshd.app.process.children import RestartBackoff
 from meshd.app.process.resources import AUTO, resident, workers_for
 from meshd.app.proxy.sources.abc import Feed
 from meshd.app.settings import ProxySettings
-from meshd.app.workers import limits as workers_limits
 from meshd.app.workers import messages
 from meshd.app.workers.handle import COMMAND, DesiredConfiguration, WorkerHandle
-from meshd.app.workers.limits import Place, Slots, clear, make_memory
+from meshd.app.workers.limits import Place, Slots, clear, limits_of, make_memory
 from meshd.app.workers.messages import Credentials, Report, Start
 from meshd.app.workers.pages import WorkerAdminPages
 from meshd.app.workers.relay import RateLimitRelay
@@ -56,7 +55,6 @@ from meshd.telemetry.metrics.merge import Totals
 if TYPE_CHECKING:
     from meshd.protocol.messages.calls import ComparedNames, RecordedCalls
 
-# The supervisor of ``--workers N``: one proxy with several processes.
 
 logger = logging.getLogger(__name__)
 
@@ -135,17 +133,13 @@ class WorkerSupervisor:
         """The number of workers; 0 while it is not known."""
         return len(self._workers)
 
-    # The functions for members (``SupervisorServices``).
-
     @property
     def listeners(self) -> tuple[SharedListener, ...]:
-        """See ``SupervisorServices``."""
         return self._network.listeners
 
     def start(self, place: Place) -> Start:
-        """See ``SupervisorServices``."""
         deps = self._engine.world
-        limits = workers_limits.limits_of(Limits(deps.http_limits, deps.limits), place, supervisor=resident())
+        limits = limits_of(Limits(deps.http_limits, deps.limits), place, supervisor=resident())
         return Start(
             index=place.index,
             count=place.count,
@@ -163,7 +157,6 @@ class WorkerSupervisor:
         )
 
     def handle(self, place: Place, report: Report, payload: bytes) -> None:
-        """See ``SupervisorServices``."""
         match report:
             case messages.Counts():
                 if payload:
@@ -186,8 +179,6 @@ class WorkerSupervisor:
                 self._relay.handle(report, partial(worker.reply, worker.pid))
             case _:
                 raise ConfigError(f"unexpected message {type(report).__name__}")
-
-    # Configuration.
 
     def pack(self, snapshot: Snapshot) -> decoder.Encoded:
         """Encode a snapshot. If this is not possible, nothing changes.
@@ -230,8 +221,6 @@ class WorkerSupervisor:
         with trio.move_on_after(APPLY_TIMEOUT):
             for worker in self._workers:
                 await worker.wait_done(serial)
-
-    # Running.
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run the workers until cancelled; then they end, too.
@@ -317,7 +306,7 @@ class WorkerSupervisor:
 
     @property
     def ready(self) -> Readiness:
-        """See ``Engine``. At the start all workers must serve. Later one is enough while another one is replaced."""
+        """At the start all workers must serve. Later one is enough while another one is replaced."""
         if self._engine.draining:
             return Readiness("draining")
         if self._engine.live is None:
@@ -329,8 +318,6 @@ class WorkerSupervisor:
             return Readiness(waiting[0])
         return Readiness()
 
-    # Looking at it.
-
     def set_level(self, level: str) -> None:
         """Set the log level of the workers."""
         self._level = level
@@ -338,10 +325,9 @@ class WorkerSupervisor:
             worker.send(messages.Level(level))
 
     def reopen_logs(self) -> None:
-        """See ``DataPlane``: the supervisor writes the access log."""
+        """The supervisor writes the access log."""
 
     def count_calls(self, names: ComparedNames | None) -> None:
-        """See ``DataPlane``."""
         from meshd.protocol.messages.proxy import write
 
         self._counted = write(names).decode() if names is not None else ""
@@ -349,11 +335,9 @@ class WorkerSupervisor:
             worker.send(messages.CountCalls(self._counted))
 
     async def kinds_of_calls(self) -> list[RecordedCalls]:
-        """See ``DataPlane``."""
         return await self._pages.kinds_of_calls()
 
     async def requests(self, query: Query) -> Page:
-        """See ``DataPlane``."""
         return await self._pages.requests(query)
 
     def pages(self) -> dict[str, Action]:
@@ -373,9 +357,6 @@ def _materials(secrets: Mapping[str, Secret]) -> tuple[SecretMaterial, ...]:
         for name, secret in found
         if secret is not None
     )
-
-
-# Creates the workers of a proxy.
 
 
 def share(resources: TransferableResources, workers: int) -> SharedNetwork:

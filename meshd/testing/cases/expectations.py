@@ -13,9 +13,11 @@ from meshd.protocol.snapshot.names import parse_cluster_name
 from meshd.testing.cases.schema import DECISION, Expect, Route, fields_with_values
 from meshd.testing.responses import MILLISECOND, Mismatch
 
-# Compares the configuration's decisions about a call with the expected ones.
-
 NOTHING = "none"
+DEVIATIONS = 4.0
+"""Standard deviations. Random variation stays within them in all but one of 15,000 runs."""
+WHOLE = 99.999
+"""Sum in percent from which the list of shares is complete."""
 
 
 def policy_of(explanation: Explanation) -> str:
@@ -128,14 +130,6 @@ def _full(resource: str) -> str:
 
 def _seconds(seconds: float) -> str:
     return format_duration(seconds) if seconds else NOTHING
-
-
-# Compares shares of many calls with the expected ones, within the limits of random variation.
-
-DEVIATIONS = 4.0
-"""Standard deviations. Random variation stays within them in all but one of 15,000 runs."""
-WHOLE = 99.999
-"""Sum in percent from which the list of shares is complete."""
 
 
 def judge_shares(

@@ -14,7 +14,8 @@ from meshd.testing.cases.reader import Suite
 from meshd.testing.cases.schema import Case
 from meshd.text import printable
 
-# The results of test cases.
+NAMES = 60
+"""Maximum width of the names' column."""
 
 
 @attrs.frozen
@@ -58,12 +59,6 @@ class SuiteResult:
     suite: Suite
     outcomes: tuple[Outcome, ...] = ()
     findings: tuple[Finding, ...] = ()
-
-
-# Reports about test cases for people and for programs.
-
-NAMES = 60
-"""Maximum width of the names' column."""
 
 
 def text(results: Sequence[SuiteResult]) -> Iterator[str]:

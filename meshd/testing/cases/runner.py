@@ -51,7 +51,8 @@ from meshd.testing.responses import Answer, Expectation, Mismatch, Text, Within,
 from meshd.testing.runner import run_mesh
 from meshd.testing.workloads import Workload
 
-# Asks the running mesh for the configuration's decision about a call, with the same snapshots as its proxies.
+FIELDS = {"served_by": "servedBy", "grpc_status": "grpcStatus"}
+"""Fields of a response that have another name in a file."""
 
 
 @attrs.frozen(eq=False)
@@ -103,12 +104,6 @@ def _address(snapshot: Snapshot, proxy_call: ProxyCall) -> str:
 def _scope(mesh: Mesh, proxy: ProxyProcess) -> ProxyAttributes | None:
     name = proxy.status.node
     return next((node.scope for node in mesh.control.components.nodes if node.key.name == name), None)
-
-
-# Runs test cases. Each YAML document gets its own mesh with the real data plane and simulated time.
-
-FIELDS = {"served_by": "servedBy", "grpc_status": "grpcStatus"}
-"""Fields of a response that have another name in a file."""
 
 
 @attrs.frozen
@@ -203,7 +198,7 @@ class _CaseRunner:
             why=_why(explained) if failures and explained is not None else (),
         )
 
-    # Who takes part.
+    # Workloads and gateways.
 
     def _prepare(self, case: Case) -> None:
         """Add all workloads that a case needs, and set their responses."""

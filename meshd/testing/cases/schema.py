@@ -17,12 +17,16 @@ import attrs
 from meshd.config.kinds.fields import Duration, Labels, Map
 from meshd.testing.responses import Text
 
-# The kind ``MeshTest``: the fields of a test file.
-
 API_VERSION = "meshd.dev/v1"
 KIND = "MeshTest"
 OUTSIDE = "outside"
 """The caller in ``from`` that is outside of the mesh."""
+Plain = dict[str, Any]
+LISTS: Final = ("hosts", "flags")
+WORDS: Final = ("body", "receivedPath", "error")
+FIELDS: Final = ("headers", "received")
+ANSWER: Final = frozenset({"status", "body", "headers", "trailers", "delay", "hang", "reset", "echo"})
+"""Fields of an answer. A mapping with one of them is an answer in the place of a service."""
 
 
 @attrs.frozen
@@ -237,17 +241,6 @@ DECISION = (
 def fields_with_values(expect: Expect, names: tuple[str, ...]) -> tuple[str, ...]:
     """The names of the fields that have a value."""
     return tuple(name for name in names if getattr(expect, name) not in (None, Map()))
-
-
-# Expands the short forms of a test file, for example a single value in place of a list.
-
-Plain = dict[str, Any]
-
-LISTS: Final = ("hosts", "flags")
-WORDS: Final = ("body", "receivedPath", "error")
-FIELDS: Final = ("headers", "received")
-ANSWER: Final = frozenset({"status", "body", "headers", "trailers", "delay", "hang", "reset", "echo"})
-"""Fields of an answer. A mapping with one of them is an answer in the place of a service."""
 
 
 def expand(document: Plain) -> Plain:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.app.envoy.process import EnvoyProgram, find
+from meshd.app.envoy.binary import EnvoyProgram, find
 from meshd.errors import StartError
 
 

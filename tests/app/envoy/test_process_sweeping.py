@@ -9,7 +9,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from meshd.app.envoy.process import PREFIX, sweep
+from meshd.app.envoy.supervisor import PREFIX, sweep
 from meshd.proxy.envoy.context import EnvoySockets
 
 GONE = 2**22 + 1

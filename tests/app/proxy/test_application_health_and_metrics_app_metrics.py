@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from meshd.app.process.runtime import ProcessDependencies
-from meshd.app.proxy.health import METRICS_PATH, pages, parse
+from meshd.app.proxy.app_metrics import METRICS_PATH, pages, parse
 from meshd.errors import ConfigError
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork

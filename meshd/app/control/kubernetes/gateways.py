@@ -79,7 +79,6 @@ class StatusWriterInput:
     _nodes_changed: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     async def judge(self) -> tuple[Status, ...]:
-        """See ``StatusWriter``."""
         self._documents, self._nodes_changed = self.documents(), self.nodes.changed
         self._faults = self._current_faults()
         mesh = self.mesh()
@@ -100,7 +99,6 @@ class StatusWriterInput:
         return found
 
     async def changed(self) -> None:
-        """See ``StatusWriter``."""
         while (
             self.documents() is self._documents
             and not self._nodes_changed.is_set()
@@ -149,7 +147,6 @@ class DeploymentPlanInput:
     _plan: DeploymentPlan = attrs.field(factory=DeploymentPlan, init=False)
 
     async def plan(self) -> DeploymentPlan:
-        """See ``GatewayDeployer``."""
         self._planned = self.documents()
         sidecar = self.sidecar()
         if sidecar is None:
@@ -161,7 +158,6 @@ class DeploymentPlanInput:
         return self._plan
 
     async def changed(self) -> None:
-        """See ``GatewayDeployer``."""
         while True:
             await trio.sleep(CHECK_INTERVAL)
             if self.documents() is not self._planned:

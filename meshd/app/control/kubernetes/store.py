@@ -19,7 +19,6 @@ from meshd.certs.tls.clients import client_context
 from meshd.config.documents.source import SHARED, Source
 from meshd.config.model.discovery.networks import UNNAMED
 from meshd.errors import ConfigError, StartError
-from meshd.net.clients.http import ClientContext
 from meshd.net.clients.service import Limits, Service
 
 if TYPE_CHECKING:
@@ -59,7 +58,7 @@ def store_of(
     from meshd.control.store.kubernetes.writer import ClusterStore
 
     service = _service(str(settings.store).removeprefix(SCHEME), "--store kubernetes://")
-    context = _outside(deps)
+    context = client_context(deps)
     source = KubernetesSource(
         service, context, lambda store: with_settings_of(store, settings.mesh), last_good=memory, work=deps.work
     )
@@ -70,7 +69,7 @@ def registry_of(at: RegistryUrl, settings: ControlSettings, deps: ProcessDepende
     """The services of a cluster, as a source; None when the cluster is the store, which has them already.
 
     Raises:
-        StartError: as ``source_of``.
+        StartError: as ``store_of``.
     """
     from meshd.control.sources.kubernetes.kinds import SERVICES
     from meshd.control.sources.kubernetes.source import KubernetesSource
@@ -85,7 +84,7 @@ def registry_of(at: RegistryUrl, settings: ControlSettings, deps: ProcessDepende
     mark = "" if first else hashlib.sha256(service().url.encode()).hexdigest()[:6]
     cluster = "" if first else _cluster_name(at, settings) or mark
     return KubernetesSource(
-        service, _outside(deps), name=str(at), watched=SERVICES, rank=SHARED, mark=mark, cluster=cluster
+        service, client_context(deps), name=str(at), watched=SERVICES, rank=SHARED, mark=mark, cluster=cluster
     )
 
 
@@ -104,14 +103,14 @@ def server_of(named: str, deps: ProcessDependencies) -> ApiServer:
     """The client for the API server of a URL that was valid at the start. The caller closes it."""
     from meshd.control.sources.kubernetes.client import ApiServer
 
-    return ApiServer(partial(read_service, named, os.environ), _outside(deps))
+    return ApiServer(partial(read_service, named, os.environ), client_context(deps))
 
 
 def server_at(access: Callable[[], KubeAccess], deps: ProcessDependencies) -> ApiServer:
     """The client for the API server of a cluster that has joined. The caller closes it."""
     from meshd.control.sources.kubernetes.client import ApiServer
 
-    return ApiServer(lambda: api_server(access(), LIMITS), _outside(deps))
+    return ApiServer(lambda: api_server(access(), LIMITS), client_context(deps))
 
 
 def _places(settings: ControlSettings) -> tuple[str, ...]:
@@ -134,7 +133,7 @@ def home_of(settings: ControlSettings) -> str:
 def open_remote_clusters(settings: ControlSettings, state: Path, deps: ProcessDependencies) -> RemoteClusters:
     """The clusters that Secrets of the store give access to. ``state``: the control plane's directory."""
     service = partial(api_server, limits=LIMITS)
-    return remote_clusters_of(home_of(settings), _outside(deps), service, state / "clusters", deps.work)
+    return remote_clusters_of(home_of(settings), client_context(deps), service, state / "clusters", deps.work)
 
 
 def reviewer_of(
@@ -150,7 +149,7 @@ def reviewer_of(
     from meshd.app.control.kubernetes.tokens import AccountReviewer
 
     clusters = tuple(partial(find_access, place, os.environ) for place in places)
-    return AccountReviewer(lambda: (*clusters, *(joined.accesses.values() if joined else ())), _outside(deps))
+    return AccountReviewer(lambda: (*clusters, *(joined.accesses.values() if joined else ())), client_context(deps))
 
 
 def _service(named: str, flag: str) -> Callable[[], Service]:
@@ -160,10 +159,6 @@ def _service(named: str, flag: str) -> Callable[[], Service]:
     except ConfigError as error:
         raise StartError(f"{flag}: {error}") from error
     return service
-
-
-def _outside(deps: ProcessDependencies) -> ClientContext:
-    return client_context(deps)
 
 
 def find_access(named: str, environ: Mapping[str, str], account: Path = ACCOUNT) -> KubeAccess:

@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from meshd.net.abc import Listener
 
 
-# ``meshd control --webhooks``: the admission webhooks for a cluster.
-
 CONFIGURATION: Final = "meshd"
 """The name of the webhook configurations that this control plane updates."""
 REMOTE: Final = "meshd-remote"

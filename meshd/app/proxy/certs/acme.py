@@ -185,20 +185,16 @@ class FeedWithCertificates:
 
     @property
     def secrets(self) -> Mapping[str, Secret]:
-        """See ``Feed``."""
         return WithCertificates(self.files.secrets, self.certificates)
 
     @property
     def identity(self) -> IdentitySource:
-        """See ``Feed``."""
         return self.files.identity
 
     def begin(self) -> None:
-        """See ``Feed``."""
         self.files.begin()
 
     async def run(self) -> None:
-        """See ``Feed``."""
         # Both run until the proxy ends.
         async with trio.open_nursery() as feed_nursery:
             feed_nursery.start_soon(self.files.run)
@@ -206,22 +202,18 @@ class FeedWithCertificates:
             await self.certificates.run()
 
     def waiting_for(self) -> str:
-        """See ``Feed``."""
         return self.files.waiting_for()
 
     def reload(self) -> None:
-        """See ``Feed``. Failed orders are tried again."""
+        """Failed orders are tried again."""
         self.files.reload()
         self.certificates.try_again()
 
     async def leave(self) -> None:
-        """See ``Feed``."""
         await self.files.leave()
 
     def close(self) -> None:
-        """See ``Feed``."""
         self.files.close()
 
     async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:
-        """See ``Feed``."""
         return await self.files.ask(allowance, asks)

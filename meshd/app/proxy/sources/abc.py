@@ -86,25 +86,22 @@ class PlainFeed:
     secrets: Mapping[str, Secret] = attrs.field(factory=dict)
 
     def begin(self) -> None:
-        """See ``Feed``."""
         self.apply(self.snapshot)
 
     async def run(self) -> None:
-        """See ``Feed``: there are no changes."""
+        """There are no changes."""
 
     def waiting_for(self) -> str:
-        """See ``Feed``."""
         return ""
 
     def reload(self) -> None:
-        """See ``Feed``."""
+        """There is nothing to read again."""
 
     async def leave(self) -> None:
-        """See ``Feed``: no control plane knows this proxy."""
+        """No control plane knows this proxy."""
 
     def close(self) -> None:
-        """See ``Feed``."""
+        """There is nothing to close."""
 
-    async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:  # noqa: ARG002 - a pool's
-        """See ``Feed``."""
+    async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:  # noqa: ARG002 - the interface has them
         raise ConfigError("this proxy has no configuration")

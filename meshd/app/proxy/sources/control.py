@@ -1,37 +1,36 @@
 """Gets a proxy's snapshots from the control plane.
 
-This module is separate from ``abc.py``, so that a proxy without a control plane does not load
-an agent.
+A proxy without a control plane does not load this module.
 """
 
 from __future__ import annotations
 
 import logging
 import os
+import socket
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import attrs
 
 from meshd.app.process.runtime import ProcessDependencies
-from meshd.app.proxy.address import find_route
 from meshd.app.proxy.discovery import find_local_token, has_joined
 from meshd.app.proxy.sources.abc import Apply
 from meshd.app.settings import ControlAccess, Workload
 from meshd.certs.renewal import Freshness
 from meshd.certs.spiffe.svid import IdentitySource, Secret
 from meshd.certs.x509.keygen import ChildKeyMaker
+from meshd.errors import StartError
 from meshd.protocol.messages.graph import CALLS_HEADER
 from meshd.protocol.messages.proxy import Registration, read, write
 from meshd.protocol.snapshot.limits import Allowance, Ask, Lease
 from meshd.protocol.snapshot.root import FILE_CERTIFICATE
 from meshd.proxy.agent.poller import Settled
 from meshd.proxy.agent.runner import Agent
-from meshd.proxy.agent.settings import AgentConfig
-from meshd.proxy.agent.settings import AgentDependencies as AgentWorld
+from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 from meshd.telemetry.graph.reporter import ServiceGraphReporter
 
 if TYPE_CHECKING:
@@ -83,21 +82,18 @@ class ControlFeed:
 
     @property
     def identity(self) -> IdentitySource:
-        """See ``Feed``."""
         return self.agent.identity
 
     @property
     def secrets(self) -> Mapping[str, Secret]:
-        """See ``Feed``."""
         return AgentSecrets(self.agent)
 
     def begin(self) -> None:
-        """See ``Feed``: the last valid configuration, from the disk."""
+        """The last valid configuration, from the disk."""
         if self.agent.load():
             logger.info("started with the stored configuration", extra={"version": self.agent.status.version})
 
     async def run(self) -> None:
-        """See ``Feed``."""
         await self.agent.run()
 
     def attach(self, proxy: Proxy) -> None:
@@ -210,23 +206,19 @@ class ControlFeed:
             yield self._hosts.name(calls)
 
     def waiting_for(self) -> str:
-        """See ``Feed``."""
         status = self.agent.status
         return "" if status.ready else status.reason
 
     def reload(self) -> None:
-        """See ``Feed``: the control plane sends its changes without a request."""
+        """The control plane sends its changes without a request."""
 
     async def leave(self) -> None:
-        """See ``Feed``."""
         await self.agent.leave()
 
     def close(self) -> None:
-        """See ``Feed``."""
         self.agent.close()
 
     async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:
-        """See ``Feed``."""
         return await self.agent.pool.ask(allowance, asks)
 
 
@@ -285,7 +277,7 @@ def make(
         state_dir=place.state,
     )
     key_maker = deps.key_maker or ChildKeyMaker()
-    agent_deps = AgentWorld(
+    agent_deps = AgentDependencies(
         deps.network,
         deps.resolver,
         deps.rng,
@@ -301,9 +293,42 @@ def make(
     return ControlFeed(Agent(config, agent_deps, apply, settled))
 
 
-def own_address(access: ControlAccess) -> str:
-    """The address from which this machine connects to the control plane.
+@attrs.frozen
+class ControlRoute:
+    """The route to a control plane. Its name is resolved only once, because that may block."""
 
-    Others can reach it there.
+    family: socket.AddressFamily
+    target: tuple[Any, ...]
+
+    def source(self) -> str:
+        """Return the present address of this machine.
+
+        Raises:
+            OSError: there is no route.
+        """
+        with socket.socket(self.family, socket.SOCK_DGRAM) as probe:
+            # To connect a datagram socket sends nothing; it only selects the route.
+            probe.connect(self.target)
+            return str(probe.getsockname()[0])
+
+
+def find_route(access: ControlAccess) -> tuple[ControlRoute, str]:
+    """Return the route to the first control plane, and the present address of this machine.
+
+    Raises:
+        StartError: there is no route.
     """
-    return find_route(access)[1]
+    control = access.addresses[0]
+    try:
+        family, _, _, _, target = socket.getaddrinfo(control.host, control.port, type=socket.SOCK_DGRAM)[0]
+        route = ControlRoute(family, target)
+        return route, route.source()
+    except socket.gaierror as error:
+        raise StartError(
+            f"--control {access.url}: the name {control.host!r} cannot be resolved: {error.strerror}; check it, or give the"
+            " address of this machine with --advertise, so that the sidecar can start without DNS"
+        ) from error
+    except OSError as error:
+        raise StartError(
+            f"--control {access.url}: {error.strerror or error}; give the address of this machine with --advertise"
+        ) from error

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import logging
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING
@@ -20,11 +20,11 @@ import trio
 from meshd.analysis.analyzers.registry import analyze
 from meshd.app.findings import FindingLog
 from meshd.app.mesh_config import with_settings_of
-from meshd.app.proxy.certs.secrets import MeshSecrets
 from meshd.app.proxy.sources.abc import Apply, NoIdentity
 from meshd.app.settings import MeshFiles
 from meshd.certs.spiffe.id import SpiffeId
-from meshd.certs.spiffe.svid import IdentitySource
+from meshd.certs.spiffe.svid import IdentitySource, Secret
+from meshd.certs.storage import SecretMaterial
 from meshd.config.compiler.policies.selection import policies_in_other_namespaces
 from meshd.config.compiler.snapshot import ResultCache, compile_snapshot
 from meshd.config.documents.directory import DirectoryStore
@@ -35,6 +35,7 @@ from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.model.secrets import find_secret, names_for
 from meshd.config.yaml.loader import Loader
 from meshd.control.quotas.counters import QUOTAS, SharedQuotas
 from meshd.control.sources.files import FileSource, Store, make_watcher
@@ -51,8 +52,9 @@ if TYPE_CHECKING:
     from meshd.app.proxy.identity import NodeAgentIdentity
     from meshd.app.proxy.program import Proxy
 
-
-# The usable part of a snapshot for a proxy without a certificate of the mesh.
+logger = logging.getLogger(__name__)
+MOST_MISSED = 5
+"""Maximum number of policies in a log line."""
 
 
 def without_identity(snapshot: Snapshot) -> Snapshot:
@@ -69,12 +71,26 @@ def _needs_identity(chain: FilterChain) -> bool:
     return chain.tls is not None and chain.tls.certificate == WORKLOAD
 
 
-# Snapshots from files, without a control plane. This process reads, compiles and watches the files.
+@attrs.define(eq=False)
+class MeshSecrets(Mapping[str, Secret]):
+    """The secrets of a mesh that is compiled in this process. ``mesh`` is replaced when it changes."""
 
-logger = logging.getLogger(__name__)
+    scope: ProxyAttributes
+    mesh: Mesh | None = None
 
-MOST_MISSED = 5
-"""Maximum number of policies in a log line."""
+    def __getitem__(self, name: str) -> Secret:
+        mesh = self.mesh
+        found = None if mesh is None else find_secret(mesh.secrets, self.scope, name, mesh.gateway_secrets)
+        if found is None:
+            raise KeyError(name)
+        return SecretMaterial(found.name, found.version, found.certificate, found.key, found.ca, found.crl)
+
+    def __iter__(self) -> Iterator[str]:
+        if self.mesh is not None:
+            yield from names_for(self.scope, self.mesh.secrets, self.mesh.gateway_secrets)
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
 
 
 @attrs.define(eq=False)
@@ -230,20 +246,18 @@ class StaticFeed:
         self._missed = missed
 
     def waiting_for(self) -> str:
-        """See ``Feed``."""
         return ""
 
     def reload(self) -> None:
-        """See ``Feed``."""
         if self._files is not None:
             self._files.look()
 
     async def leave(self) -> None:
-        """See ``Feed``: no control plane knows this proxy."""
+        """No control plane knows this proxy."""
 
     def close(self) -> None:
-        """See ``Feed``."""
+        """There is nothing to close."""
 
     async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:
-        """See ``Feed``: this proxy counts alone."""
+        """This proxy counts alone."""
         return await self._quotas.ask(allowance, asks)

@@ -45,17 +45,14 @@ class JoiningFeed:
 
     @property
     def current(self) -> Identity | None:
-        """See ``IdentitySource``."""
         return self._joined.identity.current if self._joined is not None else None
 
     @property
     def identity(self) -> JoiningFeed:
-        """See ``Feed``."""
         return self
 
     @property
     def secrets(self) -> Mapping[str, Secret]:
-        """See ``Feed``."""
         return SecretsOf(self)
 
     @property
@@ -64,12 +61,11 @@ class JoiningFeed:
         return self._joined
 
     def begin(self) -> None:
-        """See ``Feed``."""
         if self.plain is not None:
             self.plain.begin()
 
     async def run(self) -> None:
-        """See ``Feed``.
+        """Search for a control plane, and then run its feed.
 
         Raises:
             StartError: there was no control plane in time.
@@ -90,28 +86,23 @@ class JoiningFeed:
         await self._joined.run()
 
     def waiting_for(self) -> str:
-        """See ``Feed``."""
         if self._joined is not None:
             return self._joined.waiting_for()
         return NO_CONTROL_PLANE if self.plain is None else ""
 
     def reload(self) -> None:
-        """See ``Feed``."""
         if self._joined is not None:
             self._joined.reload()
 
     async def leave(self) -> None:
-        """See ``Feed``."""
         if self._joined is not None:
             await self._joined.leave()
 
     def close(self) -> None:
-        """See ``Feed``."""
         if self._joined is not None:
             self._joined.close()
 
     async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:
-        """See ``Feed``."""
         if self._joined is None:
             raise ConfigError(NO_CONTROL_PLANE)
         return await self._joined.ask(allowance, asks)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from meshd.app.proxy.certs.files import WithFiles, problem_of
-from meshd.app.proxy.certs.secrets import MeshSecrets
+from meshd.app.proxy.sources.files import MeshSecrets
 from meshd.certs.storage import SecretMaterial
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.config.kinds.fields import Map

@@ -9,9 +9,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from meshd.app.proxy.certs.secrets import MeshSecrets
 from meshd.app.proxy.sources import files
-from meshd.app.proxy.sources.files import StaticFeed
+from meshd.app.proxy.sources.files import MeshSecrets, StaticFeed
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.root import Snapshot

@@ -1,0 +1,88 @@
+"""Finds the Envoy program of ``--envoy``, and builds its command line."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+
+import attrs
+
+from meshd.errors import StartError
+
+OLDEST = (1, 40)
+"""The oldest supported release. meshd is tested with it, and older ones do not know some settings."""
+VERSION_TIMEOUT = 10.0
+"""Seconds for an Envoy to print its version."""
+DRAIN_TIME = 600
+"""Seconds for which TCP connections may stay with a changed filter chain (Envoy's default)."""
+FLUSH = 1000
+"""Milliseconds between writes of the access log.
+
+Envoy's default of 10 s is too long for users who watch it.
+"""
+ENVOY_LEVELS = {"debug": "info", "info": "warning", "warning": "warning", "error": "warning", "critical": "warning"}
+"""Envoy's log levels for those of meshd.
+
+Its warnings are always needed, because they have the reasons of rejected configurations.
+"""
+
+
+@attrs.frozen
+class EnvoyProgram:
+    """An Envoy program."""
+
+    path: str
+    version: str
+
+
+def find(named: str) -> EnvoyProgram:
+    """Find the program of ``--envoy``.
+
+    Args:
+        named: Its path, or its name on PATH.
+
+    Raises:
+        StartError: it does not exist, is not an Envoy, or is too old.
+    """
+    path = shutil.which(named)
+    if path is None:
+        where = "is not an executable program" if "/" in named else "is not on PATH"
+        raise StartError(f"--envoy {named}: it {where}; install Envoy (https://www.envoyproxy.io), or give its path")
+    try:
+        result = subprocess.run(  # noqa: S603 - what the user has named
+            [path, "--version"], capture_output=True, text=True, timeout=VERSION_TIMEOUT, check=False
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise StartError(f"--envoy {path}: it does not print its version: {error}") from error
+    found = re.search(r"version: [^/\s]*/((\d+)\.(\d+)[^/\s]*)/", result.stdout)
+    oldest = ".".join(map(str, OLDEST))
+    if found is None:
+        raise StartError(f"--envoy {path}: this is not an Envoy; give one of release {oldest} or newer")
+    if (int(found[2]), int(found[3])) < OLDEST:
+        raise StartError(f"--envoy {path}: this is Envoy {found[1]}, and meshd needs {oldest} or newer")
+    return EnvoyProgram(path, found[1])
+
+
+def command(program: EnvoyProgram, bootstrap: str, *, workers: int, level: str) -> list[str]:
+    """The command line that starts it.
+
+    Args:
+        program: The Envoy.
+        bootstrap: The path of the bootstrap file.
+        workers: Number of worker threads.
+        level: meshd's log level.
+    """
+    return [
+        program.path,
+        *("-c", bootstrap),
+        *("--concurrency", str(workers)),
+        "--disable-hot-restart",
+        # During a drain, Envoy closes connections with the next response, and not only with some random later one.
+        *("--drain-strategy", "immediate"),
+        *("--drain-time-s", str(DRAIN_TIME)),
+        *("--file-flush-interval-msec", str(FLUSH)),
+        *("-l", ENVOY_LEVELS[level]),
+        *("--log-format", "%l %n %v"),
+        "--log-format-escaped",
+    ]
