@@ -376,7 +376,7 @@ def check_ready(snapshot: KeyringSnapshot) -> None:
     """Raise ``CallFailed`` while the agent does not have the identities of its machine."""
     if not snapshot.trust_domain:
         raise CallFailed(Code.UNAVAILABLE, "the agent has not joined its mesh yet")
-    if not snapshot.told:
+    if not snapshot.has_entries:
         raise CallFailed(
             Code.UNAVAILABLE, "the agent has not received the identities of this machine from the control plane yet"
         )

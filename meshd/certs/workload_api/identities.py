@@ -28,7 +28,7 @@ class KeyringSnapshot:
 
     trust_domain: str = ""
     """Our trust domain; "" before the machine has joined."""
-    told: bool = False
+    has_entries: bool = False
     """Whether the control plane has sent the entries. Before that no caller may be rejected, because a rejected program
     would discard its identity."""
     entries: tuple[Entry, ...] = ()

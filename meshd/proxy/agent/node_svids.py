@@ -148,7 +148,7 @@ class NodeKeys:
             for name, entry in present.items()
         }
         keys = {**dict(others), held.trust_domain: jwks}
-        self._replace(attrs.evolve(held, told=True, entries=entries, identities=kept, jwks=keys))
+        self._replace(attrs.evolve(held, has_entries=True, entries=entries, identities=kept, jwks=keys))
 
     def restore(self, entries: tuple[Entry, ...], identities: Mapping[str, Identity], jwks: str) -> None:
         """Restore the valid data from before a restart."""
