@@ -1,4 +1,4 @@
-"""The bootstrap configuration with which Envoy starts: its node, its own limits, and the cluster from which it reads everything else. Pure."""
+"""The bootstrap configuration of Envoy: its node, its limits, and the cluster for all other resources. Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from meshd.proxy.envoy.clusters import HTTP_OPTIONS
 from meshd.proxy.envoy.context import CONFIGURATION, ENDPOINTS, EnvoyLimits, EnvoySockets
 from meshd.proxy.envoy.values import Json, extension, typed
 
-MOST: Final = 2**32 - 1
+UNLIMITED: Final = 2**32 - 1
 LARGEST_EXPRESSION: Final = 32768
 """The largest size of a regular expression, in RE2's instructions, as in Istio.
 
@@ -29,12 +29,12 @@ def bootstrap(node: str, peer: Peer, places: EnvoySockets, bounds: EnvoyLimits, 
         bounds: The limits of the process.
         buckets: The buckets of histograms (``stats_config.buckets``).
     """
-    made: Json = {
+    result: Json = {
         "node": {"id": node, "cluster": f"{peer.app or peer.workload or 'proxy'}.{peer.namespace or 'default'}"},
         "admin": {"address": {"pipe": {"path": places.admin, "mode": OWNER_ONLY}}},
         "dynamic_resources": {
-            "lds_config": places.source("lds", ""),
-            "cds_config": places.source("cds", ""),
+            "lds_config": places.source("lds"),
+            "cds_config": places.source("cds"),
             "ads_config": {
                 "api_type": "GRPC",
                 "transport_api_version": "V3",
@@ -44,11 +44,13 @@ def bootstrap(node: str, peer: Peer, places: EnvoySockets, bounds: EnvoyLimits, 
         },
         "static_resources": {
             "clusters": [
-                _reached(CONFIGURATION, places),
-                _reached(ENDPOINTS, places) | {_OPTIONS: {HTTP_OPTIONS: _HTTP2}},
+                _control_cluster(CONFIGURATION, places),
+                _control_cluster(ENDPOINTS, places) | {_OPTIONS: {HTTP_OPTIONS: _HTTP2}},
             ]
         },
-        "layered_runtime": {"layers": [{"name": "meshd", "static_layer": _runtime()}]},
+        "layered_runtime": {
+            "layers": [{"name": "meshd", "static_layer": {"re2.max_program_size.error_level": LARGEST_EXPRESSION}}]
+        },
         "stats_config": {
             "use_all_default_tags": False,
             "stats_tags": [*_TAGS],
@@ -56,11 +58,11 @@ def bootstrap(node: str, peer: Peer, places: EnvoySockets, bounds: EnvoyLimits, 
         },
     }
     if bounds.connections or bounds.memory:
-        made["overload_manager"] = _overload(bounds)
-    return made
+        result["overload_manager"] = _overload(bounds)
+    return result
 
 
-_NAMED: Final = {
+_NAME_TAGS: Final = {
     "envoy.cluster_name": r"^cluster\.((.+?);\.)",
     "envoy.http_conn_manager_prefix": r"^http\.((.+?);\.)",
     "envoy.tcp_prefix": r"^tcp\.((.+?);\.)",
@@ -69,7 +71,7 @@ _NAMED: Final = {
 
 Names of clusters and listeners contain dots. So each ends in a semicolon in names of statistics, as in Istio.
 """
-_USUAL: Final = (
+_DEFAULT_TAGS: Final = (
     "envoy.response_code",
     "envoy.response_code_class",
     "envoy.listener_address",
@@ -80,13 +82,9 @@ _USUAL: Final = (
     "envoy.worker_id",
 )
 _TAGS: Final[tuple[Json, ...]] = (
-    *({"tag_name": name, "regex": regex} for name, regex in _NAMED.items()),
-    *({"tag_name": name} for name in _USUAL),
+    *({"tag_name": name, "regex": regex} for name, regex in _NAME_TAGS.items()),
+    *({"tag_name": name} for name in _DEFAULT_TAGS),
 )
-
-
-def _runtime() -> Json:
-    return {"re2.max_program_size.error_level": LARGEST_EXPRESSION}
 
 
 def _overload(bounds: EnvoyLimits) -> Json:
@@ -112,10 +110,10 @@ _OPTIONS: Final = "typed_extension_protocol_options"
 _HTTP2: Final = typed(HTTP_OPTIONS, explicit_http_config={"http2_protocol_options": {}})
 
 
-def _reached(name: str, places: EnvoySockets) -> Json:
+def _control_cluster(name: str, places: EnvoySockets) -> Json:
     """The cluster of the control process. Each resource has its own open request there."""
     endpoint = {"endpoint": {"address": {"pipe": {"path": places.configuration}}}}
-    most = {"max_connections": MOST, "max_pending_requests": MOST, "max_requests": MOST}
+    most = {"max_connections": UNLIMITED, "max_pending_requests": UNLIMITED, "max_requests": UNLIMITED}
     return {
         "name": name,
         "alt_stat_name": f"{name};",

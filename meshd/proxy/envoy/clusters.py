@@ -25,8 +25,6 @@ from meshd.proxy.envoy.sans import AcceptedIdentities
 from meshd.proxy.envoy.tls import MESH_EITHER, MESH_H2, MESH_HTTP1, mesh_client, web_client
 from meshd.proxy.envoy.values import Json, ReportOmission, duration, extension, typed
 
-# The upstream protocol of a cluster: HTTP versions, their connections, and responses that count as errors.
-
 HTTP_OPTIONS: Final = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
 
 
@@ -38,37 +36,37 @@ def protocols(cluster: Cluster) -> Json:
         common["max_requests_per_connection"] = limits.max_requests_per_connection
     if limits.max_connection_duration:
         common["max_connection_duration"] = duration(limits.max_connection_duration)
-    made: Json = {"common_http_protocol_options": common}
+    result: Json = {"common_http_protocol_options": common}
     http1: Json = {"enable_trailers": True}
     if cluster.follows_clients:
-        made["use_downstream_protocol_config"] = {
+        result["use_downstream_protocol_config"] = {
             "http_protocol_options": http1,
             "http2_protocol_options": _http2(cluster),
         }
     elif cluster.http2:
-        made["explicit_http_config"] = {"http2_protocol_options": _http2(cluster)}
+        result["explicit_http_config"] = {"http2_protocol_options": _http2(cluster)}
     else:
-        made["explicit_http_config"] = {"http_protocol_options": http1}
+        result["explicit_http_config"] = {"http_protocol_options": http1}
     if cluster.named_by_calls:
-        made["upstream_http_protocol_options"] = _called(cluster)
+        result["upstream_http_protocol_options"] = _auto_sni(cluster)
     detection = cluster.outlier_detection
     if detection is not None and detection.error_codes:
-        made["outlier_detection"] = {"error_matcher": _errors(detection)}
-    return typed(HTTP_OPTIONS, **made)
+        result["outlier_detection"] = {"error_matcher": _errors(detection)}
+    return typed(HTTP_OPTIONS, **result)
 
 
 def _http2(cluster: Cluster) -> Json:
     # An invalid response ends only its own stream.
-    made: Json = {"override_stream_error_on_invalid_http_message": True}
+    result: Json = {"override_stream_error_on_invalid_http_message": True}
     if cluster.limits.max_concurrent_streams:
-        made["max_concurrent_streams"] = cluster.limits.max_concurrent_streams
+        result["max_concurrent_streams"] = cluster.limits.max_concurrent_streams
     interval, timeout = cluster.pings
     if interval or timeout:
-        made["connection_keepalive"] = {"interval": duration(interval), "timeout": duration(timeout)}
-    return made
+        result["connection_keepalive"] = {"interval": duration(interval), "timeout": duration(timeout)}
+    return result
 
 
-def _called(cluster: Cluster) -> Json:
+def _auto_sni(cluster: Cluster) -> Json:
     """The server name is the host of the request.
 
     Envoy verifies the certificate against this name (``auto_sni_san_validation``), if the service has a name for
@@ -76,11 +74,11 @@ def _called(cluster: Cluster) -> Json:
     """
     tls = cluster.tls
     assert tls is not None
-    made: Json = {"auto_sni": True}
+    result: Json = {"auto_sni": True}
     nameless = not cluster.service or cluster.service.startswith("*")
     if nameless and not tls.subject_alt_names and not tls.insecure_skip_verify:
-        made["auto_san_validation"] = True
-    return made
+        result["auto_san_validation"] = True
+    return result
 
 
 def _errors(detection: OutlierDetection) -> Json:
@@ -92,10 +90,8 @@ def _errors(detection: OutlierDetection) -> Json:
     return rules[0] if len(rules) == 1 else {"or_match": {"rules": rules}}
 
 
-# Clusters in Envoy's form: endpoints, load balancing, circuit breakers and upstream protocol.
-
-CAME_IN: Final = ("127.0.0.6", "::6")
-"""The mark of sockets that the kernel must not capture again (Istio)."""
+INBOUND_SOURCES: Final = ("127.0.0.6", "::6")
+"""The source addresses of connections that the kernel must not capture again (Istio)."""
 DNS_REFRESH: Final = 60.0
 """Seconds between two DNS lookups, if neither the configuration nor the response sets a time."""
 DNS_RETRY: Final = 2.0
@@ -126,7 +122,7 @@ def cluster(
         peers: Data about other identities from the proxy's own identity.
     """
     limits = cluster.limits
-    made: Json = {
+    result: Json = {
         "name": cluster.name,
         # Dots separate the parts of statistics' names. "cluster_name" is the part before ";" (Istio).
         "alt_stat_name": f"{cluster.name};",
@@ -138,15 +134,17 @@ def cluster(
         **_sockets(cluster, group, places, peers),
     }
     if cluster.discovery is Discovery.ORIGINAL_DESTINATION:
-        return made | {"lb_policy": "CLUSTER_PROVIDED"}
+        return result | {"lb_policy": "CLUSTER_PROVIDED"}
     if cluster.source_address:
-        made["upstream_bind_config"] = {"source_address": {"address": cluster.source_address, "port_value": 0}}
+        result["upstream_bind_config"] = {"source_address": {"address": cluster.source_address, "port_value": 0}}
     detection = cluster.outlier_detection
     if detection is not None:
-        made["outlier_detection"] = _outliers(detection)
+        result["outlier_detection"] = _outliers(detection)
     if cluster.utilization is not None and cluster.headless:
         leave("backendUtilization for a headless service: the endpoints get equal shares")
-    return made | _balancer(cluster, group) | subsets(cluster) | {"common_lb_config": _common_balancing(cluster, group)}
+    return (
+        result | _balancer(cluster, group) | subsets(cluster) | {"common_lb_config": _common_balancing(cluster, group)}
+    )
 
 
 def uses_eds(cluster: Cluster, group: EndpointGroup | None) -> bool:
@@ -161,7 +159,7 @@ def _discovery(cluster: Cluster, group: EndpointGroup | None, places: EnvoySocke
     if cluster.discovery is Discovery.ORIGINAL_DESTINATION:
         return _forward_proxy(cluster) if cluster.dynamic_dns else _original_destination(cluster)
     if cluster.discovery is Discovery.ENDPOINTS and group is not None:
-        return {"type": "EDS", "eds_cluster_config": {"eds_config": places.source("eds", cluster.name)}}
+        return {"type": "EDS", "eds_cluster_config": {"eds_config": places.source("eds")}}
     found = load_assignment(cluster, group or EndpointGroup(cluster.name, ()))
     if cluster.discovery is Discovery.ENDPOINTS or not found["endpoints"]:
         return {"type": "STATIC", "load_assignment": found}
@@ -185,13 +183,13 @@ def _discovery(cluster: Cluster, group: EndpointGroup | None, places: EnvoySocke
 
 
 def _original_destination(cluster: Cluster) -> Json:
-    made: Json = {"type": "ORIGINAL_DST"}
+    result: Json = {"type": "ORIGINAL_DST"}
     if cluster.captured_port:
-        made["original_dst_lb_config"] = {"upstream_port_override": cluster.port}
+        result["original_dst_lb_config"] = {"upstream_port_override": cluster.port}
     if cluster.inbound:
-        first, second = ({"address": each, "port_value": 0} for each in CAME_IN)
-        made["upstream_bind_config"] = {"source_address": first, "extra_source_addresses": [{"address": second}]}
-    return made
+        first, second = ({"address": each, "port_value": 0} for each in INBOUND_SOURCES)
+        result["upstream_bind_config"] = {"source_address": first, "extra_source_addresses": [{"address": second}]}
+    return result
 
 
 def _forward_proxy(cluster: Cluster) -> Json:
@@ -228,10 +226,10 @@ def _balancer(cluster: Cluster, group: EndpointGroup | None) -> Json:
         return {"lb_policy": "ROUND_ROBIN"}
     if cluster.utilization is not None and not cluster.headless:
         return _by_utilization(cluster.utilization)
-    made: Json = {"lb_policy": cluster.balancing.value}
+    result: Json = {"lb_policy": cluster.balancing.value}
     if cluster.warmup is not None and cluster.balancing is not Balancing.RANDOM:
-        made[f"{cluster.balancing.value.lower()}_lb_config"] = {"slow_start_config": _slow_start(cluster.warmup)}
-    return made
+        result[f"{cluster.balancing.value.lower()}_lb_config"] = {"slow_start_config": _slow_start(cluster.warmup)}
+    return result
 
 
 def _by_utilization(settings: BackendUtilization) -> Json:
@@ -258,17 +256,17 @@ def _slow_start(warmup: Warmup) -> Json:
 
 def _common_balancing(cluster: Cluster, group: EndpointGroup | None) -> Json:
     detection = cluster.outlier_detection
-    made: Json = {"healthy_panic_threshold": {"value": detection.min_health_percent if detection is not None else 0}}
+    result: Json = {"healthy_panic_threshold": {"value": detection.min_health_percent if detection is not None else 0}}
     if detection is not None:
         # An ejected endpoint gets no more requests from that moment on, instead of a second later.
-        made["update_merge_window"] = "0s"
+        result["update_merge_window"] = "0s"
     if weighs_localities(cluster, group):
-        made["locality_weighted_lb_config"] = {}
-    return made
+        result["locality_weighted_lb_config"] = {}
+    return result
 
 
 def _outliers(detection: OutlierDetection) -> Json:
-    made: Json = {
+    result: Json = {
         "consecutive_5xx": detection.consecutive_5xx,
         "enforcing_consecutive_5xx": _enforced(detection.consecutive_5xx),
         "consecutive_gateway_failure": detection.consecutive_gateway_errors,
@@ -279,50 +277,47 @@ def _outliers(detection: OutlierDetection) -> Json:
         "enforcing_success_rate": 0,
     }
     if detection.consecutive_local_errors:
-        made |= {
+        result |= {
             "split_external_local_origin_errors": True,
             "consecutive_local_origin_failure": detection.consecutive_local_errors,
             "enforcing_consecutive_local_origin_failure": 100,
             "enforcing_local_origin_success_rate": 0,
         }
-    return made
+    return result
 
 
-def _enforced(row: int) -> int:
-    return 100 if row else 0
-
-
-# Circuit breakers.
+def _enforced(errors: int) -> int:
+    return 100 if errors else 0
 
 
 def _thresholds(cluster: Cluster) -> Json:
     limits = cluster.limits.whole
-    made: Json = {name: getattr(limits, name) for name in THRESHOLDS}
+    result: Json = {name: getattr(limits, name) for name in THRESHOLDS}
     if limits.retry_percent is not None:
-        made["retry_budget"] = {
+        result["retry_budget"] = {
             "budget_percent": {"value": limits.retry_percent},
             "min_retry_concurrency": limits.least_retries,
         }
         if limits.retry_interval:
-            made["retry_budget"]["budget_interval"] = duration(limits.retry_interval)
-    return made
+            result["retry_budget"]["budget_interval"] = duration(limits.retry_interval)
+    return result
 
 
 def _keepalive(cluster: Cluster) -> Json:
-    said = (given or ours for given, ours in zip(cluster.keepalive, KEEPALIVE, strict=True))
-    return dict(zip(("keepalive_time", "keepalive_interval", "keepalive_probes"), said, strict=True))
+    values = (given or ours for given, ours in zip(cluster.keepalive, KEEPALIVE, strict=True))
+    return dict(zip(("keepalive_time", "keepalive_interval", "keepalive_probes"), values, strict=True))
 
 
-# Upstream protocol.
+# Transport sockets.
 
 
 def _sockets(cluster: Cluster, group: EndpointGroup | None, places: EnvoySockets, peers: AcceptedIdentities) -> Json:
     """One transport socket for all endpoints, or one for each type of endpoint."""
     tls = cluster.tls
     if tls is None or tls.mode is TlsMode.DISABLE:
-        return {"transport_socket": _greeting(cluster, PLAIN)} if cluster.proxy_protocol else {}
+        return {"transport_socket": _with_proxy_protocol(cluster, PLAIN)} if cluster.proxy_protocol else {}
     if tls.mode in {TlsMode.SIMPLE, TlsMode.MUTUAL}:
-        return {"transport_socket": _greeting(cluster, web_client(tls, cluster.service, places))}
+        return {"transport_socket": _with_proxy_protocol(cluster, web_client(tls, cluster.service, places))}
     tls = attrs.evolve(tls, sni=tls.sni or cluster.service)
     alpn = MESH_EITHER if cluster.follows_clients else MESH_H2 if cluster.http2 else MESH_HTTP1
     endpoints = [each for each in group.endpoints if uses_mesh_mtls(cluster, each)] if group is not None else []
@@ -331,20 +326,20 @@ def _sockets(cluster: Cluster, group: EndpointGroup | None, places: EnvoySockets
             name for each in endpoints if each.identity for name in names_of(each.identity, tls.trust_domains)
         )
     )
-    socket = _greeting(cluster, mesh_client(tls, known, alpn, places, peers))
+    socket = _with_proxy_protocol(cluster, mesh_client(tls, known, alpn, places, peers))
     matches = []
     if known and not tls.subject_alt_names and not all(each.identity for each in endpoints):
-        anybody = _greeting(cluster, mesh_client(tls, (), alpn, places, peers))
-        matches.append({"name": "tlsMode-istio-unnamed", "match": UNNAMED, "transport_socket": anybody})
+        unnamed = _with_proxy_protocol(cluster, mesh_client(tls, (), alpn, places, peers))
+        matches.append({"name": "tlsMode-istio-unnamed", "match": UNNAMED, "transport_socket": unnamed})
     # For the client's original address, no endpoint is known. The compiler sets mTLS only if all support it.
     if tls.mode is TlsMode.ISTIO_MUTUAL or cluster.discovery is Discovery.ORIGINAL_DESTINATION:
         return {"transport_socket": socket, **({"transport_socket_matches": matches} if matches else {})}
     matches.append({"name": "tlsMode-istio", "match": MUTUAL, "transport_socket": socket})
-    matches.append({"name": "tlsMode-disabled", "match": {}, "transport_socket": _greeting(cluster, PLAIN)})
+    matches.append({"name": "tlsMode-disabled", "match": {}, "transport_socket": _with_proxy_protocol(cluster, PLAIN)})
     return {"transport_socket_matches": matches}
 
 
-def _greeting(cluster: Cluster, socket: Json) -> Json:
+def _with_proxy_protocol(cluster: Cluster, socket: Json) -> Json:
     """The same, with the PROXY protocol before it if the servers need the client's address."""
     if not cluster.proxy_protocol:
         return socket

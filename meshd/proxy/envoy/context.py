@@ -1,4 +1,4 @@
-"""Values that the whole translation uses: limits of the process, the tables and clusters of the snapshot, and the sockets from which Envoy reads its configuration. Pure.
+"""Values that the whole translation uses: limits, tables, clusters, and the sockets for the configuration. Pure.
 
 Envoy could also watch files. But it creates an inotify instance for each of them, Linux allows a user only 128, and
 Envoy exits if it gets none (``source/common/filesystem/inotify``). Also, private keys would then be on the disk.
@@ -17,8 +17,6 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import RouteTable
 from meshd.proxy.envoy.sans import AcceptedIdentities
 from meshd.proxy.envoy.values import Json, ReportOmission
-
-# The addresses at which Envoy loads changing resources: it polls this proxy, which responds when there is news.
 
 CONFIGURATION: Final = "meshd-configuration"
 """The cluster with which Envoy reaches the process that configures it."""
@@ -52,9 +50,8 @@ class EnvoySockets:
         """The socket from which Envoy loads its configuration."""
         return f"{self.folder}/configuration.sock"
 
-    def source(self, kind: str, name: str) -> Json:
-        """The ``ConfigSource`` of a resource. Kinds are Envoy's abbreviations: ``rds``, ``eds``, ``sds``."""
-        del name  # Envoy loads all of them from one address, by their names.
+    def source(self, kind: str) -> Json:
+        """The ``ConfigSource`` of a kind of resources. Kinds are Envoy's abbreviations: ``rds``, ``eds``, ``sds``."""
         if kind == "eds":
             return {"resource_api_version": "V3", "ads": {}}
         return {
@@ -69,8 +66,6 @@ class EnvoySockets:
             },
         }
 
-
-# The parameters of a translation, besides the parts of the snapshot.
 
 SECONDS = 1.0
 

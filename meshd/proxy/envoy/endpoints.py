@@ -1,4 +1,4 @@
-"""Endpoints of a cluster as a ClusterLoadAssignment, in JSON and in binary form, and subsets for the single workloads of headless services. Pure.
+"""The endpoints of a cluster as a ClusterLoadAssignment, and the subsets of headless services. Pure.
 
 Clients of a headless service may need one certain workload, because another workload may have other data. Therefore
 each endpoint is a subset of its cluster, by its name (``db-0`` of ``db-0.db``) and by its address. A filter reads the
@@ -18,8 +18,6 @@ from meshd.net.protobuf import field, integer_field, struct
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, TlsMode, Zones
 from meshd.protocol.snapshot.zones import zone_shares
 from meshd.proxy.envoy.values import Json, extension
-
-# Selects single workloads of headless services, such as databases and queues.
 
 BALANCING: Final = "envoy.lb"
 """The metadata by which Envoy selects a subset."""
@@ -85,8 +83,6 @@ def _names(service: str) -> str:
     return first + "".join(rf"(?:\.{each}" for each in rest) + ")?" * len(rest)
 
 
-# A cluster's endpoints as Envoy's load assignment: localities with their endpoints.
-
 SOCKETS: Final = "envoy.transport_socket_match"
 """The metadata by which Envoy selects an endpoint's transport socket."""
 MUTUAL: Final = {"tlsMode": "istio"}
@@ -105,7 +101,7 @@ def load_assignment(cluster: Cluster, group: EndpointGroup) -> Json:
     for priority, level in enumerate(sorted(found)):
         weights = _weights(found[level], cluster.zones if not priority else None)
         localities += [
-            _locality(cluster, priority, place, found[level][place], weights) for place in sorted(found[level])
+            _locality(cluster, priority, locality, found[level][locality], weights) for locality in sorted(found[level])
         ]
     return {"cluster_name": cluster.name, "endpoints": localities}
 
@@ -115,48 +111,48 @@ def weighs_localities(cluster: Cluster, group: EndpointGroup | None) -> bool:
     return cluster.zones is not None or (group is not None and any(each.locality_weight for each in group.endpoints))
 
 
-def _weights(places: Mapping[str, list[Endpoint]], zones: Zones | None) -> Mapping[str, int]:
+def _weights(localities: Mapping[str, list[Endpoint]], zones: Zones | None) -> Mapping[str, int]:
     """The share of each locality of one priority.
 
     Envoy can only compare zones with the endpoints of the caller's own service, which it would have to load. So the
     shares are computed here, as if all endpoints were healthy. Envoy reduces the share of a zone if its healthy
     endpoints cannot carry it.
     """
-    given = {place: endpoints[0].locality_weight for place, endpoints in places.items()}
+    configured = {locality: endpoints[0].locality_weight for locality, endpoints in localities.items()}
     if zones is None:
-        return given
-    shares = zone_shares(zones, {place: len(endpoints) for place, endpoints in places.items()})
+        return configured
+    shares = zone_shares(zones, {locality: len(endpoints) for locality, endpoints in localities.items()})
     if shares is not None:
         return shares
-    return {place: sum(max(1, each.weight) for each in endpoints) for place, endpoints in places.items()}
+    return {locality: sum(max(1, each.weight) for each in endpoints) for locality, endpoints in localities.items()}
 
 
 def _locality(
-    cluster: Cluster, priority: int, place: str, endpoints: Sequence[Endpoint], weights: Mapping[str, int]
+    cluster: Cluster, priority: int, locality: str, endpoints: Sequence[Endpoint], weights: Mapping[str, int]
 ) -> Json:
-    made: Json = {"lb_endpoints": [_endpoint(cluster, each) for each in endpoints]}
-    region, zone, subzone, *_ = (*place.split("/"), "", "")
-    if place:
-        made["locality"] = {"region": region, "zone": zone, "sub_zone": subzone}
+    result: Json = {"lb_endpoints": [_endpoint(cluster, each) for each in endpoints]}
+    region, zone, subzone, *_ = (*locality.split("/"), "", "")
+    if locality:
+        result["locality"] = {"region": region, "zone": zone, "sub_zone": subzone}
     if priority:
-        made["priority"] = priority
-    if weights.get(place):
-        made["load_balancing_weight"] = weights[place]
-    return made
+        result["priority"] = priority
+    if weights.get(locality):
+        result["load_balancing_weight"] = weights[locality]
+    return result
 
 
 def _endpoint(cluster: Cluster, endpoint: Endpoint) -> Json:
     address = {"socket_address": {"address": endpoint.host, "port_value": endpoint.port}}
-    made: Json = {"endpoint": {"address": address}}
+    result: Json = {"endpoint": {"address": address}}
     if endpoint.weight > 1:
-        made["load_balancing_weight"] = endpoint.weight
+        result["load_balancing_weight"] = endpoint.weight
     metadata = endpoint_metadata(cluster, endpoint)
     if uses_mesh_mtls(cluster, endpoint):
         known = endpoint.identity or (cluster.tls is not None and cluster.tls.subject_alt_names)
         metadata[SOCKETS] = MUTUAL if known else UNNAMED
     if metadata:
-        made["metadata"] = {"filter_metadata": metadata}
-    return made
+        result["metadata"] = {"filter_metadata": metadata}
+    return result
 
 
 def uses_mesh_mtls(cluster: Cluster, endpoint: Endpoint) -> bool:
@@ -164,8 +160,6 @@ def uses_mesh_mtls(cluster: Cluster, endpoint: Endpoint) -> bool:
     tls = cluster.tls
     return tls is not None and (tls.mode is TlsMode.ISTIO_MUTUAL or (tls.mode is TlsMode.AUTO and endpoint.mtls))
 
-
-# Encodes load assignments as protocol buffers, so that Envoy gets all endpoints over one gRPC stream.
 
 Writer = Callable[[int, Any], bytes]
 """Encodes a field from its number and its JSON value."""

@@ -102,14 +102,14 @@ def header_edits(operations: HeaderOperations, side: str) -> Json:
     Raises:
         ConfigError: A value has an operator that Envoy does not support.
     """
-    made: Json = {}
+    result: Json = {}
     removed = [name for name in operations.remove if _editable(name)]
     if removed:
-        made[f"{side}_headers_to_remove"] = removed
+        result[f"{side}_headers_to_remove"] = removed
     changes = _values(operations, _editable)
     if changes:
-        made[f"{side}_headers_to_add"] = changes
-    return made
+        result[f"{side}_headers_to_add"] = changes
+    return result
 
 
 def header_mutations(operations: HeaderOperations) -> list[Json]:

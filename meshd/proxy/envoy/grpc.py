@@ -26,6 +26,12 @@ def grpc_service(cluster: str, host: str, timeout: float) -> Json:
     return {"envoy_grpc": {"cluster_name": cluster + END, "authority": host}, "timeout": duration(timeout)}
 
 
+def grpc_cluster(cluster: Cluster, group: EndpointGroup | None) -> tuple[Cluster, EndpointGroup | None]:
+    """The additional cluster of a service, with its endpoints."""
+    name = cluster.name + END
+    return attrs.evolve(cluster, name=name, http2=True), None if group is None else attrs.evolve(group, cluster=name)
+
+
 def more_clusters(
     filters: Iterable[FilterSpec], clusters: Mapping[str, Cluster], groups: Mapping[str, EndpointGroup]
 ) -> Iterator[tuple[Cluster, EndpointGroup | None]]:
@@ -42,19 +48,18 @@ def more_clusters(
     found: dict[str, tuple[Cluster, EndpointGroup | None]] = {}
     for each in filters:
         if isinstance(each, TokenRules):
-            made = [keys_cluster(rule) for rule in each.rules if not rule.keys]
-            found |= {cluster.name: (cluster, group) for cluster, group in made}
+            result = [keys_cluster(rule) for rule in each.rules if not rule.keys]
+            found |= {cluster.name: (cluster, group) for cluster, group in result}
         name = _by_grpc(each)
         if name in clusters:
-            asked, group = attrs.evolve(clusters[name], name=name + END, http2=True), groups.get(name)
-            found[asked.name] = (asked, None if group is None else attrs.evolve(group, cluster=asked.name))
+            found[name + END] = grpc_cluster(clusters[name], groups.get(name))
     return iter(found.values())
 
 
-def _by_grpc(specification: FilterSpec) -> str:
+def _by_grpc(spec: FilterSpec) -> str:
     """The cluster that a filter calls over gRPC, "" if there is none."""
-    if isinstance(specification, RateLimitService):
-        return specification.cluster
-    if isinstance(specification, Tracing):
-        return specification.collector.cluster if specification.collector.form is Form.OTLP_GRPC else ""
-    return specification.cluster if isinstance(specification, ExternalAuthorization) and specification.grpc else ""
+    if isinstance(spec, RateLimitService):
+        return spec.cluster
+    if isinstance(spec, Tracing):
+        return spec.collector.cluster if spec.collector.form is Form.OTLP_GRPC else ""
+    return spec.cluster if isinstance(spec, ExternalAuthorization) and spec.grpc else ""

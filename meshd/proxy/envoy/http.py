@@ -1,4 +1,4 @@
-"""The HTTP connection manager of a filter chain, and its filters that remove or add identity, timeout and retry headers. Pure.
+"""The HTTP connection manager of a filter chain, and its filters for identity, timeout and retry headers. Pure.
 
 Envoy reads identity, timeout and retry headers, but removes them from every request that is not internal. Envoy
 cannot treat the application as internal without also changing the request for the server. So the headers are renamed
@@ -22,21 +22,17 @@ from meshd.protocol.snapshot.route import RouteTable
 from meshd.proxy.envoy import endpoints
 from meshd.proxy.envoy.context import EnvoyLimits, TranslationContext
 from meshd.proxy.envoy.endpoints import uses_mesh_mtls
-from meshd.proxy.envoy.filters import chain
-from meshd.proxy.envoy.filters.chain import http_filters
+from meshd.proxy.envoy.filters.chain import http_filters, session_filters
 from meshd.proxy.envoy.filters.error_pages import local_reply_config
 from meshd.proxy.envoy.filters.forward_proxy import END, called_clusters, request_filters
 from meshd.proxy.envoy.filters.rbac import ConnectionOrigin
-from meshd.proxy.envoy.filters.retry import retry_after_reset
 from meshd.proxy.envoy.formats import escaped
 from meshd.proxy.envoy.sans import none_of
 from meshd.proxy.envoy.tracing import tracing
-from meshd.proxy.envoy.values import Json, duration, extension
+from meshd.proxy.envoy.values import HEADER_MUTATION, Json, duration, extension, typed
 from meshd.telemetry import peers
 
-# Timeouts and retries that an application sets for one request with headers.
-
-SAID: Final = (
+OVERRIDE_HEADERS: Final = (
     "x-envoy-max-retries",
     "x-envoy-retriable-header-names",
     "x-envoy-retriable-status-codes",
@@ -46,8 +42,8 @@ SAID: Final = (
     "x-envoy-upstream-rq-timeout-alt-response",
     "x-envoy-upstream-rq-timeout-ms",
 )
-"""The headers (``proxy/http/retries.py``). Envoy's router does not forward them."""
-ASIDE: Final = "x-meshd-said-"
+"""The headers with which an application sets timeouts and retries (``proxy/http/attempts.py``). Envoy's router does not forward them."""
+SAVED_PREFIX: Final = "x-meshd-said-"
 """The prefix of the renamed headers.
 
 Clients cannot send these names, because ``x-meshd-*`` is always removed.
@@ -56,21 +52,24 @@ Clients cannot send these names, because ``x-meshd-*`` is always removed.
 
 def save_application_headers() -> Json:
     """An early header mutation of a sidecar's outbound requests, after the one that removes ``x-meshd-*``."""
-    kind = "envoy.extensions.http.early_header_mutation.header_mutation.v3.HeaderMutation"
-    mutations = [_write(_aside(name), name) for name in SAID]
-    return extension("envoy.http.early_header_mutation.header_mutation", kind, mutations=mutations)
+    mutations = [_write(_saved_name(name), name) for name in OVERRIDE_HEADERS]
+    return _early_mutation(mutations)
 
 
 def restore_application_headers() -> Json:
     """The first filter of those requests."""
-    kind = "envoy.extensions.filters.http.header_mutation.v3.HeaderMutation"
-    mutations = [_write(name, _aside(name)) for name in SAID]
-    mutations.append({"remove_on_match": {"key_matcher": {"prefix": ASIDE}}})
-    return extension("meshd.heard", kind, mutations={"request_mutations": mutations})
+    mutations = [_write(name, _saved_name(name)) for name in OVERRIDE_HEADERS]
+    mutations.append({"remove_on_match": {"key_matcher": {"prefix": SAVED_PREFIX}}})
+    return extension("meshd.heard", HEADER_MUTATION, mutations={"request_mutations": mutations})
 
 
-def _aside(name: str) -> str:
-    return ASIDE + name.removeprefix("x-envoy-")
+def _early_mutation(mutations: list[Json]) -> Json:
+    kind = "envoy.extensions.http.early_header_mutation.header_mutation.v3.HeaderMutation"
+    return extension("envoy.http.early_header_mutation.header_mutation", kind, mutations=mutations)
+
+
+def _saved_name(name: str) -> str:
+    return SAVED_PREFIX + name.removeprefix("x-envoy-")
 
 
 def _write(name: str, read: str) -> Json:
@@ -79,25 +78,28 @@ def _write(name: str, read: str) -> Json:
     return {"append": {"header": header, "append_action": "OVERWRITE_IF_EXISTS_OR_ADD"}}
 
 
-# Headers that identify the caller: untrusted ones are removed, and servers of the mesh get additional ones.
-
-SPELT: Final = "x(_(forwarded|envoy|meshd)[-_]|-(forwarded|envoy|meshd)(_|-.*_)).*"
+WITH_UNDERSCORES: Final = "x(_(forwarded|envoy|meshd)[-_]|-(forwarded|envoy|meshd)(_|-.*_)).*"
 """Many servers treat ``x_forwarded_for`` as ``x-forwarded-for`` (``net/http/validation.py``)."""
-NEIGHBOURS: Final = f"x-meshd-.*|{SPELT}"
+MESH_HEADERS: Final = f"x-meshd-.*|{WITH_UNDERSCORES}"
 """Headers between meshd's own proxies."""
-PROXYS: Final = f"x-(envoy|meshd)-.*|{SPELT}"
+RESERVED_HEADERS: Final = f"x-(envoy|meshd)-.*|{WITH_UNDERSCORES}"
 """Headers that even a trusted proxy cannot set."""
-JUDGED: Final = frozenset(("for", "proto", "client-cert"))
+CHECKED_BY_ENVOY: Final = frozenset(("for", "proto", "client-cert"))
 """The ``x-forwarded-*`` headers that Envoy itself checks."""
-STRANGERS: Final = f"forwarded|{PROXYS}|x-real-ip|x-forwarded-{none_of(JUDGED)}"
+UNTRUSTED_HEADERS: Final = f"forwarded|{RESERVED_HEADERS}|x-real-ip|x-forwarded-{none_of(CHECKED_BY_ENVOY)}"
 
 
-def remove_untrusted_headers(given: HttpManager) -> Json:
+def remove_untrusted_headers(manager: HttpManager) -> Json:
     """The extension of a chain's HTTP connection manager."""
-    names = NEIGHBOURS if not given.use_remote_address else PROXYS if given.trusted_hops else STRANGERS
-    kind = "envoy.extensions.http.early_header_mutation.header_mutation.v3.HeaderMutation"
+    names = (
+        MESH_HEADERS
+        if not manager.use_remote_address
+        else RESERVED_HEADERS
+        if manager.trusted_hops
+        else UNTRUSTED_HEADERS
+    )
     removal = {"remove_on_match": {"key_matcher": {"safe_regex": {"regex": names}}}}
-    return extension("envoy.http.early_header_mutation.header_mutation", kind, mutations=[removal])
+    return _early_mutation([removal])
 
 
 def identity_header_options(cluster: Cluster, group: EndpointGroup | None, node: Peer) -> Json:
@@ -108,11 +110,12 @@ def identity_header_options(cluster: Cluster, group: EndpointGroup | None, node:
     if group is None or not group.endpoints or not all(uses_mesh_mtls(cluster, each) for each in group.endpoints):
         return {}
     header = {"key": peers.HEADER.decode(), "value": escaped(peers.encode(node).decode())}
-    told = {"append": {"header": header, "append_action": "OVERWRITE_IF_EXISTS_OR_ADD"}}
-    kind = "envoy.extensions.filters.http.header_mutation.v3.HeaderMutation"
+    mutation = {"append": {"header": header, "append_action": "OVERWRITE_IF_EXISTS_OR_ADD"}}
     return {
         "http_filters": [
-            extension("envoy.filters.http.header_mutation", kind, mutations={"request_mutations": [told]}),
+            extension(
+                "envoy.filters.http.header_mutation", HEADER_MUTATION, mutations={"request_mutations": [mutation]}
+            ),
             extension(
                 "envoy.filters.http.upstream_codec", "envoy.extensions.filters.http.upstream_codec.v3.UpstreamCodec"
             ),
@@ -120,7 +123,41 @@ def identity_header_options(cluster: Cluster, group: EndpointGroup | None, node:
     }
 
 
-# The HTTP settings of a filter chain, as Envoy's HTTP connection manager.
+IDEMPOTENT: Final = "GET|HEAD|OPTIONS|TRACE|PUT|DELETE"
+"""Methods that are safe to repeat (RFC 9110 section 9.2.2)."""
+_RETRY_ON: Final = {
+    "append": {"header": {"key": "x-envoy-retry-on", "value": "reset"}, "append_action": "ADD_IF_ABSENT"}
+}
+_METHOD: Final = {
+    "name": "method",
+    "typed_config": typed("envoy.type.matcher.v3.HttpRequestHeaderMatchInput", header_name=":method"),
+}
+_SKIP: Final = {
+    "name": "skip",
+    "typed_config": typed("envoy.extensions.filters.common.matcher.action.v3.SkipFilter"),
+}
+_OTHER_METHODS: Final = {
+    "not_matcher": {
+        "single_predicate": {"input": _METHOD, "value_match": {"safe_regex": {"google_re2": {}, "regex": IDEMPOTENT}}}
+    }
+}
+
+
+def retry_after_reset() -> Json:
+    """The HTTP filter that retries safe requests after a reset. It must be directly before the router.
+
+    A server may close an idle connection at the moment in which a proxy uses it again. meshd then uses another
+    connection if the request is safe to repeat (``proxy/http/retries.py``), with any retry policy of the route. Envoy
+    would respond with 503, but a header, which it does not forward, can enable the retry.
+    """
+    edit = extension("again", HEADER_MUTATION, mutations={"request_mutations": [_RETRY_ON]})
+    return extension(
+        "again",
+        "envoy.extensions.common.matching.v3.ExtensionWithMatcher",
+        extension_config=edit,
+        xds_matcher={"matcher_list": {"matchers": [{"predicate": _OTHER_METHODS, "on_match": {"action": _SKIP}}]}},
+    )
+
 
 KIND: Final = "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager"
 ROUTER: Final = extension("envoy.filters.http.router", "envoy.extensions.filters.http.router.v3.Router")
@@ -161,79 +198,79 @@ _IGNORED_UPGRADES: Final = [{"prefix": name, "ignore_case": True} for name in ("
 (RFC 9110, section 7.8)."""
 
 
-def http_manager(given: HttpManager, routes: str, way: FilterChainContext, terms: TranslationContext) -> Json:
+def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, context: TranslationContext) -> Json:
     """The last filter of a chain for HTTP.
 
     Args:
-        given: The HTTP settings.
+        manager: The HTTP settings.
         routes: The name of Envoy's route configuration.
-        way: The origin of its connections.
-        terms: The parameters of the translation.
+        chain: The origin of its connections.
+        context: The parameters of the translation.
     """
-    tables = _tables(given, terms)
-    upgrades = [*given.upgrades, *(["CONNECT"] if given.route_by_port and terms.bounds.connect else [])]
-    heard = way.direction is Direction.OUTBOUND
+    tables = _tables(manager, context)
+    upgrades = [*manager.upgrades, *(["CONNECT"] if manager.route_by_port and context.bounds.connect else [])]
+    outbound = chain.direction is Direction.OUTBOUND
     settings: Json = {
-        "stat_prefix": way.name,
-        "rds": {"config_source": terms.places.source("rds", routes), "route_config_name": routes},
+        "stat_prefix": chain.name,
+        "rds": {"config_source": context.places.source("rds"), "route_config_name": routes},
         "http_filters": [
-            *([restore_application_headers()] if heard else []),
-            *http_filters(given.filters, tables, terms.leave, arrival=way.arrival, by_table=True),
-            *_finding(called_clusters(tables), terms, by_name=given.route_by_port),
-            *chain.chain_filters(tables),
+            *([restore_application_headers()] if outbound else []),
+            *http_filters(manager.filters, tables, context.leave, arrival=chain.arrival, by_table=True),
+            *_destination_filters(called_clusters(tables), context, by_name=manager.route_by_port),
+            *session_filters(tables),
             retry_after_reset(),
             ROUTER,
         ],
-        "use_remote_address": given.use_remote_address,
-        "xff_num_trusted_hops": given.trusted_hops,
-        "forward_client_cert_details": CERTIFICATES[given.forward_client_cert],
+        "use_remote_address": manager.use_remote_address,
+        "xff_num_trusted_hops": manager.trusted_hops,
+        "forward_client_cert_details": CERTIFICATES[manager.forward_client_cert],
         "set_current_client_cert_details": {
             "subject": True,
             "dns": True,
             "uri": True,
             # Istio's gateways also send the certificate itself.
-            **({"cert": True} if given.use_remote_address else {}),
+            **({"cert": True} if manager.use_remote_address else {}),
         },
         # The server decides whether a client sends its body.
         "proxy_100_continue": True,
         "early_header_mutation_extensions": [
-            remove_untrusted_headers(given),
-            *([save_application_headers()] if heard else []),
+            remove_untrusted_headers(manager),
+            *([save_application_headers()] if outbound else []),
         ],
         "strip_trailing_host_dot": True,
         # Envoy forwards the server header of the upstream, and does not add its own.
         "server_header_transformation": "PASS_THROUGH",
         "upgrade_configs": [{"upgrade_type": each} for each in upgrades],
-        **PATHS[given.path_normalization],
-        **_protocols(given, terms.bounds),
+        **PATHS[manager.path_normalization],
+        **_protocols(manager, context.bounds),
     }
-    traced = tracing(given.filters, terms.leave, node=terms.node, environment=terms.environment)
+    traced = tracing(manager.filters, context.leave, node=context.node, environment=context.environment)
     if traced is not None:
         settings["tracing"] = traced
-    pages = local_reply_config(given.filters, terms.leave)
+    pages = local_reply_config(manager.filters, context.leave)
     if pages:
         settings["local_reply_config"] = pages
-    settings["access_log"] = [*terms.request_logs.get(way.direction, ())]
+    settings["access_log"] = [*context.request_logs.get(chain.direction, ())]
     return extension("envoy.filters.network.http_connection_manager", KIND, **settings)
 
 
-def _finding(clusters: set[str], terms: TranslationContext, *, by_name: bool) -> list[Json]:
+def _destination_filters(clusters: set[str], context: TranslationContext, *, by_name: bool) -> list[Json]:
     """The filters that determine the destination before the route: a selected workload, or an unknown host."""
-    workloads = endpoints.request_filters(terms.clusters[name] for name in clusters if name in terms.clusters)
-    twins = {name + END for name in clusters} if by_name else set()
-    return [*workloads, *request_filters(clusters | twins, terms.caches)]
+    workloads = endpoints.request_filters(context.clusters[name] for name in clusters if name in context.clusters)
+    by_name_clusters = {name + END for name in clusters} if by_name else set()
+    return [*workloads, *request_filters(clusters | by_name_clusters, context.caches)]
 
 
-def _tables(given: HttpManager, terms: TranslationContext) -> tuple[RouteTable, ...]:
-    if given.route_by_port:
-        return tuple(terms.tables.values())
-    return (terms.tables[given.route_table],)
+def _tables(manager: HttpManager, context: TranslationContext) -> tuple[RouteTable, ...]:
+    if manager.route_by_port:
+        return tuple(context.tables.values())
+    return (context.tables[manager.route_table],)
 
 
-def _protocols(given: HttpManager, bounds: EnvoyLimits) -> Json:
+def _protocols(manager: HttpManager, bounds: EnvoyLimits) -> Json:
     """Timeouts and sizes: those of the configuration for this chain, else those of the process."""
     common: dict[str, Any] = {
-        "idle_timeout": duration(_least(given.idle_timeout, bounds.idle_timeout)),
+        "idle_timeout": duration(_least(manager.idle_timeout, bounds.idle_timeout)),
         "max_headers_count": bounds.max_headers,
         "headers_with_underscores_action": "ALLOW" if bounds.underscores else "REJECT_REQUEST",
     }
@@ -241,13 +278,16 @@ def _protocols(given: HttpManager, bounds: EnvoyLimits) -> Json:
         common["max_connection_duration"] = duration(bounds.connection_age)
     return {
         "common_http_protocol_options": common,
-        "http_protocol_options": {"accept_http_10": given.accept_http_10, "ignore_http_11_upgrade": _IGNORED_UPGRADES},
+        "http_protocol_options": {
+            "accept_http_10": manager.accept_http_10,
+            "ignore_http_11_upgrade": _IGNORED_UPGRADES,
+        },
         "http2_protocol_options": {
             "max_concurrent_streams": bounds.h2_max_streams,
-            "allow_connect": bool(given.upgrades),
+            "allow_connect": bool(manager.upgrades),
         },
-        "stream_idle_timeout": duration(given.stream_idle_timeout or bounds.stream_idle_timeout),
-        "request_headers_timeout": duration(given.request_headers_timeout or bounds.header_timeout),
+        "stream_idle_timeout": duration(manager.stream_idle_timeout or bounds.stream_idle_timeout),
+        "request_headers_timeout": duration(manager.request_headers_timeout or bounds.header_timeout),
         "max_request_headers_kb": max(1, bounds.max_head // 1024),
     }
 

@@ -1,4 +1,4 @@
-"""Listeners with their filter chains and filter chain matches, and the TCP proxy for connections that are not HTTP. Pure.
+"""Listeners with their filter chains, and the TCP proxy for connections that are not HTTP. Pure.
 
 Envoy and meshd's own proxy select filter chains in the same way, with two exceptions. First, meshd treats a
 connection to the proxy's own address as one for the application's port (``Listener.default_destination_port``), while
@@ -39,9 +39,7 @@ from meshd.proxy.envoy.routes.tables import routing
 from meshd.proxy.envoy.sans import revoked_certificate_filters
 from meshd.proxy.envoy.stats import COUNTER
 from meshd.proxy.envoy.tls import downstream, opaque_alpn
-from meshd.proxy.envoy.values import Json, duration, extension
-
-# The filter chain for each connection of a listener, in Envoy's form.
+from meshd.proxy.envoy.values import LAST_PORT, Json, duration, extension
 
 PLAIN: Final = "raw_buffer"
 OLD_HTTP: Final = "http/1.0"
@@ -79,19 +77,21 @@ def placed_chains(listener: Listener, port: int, clusters: Mapping[str, Cluster]
     Raises:
         ConfigError: Two chains match the same connections. Envoy rejects such a listener.
     """
-    meant = listener.default_destination_port or listener.port
-    direct = _for_port(listener.chains, meant)
+    policy_port = listener.default_destination_port or listener.port
+    direct = _for_port(listener.chains, policy_port)
     if not port:
         found = [MatchedFilterChain(chain, chain.match) for chain in listener.chains]
     elif not captures(listener):
-        found = [MatchedFilterChain(chain, attrs.evolve(chain.match, destination_port=0), meant) for chain in direct]
+        found = [
+            MatchedFilterChain(chain, attrs.evolve(chain.match, destination_port=0), policy_port) for chain in direct
+        ]
     else:
         found = [*_direct(listener, direct, port, clusters)]
         found += [
             MatchedFilterChain(chain, chain.match) for chain in listener.chains if chain.match.destination_port != port
         ]
     found = [attrs.evolve(each, match=_with_old_http(listener, each)) for each in found]
-    _refuse_twins(listener, found)
+    _reject_duplicates(listener, found)
     return tuple(found)
 
 
@@ -115,16 +115,16 @@ def _direct(
         transports.add(match.transport_protocol)
         if not (match.server_names or match.application_protocols or match.prefix_ranges):
             covered.add(match.transport_protocol)
-        meant = listener.default_destination_port or listener.port
-        yield MatchedFilterChain(chain, match, meant, closed=_comes_back(chain, clusters))
+        policy_port = listener.default_destination_port or listener.port
+        yield MatchedFilterChain(chain, match, policy_port, closed=_would_loop(chain, clusters))
     rest = listener.default_chain
-    if rest is not None and _comes_back(rest, clusters):
+    if rest is not None and _would_loop(rest, clusters):
         for transport in sorted(transports - covered):
             match = FilterChainMatch(destination_port=port, transport_protocol=transport)
             yield MatchedFilterChain(rest, match, closed=True)
 
 
-def _comes_back(chain: FilterChain, clusters: Mapping[str, Cluster]) -> bool:
+def _would_loop(chain: FilterChain, clusters: Mapping[str, Cluster]) -> bool:
     """Whether opaque connections go on to their original address."""
     if chain.tcp is None:
         return False
@@ -135,17 +135,17 @@ def _comes_back(chain: FilterChain, clusters: Mapping[str, Cluster]) -> bool:
     )
 
 
-def _with_old_http(listener: Listener, placed: MatchedFilterChain) -> FilterChainMatch:
-    """Whether HTTP/1.0 must be refused: otherwise it could bypass filters for requests.
+def _with_old_http(listener: Listener, matched: MatchedFilterChain) -> FilterChainMatch:
+    """The match with HTTP/1.0 if that must be refused: otherwise it could bypass filters for requests.
 
     Authorization also works for opaque bytes. Without a service to which the bytes could go, the client gets a response
     (426). These are the rules of ``proxy/downstream/dispatch.py``.
     """
-    chain, match = placed.chain, placed.match
+    chain, match = matched.chain, matched.match
     if chain.http is None or not SNIFFED.intersection(match.application_protocols):
         return match
-    facts = ConnectionFacts(chain.match.destination_port, transport_protocol=match.transport_protocol or PLAIN)
-    other = select_chain(listener, facts)
+    properties = ConnectionFacts(chain.match.destination_port, transport_protocol=match.transport_protocol or PLAIN)
+    other = select_chain(listener, properties)
     guarded = not all(isinstance(each, Authorization) for each in chain.http.filters)
     leads = other is not None and other.tcp is not None and other.tcp.leads_to_services
     if chain.http.accept_http_10 or guarded or not leads:
@@ -153,9 +153,9 @@ def _with_old_http(listener: Listener, placed: MatchedFilterChain) -> FilterChai
     return match
 
 
-def _refuse_twins(listener: Listener, placed: Iterable[MatchedFilterChain]) -> None:
+def _reject_duplicates(listener: Listener, matched: Iterable[MatchedFilterChain]) -> None:
     seen: dict[tuple[object, ...], FilterChain] = {}
-    for each in placed:
+    for each in matched:
         for key in _keys(each.match):
             other = seen.setdefault(key, each.chain)
             if other is not each.chain:
@@ -173,8 +173,6 @@ def _keys(match: FilterChainMatch) -> Iterator[tuple[object, ...]]:
                 yield match.destination_port, range_, name, match.transport_protocol, protocol
 
 
-# Opaque connections, as Envoy's TCP proxy handles them.
-
 KIND: Final = "envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy"
 MESH_TLS: Final = frozenset((TlsMode.ISTIO_MUTUAL, TlsMode.AUTO))
 TRIES: Final = 3
@@ -182,42 +180,42 @@ TRIES: Final = 3
 
 
 def tcp_filters(
-    given: TcpProxy, way: FilterChainContext, terms: TranslationContext, guards: Sequence[FilterSpec] = ()
+    tcp: TcpProxy, chain_context: FilterChainContext, context: TranslationContext, guards: Sequence[FilterSpec] = ()
 ) -> list[Json]:
     """The last filters of an opaque chain.
 
     Args:
-        given: The destination of its bytes.
-        way: The origin of its connections.
-        terms: The parameters of the translation.
+        tcp: The destination of its bytes.
+        chain_context: The origin of its connections.
+        context: The parameters of the translation.
         guards: The filters before these.
     """
     settings: Json = {
-        "stat_prefix": way.name,
+        "stat_prefix": chain_context.name,
         "max_connect_attempts": TRIES,
-        **upstream_connect_options(guards, terms.leave),
+        **upstream_connect_options(guards, context.leave),
     }
-    weighed = [(cluster, weight) for cluster, weight in given.clusters if weight]
-    if len(weighed) == 1:
-        settings["cluster"] = weighed[0][0]
+    weighted = [(cluster, weight) for cluster, weight in tcp.clusters if weight]
+    if len(weighted) == 1:
+        settings["cluster"] = weighted[0][0]
     else:
-        clusters = [{"name": cluster, "weight": weight} for cluster, weight in weighed]
+        clusters = [{"name": cluster, "weight": weight} for cluster, weight in weighted]
         settings["weighted_clusters"] = {"clusters": clusters}
     # All destinations belong to one rule, and so to the same DestinationRule or none. Istio also uses the first one.
-    first = terms.clusters.get(given.clusters[0][0])
-    idle = given.idle_timeout
+    first = context.clusters.get(tcp.clusters[0][0])
+    idle = tcp.idle_timeout
     if first is not None:
         idle = idle or first.limits.tcp_idle_timeout
         if first.limits.max_connection_duration:
             settings["max_downstream_connection_duration"] = duration(first.limits.max_connection_duration)
         if first.hashing is not None and first.hashing.source:
             settings["hash_policy"] = [{"source_ip": {}}]
-        settings |= tunnelling(first) | workload_metadata_match(first, way.host)
+        settings |= tunnelling(first) | workload_metadata_match(first, chain_context.host)
     settings["idle_timeout"] = duration(idle)
-    settings["access_log"] = [*terms.connection_logs.get(way.direction, ())]
-    names = [name for name, _ in given.clusters]
-    leads = [terms.clusters[name] for name in names if name in terms.clusters]
-    filters = [*connection_filters(names, {each.name: each.port for each in leads}, terms.caches)]
+    settings["access_log"] = [*context.connection_logs.get(chain_context.direction, ())]
+    names = [name for name, _ in tcp.clusters]
+    leads = [context.clusters[name] for name in names if name in context.clusters]
+    filters = [*connection_filters(names, {each.name: each.port for each in leads}, context.caches)]
     if any(each.tls is not None and each.tls.mode in MESH_TLS for each in leads):
         filters.append(opaque_alpn())
     return [*filters, extension("envoy.filters.network.tcp_proxy", KIND, **settings)]
@@ -225,59 +223,58 @@ def tcp_filters(
 
 # A snapshot's listeners in Envoy's form.
 
-EVERYWHERE: Final = "0.0.0.0"  # noqa: S104 - as Envoy is told it
+EVERYWHERE: Final = "0.0.0.0"  # noqa: S104 - only a value in the configuration
 FILTERS: Final = "envoy.extensions.filters.listener"
-LAST_PORT: Final = 65535
 SNI: Final = "connection.sni"
 
 
-def listener(given: Listener, host: str, port: int, terms: TranslationContext) -> Json:
+def listener(spec: Listener, host: str, port: int, context: TranslationContext) -> Json:
     """One listener of Envoy.
 
     Args:
-        given: The listener of the snapshot.
+        spec: The listener of the snapshot.
         host: The IP address to which it is bound, "" for all addresses.
         port: The bound port; 0 if it is not bound: ``virtualOutbound`` forwards captured connections to it.
-        terms: The parameters of the translation.
+        context: The parameters of the translation.
 
     Raises:
         ConfigError: Envoy does not support a security feature of the listener.
     """
-    placed = placed_chains(given, port, terms.clusters)
-    made: Json = {
-        "name": given.name,
-        "address": address(host or given.host, port or given.port, ipv6=terms.ipv6),
-        "traffic_direction": "INBOUND" if given.direction is Direction.INBOUND else "OUTBOUND",
-        "filter_chains": [_chain(given, each.chain, terms, placed=each) for each in placed],
-        "listener_filters": [*_listener_filters(given, placed)],
-        "listener_filters_timeout": duration(given.detection_timeout or _detection_timeout(given, terms)),
+    matched = placed_chains(spec, port, context.clusters)
+    result: Json = {
+        "name": spec.name,
+        "address": address(host or spec.host, port or spec.port, ipv6=context.ipv6),
+        "traffic_direction": "INBOUND" if spec.direction is Direction.INBOUND else "OUTBOUND",
+        "filter_chains": [_chain(spec, each.chain, context, matched=each) for each in matched],
+        "listener_filters": [*_listener_filters(spec, matched)],
+        "listener_filters_timeout": duration(spec.detection_timeout or _detection_timeout(spec, context)),
         # If the client sends nothing, the connection is opaque: its server may send first.
-        "continue_on_listener_filters_timeout": not given.proxy_protocol,
+        "continue_on_listener_filters_timeout": not spec.proxy_protocol,
     }
     # As in Istio, connections without a filter chain have no other line in the access log.
-    nobody = {"response_flag_filter": {"flags": ["NR"]}}
-    logs = terms.connection_logs.get(given.direction, ())
-    made["access_log"] = [
-        each | {"filter": nobody} for each in logs if "filter" not in each and each["name"] != COUNTER
+    no_chain = {"response_flag_filter": {"flags": ["NR"]}}
+    logs = context.connection_logs.get(spec.direction, ())
+    result["access_log"] = [
+        each | {"filter": no_chain} for each in logs if "filter" not in each and each["name"] != COUNTER
     ]
     if not port:
-        made["bind_to_port"] = False
-    if given.default_chain is not None:
-        made["default_filter_chain"] = _chain(given, given.default_chain, terms)
-    if given.name == VIRTUAL_OUTBOUND:
-        made["use_original_dst"] = True
-    return made
+        result["bind_to_port"] = False
+    if spec.default_chain is not None:
+        result["default_filter_chain"] = _chain(spec, spec.default_chain, context)
+    if spec.name == VIRTUAL_OUTBOUND:
+        result["use_original_dst"] = True
+    return result
 
 
-def _detection_timeout(given: Listener, terms: TranslationContext) -> float:
+def _detection_timeout(spec: Listener, context: TranslationContext) -> float:
     """Envoy has one timeout for all ports. A short one would treat slow HTTP clients of a port without a protocol as TCP."""
     detects_http = any(
         chain.match.destination_port and SNIFFED.intersection(chain.match.application_protocols)
-        for chain in given.chains
+        for chain in spec.chains
     )
-    if detects_http or not server_first_ports(given):
-        return terms.bounds.sniff_timeout
-    return min(terms.bounds.sniff_timeout, terms.bounds.server_first_timeout)
+    if detects_http or not server_first_ports(spec):
+        return context.bounds.sniff_timeout
+    return min(context.bounds.sniff_timeout, context.bounds.server_first_timeout)
 
 
 def address(host: str, port: int, *, ipv6: bool) -> Json:
@@ -290,60 +287,60 @@ def address(host: str, port: int, *, ipv6: bool) -> Json:
 
 
 def _chain(
-    given: Listener, chain: FilterChain, terms: TranslationContext, *, placed: MatchedFilterChain | None = None
+    spec: Listener, chain: FilterChain, context: TranslationContext, *, matched: MatchedFilterChain | None = None
 ) -> Json:
-    made: Json = {"name": chain.name}
-    if placed is not None:
-        made["filter_chain_match"] = _match(placed.match)
-        if placed.closed:
+    result: Json = {"name": chain.name}
+    if matched is not None:
+        result["filter_chain_match"] = _match(matched.match)
+        if matched.closed:
             # Envoy closes connections of a filter chain without filters.
-            return made | {"filters": []}
-    port = placed.port if placed is not None else 0 if captures(given) else given.default_destination_port or given.port
+            return result | {"filters": []}
+    port = matched.port if matched is not None else 0 if captures(spec) else spec.default_destination_port or spec.port
     arrival = ConnectionOrigin(port, vouched=chain.tls is None or not chain.tls.trust_anyone)
-    way = FilterChainContext(
-        f"{given.direction}_{given.name};", given.direction, arrival, "" if is_any(given.host) else given.host
+    chain_context = FilterChainContext(
+        f"{spec.direction}_{spec.name};", spec.direction, arrival, "" if is_any(spec.host) else spec.host
     )
-    banned = revoked_certificate_filters(terms.peers) if chain.tls is not None and chain.tls.of_the_mesh else []
-    filters = [*banned, *network_filters(chain.filters, terms.leave, arrival=arrival)]
+    banned = revoked_certificate_filters(context.peers) if chain.tls is not None and chain.tls.of_the_mesh else []
+    filters = [*banned, *network_filters(chain.filters, context.leave, arrival=arrival)]
     if chain.http is not None:
-        routes = routing(given, chain, chain.http, refuse_misdirected=terms.bounds.refuse_misdirected)
-        filters.append(http_manager(chain.http, routes.name, way, terms))
+        routes = routing(spec, chain, chain.http, refuse_misdirected=context.bounds.refuse_misdirected)
+        filters.append(http_manager(chain.http, routes.name, chain_context, context))
     elif chain.tcp is not None:
-        filters += tcp_filters(chain.tcp, way, terms, chain.filters)
-    made["filters"] = filters
+        filters += tcp_filters(chain.tcp, chain_context, context, chain.filters)
+    result["filters"] = filters
     if chain.tls is not None:
-        made["transport_socket"] = downstream(chain.tls, terms.places, terms.peers)
-        made["transport_socket_connect_timeout"] = duration(terms.bounds.handshake_timeout)
-    return made
+        result["transport_socket"] = downstream(chain.tls, context.places, context.peers)
+        result["transport_socket_connect_timeout"] = duration(context.bounds.handshake_timeout)
+    return result
 
 
 def _match(match: FilterChainMatch) -> Json:
-    made: Json = {}
+    result: Json = {}
     if match.destination_port:
-        made["destination_port"] = match.destination_port
+        result["destination_port"] = match.destination_port
     if match.prefix_ranges:
         networks = (ipaddress.ip_network(each, strict=False) for each in match.prefix_ranges)
-        made["prefix_ranges"] = [
+        result["prefix_ranges"] = [
             {"address_prefix": str(each.network_address), "prefix_len": each.prefixlen} for each in networks
         ]
     if match.server_names and "*" not in match.server_names:
-        made["server_names"] = list(match.server_names)
+        result["server_names"] = list(match.server_names)
     if match.transport_protocol:
-        made["transport_protocol"] = match.transport_protocol
+        result["transport_protocol"] = match.transport_protocol
     if match.application_protocols:
-        made["application_protocols"] = list(match.application_protocols)
-    return made
+        result["application_protocols"] = list(match.application_protocols)
+    return result
 
 
-def _listener_filters(given: Listener, placed: Iterable[MatchedFilterChain]) -> Iterable[Json]:
+def _listener_filters(spec: Listener, matched: Iterable[MatchedFilterChain]) -> Iterable[Json]:
     """The listener filters, which inspect a connection before its filter chain is selected."""
-    found = [*placed]
-    if given.proxy_protocol:
+    found = [*matched]
+    if spec.proxy_protocol:
         yield extension("envoy.filters.listener.proxy_protocol", f"{FILTERS}.proxy_protocol.v3.ProxyProtocol")
-    if given.bound and captures(given):
+    if spec.bound and captures(spec):
         yield extension("envoy.filters.listener.original_dst", f"{FILTERS}.original_dst.v3.OriginalDst")
-    tls = [each for each in found if _looks_for_tls(each)]
-    if tls or (given.default_chain is not None and given.default_chain.tls is not None):
+    tls = [each for each in found if _needs_tls_inspector(each)]
+    if tls or (spec.default_chain is not None and spec.default_chain.tls is not None):
         inspector = extension("envoy.filters.listener.tls_inspector", f"{FILTERS}.tls_inspector.v3.TlsInspector")
         yield inspector | _only_for(tls, found)
     http = [each for each in found if SNIFFED.intersection(each.match.application_protocols)]
@@ -352,13 +349,18 @@ def _listener_filters(given: Listener, placed: Iterable[MatchedFilterChain]) -> 
         yield inspector | _only_for(http, found)
 
 
-def _looks_for_tls(placed: MatchedFilterChain) -> bool:
-    match = placed.match
+def _needs_tls_inspector(matched: MatchedFilterChain) -> bool:
+    match = matched.match
     asks = match.server_names or match.application_protocols or match.transport_protocol not in ("", PLAIN)
-    return bool(asks) or placed.chain.tls is not None or match.transport_protocol == PLAIN or _named(placed.chain)
+    return (
+        bool(asks)
+        or matched.chain.tls is not None
+        or match.transport_protocol == PLAIN
+        or _uses_server_name(matched.chain)
+    )
 
 
-def _named(chain: FilterChain) -> bool:
+def _uses_server_name(chain: FilterChain) -> bool:
     """Whether a policy uses the server name of opaque connections."""
     policies = (
         policy
@@ -369,10 +371,10 @@ def _named(chain: FilterChain) -> bool:
     return any(one.key == SNI for policy in policies for rule in policy.rules for one in rule.conditions)
 
 
-def _only_for(looking: Iterable[MatchedFilterChain], placed: Iterable[MatchedFilterChain]) -> Json:
-    """Whether no inspection is necessary, so that servers that send first need not wait."""
-    ports = {each.match.destination_port for each in looking}
-    others = {each.match.destination_port for each in placed} - ports - {0}
+def _only_for(inspected: Iterable[MatchedFilterChain], matched: Iterable[MatchedFilterChain]) -> Json:
+    """The setting that disables an inspector at other ports, so that servers that send first need not wait."""
+    ports = {each.match.destination_port for each in inspected}
+    others = {each.match.destination_port for each in matched} - ports - {0}
     if 0 in ports:
         quiet = sorted(others)
         return {"filter_disabled": _any_of(quiet)} if quiet else {}

@@ -15,12 +15,12 @@ from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import LogCollector, LogForm, LogTarget, Telemetry
 from meshd.proxy.envoy.formats import formatters, log_format
-from meshd.proxy.envoy.grpc import END, grpc_service
+from meshd.proxy.envoy.grpc import grpc_cluster, grpc_service
 from meshd.proxy.envoy.values import Json, ReportOmission, extension
 from meshd.telemetry.logs.formatter import json_shape
 
 KINDS: Final = "envoy.extensions.access_loggers"
-PATIENCE: Final = 10.0
+COLLECTOR_TIMEOUT: Final = 10.0
 """The timeout of a collector in seconds."""
 
 
@@ -34,7 +34,7 @@ class LogPlace:
     json_format: Mapping[str, str]
 
 
-def access_loggers(telemetry: Telemetry, place: LogPlace, leave: ReportOmission) -> dict[Direction, list[Json]]:
+def access_loggers(telemetry: Telemetry, defaults: LogPlace, leave: ReportOmission) -> dict[Direction, list[Json]]:
     """The access loggers of each direction's listeners.
 
     Raises:
@@ -44,10 +44,10 @@ def access_loggers(telemetry: Telemetry, place: LogPlace, leave: ReportOmission)
         return {}
     both = telemetry.access_logs
     if both is None:
-        usual = [*_logger(LogTarget(), telemetry, place, leave)]
-        return dict.fromkeys(Direction, usual)
-    client = [made for each in both.client for made in _logger(each, telemetry, place, leave)]
-    server = [made for each in both.server for made in _logger(each, telemetry, place, leave)]
+        default = [*_logger(LogTarget(), telemetry, defaults, leave)]
+        return dict.fromkeys(Direction, default)
+    client = [result for each in both.client for result in _logger(each, telemetry, defaults, leave)]
+    server = [result for each in both.server for result in _logger(each, telemetry, defaults, leave)]
     return {Direction.INBOUND: server, Direction.OUTBOUND: client, Direction.GATEWAY: client}
 
 
@@ -58,45 +58,43 @@ def collectors(
     both = telemetry.access_logs
     targets = () if both is None else (*both.client, *both.server)
     for name in {each.collector.cluster for each in targets if each.collector is not None} & set(clusters):
-        group = groups.get(name)
-        yield (
-            attrs.evolve(clusters[name], name=name + END, http2=True),
-            None if group is None else attrs.evolve(group, cluster=name + END),
-        )
+        yield grpc_cluster(clusters[name], groups.get(name))
 
 
-def _logger(target: LogTarget, telemetry: Telemetry, place: LogPlace, leave: ReportOmission) -> Iterator[Json]:
+def _logger(target: LogTarget, telemetry: Telemetry, defaults: LogPlace, leave: ReportOmission) -> Iterator[Json]:
     if target.collector is not None:
-        made = _collected(target.collector, target.layout, leave)
+        result = _collected(target.collector, target.layout, leave)
     else:
-        path = target.path or place.path
+        path = target.path or defaults.path
         if not path:
             return
-        usual = telemetry.access_log
-        encoding = target.encoding or usual.encoding
-        layout = target.layout if target.encoding else usual.layout or usual.format
-        form = _format(encoding, layout, place, leave) | {"omit_empty_values": target.omit_empty}
+        default = telemetry.access_log
+        encoding = target.encoding or default.encoding
+        layout = target.layout if target.encoding else default.layout or default.format
+        form = _format(encoding, layout, defaults, leave) | {"omit_empty_values": target.omit_empty}
         if path in {"-", "/dev/stdout"}:
-            made = extension("envoy.access_loggers.stdout", f"{KINDS}.stream.v3.StdoutAccessLog", log_format=form)
+            result = extension("envoy.access_loggers.stdout", f"{KINDS}.stream.v3.StdoutAccessLog", log_format=form)
         else:
-            made = extension("envoy.access_loggers.file", f"{KINDS}.file.v3.FileAccessLog", path=path, log_format=form)
+            result = extension(
+                "envoy.access_loggers.file", f"{KINDS}.file.v3.FileAccessLog", path=path, log_format=form
+            )
     if target.condition:
         kind = f"{KINDS}.filters.cel.v3.ExpressionFilter"
         wanted = extension("envoy.access_loggers.extension_filters.cel", kind, expression=target.condition)
-        made["filter"] = {"extension_filter": wanted}
-    yield made
+        result["filter"] = {"extension_filter": wanted}
+    yield result
 
 
-def _format(encoding: str, layout: str, place: LogPlace, leave: ReportOmission) -> Json:
+def _format(encoding: str, layout: str, defaults: LogPlace, leave: ReportOmission) -> Json:
     """A ``SubstitutionFormatString``."""
     layout = log_format(layout, leave)
-    made: Json
+    result: Json
     if encoding == "JSON":
-        made = {"json_format": json_shape(layout) if layout else dict(place.json_format)}
+        result = {"json_format": json_shape(layout) if layout else dict(defaults.json_format)}
     else:
-        text = layout or place.text_format
-        made = {"text_format_source": {"inline_string": text if text.endswith("\n") else f"{text}\n"}}
-    return made | _extensions(layout)
+        text = layout or defaults.text_format
+        result = {"text_format_source": {"inline_string": text if text.endswith("\n") else f"{text}\n"}}
+    return result | _extensions(layout)
 
 
 def _extensions(*layouts: str) -> Json:
@@ -106,7 +104,7 @@ def _extensions(*layouts: str) -> Json:
 
 def _collected(collector: LogCollector, layout: str, leave: ReportOmission) -> Json:
     """A logger that sends its entries to a service."""
-    service = grpc_service(collector.cluster, collector.host, PATIENCE)
+    service = grpc_service(collector.cluster, collector.host, COLLECTOR_TIMEOUT)
     common = {"log_name": collector.log_name, "grpc_service": service, "transport_api_version": "V3"}
     if collector.form is LogForm.OTLP:
         kind = f"{KINDS}.open_telemetry.v3.OpenTelemetryAccessLogConfig"

@@ -11,10 +11,9 @@ import attrs
 
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, Peer
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.proxy.envoy import endpoints
 from meshd.proxy.envoy.clusters import HTTP_OPTIONS, cluster, uses_eds
 from meshd.proxy.envoy.context import TranslationContext
-from meshd.proxy.envoy.endpoints import load_assignment, uses_mesh_mtls
+from meshd.proxy.envoy.endpoints import encode_load_assignment, load_assignment, uses_mesh_mtls
 from meshd.proxy.envoy.filters.forward_proxy import dns_cache_settings, dynamic_forward_proxy_cluster
 from meshd.proxy.envoy.grpc import more_clusters
 from meshd.proxy.envoy.http import identity_header_options
@@ -51,7 +50,7 @@ class Resources:
     """The translation of a snapshot."""
 
     version: str
-    """The responses for the snapshot."""
+    """The version of the snapshot."""
     clusters: Mapping[str, bytes]
     """The clusters by name. While a new configuration replaces an old one, both are included."""
     others: Mapping[Key, Resource]
@@ -89,14 +88,14 @@ class Translator:
         self._names: dict[EndpointIdentity, str] = {}
 
     def translate(
-        self, snapshot: Snapshot, addresses: Mapping[str, tuple[str, int]], terms: TranslationContext
+        self, snapshot: Snapshot, addresses: Mapping[str, tuple[str, int]], context: TranslationContext
     ) -> Resources:
         """All resources of a snapshot.
 
         Args:
             snapshot: The snapshot.
             addresses: Host and port to which listeners are bound, by name.
-            terms: The parameters of the translation.
+            context: The parameters of the translation.
 
         Raises:
             ConfigError: Envoy does not support a security feature of the snapshot.
@@ -106,55 +105,57 @@ class Translator:
         others: dict[Key, Resource] = {}
         caches: dict[str, Json] = {}
         for each, group in every_cluster(snapshot):
-            clusters[each.name], cache = self._cluster(each, group, terms)
+            clusters[each.name], cache = self._cluster(each, group, context)
             if cache is not None:
                 caches[each.name] = cache
             if group is not None and uses_eds(each, group):
                 others["endpoints", each.name] = self._endpoints(each, group)
-        terms = attrs.evolve(terms, caches=caches)
-        found = [listener(each, *addresses.get(each.name, ("", 0)), terms) for each in snapshot.listeners]
+        context = attrs.evolve(context, caches=caches)
+        found = [listener(each, *addresses.get(each.name, ("", 0)), context) for each in snapshot.listeners]
         others[LISTENERS] = answer("listeners", (written("listeners", each) for each in found))
-        for name, routes in _routings(snapshot, addresses, terms).items():
-            others["routes", name] = answer("routes", [written("routes", routes.make(terms))])
+        for name, routes in _routings(snapshot, addresses, context).items():
+            others["routes", name] = answer("routes", [written("routes", routes.make(context))])
         self._before = self._now
         return Resources(snapshot.version, clusters, others)
 
     def _cluster(
-        self, given: Cluster, group: EndpointGroup | None, terms: TranslationContext
+        self, spec: Cluster, group: EndpointGroup | None, context: TranslationContext
     ) -> tuple[bytes, Json | None]:
         def make() -> tuple[bytes, Json | None]:
-            made = cluster(given, group, terms.places, terms.leave, terms.peers)
-            made["typed_extension_protocol_options"][HTTP_OPTIONS] |= identity_header_options(given, group, terms.node)
-            if "load_assignment" in made and group is not None:
-                made["load_assignment"] = self._introduced(made["load_assignment"], given, group)
-            return written("clusters", made), dns_cache_settings(made)
+            result = cluster(spec, group, context.places, context.leave, context.peers)
+            result["typed_extension_protocol_options"][HTTP_OPTIONS] |= identity_header_options(
+                spec, group, context.node
+            )
+            if "load_assignment" in result and group is not None:
+                result["load_assignment"] = self._with_identities(result["load_assignment"], spec, group)
+            return written("clusters", result), dns_cache_settings(result)
 
-        found: tuple[bytes, Json | None] = self._kept(
-            ("clusters", given.name), (given, group, terms.peers, terms.node), make
+        found: tuple[bytes, Json | None] = self._cached(
+            ("clusters", spec.name), (spec, group, context.peers, context.node), make
         )
         return found
 
-    def _endpoints(self, given: Cluster, group: EndpointGroup) -> Resource:
+    def _endpoints(self, spec: Cluster, group: EndpointGroup) -> Resource:
         def make() -> Resource:
-            body = endpoints.encode_load_assignment(self._introduced(load_assignment(given, group), given, group))
+            body = encode_load_assignment(self._with_identities(load_assignment(spec, group), spec, group))
             return Resource(hashlib.sha256(body).hexdigest()[:16], body)
 
-        found: Resource = self._kept(("endpoints", given.name), (given, group), make)
+        found: Resource = self._cached(("endpoints", spec.name), (spec, group), make)
         return found
 
-    def _introduced(self, assignment: Json, given: Cluster, group: EndpointGroup) -> Json:
-        def who(endpoint: Endpoint) -> str:
-            found = EndpointIdentity(endpoint.peer, uses_mesh_mtls(given, endpoint))
+    def _with_identities(self, assignment: Json, spec: Cluster, group: EndpointGroup) -> Json:
+        def name_of(endpoint: Endpoint) -> str:
+            found = EndpointIdentity(endpoint.peer, uses_mesh_mtls(spec, endpoint))
             return self._names.setdefault(found, str(len(self._names)))
 
-        return add_endpoint_identities(assignment, group, who)
+        return add_endpoint_identities(assignment, group, name_of)
 
     @property
     def known(self) -> dict[str, EndpointIdentity]:
         """The identities of endpoints, by their names in statistics."""
         return {name: each for each, name in self._names.items()}
 
-    def _kept(self, key: Key, parts: tuple[object, ...], make: Callable[[], Any]) -> Any:
+    def _cached(self, key: Key, parts: tuple[object, ...], make: Callable[[], Any]) -> Any:
         """The result for the same inputs from the cache, or a new one."""
         before = self._before.get(key)
         if before is None or any(one is not other for one, other in zip(before[0], parts, strict=True)):
@@ -171,7 +172,7 @@ def every_cluster(snapshot: Snapshot) -> Iterator[tuple[Cluster, EndpointGroup |
     chains = [chain for each in snapshot.listeners for chain in each.every_chain]
     if any(each.http is not None and each.http.route_by_port for each in chains):
         yield from (
-            (made, None) for each in snapshot.clusters if (made := dynamic_forward_proxy_cluster(each)) is not None
+            (result, None) for each in snapshot.clusters if (result := dynamic_forward_proxy_cluster(each)) is not None
         )
     filters = [one for each in chains for one in (*each.filters, *(each.http.filters if each.http is not None else ()))]
     more = {each.name: (each, group) for each, group in more_clusters(filters, clusters, groups)}
@@ -180,18 +181,18 @@ def every_cluster(snapshot: Snapshot) -> Iterator[tuple[Cluster, EndpointGroup |
 
 
 def _routings(
-    snapshot: Snapshot, addresses: Mapping[str, tuple[str, int]], terms: TranslationContext
+    snapshot: Snapshot, addresses: Mapping[str, tuple[str, int]], context: TranslationContext
 ) -> dict[str, Routing]:
-    refuses = terms.bounds.refuse_misdirected
+    refuses = context.bounds.refuse_misdirected
     found = (
         routing(each, chain, chain.http, port=addresses.get(each.name, ("", 0))[1], refuse_misdirected=refuses)
         for each in snapshot.listeners
         for chain in each.every_chain
         if chain.http is not None
     )
-    made: dict[str, Routing] = {}
+    result: dict[str, Routing] = {}
     for each in found:
-        before = made.get(each.name, each)
+        before = result.get(each.name, each)
         more = tuple(one for one in each.counting if one not in before.counting)
-        made[each.name] = attrs.evolve(before, counting=before.counting + more) if more else before
-    return made
+        result[each.name] = attrs.evolve(before, counting=before.counting + more) if more else before
+    return result

@@ -16,7 +16,7 @@ import attrs
 from meshd.proxy.envoy.values import Json, extension
 
 SCHEME: Final = "spiffe://"
-MACHINES: Final = "meshd/node/*"
+NODE_AGENTS: Final = "meshd/node/*"
 """The path of node agents, after their trust domain. They are not workloads."""
 SERIAL: Final = "meshd.peer_serial"
 """The filter state with a client's certificate."""
@@ -44,7 +44,7 @@ def revoked_certificate_filters(peers: AcceptedIdentities) -> list[Json]:
     """
     if not peers.serials:
         return []
-    said = {
+    entry = {
         "object_key": SERIAL,
         "factory_key": "envoy.string",
         "format_string": {"text_format_source": {"inline_string": "%DOWNSTREAM_PEER_SERIAL%"}},
@@ -57,7 +57,7 @@ def revoked_certificate_filters(peers: AcceptedIdentities) -> list[Json]:
     policy = {"permissions": [{"any": True}], "principals": ids}
     rules = {"action": "DENY", "policies": {"banned": policy}}
     return [
-        extension("envoy.filters.network.set_filter_state", state, on_downstream_tls_handshake=[said]),
+        extension("envoy.filters.network.set_filter_state", state, on_downstream_tls_handshake=[entry]),
         extension(
             "envoy.filters.network.rbac",
             "envoy.extensions.filters.network.rbac.v3.RBAC",
@@ -79,7 +79,7 @@ def trust_domain_matchers(trust_domains: Iterable[str], peers: AcceptedIdentitie
     for domain in dict.fromkeys(trust_domains):
         start = f"{SCHEME}{domain}/"
         refused = {each.removeprefix(start) for each in peers.banned if each.startswith(start)}
-        pattern = re.escape(start) + none_of({MACHINES, *refused})
+        pattern = re.escape(start) + none_of({NODE_AGENTS, *refused})
         found.append({"san_type": "URI", "matcher": {"safe_regex": {"regex": pattern}}})
     return found or [NOBODY]
 
@@ -109,12 +109,12 @@ def none_of(refused: Collection[str]) -> str:
             after.setdefault(text[:end], set()).add(text[end])
     # The allowed texts after each beginning. There are none if everything after it is excluded.
     rest = dict.fromkeys(refused, ".+")
-    for begun in sorted(after, key=len, reverse=True):
-        letters = sorted(after[begun])
+    for prefix in sorted(after, key=len, reverse=True):
+        letters = sorted(after[prefix])
         if "*" in letters:
-            rest.pop(begun, None)
+            rest.pop(prefix, None)
             continue
-        ways = [f"[^{''.join(map(re.escape, letters))}].*"]
-        ways += [re.escape(each) + rest[begun + each] for each in letters if begun + each in rest]
-        rest[begun] = f"(?:{'|'.join(ways)})" + ("" if begun in refused else "?")
+        branches = [f"[^{''.join(map(re.escape, letters))}].*"]
+        branches += [re.escape(each) + rest[prefix + each] for each in letters if prefix + each in rest]
+        rest[prefix] = f"(?:{'|'.join(branches)})" + ("" if prefix in refused else "?")
     return rest.get("", ".*")

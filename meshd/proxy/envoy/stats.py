@@ -68,13 +68,13 @@ def _counter(name: str, side: str, value: str = "") -> Json:
 
 
 def _stat(name: str, side: str) -> Json:
-    tags = [{"name": tag, "value_format": said} for tag, said in TAGS.items()]
+    tags = [{"name": tag, "value_format": value} for tag, value in TAGS.items()]
     return {"name": name, "tags": [{"name": "side", "value_format": side}, *tags]}
 
 
-def add_endpoint_identities(assignment: Json, group: EndpointGroup, who: Callable[[Endpoint], str]) -> Json:
+def add_endpoint_identities(assignment: Json, group: EndpointGroup, name_of: Callable[[Endpoint], str]) -> Json:
     """A load assignment whose endpoints have their identity as metadata."""
-    names = {(each.host, each.port): who(each) for each in group.endpoints}
+    names = {(each.host, each.port): name_of(each) for each in group.endpoints}
     for locality in assignment["endpoints"]:
         for each in locality["lb_endpoints"]:
             at = each["endpoint"]["address"]["socket_address"]

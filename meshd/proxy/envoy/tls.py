@@ -50,10 +50,8 @@ from meshd.proxy.envoy.sans import (
 )
 from meshd.proxy.envoy.values import Json, extension
 
-# Certificates, keys and root certificates as Envoy's secrets.
-
 OWN_ROOTS: Final = "ROOTCA-alone"
-"""The same without the mesh's data about other trust domains and revoked certificates: for a gateway's clients."""
+"""The mesh's roots without the mesh's data about other trust domains and revoked certificates: for a gateway's clients."""
 SYSTEM: Final = root_file("system")
 """The root certificates of this machine (Istio's name)."""
 SERVERS: Final = "servers"
@@ -64,7 +62,7 @@ CLIENTS: Final = "clients"
 
 
 def certificate_of_client(tls: UpstreamTls) -> str:
-    """The secret with a server's certificate, "" if there is none."""
+    """The secret with the certificate that this proxy sends to servers, "" if there is none."""
     if tls.mode in {TlsMode.ISTIO_MUTUAL, TlsMode.AUTO}:
         return WORKLOAD
     if tls.mode is not TlsMode.MUTUAL:
@@ -120,7 +118,7 @@ def secrets_of(snapshot: Snapshot) -> frozenset[str]:
 def secret(
     name: str,
     identity: Identity | None,
-    held: Mapping[str, Secret],
+    secrets: Mapping[str, Secret],
     *,
     system_roots: str = "/etc/ssl/certs/ca-certificates.crt",
     trust_domains: Iterable[str] = (),
@@ -132,7 +130,7 @@ def secret(
     Args:
         name: The name of the secret.
         identity: The identity of the workload, None before it has one.
-        held: Secrets from the control plane.
+        secrets: Secrets from the control plane.
         system_roots: The file with the root certificates of this machine.
         trust_domains: The names of the mesh's own trust domain (``names_of_mesh``), besides that of ``identity``.
 
@@ -141,22 +139,22 @@ def secret(
         IdentityError: A certificate cannot be read.
     """
     if name != MESH_ROOTS and "|" not in name:
-        shown = _certificate(name, identity, held)
-        return None if shown is None else {"name": name, "tls_certificate": shown}
+        certificate = _certificate(name, identity, secrets)
+        return None if certificate is None else {"name": name, "tls_certificate": certificate}
     roots, _, used = name.partition("|")
     if roots in {MESH_ROOTS, OWN_ROOTS} and identity is None:
         return None
     if identity is not None and roots == MESH_ROOTS:
-        judged: Json | None = _mesh_roots(identity, trust_domains, listed=used != "")
+        validation: Json | None = _mesh_roots(identity, trust_domains, listed=used != "")
     elif identity is not None and roots == OWN_ROOTS:
-        judged = _judged_by(identity.bundle_pem, "")
+        validation = _trusted_roots(identity.bundle_pem, "")
     elif roots.startswith(FILE_ROOT):
-        judged = {"trusted_ca": _file(system_roots if roots == SYSTEM else roots.removeprefix(FILE_ROOT))}
+        validation = {"trusted_ca": _file(system_roots if roots == SYSTEM else roots.removeprefix(FILE_ROOT))}
     else:
-        judged = _held_roots(roots, held, system_roots, servers=used == SERVERS)
-    if judged is not None and used not in {"", SERVERS, CLIENTS}:
-        judged = _with_lists(judged, used, held)
-    return None if judged is None else {"name": name, "validation_context": judged}
+        validation = _secret_roots(roots, secrets, system_roots, servers=used == SERVERS)
+    if validation is not None and used not in {"", SERVERS, CLIENTS}:
+        validation = _with_lists(validation, used, secrets)
+    return None if validation is None else {"name": name, "validation_context": validation}
 
 
 def accepted_identities(identity: Identity | None, *, refusing: bool = False) -> AcceptedIdentities:
@@ -181,13 +179,13 @@ def accepted_identities(identity: Identity | None, *, refusing: bool = False) ->
     return AcceptedIdentities(tuple(read_federated_roots(identity.foreign_pem)), banned.identities, banned.serials)
 
 
-def _certificate(name: str, identity: Identity | None, held: Mapping[str, Secret]) -> Json | None:
+def _certificate(name: str, identity: Identity | None, secrets: Mapping[str, Secret]) -> Json | None:
     if name.startswith(FILE_CERTIFICATE):
         chain, _, key = name.removeprefix(FILE_CERTIFICATE).partition("~")
         return {"certificate_chain": _file(chain), "private_key": _file(key), **_watched(chain)}
     if name == WORKLOAD:
         return None if identity is None else _pair(identity.chain_pem, identity.key_pem)
-    found = held.get(name)
+    found = secrets.get(name)
     return None if found is None else _pair(found.certificate_pem, found.key_pem)
 
 
@@ -202,10 +200,10 @@ def _pair(chain: str, key: str) -> Json:
 def _mesh_roots(identity: Identity, trust_domains: Iterable[str], *, listed: bool) -> Json:
     """The data that verifies workloads. ``listed``: there are also revocation lists from the user."""
     if not identity.foreign_pem:
-        judged = _judged_by(identity.bundle_pem, identity.crl_pem)
+        validation = _trusted_roots(identity.bundle_pem, identity.crl_pem)
         if identity.crl_pem and _leaves_only(identity):
-            judged["only_verify_leaf_cert_crl"] = True
-        return judged
+            validation["only_verify_leaf_cert_crl"] = True
+        return validation
     if identity.crl_pem or listed:
         raise ConfigError(
             "Envoy cannot use revocation lists together with root certificates of other trust domains: "
@@ -227,10 +225,10 @@ def _leaves_only(identity: Identity) -> bool:
     Envoy refuses every certificate whose CA has no revocation list. So it must know for which CAs there are none.
     """
     listed = {each.issuer for each in read_lists(identity.crl_pem)}
-    signer, *above = (fields.issuer for _, fields in certificates_of(leaf_first(identity.chain_pem)))
-    if listed.issuperset((signer, *above)):
+    signer, *parents = (fields.issuer for _, fields in certificates_of(leaf_first(identity.chain_pem)))
+    if listed.issuperset((signer, *parents)):
         return False
-    if signer not in listed or not listed.isdisjoint(above):
+    if signer not in listed or not listed.isdisjoint(parents):
         raise ConfigError(
             "Envoy refuses every certificate whose CA has no revocation list: add the lists of all CAs up "
             "to the root, or start this proxy without --envoy"
@@ -238,24 +236,24 @@ def _leaves_only(identity: Identity) -> bool:
     return True
 
 
-def _held_roots(names: str, held: Mapping[str, Secret], system_roots: str, *, servers: bool) -> Json | None:
-    found = [held[each] for each in single_secrets(names) if each in held]
+def _secret_roots(names: str, secrets: Mapping[str, Secret], system_roots: str, *, servers: bool) -> Json | None:
+    found = [secrets[each] for each in single_secrets(names) if each in secrets]
     roots = "\n".join(each.ca_pem for each in found if each.ca_pem)
     if roots:
         lists = "\n".join(each.crl_pem for each in found if each.crl_pem) if servers else ""
-        return _judged_by(roots, lists)
+        return _trusted_roots(roots, lists)
     return {"trusted_ca": _file(system_roots)} if servers and any(each.certificate_pem for each in found) else None
 
 
-def _with_lists(validation: Json, names: str, held: Mapping[str, Secret]) -> Json | None:
+def _with_lists(validation: Json, names: str, secrets: Mapping[str, Secret]) -> Json | None:
     """With the required revocation lists. Without them, no certificate can be verified."""
     if names.startswith(FILE_LISTS):
         return validation | {"crl": _file(names.removeprefix(FILE_LISTS))}
-    lists = "\n".join(held[each].crl_pem for each in single_secrets(names) if each in held)
+    lists = "\n".join(secrets[each].crl_pem for each in single_secrets(names) if each in secrets)
     return validation | {"crl": {"inline_string": lists}} if lists.strip() else None
 
 
-def _judged_by(roots: str, lists: str) -> Json:
+def _trusted_roots(roots: str, lists: str) -> Json:
     """Verification with root certificates and revocation lists in PEM.
 
     If a root certificate was renewed with the same key, Envoy uses the first one, even if it has expired.
@@ -298,13 +296,13 @@ def opaque_alpn() -> Json:
     For requests, a cluster offers their protocol with ALPN. For opaque bytes over the mesh's mutual TLS, the ALPN
     says that they are not HTTP. Servers with protocol detection use it.
     """
-    said = {
+    entry = {
         "object_key": "envoy.network.application_protocols",
         "format_string": {"text_format_source": {"inline_string": ",".join(MESH_BYTES)}},
         "shared_with_upstream": "ONCE",
     }
     kind = "envoy.extensions.filters.network.set_filter_state.v3.Config"
-    return extension("envoy.filters.network.set_filter_state", kind, on_new_connection=[said])
+    return extension("envoy.filters.network.set_filter_state", kind, on_new_connection=[entry])
 
 
 def downstream(tls: DownstreamTls, places: EnvoySockets, peers: AcceptedIdentities = AcceptedIdentities()) -> Json:
@@ -317,7 +315,7 @@ def downstream(tls: DownstreamTls, places: EnvoySockets, peers: AcceptedIdentiti
     common["tls_certificate_sds_secret_configs"] = [
         _reference(each, places) for each in (tls.certificate, *tls.certificates)
     ]
-    made: Json = {"common_tls_context": common}
+    result: Json = {"common_tls_context": common}
     if tls.trust_anyone:
         if tls.of_the_mesh:
             # Otherwise policies would either trust unverified identities, or ignore verified ones.
@@ -338,28 +336,28 @@ def downstream(tls: DownstreamTls, places: EnvoySockets, peers: AcceptedIdentiti
                 "Envoy cannot accept clients without a certificate if others must have certain names in theirs: "
                 "start this proxy without --envoy, or require client certificates"
             )
-        common |= _judged(roots_of_clients(tls), known, places)
-        made["require_client_certificate"] = tls.require_client_certificate
+        common |= _validation_context(roots_of_clients(tls), known, places)
+        result["require_client_certificate"] = tls.require_client_certificate
         # Envoy does not verify the client again in a resumed session.
-        made |= {"disable_stateless_session_resumption": True, "disable_stateful_session_resumption": True}
-    return extension(SOCKET, f"{CONTEXTS}.DownstreamTlsContext", **made)
+        result |= {"disable_stateless_session_resumption": True, "disable_stateful_session_resumption": True}
+    return extension(SOCKET, f"{CONTEXTS}.DownstreamTlsContext", **result)
 
 
 def _clients(tls: DownstreamTls, peers: AcceptedIdentities) -> Json:
     """The allowed clients among those with a valid certificate."""
-    made: Json = {}
+    result: Json = {}
     if tls.of_the_mesh:
         ids = tls.subject_alt_names
-        made["match_typed_subject_alt_names"] = (
+        result["match_typed_subject_alt_names"] = (
             spiffe_id_matchers(ids, peers) if ids else trust_domain_matchers(tls.trust_domains, peers)
         )
     elif tls.subject_alt_names:
-        made["match_typed_subject_alt_names"] = subject_alt_name_matchers(tls.subject_alt_names)
+        result["match_typed_subject_alt_names"] = subject_alt_name_matchers(tls.subject_alt_names)
     if tls.certificate_hashes:
-        made["verify_certificate_hash"] = list(tls.certificate_hashes)
+        result["verify_certificate_hash"] = list(tls.certificate_hashes)
     if tls.key_hashes:
-        made["verify_certificate_spki"] = [_base64(each) for each in tls.key_hashes]
-    return made
+        result["verify_certificate_spki"] = [_base64(each) for each in tls.key_hashes]
+    return result
 
 
 def _base64(digest: str) -> str:
@@ -392,7 +390,7 @@ def mesh_client(
         if identities
         else trust_domain_matchers((*tls.trust_domains, *others), peers)
     )
-    common |= _judged(roots_of_servers(tls), {"match_typed_subject_alt_names": known}, places)
+    common |= _validation_context(roots_of_servers(tls), {"match_typed_subject_alt_names": known}, places)
     kind = f"{CONTEXTS}.UpstreamTlsContext"
     return extension(SOCKET, kind, common_tls_context=common, sni=tls.sni, max_session_keys=0)
 
@@ -411,21 +409,21 @@ def web_client(tls: UpstreamTls, service: str, places: EnvoySockets) -> Json:
     certificate, roots = certificate_of_client(tls), roots_of_servers(tls)
     if certificate:
         common["tls_certificate_sds_secret_configs"] = [_reference(certificate, places)]
-    made: Json = {"common_tls_context": common}
+    result: Json = {"common_tls_context": common}
     name = tls.sni or ("" if service.startswith("*") else service)
     if name:
-        made["sni"] = name
+        result["sni"] = name
     if not roots:
         common["validation_context"] = {}
     elif tls.subject_alt_names:
-        common |= _judged(
+        common |= _validation_context(
             roots, {"match_typed_subject_alt_names": subject_alt_name_matchers(tls.subject_alt_names)}, places
         )
     else:
-        common |= _judged(roots, _of_pattern(service) if not name else {}, places)
+        common |= _validation_context(roots, _of_pattern(service) if not name else {}, places)
         if name:
-            made["auto_sni_san_validation"] = True
-    return extension(SOCKET, f"{CONTEXTS}.UpstreamTlsContext", **made)
+            result["auto_sni_san_validation"] = True
+    return extension(SOCKET, f"{CONTEXTS}.UpstreamTlsContext", **result)
 
 
 def _of_pattern(service: str) -> Json:
@@ -451,7 +449,7 @@ def _common(
     return {"tls_params": versions, "alpn_protocols": list(alpn)} if alpn else {"tls_params": versions}
 
 
-def _judged(roots: str, known: Json, places: EnvoySockets) -> Json:
+def _validation_context(roots: str, known: Json, places: EnvoySockets) -> Json:
     return {
         "combined_validation_context": {
             "default_validation_context": known,
@@ -461,4 +459,4 @@ def _judged(roots: str, known: Json, places: EnvoySockets) -> Json:
 
 
 def _reference(name: str, places: EnvoySockets) -> Json:
-    return {"name": name, "sds_config": places.source("sds", name)}
+    return {"name": name, "sds_config": places.source("sds")}

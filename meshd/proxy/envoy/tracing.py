@@ -35,40 +35,40 @@ def tracing(
         node: The identity of the proxy: ``Telemetry.node``.
         environment: The environment variables of its process.
     """
-    found = next((each for each in filters if isinstance(each, Tracing)), None)
-    if found is None:
+    spec = next((each for each in filters if isinstance(each, Tracing)), None)
+    if spec is None:
         return None
     # Without sampling by request ID, every request is sampled unless its trace says otherwise.
-    percent = found.per_ten_thousand / 100 if found.by_request_id else 100.0
-    made: Json = {
+    percent = spec.per_ten_thousand / 100 if spec.by_request_id else 100.0
+    result: Json = {
         "client_sampling": {"value": 100.0},
         "random_sampling": {"value": percent},
         "overall_sampling": {"value": 100.0},
-        "max_path_tag_length": found.longest_path,
-        "custom_tags": sorted(_tags(found, leave, node), key=lambda each: each["tag"]),
-        "spawn_upstream_span": found.tries,
-        "provider": _provider(found, leave, node, environment),
+        "max_path_tag_length": spec.longest_path,
+        "custom_tags": sorted(_tags(spec, leave, node), key=lambda each: each["tag"]),
+        "spawn_upstream_span": spec.tries,
+        "provider": _provider(spec, leave, node, environment),
     }
-    if found.operation:
-        made["operation"] = escaped(found.operation)
-    return made if found.propagates else made | {"no_context_propagation": True}
+    if spec.operation:
+        result["operation"] = escaped(spec.operation)
+    return result if spec.propagates else result | {"no_context_propagation": True}
 
 
-def _provider(found: Tracing, leave: ReportOmission, node: Peer, environment: Mapping[str, str]) -> Json:
-    collector = found.collector
-    resource = resource_of(found, node, environment)
+def _provider(spec: Tracing, leave: ReportOmission, node: Peer, environment: Mapping[str, str]) -> Json:
+    collector = spec.collector
+    resource = resource_of(spec, node, environment)
     name = resource.pop("service.name")
     secret = ((header, environment.get(variable, "")) for header, variable in collector.headers_from_environment)
     headers = {header: value for header, value in (*collector.headers, *secret) if value}
     if collector.form is Form.ZIPKIN:
-        if found.service or found.naming is not Naming.APP_AND_NAMESPACE:
+        if spec.service or spec.naming is not Naming.APP_AND_NAMESPACE:
             leave("another tracingServiceName for Zipkin than APP_AND_NAMESPACE")
-        both = found.propagation is Propagation.B3_AND_W3C
+        both = spec.propagation is Propagation.B3_AND_W3C
         return extension(
             "envoy.tracers.zipkin",
             "envoy.config.trace.v3.ZipkinConfig",
             collector_endpoint_version="HTTP_JSON",
-            trace_id_128bit=found.long_ids,
+            trace_id_128bit=spec.long_ids,
             shared_span_context=False,
             trace_context_option="USE_B3_WITH_W3C_PROPAGATION" if both else "USE_B3",
             collector_service=_http_service(collector, headers),
@@ -94,19 +94,19 @@ def _http_service(collector: Collector, headers: Mapping[str, str]) -> Json:
         {"header": {"key": key, "value": escaped(value)}, "append_action": "OVERWRITE_IF_EXISTS_OR_ADD"}
         for key, value in headers.items()
     ]
-    told = {"uri": uri, "cluster": collector.cluster, "timeout": duration(collector.timeout or TIMEOUT)}
-    return {"http_uri": told, **({"request_headers_to_add": edits} if edits else {})}
+    http_uri = {"uri": uri, "cluster": collector.cluster, "timeout": duration(collector.timeout or TIMEOUT)}
+    return {"http_uri": http_uri, **({"request_headers_to_add": edits} if edits else {})}
 
 
-def _tags(found: Tracing, leave: ReportOmission, node: Peer) -> Iterator[Json]:
+def _tags(spec: Tracing, leave: ReportOmission, node: Peer) -> Iterator[Json]:
     """Istio's tags, and those of users."""
-    if found.istio_tags:
-        yield from ({"tag": name, "literal": {"value": value}} for name, value in proxy_span_tags(found, node).items())
+    if spec.istio_tags:
+        yield from ({"tag": name, "literal": {"value": value}} for name, value in proxy_span_tags(spec, node).items())
         for name, key in DRY_RUN.items():
             path = {"key": "envoy.filters.http.rbac", "path": [{"key": key}]}
             yield {"tag": name, "metadata": {"kind": {"request": {}}, "metadata_key": path}}
     # Envoy rejects a tag without a value. meshd's own proxy omits it.
-    for each in found.tags:
+    for each in spec.tags:
         if each.value:
             try:
                 yield _tag(each)

@@ -1,4 +1,4 @@
-"""Basic values of Envoy's configuration in the JSON form of protocol buffers: typed extensions, durations, fractions, string and header matchers. Pure."""
+"""Basic values of Envoy's configuration as JSON: typed extensions, durations, fractions and matchers. Pure."""
 
 from __future__ import annotations
 
@@ -16,6 +16,8 @@ MILLION: Final = 1_000_000
 _PLAIN: Final = {MatchKind.EXACT: "exact", MatchKind.PREFIX: "prefix", MatchKind.SUFFIX: "suffix"}
 _LENGTHS: Final = {MatchKind.PRESENT: ".*", MatchKind.NON_EMPTY: ".+"}
 
+LAST_PORT: Final = 65535
+HEADER_MUTATION: Final = "envoy.extensions.filters.http.header_mutation.v3.HeaderMutation"
 OURS: Final = "meshd"
 """The namespace of meshd's metadata in Envoy's resources."""
 
@@ -61,15 +63,15 @@ def _pattern(match: StringMatch) -> str:
 
 def header_matcher(match: HeaderMatch) -> Json:
     """A ``HeaderMatcher`` for the same requests."""
-    made: Json = {"name": match.name}
+    result: Json = {"name": match.name}
     present = match.match.kind is MatchKind.PRESENT
     if present:
-        made["present_match"] = True
+        result["present_match"] = True
     else:
-        made["string_match"] = string_matcher(match.match)
+        result["string_match"] = string_matcher(match.match)
     if match.invert:
-        made["invert_match"] = True
+        result["invert_match"] = True
     # In Envoy, an absent header does not match a negated condition either, unless it counts as empty.
     if (match.treat_missing_as_empty or match.invert) and not present:
-        made["treat_missing_header_as_empty"] = True
-    return made
+        result["treat_missing_header_as_empty"] = True
+    return result

@@ -11,7 +11,7 @@ from meshd.protocol.snapshot.route import Forward, RouteTable
 from meshd.proxy.envoy.context import EnvoySockets, TranslationContext
 from meshd.proxy.envoy.filters.rbac import ConnectionOrigin
 from meshd.proxy.envoy.http import (
-    SAID,
+    OVERRIDE_HEADERS,
     FilterChainContext,
     http_manager,
     restore_application_headers,
@@ -26,13 +26,13 @@ def test_what_meshd_obeys_is_kept_for_envoy() -> None:
     *back, end = restore_application_headers()["typed_config"]["mutations"]["request_mutations"]
     assert {each["key"]: each["value"] for each in aside} == {
         each["append"]["header"]["value"].removeprefix("%REQ(").removesuffix(")%"): f"%REQ({name})%"
-        for each, name in zip(back, SAID, strict=True)
+        for each, name in zip(back, OVERRIDE_HEADERS, strict=True)
     }
     assert all(each["key"].startswith(end["remove_on_match"]["key_matcher"]["prefix"]) for each in aside)
 
 
 def test_it_is_all_that_meshd_obeys() -> None:
-    headers = Headers.of([(name.encode(), b"1") for name in SAID])
+    headers = Headers.of([(name.encode(), b"1") for name in OVERRIDE_HEADERS])
     apply_header_overrides(UNPLANNED, Forward(()), headers)
     assert list(headers.items()) == []
 

@@ -1,4 +1,4 @@
-"""HTTP and network filters of a filter chain, in their order, and the settings that single routes have for them. Pure.
+"""The HTTP and network filters of a filter chain in their order, and their settings for single routes. Pure.
 
 For sessions that stay with one server, clients send the server's address in the same form to Envoy and to meshd's own
 proxy (``proxy/upstream/affinity.py``).
@@ -42,27 +42,34 @@ from meshd.proxy.envoy.filters import ext_authz, jwt, rate_limits, rbac
 from meshd.proxy.envoy.filters.compressor import compressors
 from meshd.proxy.envoy.filters.rbac import ConnectionOrigin
 from meshd.proxy.envoy.formats import header_mutations
-from meshd.proxy.envoy.values import Json, ReportOmission, duration, extension, fraction, string_matcher, typed
+from meshd.proxy.envoy.values import (
+    HEADER_MUTATION,
+    Json,
+    ReportOmission,
+    duration,
+    extension,
+    fraction,
+    string_matcher,
+    typed,
+)
 
-# Sessions that stay with one server, as settings of Envoy's filter for them.
-
-FILTER: Final = "envoy.filters.http.stateful_session"
+SESSION_FILTER: Final = "envoy.filters.http.stateful_session"
 """A chain contains the filter once, without settings. Each route has its own settings."""
 
 _SETTINGS: Final = "envoy.extensions.filters.http.stateful_session.v3.StatefulSessionPerRoute"
 _STATE: Final = "envoy.extensions.http.stateful_session"
 
 
-def chain_filters(tables: Iterable[RouteTable]) -> list[Json]:
+def session_filters(tables: Iterable[RouteTable]) -> list[Json]:
     """The filter for the sessions of a chain's routes; [] if no route has any."""
     actions = (route.action for table in tables for host in table.virtual_hosts for route in host.routes)
     if any(isinstance(action, Forward) and action.session is not None for action in actions):
-        return [extension(FILTER, "envoy.extensions.filters.http.stateful_session.v3.StatefulSession")]
+        return [extension(SESSION_FILTER, "envoy.extensions.filters.http.stateful_session.v3.StatefulSession")]
     return []
 
 
 def route_session(session: Session, *, tls: bool) -> Json:
-    """The value of ``FILTER`` in ``typed_per_filter_config``.
+    """The value of ``SESSION_FILTER`` in ``typed_per_filter_config``.
 
     Args:
         session: The session settings.
@@ -90,23 +97,23 @@ def _state(session: Session, *, tls: bool) -> Json:
 _EXTENSIONS: Final = "envoy.extensions.filters.http"
 
 
-def fault(specification: Fault) -> Json:
+def fault(spec: Fault) -> Json:
     """An ``HTTPFault``. It has the same form in a filter chain and in a route.
 
     Raises:
         ConfigError: Envoy does not support the fault.
     """
-    made: Json = {}
-    delay = specification.delay
+    result: Json = {}
+    delay = spec.delay
     if delay is not None and delay.seconds > 0:
         if delay.exponential:
             raise ConfigError(
                 "Envoy does not support exponentialDelay: use fixedDelay, or start this proxy without --envoy"
             )
-        made["delay"] = {"fixed_delay": duration(delay.seconds), "percentage": fraction(delay.percent)}
-    if specification.abort is not None:
-        made["abort"] = _abort(specification.abort)
-    return typed(f"{_EXTENSIONS}.fault.v3.HTTPFault", **made)
+        result["delay"] = {"fixed_delay": duration(delay.seconds), "percentage": fraction(delay.percent)}
+    if spec.abort is not None:
+        result["abort"] = _abort(spec.abort)
+    return typed(f"{_EXTENSIONS}.fault.v3.HTTPFault", **result)
 
 
 def _abort(abort: FaultAbort) -> Json:
@@ -116,47 +123,47 @@ def _abort(abort: FaultAbort) -> Json:
     return {**status, "percentage": fraction(abort.percent)}
 
 
-def cors(specification: Cors) -> Json:
+def cors(spec: Cors) -> Json:
     """A ``CorsPolicy``."""
-    told = {
-        "allow_methods": specification.allow_methods,
-        "allow_headers": specification.allow_headers,
-        "expose_headers": specification.expose_headers,
-        "max_age": specification.max_age,
+    fields = {
+        "allow_methods": spec.allow_methods,
+        "allow_headers": spec.allow_headers,
+        "expose_headers": spec.expose_headers,
+        "max_age": spec.max_age,
     }
     return typed(
         f"{_EXTENSIONS}.cors.v3.CorsPolicy",
-        allow_origin_string_match=[string_matcher(each) for each in specification.origins],
-        **{name: value for name, value in told.items() if value},
-        allow_credentials=specification.allow_credentials,
-        forward_not_matching_preflights=specification.forward_unmatched_preflights,
+        allow_origin_string_match=[string_matcher(each) for each in spec.origins],
+        **{name: value for name, value in fields.items() if value},
+        allow_credentials=spec.allow_credentials,
+        forward_not_matching_preflights=spec.forward_unmatched_preflights,
     )
 
 
-def header_edit(specification: HeaderEdit) -> Json:
+def header_edit(spec: HeaderEdit) -> Json:
     """``HeaderMutationPerRoute``.
 
     Raises:
         ConfigError: The changes apply only to some requests.
     """
-    if specification.when:
+    if spec.when:
         raise ConfigError(
             "Envoy can only change the headers of all requests of a route: start this proxy without --envoy"
         )
     edits = {
-        "request_mutations": header_mutations(specification.request),
-        "response_mutations": header_mutations(specification.response),
+        "request_mutations": header_mutations(spec.request),
+        "response_mutations": header_mutations(spec.response),
     }
     return typed(f"{_EXTENSIONS}.header_mutation.v3.HeaderMutationPerRoute", mutations=edits)
 
 
-def header_policies(specification: HeaderPolicies) -> Json:
+def header_policies(spec: HeaderPolicies) -> Json:
     """The HTTP filter for header changes of all requests.
 
     Raises:
         ConfigError: A rule has conditions, or changes the route.
     """
-    rules = specification.rules
+    rules = spec.rules
     for rule in rules:
         plain = attrs.evolve(rule, matches=(), prefix="", path="", regex=None, host="", redirect=None)
         if rule != plain:
@@ -169,12 +176,12 @@ def header_policies(specification: HeaderPolicies) -> Json:
         "request_mutations": [each for rule in rules for each in header_mutations(rule.request)],
         "response_mutations": [each for rule in rules for each in header_mutations(rule.response)],
     }
-    return extension("header policies", f"{_EXTENSIONS}.header_mutation.v3.HeaderMutation", mutations=edits)
+    return extension("header policies", HEADER_MUTATION, mutations=edits)
 
 
 @attrs.frozen
 class PerRouteFilter:
-    """One of these filters."""
+    """A filter with settings for single routes."""
 
     name: str
     """The name under which a route has settings for it."""
@@ -191,9 +198,7 @@ class PerRouteFilter:
 PER_ROUTE_FILTERS: Final[Mapping[type, PerRouteFilter]] = {
     Fault: PerRouteFilter("envoy.filters.http.fault", f"{_EXTENSIONS}.fault.v3.HTTPFault", fault),
     Cors: PerRouteFilter("envoy.filters.http.cors", f"{_EXTENSIONS}.cors.v3.Cors", cors),
-    HeaderEdit: PerRouteFilter(
-        "envoy.filters.http.header_mutation", f"{_EXTENSIONS}.header_mutation.v3.HeaderMutation", header_edit
-    ),
+    HeaderEdit: PerRouteFilter("envoy.filters.http.header_mutation", HEADER_MUTATION, header_edit),
 }
 """In the order in which requests pass them."""
 
@@ -207,43 +212,37 @@ Writer = Callable[[Any, ConnectionOrigin], list[Json]]
 """The function that translates each type of filter."""
 
 
-def _header_policies(specification: HeaderPolicies, _arrival: ConnectionOrigin) -> list[Json]:
+def _header_policies(spec: HeaderPolicies, _arrival: ConnectionOrigin) -> list[Json]:
     # Responses pass the filters from last to first, so the compressors get the changed headers.
-    return [*compressors(specification.rules), header_policies(specification)]
+    return [*compressors(spec.rules), header_policies(spec)]
 
 
 def _refuse(kind: str, resources: Callable[[Any], Iterable[str]]) -> Writer:
-    def write(specification: Any, _arrival: ConnectionOrigin) -> list[Json]:
-        named = ", ".join(dict.fromkeys(resources(specification)))
+    def write(spec: Any, _arrival: ConnectionOrigin) -> list[Json]:
+        named = ", ".join(dict.fromkeys(resources(spec)))
         raise ConfigError(f"Envoy does not support {kind}: start this proxy without --envoy, or remove {named}")
 
     return write
 
 
-def _nothing(_specification: Any, _arrival: ConnectionOrigin) -> list[Json]:
+def _nothing(_spec: Any, _arrival: ConnectionOrigin) -> list[Json]:
     return []
 
 
-def _challenges(_specification: ChallengeResponses, _arrival: ConnectionOrigin) -> list[Json]:
-    # With an Envoy, the gateway uses only TLS-ALPN-01, which needs no filter.
-    return []
-
-
-def _grpc_web(_specification: GrpcWeb, _arrival: ConnectionOrigin) -> list[Json]:
+def _grpc_web(_spec: GrpcWeb, _arrival: ConnectionOrigin) -> list[Json]:
     return [extension("envoy.filters.http.grpc_web", "envoy.extensions.filters.http.grpc_web.v3.GrpcWeb")]
 
 
-_AT_ROUTES_ONLY: Final = _refuse(
-    "such header changes for all routes of a port", lambda specification: [str(specification)]
-)
+_AT_ROUTES_ONLY: Final = _refuse("such header changes for all routes of a port", lambda spec: [str(spec)])
 
 REQUESTS: Final[Mapping[type, Writer]] = {
     # The connection manager contains it: see ``proxy/envoy/tracing.py``.
     Tracing: _nothing,
-    ChallengeResponses: _challenges,
+    # With an Envoy, the gateway uses only TLS-ALPN-01, which needs no filter.
+    ChallengeResponses: _nothing,
     HeaderPolicies: _header_policies,
     ExternalAuthorization: ext_authz.ext_authz_http_filters,
-    TokenRules: lambda specification, _arrival: jwt.jwt_authn_http_filters(specification),
+    TokenRules: lambda spec, _arrival: jwt.jwt_authn_http_filters(spec),
     Authorization: rbac.authorization_http_filters,
     AccessLists: rbac.access_list_http_filters,
     RateLimits: rate_limits.local_rate_limit_http_filters,
@@ -285,28 +284,28 @@ def http_filters(
     Raises:
         ConfigError: Envoy does not support a security filter.
     """
-    made = _written(REQUESTS, filters, arrival)
+    result = _translate(REQUESTS, filters, arrival)
     if any(isinstance(each, RateLimits) for each in filters):
         leave(
             "one common counter of RateLimits for requests on several "
             f"ports{'' if by_table else ', or with and without TLS'}"
         )
         if by_table:
-            made = [
+            result = [
                 rate_limits.route_configured_rate_limit_filter(each)
                 if each["name"].startswith(rate_limits.COUNTER)
                 else each
-                for each in made
+                for each in result
             ]
     routes = [route for table in tables for host in table.virtual_hosts for route in host.routes]
-    late = any(isinstance(each, ExternalAuthorization) and each.unrouted for each in filters)
-    if late and any(route.match.claims for route in routes):
+    unrouted = any(isinstance(each, ExternalAuthorization) and each.unrouted for each in filters)
+    if unrouted and any(route.match.claims for route in routes):
         raise ConfigError(
             "Envoy cannot call an external authorizer for requests whose route depends on a token: start "
             "this proxy without --envoy, or remove claims from the matches of its VirtualServices"
         )
     wanted = {type(each) for route in routes for each in route.filters}
-    return made + [each.idle for kind, each in PER_ROUTE_FILTERS.items() if kind in wanted]
+    return result + [each.idle for kind, each in PER_ROUTE_FILTERS.items() if kind in wanted]
 
 
 def route_filters(filters: Sequence[FilterSpec], leave: ReportOmission) -> Json:
@@ -315,15 +314,15 @@ def route_filters(filters: Sequence[FilterSpec], leave: ReportOmission) -> Json:
     Raises:
         ConfigError: Envoy does not support the filter for single routes.
     """
-    made: Json = {}
-    for specification in filters:
-        known = PER_ROUTE_FILTERS.get(type(specification))
-        if known is None or known.name in made:
-            raise ConfigError(f"Envoy does not support {type(specification).__name__} for single routes")
-        if isinstance(specification, Cors) and specification.allow_credentials and "*" in specification.expose_headers:
+    result: Json = {}
+    for spec in filters:
+        known = PER_ROUTE_FILTERS.get(type(spec))
+        if known is None or known.name in result:
+            raise ConfigError(f"Envoy does not support {type(spec).__name__} for single routes")
+        if isinstance(spec, Cors) and spec.allow_credentials and "*" in spec.expose_headers:
             leave('exposeHeaders: ["*"] with allowCredentials: browsers need the names of the headers')
-        made[known.name] = known.settings(specification)
-    return made
+        result[known.name] = known.settings(spec)
+    return result
 
 
 def table_filters(filters: Iterable[FilterSpec]) -> Json:
@@ -347,7 +346,7 @@ def network_filters(
     Raises:
         ConfigError: Envoy does not support a security filter.
     """
-    return _written(CONNECTIONS, filters, arrival)
+    return _translate(CONNECTIONS, filters, arrival)
 
 
 def upstream_connect_options(filters: Sequence[FilterSpec], leave: ReportOmission) -> Json:
@@ -362,13 +361,13 @@ def upstream_connect_options(filters: Sequence[FilterSpec], leave: ReportOmissio
     return {"upstream_connect_mode": "ON_DOWNSTREAM_DATA", "max_early_data_bytes": MOST_EARLY}
 
 
-def _refuses(specification: FilterSpec) -> bool:
+def _refuses(spec: FilterSpec) -> bool:
     """Whether these policies can refuse a connection."""
-    return isinstance(specification, Authorization) and bool(specification.deny or specification.allow is not None)
+    return isinstance(spec, Authorization) and bool(spec.deny or spec.allow is not None)
 
 
-def _written(writers: Mapping[type, Writer], filters: Sequence[FilterSpec], arrival: ConnectionOrigin) -> list[Json]:
-    places = {kind: place for place, kind in enumerate(writers)}
+def _translate(writers: Mapping[type, Writer], filters: Sequence[FilterSpec], arrival: ConnectionOrigin) -> list[Json]:
+    order = {kind: position for position, kind in enumerate(writers)}
     for each in filters:
         if type(each) not in REQUESTS:
             raise ConfigError(
@@ -376,7 +375,7 @@ def _written(writers: Mapping[type, Writer], filters: Sequence[FilterSpec], arri
                 "its resource",
                 origin=getattr(each, "resource", ""),
             )
-        if type(each) not in places:
+        if type(each) not in order:
             raise ConfigError(f"{type(each).__name__} is not a filter for connections")
-    ordered = sorted(filters, key=lambda each: places[type(each)])
-    return [made for each in ordered for made in writers[type(each)](each, arrival)]
+    ordered = sorted(filters, key=lambda each: order[type(each)])
+    return [result for each in ordered for result in writers[type(each)](each, arrival)]

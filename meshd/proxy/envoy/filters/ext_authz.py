@@ -30,97 +30,97 @@ _WITHOUT_PROVIDER: Final = "-deny-due-to-bad-CUSTOM-action"
 """The end of the names of rules that deny requests, because the authorizer cannot be called (Istio)."""
 
 
-def ext_authz_http_filters(specification: ExternalAuthorization, arrival: ConnectionOrigin) -> list[Json]:
+def ext_authz_http_filters(spec: ExternalAuthorization, arrival: ConnectionOrigin) -> list[Json]:
     """The HTTP filters."""
-    rules = _rules(specification, arrival, http=True)
+    rules = _rules(spec, arrival, http=True)
     if rules is None:
         return []
-    if specification.trouble:
+    if spec.trouble:
         return [rbac.http_filter(rules=rules)]
-    settings = {**_common(specification, rbac.OF_REQUESTS), "validate_mutations": True}
-    settings |= {"status_on_error": {"code": specification.error_status}, "clear_route_cache": specification.reroute}
-    if specification.most_body:
+    settings = {**_common(spec, rbac.OF_REQUESTS), "validate_mutations": True}
+    settings |= {"status_on_error": {"code": spec.error_status}, "clear_route_cache": spec.reroute}
+    if spec.most_body:
         settings["with_request_body"] = {
-            "max_request_bytes": specification.most_body,
-            "allow_partial_message": specification.partial_body,
-            "pack_as_bytes": specification.raw_body,
+            "max_request_bytes": spec.most_body,
+            "allow_partial_message": spec.partial_body,
+            "pack_as_bytes": spec.raw_body,
         }
-    settings |= {"grpc_service": _grpc(specification)} if specification.grpc else _http(specification)
-    chosen = rbac.http_filter(shadow_rules=rules, shadow_rules_stat_prefix=_PREFIX)
-    return [chosen, extension(OF_REQUESTS, _HTTP, **settings)]
+    settings |= {"grpc_service": _grpc(spec)} if spec.grpc else _http(spec)
+    selector = rbac.http_filter(shadow_rules=rules, shadow_rules_stat_prefix=_PREFIX)
+    return [selector, extension(OF_REQUESTS, _HTTP, **settings)]
 
 
-def ext_authz_network_filters(specification: ExternalAuthorization, arrival: ConnectionOrigin) -> list[Json]:
+def ext_authz_network_filters(spec: ExternalAuthorization, arrival: ConnectionOrigin) -> list[Json]:
     """The network filters. Only gRPC authorizers can check connections."""
-    rules = _rules(specification, arrival, http=False)
+    rules = _rules(spec, arrival, http=False)
     if rules is None:
         return []
-    if specification.trouble:
+    if spec.trouble:
         return [rbac.network_filter(rules=rules)]
-    chosen = rbac.network_filter(shadow_rules=rules, shadow_rules_stat_prefix=_PREFIX)
-    settings = {**_common(specification, rbac.OF_CONNECTIONS), "grpc_service": _grpc(specification)}
-    return [chosen, extension(OF_CONNECTIONS, _TCP, stat_prefix="tcp.", **settings)]
+    selector = rbac.network_filter(shadow_rules=rules, shadow_rules_stat_prefix=_PREFIX)
+    settings = {**_common(spec, rbac.OF_CONNECTIONS), "grpc_service": _grpc(spec)}
+    return [selector, extension(OF_CONNECTIONS, _TCP, stat_prefix="tcp.", **settings)]
 
 
-def _rules(specification: ExternalAuthorization, arrival: ConnectionOrigin, *, http: bool) -> Json | None:
+def _rules(spec: ExternalAuthorization, arrival: ConnectionOrigin, *, http: bool) -> Json | None:
     """The requests to check, as rules of a DENY policy.
 
     None: there are none, because the authorizer itself listens here.
     """
-    if arrival.port in specification.own_ports:
+    if arrival.port in spec.own_ports:
         return None
     # They are compared like DENY rules, so that another spelling of a request cannot avoid the check.
     writer = RuleWriter(arrival, http=http, denies=True)
     policies = writer.policies(
-        attrs.evolve(each, name=f"{_NAMED}-{specification.provider}-{each.name}") for each in specification.policies
+        attrs.evolve(each, name=f"{_NAMED}-{spec.provider}-{each.name}") for each in spec.policies
     )
-    if specification.trouble:
+    if spec.trouble:
         policies = {f"{name}{_WITHOUT_PROVIDER}": policy for name, policy in policies.items()}
-    if specification.own_ports and not arrival.port:
-        others = PERMISSIONS.no(PERMISSIONS.any_of([{"destination_port": port} for port in specification.own_ports]))
+    if spec.own_ports and not arrival.port:
+        others = PERMISSIONS.no(PERMISSIONS.any_of([{"destination_port": port} for port in spec.own_ports]))
         for policy in policies.values():
             policy["permissions"] = [PERMISSIONS.all_of([others, *policy["permissions"]])]
     return {"action": "DENY", "policies": policies}
 
 
-def _common(specification: ExternalAuthorization, chooser: str) -> Json:
+def _common(spec: ExternalAuthorization, selector: str) -> Json:
     return {
-        "failure_mode_allow": specification.fail_open,
+        "failure_mode_allow": spec.fail_open,
         "transport_api_version": "V3",
         "filter_enabled_metadata": {
-            "filter": chooser,
+            "filter": selector,
             "path": [{"key": f"{_PREFIX}shadow_effective_policy_id"}],
             "value": {"string_match": {"prefix": _NAMED}},
         },
     }
 
 
-def _grpc(specification: ExternalAuthorization) -> Json:
-    return grpc_service(specification.cluster, specification.host, specification.timeout)
+def _grpc(spec: ExternalAuthorization) -> Json:
+    return grpc_service(spec.cluster, spec.host, spec.timeout)
 
 
-def _http(specification: ExternalAuthorization) -> Json:
+def _http(spec: ExternalAuthorization) -> Json:
     server = {
         # Envoy requires this field but uses the cluster.
-        "uri": f"http://{specification.host}",
-        "cluster": specification.cluster,
-        "timeout": duration(specification.timeout),
+        "uri": f"http://{spec.host}",
+        "cluster": spec.cluster,
+        "timeout": duration(spec.timeout),
     }
-    taken = {
-        "allowed_upstream_headers": _names(specification.upstream_headers),
-        "allowed_client_headers": _names(specification.denied_headers),
-        "allowed_client_headers_on_success": _names(specification.allowed_headers),
+    response_headers = {
+        "allowed_upstream_headers": _names(spec.upstream_headers),
+        "allowed_client_headers": _names(spec.denied_headers),
+        "allowed_client_headers_on_success": _names(spec.allowed_headers),
     }
     service: Json = {
         "server_uri": server,
-        "path_prefix": specification.path_prefix,
-        "authorization_response": {name: value for name, value in taken.items() if value},
+        "path_prefix": spec.path_prefix,
+        "authorization_response": {name: value for name, value in response_headers.items() if value},
     }
-    if specification.added_headers:
-        added = [{"key": name, "value": value_format(value)} for name, value in specification.added_headers]
+    if spec.added_headers:
+        added = [{"key": name, "value": value_format(value)} for name, value in spec.added_headers]
         service["authorization_request"] = {"headers_to_add": added}
-    told = _names(specification.request_headers)
-    return {"http_service": service, **({"allowed_headers": told} if told else {})}
+    allowed = _names(spec.request_headers)
+    return {"http_service": service, **({"allowed_headers": allowed} if allowed else {})}
 
 
 def _names(matches: tuple[StringMatch, ...]) -> Json:

@@ -64,19 +64,19 @@ def connection_filters(clusters: Iterable[str], ports: Mapping[str, int], caches
         yield extension("envoy.filters.network.sni_dynamic_forward_proxy", kind, **settings)
 
 
-def use_dynamic_forward_proxy_clusters(value: Any, twins: Mapping[str, str]) -> Any:
+def use_dynamic_forward_proxy_clusters(value: Any, by_name_clusters: Mapping[str, str]) -> Any:
     """A part of a route configuration that uses the twins instead of the clusters for unknown destinations."""
     if isinstance(value, list):
-        return [use_dynamic_forward_proxy_clusters(each, twins) for each in value]
+        return [use_dynamic_forward_proxy_clusters(each, by_name_clusters) for each in value]
     if not isinstance(value, dict):
         return value
-    made = {name: use_dynamic_forward_proxy_clusters(each, twins) for name, each in value.items()}
-    if isinstance(cluster := made.get("cluster"), str):
-        made["cluster"] = twins.get(cluster, cluster)
-    if "weighted_clusters" in made:
-        for each in made["weighted_clusters"]["clusters"]:
-            each["name"] = twins.get(each["name"], each["name"])
-    return made
+    result = {name: use_dynamic_forward_proxy_clusters(each, by_name_clusters) for name, each in value.items()}
+    if isinstance(cluster := result.get("cluster"), str):
+        result["cluster"] = by_name_clusters.get(cluster, cluster)
+    if "weighted_clusters" in result:
+        for each in result["weighted_clusters"]["clusters"]:
+            each["name"] = by_name_clusters.get(each["name"], each["name"])
+    return result
 
 
 def loop_protection_host(port: int) -> Json:

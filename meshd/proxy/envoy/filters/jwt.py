@@ -20,13 +20,12 @@ from meshd.policy.jwt.tokens import used_token_locations
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.filters import TokenRule, TokenRules
 from meshd.proxy.envoy.filters.rbac_matchers import FILTER, PAYLOAD
-from meshd.proxy.envoy.values import Json, duration, extension
+from meshd.proxy.envoy.values import HEADER_MUTATION, Json, duration, extension
 from meshd.text import to_base64url
 
-MINUTES: Final = 60.0
-REFRESH: Final = 5 * MINUTES
-"""The interval at which Envoy loads keys (Istio). An unknown key does not make it load them earlier."""
-NOBODYS: Final = {
+REFRESH: Final = 300.0
+"""Seconds after which Envoy loads keys again (Istio). An unknown key does not make it load them earlier."""
+UNUSABLE_KEY: Final = {
     "kty": "OKP",
     "crv": "Ed25519",
     "kid": "nobody",
@@ -37,11 +36,11 @@ _PORTS: Final = {"http": 80, "https": 443}
 _MISSING: Final[Json] = {"allow_missing": {}}
 _HEADER, _PARAMETER, _COOKIE = range(3)
 
-Place = tuple[int, str, str]
+Location = tuple[int, str, str]
 """The form of places in ``policy/jwt/tokens.py``."""
 
 
-def jwt_authn_http_filters(specification: TokenRules) -> list[Json]:
+def jwt_authn_http_filters(spec: TokenRules) -> list[Json]:
     """The HTTP filters. First, they remove headers that only the proxy may set, in any spelling.
 
     Raises:
@@ -49,10 +48,10 @@ def jwt_authn_http_filters(specification: TokenRules) -> list[Json]:
     """
     providers: Json = {}
     required = []
-    for number, (rules, places) in enumerate(_shared(specification.rules)):
-        made = {f"rule-{index}-{number}": _provider(specification, index, places) for index in rules}
-        required.append(_requirement([*made], [specification.rules[index] for index in rules]))
-        providers |= made
+    for number, (rules, locations) in enumerate(_shared(spec.rules)):
+        result = {f"rule-{index}-{number}": _provider(spec, index, locations) for index in rules}
+        required.append(_requirement([*result], [spec.rules[index] for index in rules]))
+        providers |= result
     verified = extension(
         FILTER,
         "envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication",
@@ -60,20 +59,20 @@ def jwt_authn_http_filters(specification: TokenRules) -> list[Json]:
         rules=[{"match": {"prefix": "/"}, "requires": _all_of(required)}],
         bypass_cors_preflight=True,
     )
-    return [*_forgeries(specification.rules), verified]
+    return [*_remove_forged_headers(spec.rules), verified]
 
 
-def _shared(rules: Sequence[TokenRule]) -> list[tuple[tuple[int, ...], list[Place]]]:
+def _shared(rules: Sequence[TokenRule]) -> list[tuple[tuple[int, ...], list[Location]]]:
     """The places of tokens, grouped by their rules.
 
     The first one comes last, because Envoy uses the claims of the last token.
     """
-    named: dict[Place, list[int]] = {}
-    for index, place in used_token_locations(rules):
-        named.setdefault(place, []).append(index)
-    found: dict[tuple[int, ...], list[Place]] = {}
-    for place in sorted(named):
-        found.setdefault(tuple(named[place]), []).append(place)
+    named: dict[Location, list[int]] = {}
+    for index, location in used_token_locations(rules):
+        named.setdefault(location, []).append(index)
+    found: dict[tuple[int, ...], list[Location]] = {}
+    for location in sorted(named):
+        found.setdefault(tuple(named[location]), []).append(location)
     return [*found.items()][::-1]
 
 
@@ -94,23 +93,23 @@ def _all_of(requirements: Sequence[Json]) -> Json:
     return requirements[0] if len(requirements) == 1 else {"requires_all": {"requirements": list(requirements)}}
 
 
-def _provider(specification: TokenRules, index: int, places: Sequence[Place]) -> Json:
-    rule = specification.rules[index]
-    made: Json = {
+def _provider(spec: TokenRules, index: int, locations: Sequence[Location]) -> Json:
+    rule = spec.rules[index]
+    result: Json = {
         "issuer": rule.issuer,
         "audiences": list(rule.audiences),
         "forward": rule.keep,
         "forward_payload_header": rule.payload_header,
-        "from_headers": [{"name": name, "value_prefix": prefix} for kind, name, prefix in places if kind == _HEADER],
-        "from_params": [name for kind, name, _ in places if kind == _PARAMETER],
-        "from_cookies": [name for kind, name, _ in places if kind == _COOKIE],
+        "from_headers": [{"name": name, "value_prefix": prefix} for kind, name, prefix in locations if kind == _HEADER],
+        "from_params": [name for kind, name, _ in locations if kind == _PARAMETER],
+        "from_cookies": [name for kind, name, _ in locations if kind == _COOKIE],
         "claim_to_headers": [{"header_name": header, "claim_name": claim} for header, claim in rule.claim_headers],
         "payload_in_metadata": PAYLOAD,
         "normalize_payload_in_metadata": {"space_delimited_claims": list(rule.lists)},
-        "clear_route_cache": specification.reroute,
+        "clear_route_cache": spec.reroute,
     }
-    made = {name: value for name, value in made.items() if value}
-    return made | (_remote(rule) if not rule.keys else {"local_jwks": {"inline_string": _keys(rule.keys)}})
+    result = {name: value for name, value in result.items() if value}
+    return result | (_remote(rule) if not rule.keys else {"local_jwks": {"inline_string": _keys(rule.keys)}})
 
 
 def _keys(text: str) -> str:
@@ -119,15 +118,15 @@ def _keys(text: str) -> str:
     Envoy rejects a whole listener, not only the tokens, if a set has no valid key.
     """
     found = json.loads(text)
-    return json.dumps({"keys": [*found.get("keys", ()), NOBODYS]}, separators=(",", ":"))
+    return json.dumps({"keys": [*found.get("keys", ()), UNUSABLE_KEY]}, separators=(",", ":"))
 
 
 def _remote(rule: TokenRule) -> Json:
     _, group = keys_cluster(rule)
     fetched = {"uri": rule.keys_url, "cluster": group.cluster, "timeout": duration(rule.timeout)}
     # Envoy loads the keys in the background, so no listener waits for an issuer.
-    ahead = {"fast_listener": True}
-    return {"remote_jwks": {"http_uri": fetched, "cache_duration": duration(REFRESH), "async_fetch": ahead}}
+    background = {"fast_listener": True}
+    return {"remote_jwks": {"http_uri": fetched, "cache_duration": duration(REFRESH), "async_fetch": background}}
 
 
 def keys_cluster(rule: TokenRule) -> tuple[Cluster, EndpointGroup]:
@@ -153,12 +152,11 @@ def keys_cluster(rule: TokenRule) -> tuple[Cluster, EndpointGroup]:
     return cluster, EndpointGroup(name, (Endpoint(host, port),))
 
 
-def _forgeries(rules: Sequence[TokenRule]) -> Iterator[Json]:
+def _remove_forged_headers(rules: Sequence[TokenRule]) -> Iterator[Json]:
     """Many servers (CGI, WSGI) treat ``x_user`` as ``x-user``, but Envoy only removes the latter."""
     named = ((rule.payload_header, *(header for header, _ in rule.claim_headers)) for rule in rules)
     names = sorted({name.lower() for each in named for name in each if "-" in name})
     if names:
         spellings = "|".join(re.escape(name).replace(r"\-", "[-_]") for name in names)
         removal = {"remove_on_match": {"key_matcher": {"safe_regex": {"regex": spellings}}}}
-        kind = "envoy.extensions.filters.http.header_mutation.v3.HeaderMutation"
-        yield extension("forged claims", kind, mutations={"request_mutations": [removal]})
+        yield extension("forged claims", HEADER_MUTATION, mutations={"request_mutations": [removal]})

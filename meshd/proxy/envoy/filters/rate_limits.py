@@ -29,8 +29,6 @@ from meshd.proxy.envoy.filters.rbac_matchers import FILTER, PAYLOAD
 from meshd.proxy.envoy.grpc import grpc_service
 from meshd.proxy.envoy.values import Json, duration, extension, typed
 
-# The attributes by which limits count requests, as actions of Envoy's rate limits.
-
 ADDRESS: Final = "masked_remote_address"
 _HEADER: Final = re.compile(r"request\.headers\[([!#$%&'*+\-.^_`|~0-9A-Za-z]+)\]")
 _TEXTS: Final = frozenset({("iss",), ("sub",), ("jti",)})
@@ -77,7 +75,7 @@ def rate_limit_service_action(attribute: str, key: str) -> Json:
     if attribute == "remote.ip" and key == "remote_address":
         return {"remote_address": {}}
     path = _claim(attribute)
-    return {"metadata": {"descriptor_key": key, "metadata_key": _place(path)}}
+    return {"metadata": {"descriptor_key": key, "metadata_key": _metadata_key(path)}}
 
 
 def _claim(attribute: str) -> tuple[str, ...]:
@@ -96,14 +94,12 @@ def _expression(key: str, text: str) -> Json:
 
 
 def _metadata(key: str, path: tuple[str, ...]) -> Json:
-    return {"metadata": {"descriptor_key": key, "metadata_key": _place(path), "default_value": "-"}}
+    return {"metadata": {"descriptor_key": key, "metadata_key": _metadata_key(path), "default_value": "-"}}
 
 
-def _place(path: tuple[str, ...]) -> Json:
+def _metadata_key(path: tuple[str, ...]) -> Json:
     return {"key": FILTER, "path": [{"key": each} for each in (PAYLOAD, *path)]}
 
-
-# Rate limits that Envoy counts itself, and those that it checks with a service.
 
 MOST_BUCKETS: Final = 10_000
 """The most buckets of one limit with ``by``, as in ``policy/limits/buckets.py``."""
@@ -115,13 +111,13 @@ _REFUSED: Final = [{"header": {"key": "x-envoy-ratelimited", "value": "true"}}]
 """The response header that prevents retries by the caller's proxy."""
 
 
-def local_rate_limit_http_filters(specification: RateLimits, arrival: ConnectionOrigin) -> list[Json]:
+def local_rate_limit_http_filters(spec: RateLimits, arrival: ConnectionOrigin) -> list[Json]:
     """The HTTP filters of limits that a proxy counts itself, those in dry run last.
 
     Raises:
         ConfigError: All proxies share a counter, or Envoy cannot count by an attribute.
     """
-    for each in specification.limits:
+    for each in spec.limits:
         if each.shared:
             raise ConfigError(
                 "an Envoy cannot share counters: start this proxy without --envoy, or remove shared from "
@@ -129,15 +125,15 @@ def local_rate_limit_http_filters(specification: RateLimits, arrival: Connection
             )
     marks = [
         request_mark_filter(_name(each), _name(each), each.only, arrival)
-        for each in specification.limits
+        for each in spec.limits
         if each.only is not None
     ]
-    return marks + counters(specification)
+    return marks + counters(spec)
 
 
-def counters(specification: RateLimits) -> list[Json]:
+def counters(spec: RateLimits) -> list[Json]:
     """The filters that count."""
-    groups = ([each for each in specification.limits if each.dry_run is tried] for tried in (False, True))
+    groups = ([each for each in spec.limits if each.dry_run is dry_run] for dry_run in (False, True))
     return [_counter(group) for group in groups if group]
 
 
@@ -158,13 +154,13 @@ def _name(limit: RateLimit) -> str:
 
 def _counter(limits: Sequence[RateLimit]) -> Json:
     written = [_limit(each) for each in limits]
-    tried = limits[0].dry_run
+    dry_run = limits[0].dry_run
     return extension(
-        f"{COUNTER}.tried" if tried else COUNTER,
+        f"{COUNTER}.tried" if dry_run else COUNTER,
         f"{_FILTERS}.local_ratelimit.v3.LocalRateLimit",
         stat_prefix=STATISTICS,
         filter_enabled=_share(all_=True),
-        filter_enforced=_share(all_=not tried),
+        filter_enforced=_share(all_=not dry_run),
         max_dynamic_descriptors=MOST_BUCKETS,
         rate_limited_as_resource_exhausted=True,
         response_headers_to_add=_REFUSED,
@@ -200,39 +196,39 @@ def _always(key: str, value: str) -> Json:
     return {"generic_key": {"descriptor_key": key, "descriptor_value": value}}
 
 
-def rate_limit_service_http_filters(specification: RateLimitService, arrival: ConnectionOrigin) -> list[Json]:
+def rate_limit_service_http_filters(spec: RateLimitService, arrival: ConnectionOrigin) -> list[Json]:
     """The HTTP filters that call a rate limit service.
 
     Raises:
         ConfigError: Envoy would send another value of an attribute than meshd.
     """
-    if arrival.port in specification.own_ports:
+    if arrival.port in spec.own_ports:
         return []
-    own_ports = () if arrival.port else specification.own_ports
-    if specification.trouble:
-        return _unasked(specification, own_ports, arrival)
+    own_ports = () if arrival.port else spec.own_ports
+    if spec.trouble:
+        return _unreachable_service(spec, own_ports, arrival)
     marks, limits = [], []
-    for index, each in enumerate(specification.descriptors):
-        name = f"{specification.resource} asks {index}"
-        actions = [_told(entry) for entry in each.entries]
-        rule = _but(each.only, own_ports)
+    for index, each in enumerate(spec.descriptors):
+        name = f"{spec.resource} asks {index}"
+        actions = [_entry_action(entry) for entry in each.entries]
+        rule = _without_ports(each.only, own_ports)
         if rule is not None:
-            place = next((place for place, entry in enumerate(each.entries) if not entry.by), -1)
-            if place < 0:
+            position = next((position for position, entry in enumerate(each.entries) if not entry.by), -1)
+            if position < 0:
                 raise ConfigError(
                     "Envoy can only select the requests of a descriptor by an entry with a value: add a value, or "
                     "start this proxy without --envoy",
-                    origin=specification.resource,
+                    origin=spec.resource,
                 )
-            chosen = each.entries[place]
+            chosen = each.entries[position]
             marks.append(request_mark_filter(name, chosen.value, rule, arrival))
-            actions[place] = request_mark_action(name, chosen.key)
+            actions[position] = request_mark_action(name, chosen.key)
         limits.append({"actions": actions})
-    return [*marks, _asks(specification, limits)]
+    return [*marks, _service_filter(spec, limits)]
 
 
-def _but(rule: AuthorizationRule | None, own_ports: tuple[int, ...]) -> AuthorizationRule | None:
-    """Whether a rule applies only to other ports."""
+def _without_ports(rule: AuthorizationRule | None, own_ports: tuple[int, ...]) -> AuthorizationRule | None:
+    """The rule, limited to other ports."""
     if not own_ports:
         return rule
     rule = rule or AuthorizationRule()
@@ -242,32 +238,30 @@ def _but(rule: AuthorizationRule | None, own_ports: tuple[int, ...]) -> Authoriz
     )
 
 
-def _told(entry: DescriptorEntry) -> Json:
+def _entry_action(entry: DescriptorEntry) -> Json:
     return rate_limit_service_action(entry.by, entry.key) if entry.by else _always(entry.key, entry.value)
 
 
-def _asks(specification: RateLimitService, limits: Sequence[Json]) -> Json:
-    service = grpc_service(specification.cluster, specification.host, specification.timeout)
+def _service_filter(spec: RateLimitService, limits: Sequence[Json]) -> Json:
+    service = grpc_service(spec.cluster, spec.host, spec.timeout)
     return extension(
         "envoy.filters.http.ratelimit",
         f"{_FILTERS}.ratelimit.v3.RateLimit",
-        domain=specification.domain,
-        timeout=duration(specification.timeout),
-        failure_mode_deny=specification.failure_deny,
+        domain=spec.domain,
+        timeout=duration(spec.timeout),
+        failure_mode_deny=spec.failure_deny,
         rate_limited_as_resource_exhausted=True,
         rate_limit_service={"grpc_service": service, "transport_api_version": "V3"},
-        enable_x_ratelimit_headers="DRAFT_VERSION_03" if specification.told else "OFF",
-        filter_enforced=_share(all_=not specification.dry_run),
+        enable_x_ratelimit_headers="DRAFT_VERSION_03" if spec.told else "OFF",
+        filter_enforced=_share(all_=not spec.dry_run),
         rate_limits=list(limits),
     )
 
 
-def _unasked(specification: RateLimitService, own_ports: tuple[int, ...], arrival: ConnectionOrigin) -> list[Json]:
+def _unreachable_service(spec: RateLimitService, own_ports: tuple[int, ...], arrival: ConnectionOrigin) -> list[Json]:
     """The settings for a service that is not reachable. Envoy treats this like a missing response."""
-    if specification.dry_run or not specification.failure_deny:
+    if spec.dry_run or not spec.failure_deny:
         return []
-    rules = tuple(_but(each.only, own_ports) or AuthorizationRule() for each in specification.descriptors)
-    policies = RuleWriter(arrival, http=True, denies=True).policies(
-        [AuthorizationPolicy(specification.resource, rules)]
-    )
+    rules = tuple(_without_ports(each.only, own_ports) or AuthorizationRule() for each in spec.descriptors)
+    policies = RuleWriter(arrival, http=True, denies=True).policies([AuthorizationPolicy(spec.resource, rules)])
     return [rbac.http_filter(rules={"action": "DENY", "policies": policies})]

@@ -36,12 +36,9 @@ from meshd.protocol.snapshot.filters import (
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.proxy.envoy.filters import rbac_matchers
 from meshd.proxy.envoy.filters.rbac_matchers import ANY, PERMISSIONS, PRINCIPALS, string_match_regex
-from meshd.proxy.envoy.values import Json, extension, string_matcher
-
-# Rules of authorization as policies of Envoy's RBAC.
+from meshd.proxy.envoy.values import LAST_PORT, Json, extension, string_matcher
 
 SPIFFE: Final = "spiffe://"
-LAST_PORT: Final = 65535
 _HEADER_KEY: Final = re.compile(r"request\.headers\[(.+)\]")
 _ADDRESSES: Final = ("source.ip", "remote.ip")
 
@@ -81,24 +78,26 @@ class RuleWriter:
         Raises:
             ConfigError: A condition has an unknown key.
         """
-        asked, who = [], []
+        permissions, principals = [], []
         if rule.operations:
-            asked.append(PERMISSIONS.any_of([PERMISSIONS.all_of([*self._operation(each)]) for each in rule.operations]))
+            permissions.append(
+                PERMISSIONS.any_of([PERMISSIONS.all_of([*self._operation(each)]) for each in rule.operations])
+            )
         if rule.sources:
-            who.append(PRINCIPALS.any_of([PRINCIPALS.all_of([*self._source(each)]) for each in rule.sources]))
+            principals.append(PRINCIPALS.any_of([PRINCIPALS.all_of([*self._source(each)]) for each in rule.sources]))
         for each in rule.conditions:
             if self.http or not is_http_key(each.key):
-                asked += self._asked(each)
-                who += self._who(each)
+                permissions += self._permissions(each)
+                principals += self._principals(each)
         if self.http:
             for each in rule.pseudo_headers:
-                asked += PERMISSIONS.both(
+                permissions += PERMISSIONS.both(
                     rbac_matchers.header(each.key), each.values, each.not_values, denies=self.denies
                 )
             for each in rule.claims:
                 test = PRINCIPALS.each(partial(rbac_matchers.condition, each.key))
-                who += PRINCIPALS.both(test, each.values, each.not_values, denies=self.denies)
-        return {"permissions": [PERMISSIONS.all_of(asked)], "principals": [PRINCIPALS.all_of(who)]}
+                principals += PRINCIPALS.both(test, each.values, each.not_values, denies=self.denies)
+        return {"permissions": [PERMISSIONS.all_of(permissions)], "principals": [PRINCIPALS.all_of(principals)]}
 
     def _source(self, source: Source) -> Iterator[Json]:
         both = partial(PRINCIPALS.both, denies=self.denies)
@@ -121,7 +120,7 @@ class RuleWriter:
             yield from both(rbac_matchers.methods, operation.methods, operation.not_methods)
             yield from both(rbac_matchers.paths, operation.paths, operation.not_paths)
 
-    def _who(self, condition: Condition) -> Iterator[Json]:
+    def _principals(self, condition: Condition) -> Iterator[Json]:
         """A condition on the caller."""
         key = condition.key
         if key == "source.principal":
@@ -134,7 +133,7 @@ class RuleWriter:
             return iter(())
         return PRINCIPALS.both(PRINCIPALS.each(one), condition.values, condition.not_values, denies=self.denies)
 
-    def _asked(self, condition: Condition) -> Iterator[Json]:
+    def _permissions(self, condition: Condition) -> Iterator[Json]:
         """A condition on other attributes."""
         key = condition.key
         header = _HEADER_KEY.fullmatch(key)
@@ -226,27 +225,27 @@ def network_filter(**settings: Any) -> Json:
     return extension(OF_CONNECTIONS, _TCP, stat_prefix="tcp.", **settings)
 
 
-def authorization_http_filters(specification: Authorization, arrival: ConnectionOrigin) -> list[Json]:
+def authorization_http_filters(spec: Authorization, arrival: ConnectionOrigin) -> list[Json]:
     """The HTTP filters."""
-    return [http_filter(**settings) for settings in _settings(specification, arrival, http=True)]
+    return [http_filter(**settings) for settings in _settings(spec, arrival, http=True)]
 
 
-def authorization_network_filters(specification: Authorization, arrival: ConnectionOrigin) -> list[Json]:
+def authorization_network_filters(spec: Authorization, arrival: ConnectionOrigin) -> list[Json]:
     """The network filters, for chains with opaque bytes."""
-    return [network_filter(**settings) for settings in _settings(specification, arrival, http=False)]
+    return [network_filter(**settings) for settings in _settings(spec, arrival, http=False)]
 
 
-def _settings(specification: Authorization, arrival: ConnectionOrigin, *, http: bool) -> list[Json]:
+def _settings(spec: Authorization, arrival: ConnectionOrigin, *, http: bool) -> list[Json]:
     tried: dict[str, list[AuthorizationPolicy]] = {"AUDIT": [], "DENY": [], "ALLOW": []}
-    for each in specification.watched:
+    for each in spec.watched:
         tried[each.action].append(each.policy)
 
     def rules(action: str, policies: Sequence[AuthorizationPolicy]) -> Json:
         writer = RuleWriter(arrival, http=http, denies=action != "ALLOW")
         return {"action": "LOG" if action == "AUDIT" else action, "policies": writer.policies(policies)}
 
-    made = [{"rules": rules("AUDIT", tried["AUDIT"])}] if tried["AUDIT"] else []
-    for action, policies in (("DENY", specification.deny or None), ("ALLOW", specification.allow)):
+    result = [{"rules": rules("AUDIT", tried["AUDIT"])}] if tried["AUDIT"] else []
+    for action, policies in (("DENY", spec.deny or None), ("ALLOW", spec.allow)):
         settings: Json = {}
         if policies is not None:
             settings["rules"] = rules(action, policies)
@@ -254,25 +253,22 @@ def _settings(specification: Authorization, arrival: ConnectionOrigin, *, http: 
             settings["shadow_rules"] = rules(action, tried[action])
             settings["shadow_rules_stat_prefix"] = f"istio_dry_run_{action.lower()}_"
         if settings:
-            made.append(settings)
-    return made
+            result.append(settings)
+    return result
 
 
-# Marks requests that match a rule, for filters that do not support rules.
-
-
-def request_mark_filter(name: str, says: str, rule: AuthorizationRule, arrival: ConnectionOrigin) -> Json:
+def request_mark_filter(name: str, value: str, rule: AuthorizationRule, arrival: ConnectionOrigin) -> Json:
     """The filter that sets a mark.
 
     Args:
         name: The name of the mark.
-        says: The value of the mark.
+        value: The value of the mark.
         rule: The requests that get the mark. The rule is compared like a DENY rule, so that another spelling of a
             request cannot avoid it.
         arrival: The known properties of their connections.
     """
     policy = RuleWriter(arrival, http=True, denies=True).policy(rule)
-    shadow = {"action": "DENY", "policies": {says: policy}}
+    shadow = {"action": "DENY", "policies": {value: policy}}
     return http_filter(shadow_rules=shadow, shadow_rules_stat_prefix=f"{name} ")
 
 
@@ -281,8 +277,8 @@ def request_mark_action(name: str, key: str) -> Json:
 
     Requests without the mark have no descriptor.
     """
-    place = {"key": OF_REQUESTS, "path": [{"key": f"{name} shadow_effective_policy_id"}]}
-    return {"metadata": {"descriptor_key": key, "metadata_key": place}}
+    metadata_key = {"key": OF_REQUESTS, "path": [{"key": f"{name} shadow_effective_policy_id"}]}
+    return {"metadata": {"descriptor_key": key, "metadata_key": metadata_key}}
 
 
 # AccessLists with entries in their resources, as Envoy's RBAC filters.
@@ -291,22 +287,22 @@ MOST: Final = 1_000
 """The most entries of a list. They take about 10 µs of each request."""
 
 
-def access_list_http_filters(specification: AccessLists, arrival: ConnectionOrigin) -> list[Json]:
+def access_list_http_filters(spec: AccessLists, arrival: ConnectionOrigin) -> list[Json]:
     """The HTTP filters.
 
     Raises:
         ConfigError: Envoy does not support a list.
     """
-    return authorization_http_filters(_authorization(specification.lists), arrival)
+    return authorization_http_filters(_authorization(spec.lists), arrival)
 
 
-def access_list_network_filters(specification: AccessLists, arrival: ConnectionOrigin) -> list[Json]:
+def access_list_network_filters(spec: AccessLists, arrival: ConnectionOrigin) -> list[Json]:
     """The network filters. Connections have no headers, so lists of header values do not match them.
 
     Raises:
         ConfigError: Envoy does not support a list.
     """
-    known = tuple(each for each in specification.lists if each.allows or kind_of(each.by) is not Kind.VALUES)
+    known = tuple(each for each in spec.lists if each.allows or kind_of(each.by) is not Kind.VALUES)
     return authorization_network_filters(_authorization(known), arrival) if known else []
 
 
@@ -319,20 +315,20 @@ def _authorization(lists: tuple[AccessList, ...]) -> Authorization:
     return Authorization(tuple(_policy(each) for each in lists if not each.allows), allowing or None)
 
 
-def _policy(given: AccessList) -> AuthorizationPolicy:
-    kind = kind_of(given.by)
+def _policy(access_list: AccessList) -> AuthorizationPolicy:
+    kind = kind_of(access_list.by)
     why = ""
-    if given.file or given.url:
+    if access_list.file or access_list.url:
         why = "Envoy cannot load lists"
-    elif len(given.entries) > MOST:
+    elif len(access_list.entries) > MOST:
         why = f"Envoy compares all entries of a list, and this one has more than {MOST}"
-    elif given.allows and kind is Kind.VALUES:
+    elif access_list.allows and kind is Kind.VALUES:
         why = "Envoy would allow a request if one of several values of a header is on the list"
     if why:
-        raise ConfigError(f"{why}: start this proxy without --envoy, or remove the list", origin=given.resource)
-    read_entries(given.entries, kind)
-    entries = tuple(entry for each in given.entries if (entry := each.strip()))
-    return AuthorizationPolicy(given.resource, tuple(_rules(given.by, kind, entries)))
+        raise ConfigError(f"{why}: start this proxy without --envoy, or remove the list", origin=access_list.resource)
+    read_entries(access_list.entries, kind)
+    entries = tuple(entry for each in access_list.entries if (entry := each.strip()))
+    return AuthorizationPolicy(access_list.resource, tuple(_rules(access_list.by, kind, entries)))
 
 
 def _rules(by: str, kind: Kind, entries: tuple[str, ...]) -> Iterator[AuthorizationRule]:

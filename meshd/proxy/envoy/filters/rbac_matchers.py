@@ -21,8 +21,6 @@ from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.matching import ELSEWHERE, match_string
 from meshd.proxy.envoy.values import Json, string_matcher
 
-# The tests of Envoy's RBAC, which exist twice: for the operation (permissions) and for the caller (principals).
-
 T = TypeVar("T")
 
 ANY: Final[Json] = {"any": True}
@@ -30,7 +28,7 @@ ANY: Final[Json] = {"any": True}
 
 @attrs.frozen
 class RbacMatchers:
-    """One of the two, with its names for and, or and not."""
+    """The tests for operations (permissions) or for callers (principals), with their names for and, or and not."""
 
     members: str
     negation: str
@@ -79,8 +77,6 @@ class RbacMatchers:
 PERMISSIONS: Final = RbacMatchers("rules", "not_rule")
 PRINCIPALS: Final = RbacMatchers("ids", "not_id")
 
-
-# Conditions of authorization on a verified token, as principals of Envoy's RBAC.
 
 FILTER: Final = "envoy.filters.http.jwt_authn"
 PAYLOAD: Final = "payload"
@@ -132,8 +128,6 @@ def condition(key: str, match: StringMatch) -> Json:
     return claim(path, match) if path else request_principal(match)
 
 
-# Regular expressions of RE2 for all spellings of a text that a policy denies.
-
 _BEFORE: Final = r"(?:.*,[ \t]*)?"
 _BEHIND: Final = r"(?:[ \t]*,.*)?"
 _PORT: Final = "(?::[0-9]*)?"
@@ -177,8 +171,6 @@ def _regex(expression: str, *, ignore_case: bool) -> Json:
     return {"safe_regex": {"regex": f"(?i){expression}" if ignore_case else expression}}
 
 
-# Conditions of authorization on request headers, as permissions of Envoy's RBAC.
-
 Values = Sequence[StringMatch]
 
 METHODS: Final = tuple(
@@ -190,7 +182,7 @@ METHODS: Final = tuple(
 _OVERRIDES: Final = tuple(name.decode() for name in OVERRIDES)
 
 
-def paths(values: Values, _refuses: bool) -> Json:  # noqa: FBT001 - see Side.both
+def paths(values: Values, _refuses: bool) -> Json:  # noqa: FBT001 - see RbacMatchers.both
     """The path without the query."""
     return PERMISSIONS.any_of([{"url_path": {"path": string_matcher(each)}} for each in values])
 
@@ -207,20 +199,20 @@ def _of_any_case(match: StringMatch) -> Json:
 
 def methods(values: Values, refuses: bool) -> Json:  # noqa: FBT001
     """Compares the method, and the method from a header that the application may use instead."""
-    said = [_header(":method", string_matcher(each)) for each in values]
+    direct = [_header(":method", string_matcher(each)) for each in values]
     if refuses:
-        wanted = [each for each in METHODS if _takes(values, each)]
-        return PERMISSIONS.any_of(said + _wanting(wanted))
-    others = [each for each in METHODS if not _takes(values, each)]
-    one = PERMISSIONS.any_of(said)
-    return PERMISSIONS.all_of([one, PERMISSIONS.no(PERMISSIONS.any_of(_wanting(others)))]) if others else one
+        wanted = [each for each in METHODS if _matches(values, each)]
+        return PERMISSIONS.any_of(direct + _override_matchers(wanted))
+    others = [each for each in METHODS if not _matches(values, each)]
+    one = PERMISSIONS.any_of(direct)
+    return PERMISSIONS.all_of([one, PERMISSIONS.no(PERMISSIONS.any_of(_override_matchers(others)))]) if others else one
 
 
-def _takes(values: Values, method: str) -> bool:
+def _matches(values: Values, method: str) -> bool:
     return any(match_string(each, method.encode()) for each in values)
 
 
-def _wanting(wanted: Sequence[str]) -> list[Json]:
+def _override_matchers(wanted: Sequence[str]) -> list[Json]:
     matcher = any_of_these(wanted)
     return [_header(name, matcher) for name in _OVERRIDES] if wanted else []
 

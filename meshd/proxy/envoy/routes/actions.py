@@ -1,4 +1,4 @@
-"""The actions of routes (RouteAction, RedirectAction, DirectResponseAction), with path rewrites, header edits and retry policies. Pure.
+"""The actions of routes, with path rewrites, header edits and retry policies. Pure.
 
 A path rewrite has the same result as in ``policy/rewrites.py``. Envoy replaces a prefix literally, while
 meshd keeps whole segments and a slash at the beginning of a path.
@@ -37,9 +37,6 @@ from meshd.protocol.snapshot.route import (
 )
 from meshd.proxy.envoy.formats import header_edits
 from meshd.proxy.envoy.values import Json, duration, extension, fraction
-
-# New paths of rewrites and redirects, which have the same form in Envoy.
-
 
 GRPC_TIMEOUT: Final = {"name": "grpc-timeout", "string_match": {"safe_regex": {"regex": "0*[1-9][0-9]*[HMSmun]"}}}
 """A valid timeout of a gRPC request, which is not 0."""
@@ -165,7 +162,7 @@ def safe_retry_policy(policy: RetryPolicy) -> RetryPolicy:
 
 def retry_policy(policy: RetryPolicy) -> Json:
     """A ``RetryPolicy``."""
-    made: Json = {
+    result: Json = {
         "retry_on": ",".join(policy.on),
         "num_retries": policy.attempts,
         "host_selection_retry_max_attempts": policy.host_selection_attempts + _MORE_SELECTIONS,
@@ -175,14 +172,14 @@ def retry_policy(policy: RetryPolicy) -> Json:
         },
     }
     if policy.status_codes:
-        made["retriable_status_codes"] = list(policy.status_codes)
+        result["retriable_status_codes"] = list(policy.status_codes)
     if policy.per_try_timeout:
-        made["per_try_timeout"] = duration(policy.per_try_timeout)
+        result["per_try_timeout"] = duration(policy.per_try_timeout)
     if policy.ignore_previous_hosts:
-        made["retry_host_predicate"] = [_PREVIOUS_HOSTS]
+        result["retry_host_predicate"] = [_PREVIOUS_HOSTS]
     if policy.remote_localities:
-        made["retry_priority"] = _PREVIOUS_PRIORITIES
-    return made
+        result["retry_priority"] = _PREVIOUS_PRIORITIES
+    return result
 
 
 # The action of a route, as Envoy's ``RouteAction``, ``RedirectAction`` and ``DirectResponseAction``.
@@ -217,7 +214,7 @@ def forward_action(
     Raises:
         ConfigError: Envoy does not support the status for a missing cluster, or the value of a header.
     """
-    made: Json = {
+    result: Json = {
         **_clusters(forward, first),
         **_rewrite(forward.rewrite, path),
         **_time(forward.timeout),
@@ -227,15 +224,15 @@ def forward_action(
         raise ConfigError(
             f"Envoy does not support status {status} for a destination that does not exist: only 404, 500 or 503"
         )
-    made["cluster_not_found_response_code"] = _MISSING[forward.missing_cluster_status]
+    result["cluster_not_found_response_code"] = _MISSING[forward.missing_cluster_status]
     policies = list(_hashed(forward, hashing))
     if policies:
-        made["hash_policy"] = policies
+        result["hash_policy"] = policies
     if forward.retry is not None and forward.retry.attempts > 0:
-        made["retry_policy"] = retry_policy(forward.retry)
+        result["retry_policy"] = retry_policy(forward.retry)
     if forward.mirrors:
-        made["request_mirror_policies"] = [_mirror(each) for each in forward.mirrors]
-    return made
+        result["request_mirror_policies"] = [_mirror(each) for each in forward.mirrors]
+    return result
 
 
 def _time(timeout: float) -> Json:
@@ -272,27 +269,27 @@ def _clusters(forward: Forward, first: Edits) -> Json:
 
 
 def _weighted(weighted: WeightedCluster, first: Edits) -> Json:
-    made: Json = {"name": weighted.cluster, "weight": weighted.weight}
+    result: Json = {"name": weighted.cluster, "weight": weighted.weight}
     for side, own, more in zip(SIDES, (weighted.request_headers, weighted.response_headers), first, strict=True):
         if reads_removed(own, side):
             raise ConfigError(
                 "Envoy removes headers before it reads them: move the header removals of destination "
                 f"{weighted.cluster} to the headers of the whole rule"
             )
-        made |= header_edits(HeaderOperations(own.remove, (*own.set, *more.set), (*own.add, *more.add)), side)
+        result |= header_edits(HeaderOperations(own.remove, (*own.set, *more.set), (*own.add, *more.add)), side)
     if weighted.host_rewrite:
-        made["host_rewrite_literal"] = weighted.host_rewrite
-    return made
+        result["host_rewrite_literal"] = weighted.host_rewrite
+    return result
 
 
 def _rewrite(rewrite: Rewrite, path: StringMatch | None) -> Json:
-    made: Json = {"host_rewrite_literal": rewrite.host} if rewrite.host else {}
+    result: Json = {"host_rewrite_literal": rewrite.host} if rewrite.host else {}
     if rewrite.regex is not None:
-        return made | substitution(*rewrite.regex)
+        return result | substitution(*rewrite.regex)
     if rewrite.prefix is not None:
         changed = in_place_of_prefix(path, rewrite.prefix)
-        return made | (_whole(path, rewrite.prefix) if changed is None else changed)
-    return made if rewrite.full is None else made | _whole(path, rewrite.full)
+        return result | (_whole(path, rewrite.prefix) if changed is None else changed)
+    return result if rewrite.full is None else result | _whole(path, rewrite.full)
 
 
 def _whole(path: StringMatch | None, new: str) -> Json:
@@ -328,12 +325,12 @@ def hash_policy(hashing: Hashing) -> Json | None:
         return {"header": {"header_name": hashing.header}}
     if hashing.cookie is not None:
         cookie = hashing.cookie
-        made: Json = {"name": cookie.name, "path": cookie.path}
+        result: Json = {"name": cookie.name, "path": cookie.path}
         if cookie.ttl is not None:
-            made["ttl"] = duration(cookie.ttl)
+            result["ttl"] = duration(cookie.ttl)
         if cookie.attributes:
-            made["attributes"] = [{"name": name, "value": value} for name, value in cookie.attributes]
-        return {"cookie": made}
+            result["attributes"] = [{"name": name, "value": value} for name, value in cookie.attributes]
+        return {"cookie": result}
     if hashing.query:
         return {"query_parameter": {"name": hashing.query}}
     return {"connection_properties": {"source_ip": True}} if hashing.source else None
@@ -346,19 +343,19 @@ def redirect_action(redirect: Redirect, path: StringMatch | None) -> Json:
         redirect: The new location. ``split`` has already set the port.
         path: The path condition of the route. The redirect may replace the matched part.
     """
-    made: Json = {"response_code": _REDIRECTS[redirect.status]}
+    result: Json = {"response_code": _REDIRECTS[redirect.status]}
     if redirect.scheme:
-        made["scheme_redirect"] = redirect.scheme
+        result["scheme_redirect"] = redirect.scheme
     if redirect.host:
-        made["host_redirect"] = redirect.host
+        result["host_redirect"] = redirect.host
     if redirect.port:
-        made["port_redirect"] = redirect.port
+        result["port_redirect"] = redirect.port
     if redirect.prefix is not None:
         changed = in_place_of_prefix(path, redirect.prefix)
-        made |= {"path_redirect": rooted(redirect.prefix)} if changed is None else changed
+        result |= {"path_redirect": rooted(redirect.prefix)} if changed is None else changed
     elif redirect.path:
-        made["path_redirect"] = rooted(redirect.path)
-    return made
+        result["path_redirect"] = rooted(redirect.path)
+    return result
 
 
 def direct_response(action: DirectResponse) -> Json:

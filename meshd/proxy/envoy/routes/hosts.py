@@ -19,7 +19,6 @@ from meshd.protocol.snapshot.claims import claim_path
 from meshd.protocol.snapshot.cluster import Hashing
 from meshd.protocol.snapshot.filters import Cors
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, MatchKind, QueryMatch, StringMatch
-from meshd.protocol.snapshot.matches import RouteMatch as RequestMatch
 from meshd.protocol.snapshot.names import parse_cluster_name
 from meshd.protocol.snapshot.route import (
     DirectResponse,
@@ -31,8 +30,7 @@ from meshd.protocol.snapshot.route import (
     VirtualHost,
     WeightedCluster,
 )
-from meshd.proxy.envoy.filters import chain
-from meshd.proxy.envoy.filters.chain import route_filters
+from meshd.proxy.envoy.filters.chain import SESSION_FILTER, route_filters, route_session
 from meshd.proxy.envoy.filters.rbac_matchers import claim
 from meshd.proxy.envoy.formats import escaped, header_edits
 from meshd.proxy.envoy.routes.actions import (
@@ -45,8 +43,6 @@ from meshd.proxy.envoy.routes.actions import (
     split_header_operations,
 )
 from meshd.proxy.envoy.values import OURS, Json, ReportOmission, header_matcher, string_matcher
-
-# Splits a route of meshd into several for Envoy, which can only treat requests differently in separate routes.
 
 IDEMPOTENT: Final = ("GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE")
 """Methods that are safe to repeat (RFC 9110, section 9.2.2)."""
@@ -83,16 +79,16 @@ def add_header_condition(route: Route, name: str, wanted: StringMatch) -> Route:
 def _redirects(route: Route, redirect: Redirect, port: int, scheme: str) -> Iterator[Route]:
     """Envoy writes every port of a redirect, as in ``http://shop:80/``. So it gets no default port."""
     wanted = port if redirect.port_from_request else redirect.port
-    said = attrs.evolve(route, action=attrs.evolve(redirect, port=wanted, port_from_request=False))
+    with_port = attrs.evolve(route, action=attrs.evolve(redirect, port=wanted, port_from_request=False))
     if not wanted or wanted != _DEFAULT_PORTS.get(redirect.scheme or scheme):
-        yield said
+        yield with_port
         return
-    silent = attrs.evolve(route, action=attrs.evolve(redirect, port=0, port_from_request=False))
+    without_port = attrs.evolve(route, action=attrs.evolve(redirect, port=0, port_from_request=False))
     if redirect.host:
-        yield silent
+        yield without_port
         return
-    yield add_header_condition(silent, ":authority", WITHOUT_PORT)
-    yield said
+    yield add_header_condition(without_port, ":authority", WITHOUT_PORT)
+    yield with_port
 
 
 def _by_method(route: Route, forward: Forward) -> Iterator[Route]:
@@ -101,12 +97,12 @@ def _by_method(route: Route, forward: Forward) -> Iterator[Route]:
     if retry is None or not retries_processed_requests(retry):
         yield route
         return
-    careful = attrs.evolve(route, action=attrs.evolve(forward, retry=safe_retry_policy(retry)))
+    safe = attrs.evolve(route, action=attrs.evolve(forward, retry=safe_retry_policy(retry)))
     if method is not None and method.kind is MatchKind.EXACT:
-        yield route if method.value in IDEMPOTENT else careful
+        yield route if method.value in IDEMPOTENT else safe
         return
     yield add_header_condition(route, ":method", StringMatch(MatchKind.REGEX, "|".join(IDEMPOTENT)))
-    yield careful
+    yield safe
 
 
 def _by_session(route: Route, forward: Forward, *, tls: bool) -> Iterator[tuple[Route, Forward]]:
@@ -120,17 +116,19 @@ def _by_session(route: Route, forward: Forward, *, tls: bool) -> Iterator[tuple[
         yield route, forward
         return
     for each in forward.clusters:
-        there = attrs.evolve(forward, clusters=(each,))
-        cookie = rf"(?:.*;)? *{re.escape(_second(session))}={_mark(each)}(?:;.*)?"
+        single = attrs.evolve(forward, clusters=(each,))
+        cookie = rf"(?:.*;)? *{re.escape(_destination_cookie(session))}={_mark(each)}(?:;.*)?"
         yield (
-            add_header_condition(attrs.evolve(route, action=there), "cookie", StringMatch(MatchKind.REGEX, cookie)),
-            there,
+            add_header_condition(attrs.evolve(route, action=single), "cookie", StringMatch(MatchKind.REGEX, cookie)),
+            single,
         )
-    told = attrs.evolve(forward, clusters=tuple(_telling(each, session, tls=tls) for each in forward.clusters))
-    yield attrs.evolve(route, action=told), told
+    marked = attrs.evolve(
+        forward, clusters=tuple(_with_destination_cookie(each, session, tls=tls) for each in forward.clusters)
+    )
+    yield attrs.evolve(route, action=marked), marked
 
 
-def _second(session: Session) -> str:
+def _destination_cookie(session: Session) -> str:
     return f"{session.cookie}-to"
 
 
@@ -139,9 +137,9 @@ def _mark(weighted: WeightedCluster) -> str:
     return hashlib.sha256(weighted.cluster.encode()).hexdigest()[:12]
 
 
-def _telling(weighted: WeightedCluster, session: Session, *, tls: bool) -> WeightedCluster:
+def _with_destination_cookie(weighted: WeightedCluster, session: Session, *, tls: bool) -> WeightedCluster:
     """A destination whose responses identify it."""
-    parts = [f"{_second(session)}={_mark(weighted)}", escaped(f"Path={session.path}"), "HttpOnly"]
+    parts = [f"{_destination_cookie(session)}={_mark(weighted)}", escaped(f"Path={session.path}"), "HttpOnly"]
     parts += [f"Max-Age={max(1, round(session.lifetime))}"] if session.lifetime else []
     parts += ["SameSite=Lax", *(["Secure"] if tls else [])] if session.guarded else []
     before = weighted.response_headers
@@ -156,39 +154,39 @@ _SEGMENTS: Final = re.compile(r"[^?#]+[^?#/]")
 """Paths that Envoy's prefix match by segments accepts."""
 
 
-def route_match(match: RequestMatch) -> Json:
+def route_match(match: RouteMatch) -> Json:
     """A ``RouteMatch`` for the same requests."""
-    made = path_match(match.path)
-    said = ((":method", match.method), (":authority", match.authority), (":scheme", match.scheme))
+    result = path_match(match.path)
+    pseudo_headers = ((":method", match.method), (":authority", match.authority), (":scheme", match.scheme))
     headers = [header_matcher(each) for each in match.headers]
-    headers += [header_matcher(HeaderMatch(name, wanted)) for name, wanted in said if wanted is not None]
+    headers += [header_matcher(HeaderMatch(name, wanted)) for name, wanted in pseudo_headers if wanted is not None]
     if headers:
-        made["headers"] = headers
+        result["headers"] = headers
     if match.query:
-        made["query_parameters"] = [_query(each) for each in match.query]
+        result["query_parameters"] = [_query(each) for each in match.query]
     if match.claims:
-        made["dynamic_metadata"] = [_claim(each) for each in match.claims]
-    return made
+        result["dynamic_metadata"] = [_claim(each) for each in match.claims]
+    return result
 
 
 def path_match(path: StringMatch | None) -> Json:
     """A path without its query."""
     if path is None or path.kind is MatchKind.PRESENT:
         return dict(_EVERYTHING)
-    made: Json
+    result: Json
     if path.kind is MatchKind.EXACT:
-        made = {"path": path.value}
+        result = {"path": path.value}
     elif path.kind is MatchKind.PREFIX:
-        made = {"prefix": path.value}
+        result = {"prefix": path.value}
     elif path.kind is MatchKind.PATH_PREFIX and not path.value.rstrip("/"):
         return dict(_EVERYTHING)
     elif path.kind is MatchKind.PATH_PREFIX and _SEGMENTS.fullmatch(path.value.rstrip("/")):
-        made = {"path_separated_prefix": path.value.rstrip("/")}
+        result = {"path_separated_prefix": path.value.rstrip("/")}
     else:
         return {"safe_regex": {"regex": _expression(path)}}
     if path.ignore_case:
-        made["case_sensitive"] = False
-    return made
+        result["case_sensitive"] = False
+    return result
 
 
 def _expression(path: StringMatch) -> str:
@@ -206,8 +204,8 @@ def _query(parameter: QueryMatch) -> Json:
 
 def _claim(wanted: HeaderMatch) -> Json:
     """A condition on a verified token. Requests without a token have no values."""
-    made: Json = claim(claim_path(wanted.name), wanted.match)["sourced_metadata"]["metadata_matcher"]
-    return made | ({"invert": True} if wanted.invert else {})
+    result: Json = claim(claim_path(wanted.name), wanted.match)["sourced_metadata"]["metadata_matcher"]
+    return result | ({"invert": True} if wanted.invert else {})
 
 
 # Virtual hosts and their routes in Envoy's form.
@@ -248,38 +246,38 @@ def configuration(name: str, virtual_hosts: list[Json]) -> Json:
         for route in host["routes"]
     )
     longest = max(bodies, default=0)
-    made: Json = {"name": name, "virtual_hosts": virtual_hosts, "validate_clusters": False}
-    return made | ({"max_direct_response_body_size_bytes": longest} if longest > _LONGEST_BODY else {})
+    result: Json = {"name": name, "virtual_hosts": virtual_hosts, "validate_clusters": False}
+    return result | ({"max_direct_response_body_size_bytes": longest} if longest > _LONGEST_BODY else {})
 
 
-def virtual_host(host: VirtualHost, domains: list[str], around: RouteContext) -> Json:
+def virtual_host(host: VirtualHost, domains: list[str], context: RouteContext) -> Json:
     """A ``VirtualHost`` for these domains.
 
     Raises:
-        ConfigError: See ``route_configuration``.
+        ConfigError: Envoy does not support a setting that changes the result of requests.
     """
-    around = attrs.evolve(around, virtual_host=host.name)
+    context = attrs.evolve(context, virtual_host=host.name)
     listed = (TO_TLS, *host.routes) if host.require_tls else host.routes
     return {
         "name": host.name,
         "domains": domains,
         "routes": [
-            made
+            result
             for route in listed
-            for each in split(route, around.port, around.scheme)
-            for made in _routes(each, around)
+            for each in split(route, context.port, context.scheme)
+            for result in _routes(each, context)
         ],
         "include_request_attempt_count": True,
         "metadata": {"filter_metadata": {OURS: {"name": host.name}}},
     }
 
 
-def _routes(route: Route, around: RouteContext) -> list[Json]:
-    made = _route(route, around)
-    return own_timeouts(made, route.action) if isinstance(route.action, Forward) else [made]
+def _routes(route: Route, context: RouteContext) -> list[Json]:
+    result = _route(route, context)
+    return own_timeouts(result, route.action) if isinstance(route.action, Forward) else [result]
 
 
-def _route(route: Route, around: RouteContext) -> Json:
+def _route(route: Route, context: RouteContext) -> Json:
     action, path = route.action, route.match.path
     request = (HeaderOperations(), route.request_headers)
     response = (HeaderOperations(), route.response_headers)
@@ -292,43 +290,43 @@ def _route(route: Route, around: RouteContext) -> Json:
         # Caches must store the responses for different origins separately.
         edits = response[1]
         response = (response[0], attrs.evolve(edits, add=(*edits.add, ("vary", "origin"))))
-    made: Json = {"name": route.name, "match": route_match(route.match)}
+    result: Json = {"name": route.name, "match": route_match(route.match)}
     try:
-        made |= header_edits(request[1], "request") | header_edits(response[1], "response")
+        result |= header_edits(request[1], "request") | header_edits(response[1], "response")
         match action:
             case Forward():
-                made["route"] = forward_action(action, path, around.hashing, (request[0], response[0]))
-                made["decorator"] = {"operation": operation(route, around.virtual_host)}
+                result["route"] = forward_action(action, path, context.hashing, (request[0], response[0]))
+                result["decorator"] = {"operation": operation(route, context.virtual_host)}
             case Redirect():
-                made["redirect"] = redirect_action(action, path)
+                result["redirect"] = redirect_action(action, path)
             case DirectResponse():
-                made["direct_response"] = direct_response(action)
+                result["direct_response"] = direct_response(action)
     except ConfigError as error:
         raise ConfigError(error.message, origin=route.origin.resource or f"route {route.name}") from error
-    return made | _beside(route, around)
+    return result | _other_fields(route, context)
 
 
-def _beside(route: Route, around: RouteContext) -> Json:
+def _other_fields(route: Route, context: RouteContext) -> Json:
     """The fields of a route other than match and action."""
-    made: Json = {}
-    filters = _filters(route, around)
+    result: Json = {}
+    filters = _filters(route, context)
     if filters:
-        made["typed_per_filter_config"] = filters
+        result["typed_per_filter_config"] = filters
     if route.origin.resource:
-        said = {"resource": route.origin.resource, "rule": route.origin.rule, "match": route.origin.match}
-        made["metadata"] = {"filter_metadata": {OURS: said}}
+        origin = {"resource": route.origin.resource, "rule": route.origin.rule, "match": route.origin.match}
+        result["metadata"] = {"filter_metadata": {OURS: origin}}
     if route.stat_prefix:
-        made["stat_prefix"] = route.stat_prefix
-    return made
+        result["stat_prefix"] = route.stat_prefix
+    return result
 
 
-def _filters(route: Route, around: RouteContext) -> Json:
-    made = route_filters(route.filters, around.leave)
+def _filters(route: Route, context: RouteContext) -> Json:
+    result = route_filters(route.filters, context.leave)
     if isinstance(route.action, Forward) and route.action.session is not None:
         if route.action.session.header and len(route.action.clusters) > 1:
-            around.leave("sessions by a header that stay with one of several destinations: use a cookie instead")
-        made[chain.FILTER] = chain.route_session(route.action.session, tls=around.scheme == "https")
-    return made
+            context.leave("sessions by a header that stay with one of several destinations: use a cookie instead")
+        result[SESSION_FILTER] = route_session(route.action.session, tls=context.scheme == "https")
+    return result
 
 
 def operation(route: Route, virtual_host: str) -> str:

@@ -47,13 +47,11 @@ from meshd.proxy.envoy.routes.hosts import (
 )
 from meshd.proxy.envoy.values import Json, ReportOmission, duration
 
-# The destinations of CONNECT tunnels at an explicit proxy (``HTTPS_PROXY``).
-
 Tunnels = Mapping[str, TcpProxy | None]
 """Destinations by ``HOST:PORT``, where either may be ``*``; None if there is none."""
 
 ANYWHERE: Final = "*"
-UNUSED: Final = 3600.0
+IDLE_TIMEOUT: Final = 3600.0
 """The idle timeout of a tunnel in seconds, if none is configured (Envoy's default for opaque connections)."""
 _IN_CLUSTERS: Final = ".svc."
 
@@ -65,27 +63,27 @@ def tunnels(listeners: Iterable[Listener], namespace: str = "") -> Tunnels:
         if listener.direction is not Direction.OUTBOUND:
             continue
         if listener.name == VIRTUAL_OUTBOUND:
-            found[ANYWHERE] = _way(listener, ConnectionFacts(transport_protocol="tls"))
+            found[ANYWHERE] = _tunnel_target(listener, ConnectionFacts(transport_protocol="tls"))
             continue
-        there = "" if is_any(listener.host) else listener.host
-        facts = ConnectionFacts(listener.port, transport_protocol="tls", destination_ip=there)
-        way = _way(listener, facts)
-        if there:
-            address = f"[{there}]" if ":" in there else there
-            found |= {f"{name}:{listener.port}": way for name in (address, *_services(listener, namespace))}
+        ip = "" if is_any(listener.host) else listener.host
+        properties = ConnectionFacts(listener.port, transport_protocol="tls", destination_ip=ip)
+        tcp = _tunnel_target(listener, properties)
+        if ip:
+            address = f"[{ip}]" if ":" in ip else ip
+            found |= {f"{name}:{listener.port}": tcp for name in (address, *_services(listener, namespace))}
             continue
-        found[f"*:{listener.port}"] = way
+        found[f"*:{listener.port}"] = tcp
         for chain in listener.chains:
             for name in chain.match.server_names:
-                found[f"{name}:{listener.port}"] = _way(
-                    listener, attrs.evolve(facts, server_name=name.replace("*", "x"))
+                found[f"{name}:{listener.port}"] = _tunnel_target(
+                    listener, attrs.evolve(properties, server_name=name.replace("*", "x"))
                 )
     return found
 
 
-def _way(listener: Listener, facts: ConnectionFacts) -> TcpProxy | None:
-    plain = attrs.evolve(facts, transport_protocol="raw_buffer", application_protocols=("http/1.1",))
-    readable, chain = select_chain(listener, plain), select_chain(listener, facts)
+def _tunnel_target(listener: Listener, properties: ConnectionFacts) -> TcpProxy | None:
+    plain = attrs.evolve(properties, transport_protocol="raw_buffer", application_protocols=("http/1.1",))
+    readable, chain = select_chain(listener, plain), select_chain(listener, properties)
     if chain is None or chain.tls is not None or chain.filters or (readable is not None and readable.http is not None):
         return None
     return chain.tcp
@@ -93,8 +91,10 @@ def _way(listener: Listener, facts: ConnectionFacts) -> TcpProxy | None:
 
 def _services(listener: Listener, namespace: str) -> Iterator[str]:
     """The names of the service whose address a listener has: ``db.shop.svc.cluster.local``, ``db.shop``, ``db``."""
-    ways = (chain.tcp for chain in listener.every_chain if chain.tcp is not None)
-    for host in {cluster.rpartition("|")[2].lower() for way in ways for cluster, _ in way.clusters if "|" in cluster}:
+    targets = (chain.tcp for chain in listener.every_chain if chain.tcp is not None)
+    for host in {
+        cluster.rpartition("|")[2].lower() for tcp in targets for cluster, _ in tcp.clusters if "|" in cluster
+    }:
         yield host
         short, inside, _ = host.partition(_IN_CLUSTERS)
         if inside:
@@ -114,7 +114,7 @@ def connect_route(tcp: TcpProxy) -> Json:
         "route": {
             **to,
             "timeout": "0s",
-            "idle_timeout": duration(tcp.idle_timeout or UNUSED),
+            "idle_timeout": duration(tcp.idle_timeout or IDLE_TIMEOUT),
             "upgrade_configs": [{"upgrade_type": "CONNECT", "connect_config": {}}],
         },
     }
@@ -126,9 +126,9 @@ Found = TypeVar("Found")
 
 NAME: Final = "by port"
 """The name of the ``RouteConfiguration``."""
-USUAL: Final = 80
+DEFAULT_PORT: Final = 80
 """The port for a host without one, if several are possible."""
-NOBODY: Final = VirtualHost("nobody", (), ())
+UNKNOWN_HOST: Final = VirtualHost("nobody", (), ())
 """The virtual host for unknown hosts: 404."""
 
 
@@ -140,7 +140,7 @@ class _Table:
     wildcards: Mapping[str, VirtualHost]
     """Wildcard domains by the text after the ``*``."""
     lengths: tuple[int, ...]
-    """The wildcards, the longest first."""
+    """The lengths of the wildcards, the longest first."""
     rest: VirtualHost
     """The virtual host for ``*``."""
 
@@ -158,7 +158,7 @@ class _Table:
                     )
                 found = wildcards if domain.startswith("*") else exact
                 found.setdefault(domain.removeprefix("*"), host)
-        rest = wildcards.pop("", NOBODY)
+        rest = wildcards.pop("", UNKNOWN_HOST)
         return cls(exact, wildcards, tuple(sorted({len(end) for end in wildcards}, reverse=True)), rest)
 
     def named(self, domain: str) -> VirtualHost | None:
@@ -200,21 +200,21 @@ def explicit_proxy(
     numbered = {int(table.name): _Table.of(table) for table in tables if table.name.isdigit()}
     named = next((table for table in tables if table.name == HTTP_PROXY_TABLE), RouteTable(HTTP_PROXY_TABLE, ()))
     others = _Table.of(named)
-    usual = numbered.get(USUAL, others)
+    default = numbered.get(DEFAULT_PORT, others)
     opened: Tunnels = {**{f"*:{port}": None for port in numbered}, **tunnels(listeners, namespace)}
-    apart = {int(end): others for domain in opened if (end := domain.rpartition(":")[2]).isdigit()}
-    said: dict[str, VirtualHost] = {}
-    for port, table in (apart | numbered).items():
-        said |= {f"{domain}:{port}": host for domain, host in table.domains()}
-        said[f"*:{port}"] = table.rest
-    owner = _finder(said)
-    said |= {domain: owner(domain) or NOBODY for domain in opened if domain != ANYWHERE}
+    tunnel_ports = {int(end): others for domain in opened if (end := domain.rpartition(":")[2]).isdigit()}
+    hosts: dict[str, VirtualHost] = {}
+    for port, table in (tunnel_ports | numbered).items():
+        hosts |= {f"{domain}:{port}": host for domain, host in table.domains()}
+        hosts[f"*:{port}"] = table.rest
+    owner = _finder(hosts)
+    hosts |= {domain: owner(domain) or UNKNOWN_HOST for domain in opened if domain != ANYWHERE}
     everywhere = (domain for table in (*numbered.values(), others) for domain, _ in table.domains())
-    said |= {domain: _without_port(domain, numbered, usual) for domain in dict.fromkeys(everywhere)}
-    said |= {f"{domain}:*": host for domain, host in others.exact.items()}
-    first = tuple(_by_authority(usual, others))
-    said["*"] = attrs.evolve(others.rest, routes=(*first, *others.rest.routes)) if first else others.rest
-    return configuration(NAME, _virtual_hosts(said, opened, RouteContext(leave, hashing)))
+    hosts |= {domain: _without_port(domain, numbered, default) for domain in dict.fromkeys(everywhere)}
+    hosts |= {f"{domain}:*": host for domain, host in others.exact.items()}
+    first = tuple(_by_authority(default, others))
+    hosts["*"] = attrs.evolve(others.rest, routes=(*first, *others.rest.routes)) if first else others.rest
+    return configuration(NAME, _virtual_hosts(hosts, opened, RouteContext(leave, hashing)))
 
 
 def _finder(found: Mapping[str, Found]) -> Callable[[str], Found | None]:
@@ -230,21 +230,21 @@ def _finder(found: Mapping[str, Found]) -> Callable[[str], Found | None]:
     return find
 
 
-def _without_port(domain: str, numbered: Mapping[int, _Table], usual: _Table) -> VirtualHost:
+def _without_port(domain: str, numbered: Mapping[int, _Table], default: _Table) -> VirtualHost:
     """The table for hosts without a port: port 80 if it knows the host, else the only one that knows it, else port 80."""
-    knowing = {port: host for port, table in numbered.items() if (host := table.named(domain)) is not None}
-    if USUAL in knowing:
-        return knowing[USUAL]
-    if knowing:
-        return next(iter(knowing.values())) if len(knowing) == 1 else NOBODY
-    return usual.named(domain) or usual.rest
+    by_port = {port: host for port, table in numbered.items() if (host := table.named(domain)) is not None}
+    if DEFAULT_PORT in by_port:
+        return by_port[DEFAULT_PORT]
+    if by_port:
+        return next(iter(by_port.values())) if len(by_port) == 1 else UNKNOWN_HOST
+    return default.named(domain) or default.rest
 
 
-def _virtual_hosts(said: Mapping[str, VirtualHost], opened: Tunnels, around: RouteContext) -> list[Json]:
+def _virtual_hosts(hosts: Mapping[str, VirtualHost], opened: Tunnels, context: RouteContext) -> list[Json]:
     """Each virtual host with all its domains. The tables share the one for unknown hosts."""
     domains: dict[tuple[VirtualHost, TcpProxy | None], list[str]] = {}
     tunnel_to = _finder(opened)
-    for domain, host in said.items():
+    for domain, host in hosts.items():
         tunnel = tunnel_to(domain) if ":" in domain or domain == ANYWHERE else None
         domains.setdefault((host, tunnel), []).append(domain)
     found: dict[str, Json] = {}
@@ -254,20 +254,20 @@ def _virtual_hosts(said: Mapping[str, VirtualHost], opened: Tunnels, around: Rou
             # It belongs to another port and differs.
             name += "'"
         port = next((int(end) for domain in each if (end := domain.rpartition(":")[2]).isdigit()), 0)
-        made = virtual_host(host, each, attrs.evolve(around, port=port)) | {"name": name}
+        result = virtual_host(host, each, attrs.evolve(context, port=port)) | {"name": name}
         if tunnel is not None:
-            made["routes"].insert(0, connect_route(tunnel))
-        found[name] = made
+            result["routes"].insert(0, connect_route(tunnel))
+        found[name] = result
     return list(found.values())
 
 
-def _by_authority(usual: _Table, others: _Table) -> Iterator[Route]:
+def _by_authority(default: _Table, others: _Table) -> Iterator[Route]:
     """Routes for cases that domains cannot express: wildcards at any port, and unknown hosts without a port."""
     for end in sorted(others.wildcards, key=len, reverse=True):
         wanted = StringMatch(MatchKind.REGEX, f".+{re.escape(end)}:[0-9]+")
         yield from _only(wanted, others.wildcards[end])
-    if usual.rest != others.rest:
-        yield from _only(WITHOUT_PORT, usual.rest)
+    if default.rest != others.rest:
+        yield from _only(WITHOUT_PORT, default.rest)
 
 
 def _only(authority: StringMatch, host: VirtualHost) -> Iterator[Route]:
@@ -278,7 +278,6 @@ def _only(authority: StringMatch, host: VirtualHost) -> Iterator[Route]:
 
 # Route tables as Envoy's ``RouteConfiguration``s.
 
-__all__ = ["explicit_proxy", "route_configuration", "single_virtual_host_configuration"]
 
 _PORT: Final = re.compile(r"(?:^|https?\.|\||:)(\d+)(?:$|[.|])")
 """The port in names of route tables: ``9080``, ``http.8080``, ``https.443.web.shop.default``, ``inbound|8080||``."""
@@ -297,7 +296,7 @@ def route_configuration(
     Raises:
         ConfigError: Envoy does not support a setting that changes the result of requests.
     """
-    around = _around(table, leave, hashing)
+    context = _route_context(table, leave, hashing)
     taken: set[str] = set()
     found = []
     for host in table.virtual_hosts:
@@ -305,7 +304,7 @@ def route_configuration(
         domains = [each for each in dict.fromkeys(map(str.lower, host.domains)) if each not in taken]
         taken.update(domains)
         if domains:
-            found.append(virtual_host(host, domains, around))
+            found.append(virtual_host(host, domains, context))
     return configuration(table.name, found) | {"ignore_port_in_host_matching": True}
 
 
@@ -320,11 +319,11 @@ def single_virtual_host_configuration(
     host = next((each for each in table.virtual_hosts if each.name == virtual_host_name), None)
     if host is None:
         raise ConfigError(f"route table {table.name} has no virtual host {virtual_host_name!r}")
-    around = _around(table, leave, hashing)
-    return configuration(f"{table.name}/{host.name}", [virtual_host(host, ["*"], around)])
+    context = _route_context(table, leave, hashing)
+    return configuration(f"{table.name}/{host.name}", [virtual_host(host, ["*"], context)])
 
 
-def _around(table: RouteTable, leave: ReportOmission, hashing: Mapping[str, Hashing]) -> RouteContext:
+def _route_context(table: RouteTable, leave: ReportOmission, hashing: Mapping[str, Hashing]) -> RouteContext:
     return RouteContext(leave, hashing, port_of(table), "https" if table.name.startswith("https.") else "http")
 
 
@@ -337,7 +336,7 @@ def port_of(table: RouteTable) -> int:
 # The route configuration of a filter chain, and its creation from the snapshot's tables.
 
 EXPLICIT: Final = "explicit-proxy"
-ANYBODY: Final = "meshd-stands-for-any-name"
+ANY_NAME: Final = "meshd-stands-for-any-name"
 """A replacement for a domain's ``*``, to find the virtual host of its hosts."""
 
 
@@ -357,41 +356,41 @@ class Routing:
     server: tuple[Listener, FilterChain] | None = None
     """The server whose hosts are served, if there are hosts of other servers."""
 
-    def make(self, terms: TranslationContext) -> Json:
+    def make(self, context: TranslationContext) -> Json:
         """Envoy's ``RouteConfiguration``.
 
         Raises:
             ConfigError: Envoy does not support a setting that changes the result of requests.
         """
-        http, hashing = self.http, {name: each.hashing for name, each in terms.clusters.items() if each.hashing}
+        http, hashing = self.http, {name: each.hashing for name, each in context.clusters.items() if each.hashing}
         if http.route_by_port:
-            listeners = terms.listeners if terms.bounds.connect else ()
-            made = explicit_proxy(
-                tuple(terms.tables.values()),
-                terms.leave,
+            listeners = context.listeners if context.bounds.connect else ()
+            result = explicit_proxy(
+                tuple(context.tables.values()),
+                context.leave,
                 hashing=hashing,
                 listeners=listeners,
-                namespace=terms.node.namespace,
+                namespace=context.node.namespace,
             )
-            twins = {name: name + END for name in terms.clusters if name + END in terms.caches}
-            made = use_dynamic_forward_proxy_clusters(made, twins)
+            by_name_clusters = {name: name + END for name in context.clusters if name + END in context.caches}
+            result = use_dynamic_forward_proxy_clusters(result, by_name_clusters)
             if self.port:
-                made["virtual_hosts"] = [
-                    *_but(made["virtual_hosts"], itself := loop_protection_host(self.port)),
+                result["virtual_hosts"] = [
+                    *_without_domains(result["virtual_hosts"], itself := loop_protection_host(self.port)),
                     itself,
                 ]
-        elif http.route_table not in terms.tables:
+        elif http.route_table not in context.tables:
             raise ConfigError(f"there is no route table {http.route_table!r}")
         elif http.virtual_host:
-            made = single_virtual_host_configuration(
-                terms.tables[http.route_table], http.virtual_host, terms.leave, hashing=hashing
+            result = single_virtual_host_configuration(
+                context.tables[http.route_table], http.virtual_host, context.leave, hashing=hashing
             )
         else:
-            made = route_configuration(terms.tables[http.route_table], terms.leave, hashing=hashing)
+            result = route_configuration(context.tables[http.route_table], context.leave, hashing=hashing)
         if self.server is not None:
-            made["virtual_hosts"] = [*_own_hosts(made["virtual_hosts"], *self.server)]
+            result["virtual_hosts"] = [*_own_hosts(result["virtual_hosts"], *self.server)]
         counters = table_filters(self.counting)
-        return made | {"name": self.name} | ({"typed_per_filter_config": counters} if counters else {})
+        return result | {"name": self.name} | ({"typed_per_filter_config": counters} if counters else {})
 
 
 def routing(
@@ -416,7 +415,7 @@ def routing(
     return Routing(f"{name}@{listener.name}/{at}", http, http.filters, server=(listener, chain))
 
 
-def _but(virtual_hosts: list[Json], other: Json) -> Iterator[Json]:
+def _without_domains(virtual_hosts: list[Json], other: Json) -> Iterator[Json]:
     """Virtual hosts without the domains of another one."""
     for host in virtual_hosts:
         kept = [domain for domain in host["domains"] if domain not in other["domains"]]
@@ -429,7 +428,7 @@ def _own_hosts(virtual_hosts: list[Json], listener: Listener, chain: FilterChain
     domains = [domain for host in virtual_hosts for domain in host["domains"]]
     names = [name for other in listener.every_chain for name in other.match.server_names]
     theirs = {each for each in (*domains, *names, "*") if _is_others(listener, chain, each)}
-    yield from _but(virtual_hosts, {"domains": theirs})
+    yield from _without_domains(virtual_hosts, {"domains": theirs})
     if theirs:
         refusal = {"status": 421, "body": {"inline_string": "Misdirected Request"}}
         route = {"name": "misdirected", "match": {"prefix": "/"}, "direct_response": refusal}
@@ -437,4 +436,4 @@ def _own_hosts(virtual_hosts: list[Json], listener: Listener, chain: FilterChain
 
 
 def _is_others(listener: Listener, chain: FilterChain, domain: str) -> bool:
-    return other_owner(listener, chain, domain.replace("*", ANYBODY)) is not None
+    return other_owner(listener, chain, domain.replace("*", ANY_NAME)) is not None

@@ -30,7 +30,7 @@ from meshd.protocol.snapshot.route import (
     WeightedCluster,
 )
 from meshd.proxy.config import with_shared_tcp_ports
-from meshd.proxy.envoy.filters.chain import chain_filters
+from meshd.proxy.envoy.filters.chain import session_filters
 from meshd.proxy.envoy.routes.actions import hash_policy, split_header_operations
 from meshd.proxy.envoy.routes.tables import explicit_proxy, route_configuration, single_virtual_host_configuration
 from meshd.proxy.envoy.values import Json
@@ -202,9 +202,9 @@ def test_a_route_to_several_has_what_each_wants_hashed() -> None:
 def test_sessions() -> None:
     forward = Forward((WeightedCluster("a"),), session=Session("stay", lifetime=60, guarded=True))
     (made,) = routes(route("r", action=forward))
-    (of_the_chain,) = chain_filters([table(route("a")), table(route("r", action=forward))])
+    (of_the_chain,) = session_filters([table(route("a")), table(route("r", action=forward))])
     assert of_the_chain["name"] in made["typed_per_filter_config"]
-    assert chain_filters([table(route("a"))]) == []
+    assert session_filters([table(route("a"))]) == []
     state = made["typed_per_filter_config"]["envoy.filters.http.stateful_session"]["stateful_session"]["session_state"]
     assert state["typed_config"]["cookie"] == {
         "name": "stay",
