@@ -16,8 +16,8 @@ from typing import Any
 import trio
 
 from meshd.certs.spiffe.id import SpiffeId
-from meshd.control.api.proxy.handlers import Polling, PollLimits, Request
-from meshd.control.ca.issuer import Caller
+from meshd.control.api.proxy.handlers import Polling, PollLimits
+from meshd.control.api.requests import Caller, Request
 from meshd.control.graph.api import ServiceGraphApi
 from meshd.control.graph.builder import SLOT, SLOTS, CallReports, interval
 from meshd.control.publisher import Publisher

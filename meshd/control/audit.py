@@ -24,8 +24,6 @@ import attrs
 from meshd.certs.files import ensure_directory
 from meshd.errors import ConfigError, MeshdError
 
-# The audit log: one JSON object a line for every issued certificate and every rejected request for one.
-
 MAX_FIELD = 512
 """Characters of one value. The limit prevents a peer from filling the disk with long values."""
 
@@ -54,7 +52,7 @@ class AuditLog:
             self._descriptor = _open(path)
         except OSError as error:
             raise ConfigError(f"the audit log cannot be opened: {error.strerror}", origin=str(path)) from error
-        self._torn = _ends_within_a_line(path)
+        self._incomplete = _ends_within_a_line(path)
         self._held: list[bytes] | None = None
         self._failed = False
 
@@ -92,7 +90,7 @@ class AuditLog:
         if self._held is not None:
             self._held.append(line)
             return
-        if self._torn:
+        if self._incomplete:
             # After a full disk the last line may be incomplete. The new record must begin on a line of its own.
             line = b"\n" + line
         self._failed = True
@@ -101,8 +99,8 @@ class AuditLog:
             written = os.write(self._descriptor, line)
         except OSError as error:
             raise NotWritten(f"the audit log {self._path} cannot be written: {error.strerror}") from error
-        self._torn = written != len(line)
-        if self._torn:
+        self._incomplete = written != len(line)
+        if self._incomplete:
             raise NotWritten(f"the audit log {self._path} cannot be written: the disk is full")
         self._failed = False
 
@@ -131,7 +129,7 @@ class AuditLog:
         descriptor = _open(self._path)
         os.close(self._descriptor)
         self._descriptor = descriptor
-        self._torn = False
+        self._incomplete = False
 
     def close(self) -> None:
         """Close the file."""
@@ -166,9 +164,6 @@ def latest_end(path: Path) -> float:
             if b'"certificate_issued"' in line:
                 latest = max(latest, end_of(line))
     return latest
-
-
-# Reads the valid certificates from the audit log, including its rotated and compressed files.
 
 
 @attrs.frozen

@@ -32,15 +32,15 @@ async def keep_saved(changed: Callable[[], trio.Event], save: Callable[[], None]
         what: The name of the content for the log, in the plural.
     """
     took = 0.0
-    trouble = ""
+    problem = ""
     while True:
-        with trio.move_on_after(RETRY_INTERVAL if trouble else math.inf):
+        with trio.move_on_after(RETRY_INTERVAL if problem else math.inf):
             await changed().wait()
         try:
             await trio.sleep(max(SAVE_INTERVAL, SAVE_SHARE * took))
         finally:
             began = trio.current_time()
-            trouble = _attempt(save, what, trouble)
+            problem = _attempt(save, what, problem)
             took = trio.current_time() - began
 
 
@@ -49,14 +49,14 @@ def _attempt(save: Callable[[], None], what: str, before: str) -> str:
     try:
         save()
     except OSError as error:
-        trouble = error.strerror or str(error)
-        if trouble != before:
+        problem = error.strerror or str(error)
+        if problem != before:
             log.warning(
                 "the %s cannot be written to disk; the control plane retries",
                 what,
-                extra={"file": error.filename or "", "error": trouble},
+                extra={"file": error.filename or "", "error": problem},
             )
-        return trouble
+        return problem
     if before:
         log.info("the %s can be written to disk again", what)
     return ""

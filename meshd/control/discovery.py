@@ -26,8 +26,9 @@ from meshd.errors import ConfigError
 
 log = logging.getLogger(__name__)
 
+
 FILE = "control.json"
-JOINING = "local-secret"
+JOIN_FILE = "local-secret"
 _SECRET = re.compile(r"local\.[A-Za-z0-9_-]{32,64}")
 MAX_DESCRIPTOR = 512 * 1024
 
@@ -66,7 +67,7 @@ def keep_secret(state: Path) -> str:
     Raises:
         ConfigError: it cannot be read or stored.
     """
-    path = state / JOINING
+    path = state / JOIN_FILE
     try:
         files.create(path, make_secret().encode())
         secret = (files.read(path) or b"").decode("ascii", "replace")
@@ -186,8 +187,8 @@ def _read(data: bytes) -> LocalDescriptor | None:
     except (ValueError, TypeError, AttributeError, RecursionError):
         return None
     kinds = (str, str, str, str, int, str, str, str)
-    sound = all(type(value) is kind for value, kind in zip(attrs.astuple(descriptor), kinds, strict=True))
-    return descriptor if sound else None
+    valid = all(type(value) is kind for value, kind in zip(attrs.astuple(descriptor), kinds, strict=True))
+    return descriptor if valid else None
 
 
 def _alive(descriptor: LocalDescriptor) -> bool:

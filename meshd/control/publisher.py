@@ -5,7 +5,7 @@ continue to wait if it is equal. Equal configurations have equal versions, even 
 scope is compiled at most once for each mesh, at the first request.
 
 If a mesh cannot be compiled for a scope, or the proxy's release could not run it safely, the scope keeps its previous
-configuration. Its ``ResourceStatus`` contains the reason.
+configuration. Its ``Standing`` contains the reason.
 """
 
 from __future__ import annotations
@@ -77,10 +77,10 @@ class Published:
         )
         if shared is None:
             return cls(made, own.secrets, own.allowances, servers)
-        return cls(made, _both(own.secrets, shared.secrets), _both(own.allowances, shared.allowances), servers)
+        return cls(made, _merge(own.secrets, shared.secrets), _merge(own.allowances, shared.allowances), servers)
 
 
-def _both(own: Mapping[str, T], shared: Mapping[str, T]) -> Mapping[str, T]:
+def _merge(own: Mapping[str, T], shared: Mapping[str, T]) -> Mapping[str, T]:
     """Merge two mappings. Usually one of them is empty and no copy is necessary."""
     return {**own, **shared} if own and shared else own or shared
 
@@ -95,7 +95,7 @@ class _Entry:
 
 
 class Publisher(Generic[M, S]):
-    """Created by the control plane's mode and used by the API server."""
+    """The present mesh, and the compiled configuration of each scope."""
 
     def __init__(
         self, compile_halves: Callable[[M, S], Halves], write: Callable[[Half, Half | None, S], Joined]
@@ -106,7 +106,7 @@ class Publisher(Generic[M, S]):
         self._mesh: M | None = None
         self._generation = 0
         self._changed = trio.Event()
-        self._stand_anew = trio.Event()
+        self._deviation_changed = trio.Event()
         self._entries: OrderedDict[S, _Entry] = OrderedDict()
         self._compiled = 0
         self._failed = 0
@@ -165,8 +165,8 @@ class Publisher(Generic[M, S]):
         return AS_MEANT if entry is None else entry.standing
 
     async def wait_standing(self) -> None:
-        """Wait until the ``ResourceStatus`` of any scope changes."""
-        await self._stand_anew.wait()
+        """Wait until the ``Standing`` of any scope changes."""
+        await self._deviation_changed.wait()
 
     def held(self, scope: S, digest: str) -> bytes | None:
         """Return a part of one of the last versions of a scope. Parts of other scopes cannot be read."""
@@ -232,7 +232,7 @@ class Publisher(Generic[M, S]):
         """Remove a scope and its compiled configuration."""
         entry = self._entries.pop(scope, None)
         if entry is not None:
-            self._stand(entry, AS_MEANT)
+            self._set_deviation(entry, AS_MEANT)
 
     def statistics(self) -> dict[str, int]:
         """Return the numbers of published meshes, scopes in memory, and successful and failed compilations."""
@@ -243,11 +243,11 @@ class Publisher(Generic[M, S]):
             "failed": self._failed,
         }
 
-    def _stand(self, entry: _Entry, standing: Standing) -> None:
+    def _set_deviation(self, entry: _Entry, standing: Standing) -> None:
         if entry.standing != standing:
             entry.standing = standing
-            self._stand_anew.set()
-            self._stand_anew = trio.Event()
+            self._deviation_changed.set()
+            self._deviation_changed = trio.Event()
 
     def _refresh(self, scope: S, entry: _Entry, mesh: M) -> None:
         self._compiled += 1
@@ -256,12 +256,12 @@ class Publisher(Generic[M, S]):
             made = self._write(own, shared, scope)
         except ConfigError as error:
             self._failed += 1
-            self._stand(entry, Standing(held_back=str(error)))
+            self._set_deviation(entry, Standing(held_back=str(error)))
             if not entry.versions:
                 raise
             entry.generation = self._generation
             return
-        self._stand(entry, Standing(made.left_out) if made.left_out else AS_MEANT)
+        self._set_deviation(entry, Standing(made.left_out) if made.left_out else AS_MEANT)
         entry.generation = self._generation
         if not entry.versions or entry.versions[-1].version != made.version:
             entry.versions.append(Published.of(own, shared, made))

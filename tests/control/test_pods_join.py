@@ -8,7 +8,7 @@ from pathlib import Path
 import trio
 from trio.testing import MockClock
 
-from meshd.control.ca.issuer import Refusal, ServiceAccount
+from meshd.control.api.requests import Refusal, ServiceAccount
 from meshd.errors import IdentityError
 from meshd.net.memory import MemoryNetwork
 from tests.control.rig import Client, request

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable
 
 import attrs
 
 from meshd.config.model.findings import Finding
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.api.operator.credentials import Access
-from meshd.control.api.proxy.handlers import Handler, PollLimits, SecretLookup
+from meshd.control.api.proxy.handlers import PollLimits, SecretLookup
+from meshd.control.api.requests import Refusal, Routes
 from meshd.control.ca.acme import OrderedCertificates
 from meshd.control.ca.authority import Authority
-from meshd.control.ca.issuer import Issuer, Refusal, Review
+from meshd.control.ca.issuer import Issuer, Review
 from meshd.control.ca.tokens import TokenStore
 from meshd.control.graph.builder import CallReports
 from meshd.control.graph.calls import RecordedCallsApi
@@ -49,10 +50,10 @@ async def _no_checks(_identity: str) -> HealthResponse:
 
 @attrs.define(eq=False)
 class HealthChecks:
-    """The control plane's mode sets these functions when it has created the parts to check."""
+    """``app/control`` sets these functions when it has created the parts to check."""
 
     answer: Callable[[str], Awaitable[HealthResponse]] = _no_checks
-    """See ``control/api/operator/health.py``."""
+    """Runs all checks for a SPIFFE ID, or for an operator ("")."""
     webhooks: Callable[[], str] = str
     """Returns why the webhook configurations of the cluster cannot be updated."""
 
@@ -89,7 +90,7 @@ class ApiContext:
     """Writes a line of the audit log. Raises IdentityError if this fails; the action must then not happen."""
     count: Callable[[str, int], None] = lambda _endpoint, _status: None
     """Called for every response with the endpoint's name and the status."""
-    routes: Mapping[tuple[bytes, str], Handler] = attrs.field(factory=dict)
+    routes: Routes = attrs.field(factory=dict)
     """Additional routes, for the node agents."""
     machines: Callable[[], tuple[NodeStatus, ...]] = tuple
     """The node agents, as rows of ``proxy-status``."""

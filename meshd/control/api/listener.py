@@ -1,4 +1,6 @@
-"""The control plane's listeners: accept connections, do the TLS handshake and serve HTTP. The Envoy mode uses this module too, so it must not load the API.
+"""The control plane's listeners: accept connections, do the TLS handshake and serve HTTP.
+
+The Envoy mode uses this module too, so it must not load the API.
 
 Port 15012 uses TLS with the control plane's present certificate. The client certificate is optional, because a proxy
 needs this port to get its first certificate. Port 15014 uses plain HTTP.
@@ -25,6 +27,7 @@ from meshd.net.timers import Timers
 from meshd.net.tls.connection import wrap_server
 
 log = logging.getLogger(__name__)
+
 
 SECONDS = 1.0
 ALPN = ("http/1.1",)
@@ -66,7 +69,7 @@ def make_tls_handshaker(contexts: TlsContexts, trust_domain: str) -> TlsHandshak
 
 
 class ApiListener:
-    """Serves one listener until it is drained. Created by the control plane's mode."""
+    """Serves one listener until it is drained."""
 
     def __init__(
         self,
@@ -134,13 +137,13 @@ class ApiListener:
 
     async def _serve_one(self, connection: Connection) -> None:
         # The accepting task counts the connections, because it may accept several before their tasks run.
-        known = False
+        authenticated = False
         try:
-            secured = await self._shake_hands(connection)
+            secured = await self._handshake(connection)
             if secured is None:
                 return
             if secured.tls is not None and secured.tls.peer_uri:
-                known = True
+                authenticated = True
                 self._anonymous -= 1
             await serve_connection(
                 secured,
@@ -153,13 +156,13 @@ class ApiListener:
             )
         finally:
             self._open -= 1
-            self._anonymous -= 0 if known else 1
+            self._anonymous -= 0 if authenticated else 1
             connection.close()
 
     def _on_bug(self, error: BaseException) -> None:
         self._log_limit.log(log, logging.ERROR, "a bug in meshd", error=error)
 
-    async def _shake_hands(self, connection: Connection) -> Connection | None:
+    async def _handshake(self, connection: Connection) -> Connection | None:
         if self._secure is None:
             return connection
         try:

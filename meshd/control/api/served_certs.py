@@ -24,7 +24,7 @@ from meshd.protocol.messages.proxy import CertificateStatus, SecretResponse
 from meshd.protocol.snapshot.matches import WORKLOAD, single_secrets
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE, ACME_CHALLENGE, FILE_CERTIFICATE, Snapshot
 
-MOST_JUDGED = 1000
+MOST_CERTIFICATES = 1000
 """The highest number of certificates in a response."""
 MOST_PROXIES = 100
 """The highest number of names of proxies for each certificate."""
@@ -89,7 +89,7 @@ def certificate_statuses(proxies: Iterable[ServingProxy], now: float) -> tuple[C
     served: dict[NamedCertificate, list[str]] = {}
     for proxy in proxies:
         for each in _served_by(proxy):
-            if each in served or len(served) < MOST_JUDGED:
+            if each in served or len(served) < MOST_CERTIFICATES:
                 served.setdefault(each, []).append(proxy.name)
     found = (
         status_of_certificate(each, tuple(sorted(set(names)))[:MOST_PROXIES], now) for each, names in served.items()

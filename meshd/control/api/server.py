@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Mapping
 from functools import lru_cache
 
 import attrs
@@ -23,9 +22,9 @@ from meshd.control.api.context import ApiContext, ApiLimits
 from meshd.control.api.operator.handlers import OperatorApiHandlers
 from meshd.control.api.operator.recorder import RecordedRequestSearch, RecordedRequestWatch
 from meshd.control.api.operator.roles import Role
-from meshd.control.api.proxy.handlers import JSON, Answer, Handler, Polling, Request
+from meshd.control.api.proxy.handlers import Polling
+from meshd.control.api.requests import JSON, NO_STORE, Answer, Caller, Handler, Refusal, Request, Routes, uncached
 from meshd.control.audit import NotWritten
-from meshd.control.ca.issuer import Caller, Refusal
 from meshd.control.graph.api import ServiceGraphApi
 from meshd.control.quotas.api import QuotaLeaseApi
 from meshd.control.registry.status import NodeKey
@@ -39,11 +38,12 @@ from meshd.protocol.messages.proxy import NODE_HEADER, BundleResponse, Certifica
 
 log = logging.getLogger(__name__)
 
-AFTER_A_FULL_DISK = 10.0
+
+FULL_DISK_RETRY = 10.0
 """Seconds after which clients should retry when a file could not be written."""
 
 
-BRING_OBJECTS = frozenset({"/v1/apply", "/v1/delete", "/v1/traffic"})
+RESOURCE_PATHS = frozenset({"/v1/apply", "/v1/delete", "/v1/traffic"})
 
 
 def with_resources(limits: ApiLimits) -> ApiLimits:
@@ -52,26 +52,26 @@ def with_resources(limits: ApiLimits) -> ApiLimits:
 
 
 class ControlApi:
-    """Responds to API requests. Created by the control plane's mode; ``handle`` is passed to the HTTP server."""
+    """Responds to API requests. ``handle`` is the handler for the HTTP server."""
 
-    def __init__(self, parts: ApiContext) -> None:
-        self._parts = parts
+    def __init__(self, context: ApiContext) -> None:
+        self._context = context
         self.polling = Polling(
-            parts.publisher,
-            parts.nodes,
-            epoch=parts.epoch,
-            bundle_version=parts.authority.version_for,
-            secrets=parts.secrets,
-            limits=parts.limits.polls,
-            refusal=parts.refusal,
-            record=parts.record,
-            calls=parts.calls.header if parts.calls is not None else bytes,
+            context.publisher,
+            context.nodes,
+            epoch=context.epoch,
+            bundle_version=context.authority.version_for,
+            secrets=context.secrets,
+            limits=context.limits.polls,
+            refusal=context.refusal,
+            record=context.record,
+            calls=context.calls.header if context.calls is not None else bytes,
         )
-        self.graph = ServiceGraphApi(parts.graph, parts.nodes, self.polling, parts.wall_clock)
-        self.questions = OperatorApiHandlers(parts, self.polling.version_of, self.graph.show)
-        self.tapping = RecordedRequestWatch(parts, self.polling)
+        self.graph = ServiceGraphApi(context.graph, context.nodes, self.polling, context.wall_clock)
+        self.questions = OperatorApiHandlers(context, self.polling.version_of, self.graph.show)
+        self.tapping = RecordedRequestWatch(context, self.polling)
         # All mutable state: the request counts by caller.
-        self._asked = Buckets(parts.limits.per_caller)
+        self._rates = Buckets(context.limits.per_caller)
         polling = self.polling
         self._exact: dict[tuple[bytes, str], Handler] = {
             (b"GET", "/v1/bundle"): self._bundle,
@@ -80,31 +80,31 @@ class ControlApi:
             (b"DELETE", "/v1/registration"): polling.unregister,
             (b"GET", "/v1/config"): polling.config,
             (b"POST", "/v1/parts"): polling.parts,
-            **QuotaLeaseApi(parts.bank, polling, parts.publisher).routes,
+            **QuotaLeaseApi(context.bank, polling, context.publisher).routes,
             **self.questions.handlers,
-            **RecordedRequestSearch(parts, polling).routes,
+            **RecordedRequestSearch(context, polling).routes,
             **self.tapping.routes,
             **self.graph.routes,
             **self._routes_of_calls(),
-            **parts.routes,
+            **context.routes,
         }
         self._below: dict[tuple[bytes, str], Handler] = {
             (b"GET", "/v1/parts/"): polling.part,
             (b"GET", "/v1/secrets/"): polling.secret,
         }
 
-    def _routes_of_calls(self) -> Mapping[tuple[bytes, str], Handler]:
+    def _routes_of_calls(self) -> Routes:
         """The handlers for the record of the kinds of calls."""
-        calls = self._parts.calls
+        calls = self._context.calls
         if calls is None:
             return {}
 
         async def show(request: Request) -> Answer:
-            self._parts.access.require(request.caller, Role.VIEWER, "see the recorded calls")
+            self._context.access.require(request.caller, Role.VIEWER, "see the recorded calls")
             return await calls.show(request.query)
 
         async def evaluate(request: Request) -> Answer:
-            self._parts.access.require(request.caller, Role.VIEWER, "evaluate the recorded calls")
+            self._context.access.require(request.caller, Role.VIEWER, "evaluate the recorded calls")
             return await calls.answer(request.body)
 
         return {**calls.routes(self.polling), (b"GET", "/v1/calls"): show, (b"POST", "/v1/traffic"): evaluate}
@@ -118,10 +118,10 @@ class ControlApi:
         method, path = stream.request.method, path_of(stream)
         name, handler = self._find(method, path)
         try:
-            with _while_client_stays(stream):
+            with _cancel_on_disconnect(stream):
                 answer = await self._answer(stream, path, handler)
                 await respond(stream, answer)
-                self._parts.count(name, answer.status)
+                self._context.count(name, answer.status)
         except (ConnectionLost, DeadlineExceeded, ProtocolError) as error:
             # The client closed its own connection, so there is nothing to report.
             log.debug("an API request ended early", extra={"endpoint": name, "error": str(error)})
@@ -145,7 +145,7 @@ class ControlApi:
             # Another control plane may be able to decide immediately, so the response has no retry time.
             return refused(Refusal(503, "not_agreed", str(error)))
         except NotWritten as error:
-            return refused(Refusal(503, "not_written", str(error), retry_after=AFTER_A_FULL_DISK))
+            return refused(Refusal(503, "not_written", str(error), retry_after=FULL_DISK_RETRY))
 
     def _limits_for(self, path: str, caller: Caller) -> ApiLimits:
         """Return the limits for a request. Requests with resources may be larger, but only for operators.
@@ -153,10 +153,10 @@ class ControlApi:
         Raises:
             Refusal: the sender is not an operator.
         """
-        limits = self._parts.limits
-        if path not in BRING_OBJECTS:
+        limits = self._context.limits
+        if path not in RESOURCE_PATHS:
             return limits
-        self._parts.access.require(caller, Role.VIEWER, "see the configuration")
+        self._context.access.require(caller, Role.VIEWER, "see the configuration")
         return with_resources(limits)
 
     def _find(self, method: bytes, path: str) -> tuple[str, Handler | None]:
@@ -180,9 +180,9 @@ class ControlApi:
     def _admit(self, stream: ServerStream) -> Caller:
         caller = self._caller(stream)
         # Many proxies may share an identity. Each registered proxy has its own limit.
-        registered = caller.spiffe is not None and self._parts.nodes.get(NodeKey(str(caller.spiffe), caller.node))
+        registered = caller.spiffe is not None and self._context.nodes.get(NodeKey(str(caller.spiffe), caller.node))
         key = f"{caller.key} {caller.node}" if registered else caller.key
-        wait = self._asked.take(key, trio.current_time())
+        wait = self._rates.take(key, trio.current_time())
         if wait:
             raise Refusal(429, "too_many_requests", "too many requests", retry_after=wait)
         return caller
@@ -193,10 +193,10 @@ class ControlApi:
         spiffe, expiry = None, 0.0
         if tls is not None and tls.peer_uri:
             spiffe, expiry = _read_identity(tls.peer_uri, tls.peer_certificate)
-            if spiffe.trust_domain != self._parts.authority.trust_domain:
+            if spiffe.trust_domain != self._context.authority.trust_domain:
                 raise Refusal(403, "other_mesh", f"{spiffe} belongs to another mesh")
             # The handshake may have been long ago. A connection must not be used after its certificate has expired.
-            if expiry <= self._parts.wall_clock():
+            if expiry <= self._context.wall_clock():
                 raise Refusal(
                     401, "certificate_expired", "the client certificate has expired since the connection was opened"
                 )
@@ -207,12 +207,12 @@ class ControlApi:
     def _refuse_banned(self, spiffe: SpiffeId, headers: Headers, certificate: bytes) -> None:
         node = _text(headers.get(NODE_HEADER))
         try:
-            self._parts.authority.bans.check(str(spiffe), node=node, certificate=certificate, look=False)
+            self._context.authority.bans.check(str(spiffe), node=node, certificate=certificate, look=False)
         except IdentityError as error:
             raise Refusal(403, "banned", str(error)) from error
 
     async def _bundle(self, request: Request) -> Answer:
-        bundle = self._parts.authority.bundle
+        bundle = self._context.authority.bundle
         etag = f'"{bundle.version}"'.encode()
         if (request.headers.get(b"if-none-match") or b"") == etag:
             return Answer(304, headers=((b"etag", etag),))
@@ -223,17 +223,17 @@ class ControlApi:
         )
 
     async def _certificates(self, request: Request) -> Answer:
-        asked = read(CertificateRequest, request.body)
-        caller, issuer = request.caller, self._parts.issuer
-        if self._parts.review is not None and caller.may_be_of_cluster:
-            caller = await issuer.vouched(caller, self._parts.review, trio.current_time())
-        response = await self._parts.authority.agreement.settle(
-            lambda: issuer.issue(caller, asked, trio.current_time())
+        message = read(CertificateRequest, request.body)
+        caller, issuer = request.caller, self._context.issuer
+        if self._context.review is not None and caller.may_be_of_cluster:
+            caller = await issuer.vouched(caller, self._context.review, trio.current_time())
+        response = await self._context.authority.agreement.settle(
+            lambda: issuer.issue(caller, message, trio.current_time())
         )
-        return Answer(200, write(response), (JSON, (b"cache-control", b"no-store")))
+        return uncached(write(response))
 
 
-class _while_client_stays:  # noqa: N801 - used as a context manager
+class _cancel_on_disconnect:  # noqa: N801 - used as a context manager
     """Cancels the block when the client disconnects, so that no poll waits for a closed connection."""
 
     def __init__(self, stream: ServerStream) -> None:
@@ -282,7 +282,7 @@ def _too_large(limit: int) -> Refusal:
 
 def refused(refusal: Refusal) -> Answer:
     """Make the error response of a refusal."""
-    headers: tuple[tuple[bytes, bytes], ...] = (JSON, (b"cache-control", b"no-store"))
+    headers: tuple[tuple[bytes, bytes], ...] = (JSON, NO_STORE)
     if refusal.retry_after > 0:
         headers = (*headers, (b"retry-after", str(math.ceil(refusal.retry_after)).encode()))
     body = ErrorBody(refusal.code, refusal.message[:2048], refusal.mend)

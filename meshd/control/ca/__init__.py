@@ -1,1 +1,1 @@
-"""Certificates and tokens of the mesh: join tokens, issuing, bans, trust domains and the audit log."""
+"""Certificates and tokens of the mesh: join tokens, issuing, bans and trust domains."""

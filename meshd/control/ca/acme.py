@@ -13,7 +13,7 @@ from meshd.protocol.snapshot.encoder import Half
 
 @attrs.define(eq=False)
 class OrderedCertificates:
-    """By default there are none. With ``--acme``, the control plane's mode sets the functions before it starts."""
+    """By default there are none. With ``--acme``, ``app/control`` sets the functions before it starts."""
 
     add: Callable[[Half, ProxyAttributes], Half] = lambda half, _scope: half
     """Adds them to a proxy's own part of its configuration."""

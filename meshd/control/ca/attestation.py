@@ -16,15 +16,15 @@ import hashlib
 import hmac
 import math
 import secrets
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 
 import attrs
 import trio
 
 from meshd.certs.spiffe import x509pop
-from meshd.control.api.proxy.handlers import JSON, Answer, Request
+from meshd.control.api.requests import Answer, Refusal, Request, Routes, uncached
 from meshd.control.audit import AuditLog
-from meshd.control.ca.issuer import Issuer, Refusal
+from meshd.control.ca.issuer import Issuer
 from meshd.control.ca.tokens import TokenStore
 from meshd.control.replicas.agreement import Agreement, SingleControlPlane
 from meshd.errors import IdentityError
@@ -35,13 +35,12 @@ from meshd.protocol.messages.proxy import is_name, read, write
 SECONDS = 1.0
 MINUTES = 60 * SECONDS
 
-CHALLENGE_LIFE = 1 * MINUTES
-TOKEN_LIFE = 1 * MINUTES
+CHALLENGE_TTL = 1 * MINUTES
+TOKEN_TTL = 1 * MINUTES
 """The agent uses the token immediately."""
-PRUNE = 60 * MINUTES
+PRUNE_INTERVAL = 60 * MINUTES
 """Time between two removals of expired tokens."""
-NO_STORE = (b"cache-control", b"no-store")
-MEND = "join with a token instead: `meshd token create --node NAME`"
+HINT = "join with a token instead: `meshd token create --node NAME`"
 
 
 @attrs.frozen
@@ -67,7 +66,7 @@ class AttestationMethods:
 
 
 class NodeAttestation:
-    """Created by the control plane's mode, which passes ``routes`` to the API."""
+    """The handlers that give join tokens to machines with a proof."""
 
     def __init__(
         self,
@@ -86,96 +85,95 @@ class NodeAttestation:
         self._tokens = tokens
         self._audit = audit
         self._wall_clock = wall_clock
-        self._ways = ways or AttestationMethods()
+        self._methods = ways or AttestationMethods()
         # The control plane recognizes its challenges with this key and does not store them, so unknown clients cannot
         # fill the memory.
         self._secret = secrets.token_bytes(32)
         # All mutable state: the attempts by peer address, and when expired tokens were removed last.
-        self._tried = Buckets(rate)
+        self._attempts = Buckets(rate)
         self._pruned = -math.inf
 
     @property
-    def routes(self) -> Mapping[tuple[bytes, str], Callable[[Request], Awaitable[Answer]]]:
-        """The handlers by method and path."""
+    def routes(self) -> Routes:
         return {(b"POST", "/v1/node/challenge"): self.challenge, (b"POST", "/v1/node/join"): self.join}
 
     async def challenge(self, _: Request) -> Answer:
         """``POST /v1/node/challenge``."""
-        text = f"{int(self._wall_clock() + CHALLENGE_LIFE)}.{secrets.token_hex(16)}"
-        return Answer(200, write(Challenge(f"{text}.{self._seal(text)}")), (JSON, NO_STORE))
+        text = f"{int(self._wall_clock() + CHALLENGE_TTL)}.{secrets.token_hex(16)}"
+        return uncached(write(Challenge(f"{text}.{self._mac(text)}")))
 
     async def join(self, request: Request) -> Answer:
         """``POST /v1/node/join``."""
         caller = request.caller
-        asked = read(JoinRequest, request.body)
-        if wait := self._tried.take(caller.peer.host, trio.current_time()):
+        message = read(JoinRequest, request.body)
+        if wait := self._attempts.take(caller.peer.host, trio.current_time()):
             raise Refusal(429, "too_many_requests", "too many join attempts from this address", retry_after=wait)
         peer = str(caller.peer)
         try:
-            node, by = await self._prove(request, asked)
+            node, by = await self._prove(request, message)
             prune = self._is_time_to_prune()
 
             def make() -> str:
                 self._audit.write("node_proven", node=node, by=by, peer=peer)
-                return self._tokens.create("", "", ttl=TOKEN_LIFE, node=node, prune=prune)[1]
+                return self._tokens.create("", "", ttl=TOKEN_TTL, node=node, prune=prune)[1]
 
             token = await self._agreement.settle(make)
         except IdentityError as error:
-            self._audit.write("node_refused", node=asked.node, peer=peer, why=str(error))
-            raise Refusal(403, "identity_refused", str(error), mend=MEND) from error
-        return Answer(200, write(JoinToken(node, token)), (JSON, NO_STORE))
+            self._audit.write("node_refused", node=message.node, peer=peer, why=str(error))
+            raise Refusal(403, "identity_refused", str(error), mend=HINT) from error
+        return uncached(write(JoinToken(node, token)))
 
     def _is_time_to_prune(self) -> bool:
         """Limits the removal of expired tokens, for example when a thousand machines join together."""
         now = trio.current_time()
-        if now < self._pruned + PRUNE:
+        if now < self._pruned + PRUNE_INTERVAL:
             return False
         self._pruned = now
         return True
 
-    async def _prove(self, request: Request, asked: JoinRequest) -> tuple[str, str]:
+    async def _prove(self, request: Request, message: JoinRequest) -> tuple[str, str]:
         """Return the name of the machine, and the proof for it."""
-        if asked.certificate:
-            return self._by_certificate(asked)
-        if asked.service_account_token:
-            return await self._by_kubernetes(asked)
+        if message.certificate:
+            return self._by_certificate(message)
+        if message.service_account_token:
+            return await self._by_kubernetes(message)
         if not self._issuer.is_local(request.caller):
             raise IdentityError("the request does not prove which machine it comes from")
-        if not is_name(asked.node):
-            raise IdentityError(f"{asked.node[:80]!r} is not a valid machine name: set the name with --node")
-        return asked.node, "local"
+        if not is_name(message.node):
+            raise IdentityError(f"{message.node[:80]!r} is not a valid machine name: set the name with --node")
+        return message.node, "local"
 
-    def _by_certificate(self, asked: JoinRequest) -> tuple[str, str]:
-        if not self._ways.roots:
+    def _by_certificate(self, message: JoinRequest) -> tuple[str, str]:
+        if not self._methods.roots:
             raise IdentityError(
                 "this control plane accepts no machine certificates (configure it with meshd control --node-ca FILE)"
             )
-        text, _, seal = asked.challenge.rpartition(".")
+        text, _, mac = message.challenge.rpartition(".")
         expiry = text.partition(".")[0]
         now = self._wall_clock()
-        ours = asked.challenge.isascii() and hmac.compare_digest(seal, self._seal(text))
+        ours = message.challenge.isascii() and hmac.compare_digest(mac, self._mac(text))
         if not ours or int(expiry) < now:
             raise IdentityError("the challenge has expired, or another control plane made it: request a new one")
-        proven = x509pop.verify(asked.certificate, self._ways.roots, asked.challenge, asked.signature, now)
+        proven = x509pop.verify(message.certificate, self._methods.roots, message.challenge, message.signature, now)
         by = f"certificate {proven.fingerprint}"
         names = [each for each in proven.names if is_name(each)]
-        if asked.node in names:
-            return asked.node, by
+        if message.node in names:
+            return message.node, by
         shown = ", ".join(names[:8])
-        if asked.node or not names:
-            raise IdentityError(f"the machine's certificate is for {shown or 'no name'}, not for {asked.node[:80]!r}")
+        if message.node or not names:
+            raise IdentityError(f"the machine's certificate is for {shown or 'no name'}, not for {message.node[:80]!r}")
         return names[0], by
 
-    async def _by_kubernetes(self, asked: JoinRequest) -> tuple[str, str]:
-        if self._ways.review is None:
+    async def _by_kubernetes(self, message: JoinRequest) -> tuple[str, str]:
+        if self._methods.review is None:
             raise IdentityError(
                 "this control plane accepts no Kubernetes tokens (configure it with meshd control "
                 "--node-kubernetes FILE)"
             )
-        found = await self._ways.review(asked.service_account_token)
-        if asked.node not in ("", found.node):
-            raise IdentityError(f"the pod {found.pod} runs on {found.node}, not on {asked.node[:80]!r}")
+        found = await self._methods.review(message.service_account_token)
+        if message.node not in ("", found.node):
+            raise IdentityError(f"the pod {found.pod} runs on {found.node}, not on {message.node[:80]!r}")
         return found.node, f"pod {found.pod}"
 
-    def _seal(self, text: str) -> str:
+    def _mac(self, text: str) -> str:
         return hmac.new(self._secret, text.encode(), hashlib.sha256).hexdigest()

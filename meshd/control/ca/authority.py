@@ -36,11 +36,10 @@ from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_PEM
 from meshd.protocol.snapshot.formats import FIRST
 from meshd.text import NotText, read_text
 
-# The revocation lists of the mesh's CA: Istio's ``ca-crl.pem``, which is read again after every change.
-
 log = logging.getLogger(__name__)
 
-NONE = (0, 0, 0)
+
+NO_FILE = (0, 0, 0)
 
 
 @attrs.define(eq=False)
@@ -53,28 +52,28 @@ class Lists:
     # All mutable state: the last valid lists, when the first of them should be renewed and whether this was logged, the
     # file's version at the last read, and why that version cannot be used.
     problem: str = attrs.field(default="", init=False)
-    _reminded: bool = attrs.field(default=False, init=False)
+    _warned: bool = attrs.field(default=False, init=False)
     _text: str = attrs.field(default="", init=False, repr=False)
     _due: float = attrs.field(default=math.inf, init=False)
-    _seen: tuple[int, int, int] = attrs.field(default=NONE, init=False)
+    _last_stamp: tuple[int, int, int] = attrs.field(default=NO_FILE, init=False)
 
     def changed(self) -> bool:
         """Whether the file has changed since it was read last."""
-        return self._stamp() != self._seen
+        return self._stamp() != self._last_stamp
 
     @property
     def overdue(self) -> str:
         """The file and the time if a list is overdue, otherwise ""."""
         return f"{self.path}: its renewal was due at {utc_text(self._due)}" if self.wall_clock() > self._due else ""
 
-    def remind(self) -> None:
+    def warn_if_overdue(self) -> None:
         """Log one warning when a list is overdue."""
-        if self.overdue and not self._reminded:
+        if self.overdue and not self._warned:
             log.warning(
                 "a revocation list is overdue for renewal; it stays in force",
                 extra={"file": str(self.path), "due": utc_text(self._due)},
             )
-            self._reminded = True
+            self._warned = True
 
     def open(self, ca: CertificateAuthority) -> None:
         """Read the file for the first time.
@@ -83,7 +82,7 @@ class Lists:
             OSError: the file is required and cannot be read.
             IdentityError: its content cannot be used.
         """
-        self._seen = _, size, _ = self._stamp()
+        self._last_stamp = _, size, _ = self._stamp()
         if self.needed or size:
             try:
                 self._text = self._read(ca)
@@ -95,7 +94,7 @@ class Lists:
         if not self.changed():
             return self._text
         # The file may be missing or incomplete for a moment while it is replaced.
-        self._seen = self._stamp()
+        self._last_stamp = self._stamp()
         try:
             self._text, self.problem = self._read(ca), ""
         except (OSError, IdentityError) as error:
@@ -121,19 +120,17 @@ class Lists:
         log.info(
             "the revocation lists were read", extra={"file": str(self.path), "lists": len(lists), "revoked": revoked}
         )
-        self._due, self._reminded = min(each.next_update for each in lists), False
-        self.remind()
+        self._due, self._warned = min(each.next_update for each in lists), False
+        self.warn_if_overdue()
         return text
 
     def _stamp(self) -> tuple[int, int, int]:
         try:
             found = self.path.stat()
         except OSError:
-            return NONE
+            return NO_FILE
         return found.st_mtime_ns, found.st_size, found.st_ino
 
-
-# The mesh's certificate authority in the control plane.
 
 BANS: Final = "bans"
 """The directory with the bans, within the state directory."""
@@ -141,7 +138,7 @@ SIGNING_ROOT: Final = "signing-root.pem"
 """The file with the root certificate that joining proxies must pin, within the state directory. It also marks the
 directory as a state directory."""
 AUDIT_LOG: Final = "audit.log"
-ANOTHER: Final = "`meshd ca rotate prepare` and `meshd ca rotate activate --force`"
+ROTATE_COMMANDS: Final = "`meshd ca rotate prepare` and `meshd ca rotate activate --force`"
 
 
 class Authority:
@@ -178,7 +175,7 @@ class Authority:
         # All mutable state: the signing CA, the ID of its root, and the version of the source that was read last; the
         # CA that signs as soon as every proxy trusts its root; the reason why the source cannot be used; the trusted
         # roots.
-        self._seen: Hashable = source.stamp()
+        self._last_stamp: Hashable = source.stamp()
         self._ca = make(source.read())
         self.root = id_of(self._ca.bundle.roots[0])
         self.coming: CertificateAuthority | None = None
@@ -186,8 +183,8 @@ class Authority:
         if lists is not None:
             lists.open(self._ca)
         self.trust_domain = self._ca.bundle.trust_domain
-        self._settle(self._ca)
-        self.bundle, self._vouched = self._gather()
+        self._store_root(self._ca)
+        self.bundle, self._cross_signed = self._collect_roots()
         """Every trusted root, the signing root first, and the revocation lists."""
         self._versions = _versions_of(self.bundle)
 
@@ -208,7 +205,6 @@ class Authority:
 
     @property
     def overdue(self) -> str:
-        """See ``Lists.overdue``."""
         return self._lists.overdue if self._lists is not None else ""
 
     def issue(self, csr_pem: str, spiffe_id: str, ttl: float = 0.0, *, dns: tuple[str, ...] = ()) -> Issued:
@@ -223,7 +219,7 @@ class Authority:
     def _issue(self, csr_pem: str, subject: Subject, ttl: float) -> Issued:
         issued = self._ca.issue(csr_pem, subject, ttl)
         self._roots.note(self.root, issued.facts.not_after)
-        return attrs.evolve(issued, chain_pem=issued.chain_pem + self._vouched) if self._vouched else issued
+        return attrs.evolve(issued, chain_pem=issued.chain_pem + self._cross_signed) if self._cross_signed else issued
 
     def make_identity(self, subject: Subject, ttl: float = 0.0) -> Identity:
         """Issue a certificate with a new key for this process."""
@@ -256,7 +252,7 @@ class Authority:
 
         Also log a warning about overdue revocation lists.
         """
-        return self.lists_changed() or self._source_changed() or self._roots.stamp() != self._roots_seen
+        return self.lists_changed() or self._source_changed() or self._roots.stamp() != self._roots_stamp
 
     def reload(self) -> bool:
         """Read the signing CA, the trusted roots and the revocation lists again.
@@ -284,7 +280,7 @@ class Authority:
             self._roots.remember(ca.bundle.roots[0])
             self.coming = ca
             log.info(
-                "a CA with a new root will sign as soon as every proxy trusts that root", extra={"root": _named(ca)}
+                "a CA with a new root will sign as soon as every proxy trusts that root", extra={"root": _root_pin(ca)}
             )
         return True
 
@@ -304,7 +300,7 @@ class Authority:
         Also log a warning about an overdue list.
         """
         if self._lists is not None:
-            self._lists.remind()
+            self._lists.warn_if_overdue()
         return self.bans.changed() or (self._lists is not None and self._lists.changed())
 
     def version_for(self, reads: int) -> str:
@@ -315,18 +311,18 @@ class Authority:
         return self._versions[reads > FIRST]
 
     def _source_changed(self) -> bool:
-        return self.source.stamp() != self._seen
+        return self.source.stamp() != self._last_stamp
 
     def _renew_signer(self) -> bool:
         if not self._source_changed():
             return False
-        self._seen = self.source.stamp()
+        self._last_stamp = self.source.stamp()
         try:
             changed = self.offer(self._make(self.source.read()))
         except (ConfigError, IdentityError, OSError) as error:
             if isinstance(error, OSError):
                 # Retry even if the source does not change: the cause may have been a full disk.
-                self._seen = None
+                self._last_stamp = None
             if str(error) != self.problem:
                 log.error(  # noqa: TRY400 - no bug of ours
                     "the new signing CA cannot be used; the previous one continues to sign",
@@ -341,23 +337,23 @@ class Authority:
         root = ca.bundle.roots[0]
         if id_of(root) != self.root:
             vouch_for(self._roots, self._ca, root)
-        self._settle(ca)
+        self._store_root(ca)
         self._ca, self.root, self.coming = ca, id_of(root), None
-        log.info("the signing CA has changed", extra={"root": _named(ca), "not_after": utc_text(ca.not_after)})
+        log.info("the signing CA has changed", extra={"root": _root_pin(ca), "not_after": utc_text(ca.not_after)})
 
-    def _settle(self, ca: CertificateAuthority) -> None:
+    def _store_root(self, ca: CertificateAuthority) -> None:
         """Store the signing root for proxies that join, and for the CAs that follow."""
         for root in ca.bundle.roots:
             self._roots.remember(root)
         files.write(self.state / SIGNING_ROOT, ca.bundle.roots[0].encode("ascii"))
 
     def _renew_trust(self) -> None:
-        self.bundle, self._vouched = self._gather()
+        self.bundle, self._cross_signed = self._collect_roots()
         self._versions = _versions_of(self.bundle)
 
-    def _gather(self) -> tuple[TrustBundle, str]:
+    def _collect_roots(self) -> tuple[TrustBundle, str]:
         """Collect the trusted roots, and the certificates that connect older roots to the signing root."""
-        self._roots_seen = self._roots.stamp()
+        self._roots_stamp = self._roots.stamp()
         bundle = self._ca.bundle
         now = self.wall_clock()
         given = (*self._extra_roots, *self.others.roots)
@@ -367,7 +363,7 @@ class Authority:
                 bundle = bundle.merge(TrustBundle.of(self.trust_domain, root))
             except IdentityError as error:
                 log.warning("a trusted root is ignored", extra={"error": str(error)})
-        vouched = self._roots.vouched(self.root, bundle.pem)
+        cross_signed = self._roots.vouched(self.root, bundle.pem)
         revocations = self._lists.read(self._ca) if self._lists is not None else ""
         try:
             self._banned, self._bans_problem = self.bans.text(), ""
@@ -375,7 +371,7 @@ class Authority:
             self._bans_problem = str(error)
             log.error("the latest bans cannot be sent to the proxies", extra={"error": str(error)})  # noqa: TRY400 - no bug of ours
         bundle = attrs.evolve(bundle, revocations=revocations, foreign=self.others.foreign, banned=self._banned)
-        return bundle, vouched
+        return bundle, cross_signed
 
 
 def open_authority(
@@ -404,19 +400,19 @@ def open_authority(
         ca = CertificateAuthority(material, trust_domain, wall_clock, lifetimes, earlier)
         # Only a CA from files or from elsewhere can have properties that TLS rejects.
         if material != created:
-            _try_out(ca, wall_clock)
+            _check_handshake(ca, wall_clock)
         return ca
 
     try:
         if source is own:
             created = own.ensure()
-        _note_the_past(roots, state)
+        _record_former_roots(roots, state)
         authority = Authority(source, make, roots, wall_clock, extra_roots=extra_roots, lists=lists)
         if source is not own:
-            _part_from(own, authority, roots)
+            _cross_sign_from_own(own, authority, roots)
     except IdentityError as error:
-        mend = "" if source is not own or not own.has_ended() else f"; {ANOTHER} make another"
-        raise ConfigError(f"{error}{mend}", origin=source.origin) from error
+        hint = "" if source is not own or not own.has_ended() else f"; {ROTATE_COMMANDS} make another"
+        raise ConfigError(f"{error}{hint}", origin=source.origin) from error
     except OSError as error:
         raise ConfigError(
             f"the files of the CA cannot be read or written: {error.strerror}", origin=str(state)
@@ -430,13 +426,13 @@ def vouch_for(roots: Roots, before: CertificateAuthority, root: str) -> None:
     Raises:
         OSError: the result cannot be stored.
     """
-    voucher = before.vouch_for(root)
-    if voucher:
+    certificate = before.vouch_for(root)
+    if certificate:
         trusted = "".join(roots.remembered().values())
-        roots.vouch(id_of(root), voucher + roots.vouched(id_of(before.bundle.roots[0]), trusted))
+        roots.vouch(id_of(root), certificate + roots.vouched(id_of(before.bundle.roots[0]), trusted))
 
 
-def _part_from(own: OwnCa, authority: Authority, roots: Roots) -> None:
+def _cross_sign_from_own(own: OwnCa, authority: Authority, roots: Roots) -> None:
     """Cross-sign the new root with the state directory's own root, which signed before.
 
     Proxies that trust only the old root must accept the new one.
@@ -449,7 +445,7 @@ def _part_from(own: OwnCa, authority: Authority, roots: Roots) -> None:
                 authority.reload()
 
 
-def _note_the_past(roots: Roots, state: Path) -> None:
+def _record_former_roots(roots: Roots, state: Path) -> None:
     """Older releases did not store when the certificates of a former root end. Find it in the audit log."""
     unknown = [name for name in roots.remembered() if roots.until(name) is None]
     if unknown and (latest := latest_end(state / AUDIT_LOG)):
@@ -457,7 +453,7 @@ def _note_the_past(roots: Roots, state: Path) -> None:
             roots.note(name, latest)
 
 
-def _named(ca: CertificateAuthority) -> str:
+def _root_pin(ca: CertificateAuthority) -> str:
     return describe(ca.bundle.roots[0])[0].pin
 
 
@@ -466,7 +462,7 @@ def _versions_of(bundle: TrustBundle) -> tuple[str, str]:
     return bundle.alone.version, bundle.version
 
 
-def _try_out(ca: CertificateAuthority, wall_clock: Callable[[], float]) -> None:
+def _check_handshake(ca: CertificateAuthority, wall_clock: Callable[[], float]) -> None:
     """Issue a test certificate, and raise IdentityError if proxies would reject it at every handshake."""
     made = make_key_and_request()
     spiffe_id = f"spiffe://{ca.bundle.trust_domain}{CONTROL_PATH}"

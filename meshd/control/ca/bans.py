@@ -19,18 +19,20 @@ from typing import Final
 
 import attrs
 
-from meshd.certs import files as certs_files
+from meshd.certs import files
 from meshd.certs.spiffe.federation import write_banned
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.x509.parser import read_certificate
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_PEM, MAX_REASON, is_name
 
+log = logging.getLogger(__name__)
+
+
 IDENTITY: Final = "identity"
 NODE: Final = "node"
 SERIAL: Final = "serial"
 
-log = logging.getLogger(__name__)
 
 _FILE = re.compile(r"[0-9a-f]{32}\.json")
 _SERIAL = re.compile(r"[0-9a-f]{8,40}")
@@ -100,9 +102,9 @@ class Bans:
         self._files: dict[str, Ban] = {}
         self._known: tuple[Ban, ...] = ()
         self._by_key: dict[tuple[str, str], Ban] = {}
-        self._seen: Stamp = frozenset()
-        self._told: Stamp = frozenset()
-        self._directory_then = NEVER
+        self._read_stamp: Stamp = frozenset()
+        self._sent_stamp: Stamp = frozenset()
+        self._directory_version = NEVER
 
     def add(self, ban: Ban) -> None:
         """Add or replace a ban.
@@ -110,20 +112,20 @@ class Bans:
         Raises:
             ConfigError: it cannot be written.
         """
-        certs_files.ensure_directory(self._directory)
+        files.ensure_directory(self._directory)
         try:
-            certs_files.write(self._path(ban.key), json.dumps(attrs.asdict(ban)).encode())
+            files.write(self._path(ban.key), json.dumps(attrs.asdict(ban)).encode())
         except OSError as error:
             raise ConfigError(f"the ban cannot be stored: {error.strerror}", origin=str(self._directory)) from error
 
     def remove(self, kind: str, name: str) -> bool:
         """Remove a ban. Return False if it does not exist."""
-        return certs_files.remove(self._path((kind, name)))
+        return files.remove(self._path((kind, name)))
 
     def changed(self) -> bool:
         """Return whether the bans have changed since the last call of ``text``."""
         try:
-            return self._stamp() != self._told
+            return self._stamp() != self._sent_stamp
         except OSError:
             return False
 
@@ -134,30 +136,30 @@ class Bans:
         This is read for every signature, so it first checks whether the directory has changed.
         """
         try:
-            directory = self._directory_now()
-            if directory == self._directory_then:
+            directory = self._stat_directory()
+            if directory == self._directory_version:
                 return self._known
             stamp = found = self._stamp()
         except OSError:
             # If the directory cannot be read, the known bans stay in force.
             return self._known
-        if stamp != self._seen:
-            files: dict[str, Ban] = {}
+        if stamp != self._read_stamp:
+            bans: dict[str, Ban] = {}
             for each in found:
                 name = each[0]
                 try:
-                    ban = self._files.get(name) if each in self._seen else _read(self._directory / name)
+                    ban = self._files.get(name) if each in self._read_stamp else _read(self._directory / name)
                 except OSError:
                     # For example, too many open files. The known ban stays in force, and the file is read again next
                     # time.
                     ban, stamp = self._files.get(name), stamp - {each}
                 if ban is not None:
-                    files[name] = ban
-            self._files, self._seen = files, stamp
-            self._known = tuple(sorted(files.values(), key=lambda ban: ban.since))
+                    bans[name] = ban
+            self._files, self._read_stamp = bans, stamp
+            self._known = tuple(sorted(bans.values(), key=lambda ban: ban.since))
             self._by_key = {(SERIAL, serial): ban for ban in self._known for serial in ban.serials}
             self._by_key |= {ban.key: ban for ban in self._known}
-        self._directory_then = directory if stamp is found else NEVER
+        self._directory_version = directory if stamp is found else NEVER
         return self._known
 
     def identities(self) -> Mapping[str, str]:
@@ -168,9 +170,9 @@ class Bans:
         """The text that proxies receive (``certs/spiffe/federation.py``). It contains only certificates that have not expired."""
         now = self._wall_clock()
         # Two bans within one clock tick leave the directory's modification time unchanged.
-        self._directory_then = NEVER
+        self._directory_version = NEVER
         bans = self.all
-        self._told = self._seen
+        self._sent_stamp = self._read_stamp
         serials = {int(serial, 16) for ban in bans for serial, end in ban.serials.items() if end > now}
         found = write_banned((ban.name for ban in bans if ban.kind == IDENTITY), serials)
         if len(found) > MAX_PEM:
@@ -204,7 +206,7 @@ class Bans:
     def _path(self, key: tuple[str, str]) -> Path:
         return self._directory / f"{hashlib.sha256(' '.join(key).encode()).hexdigest()[:32]}.json"
 
-    def _directory_now(self) -> tuple[int, int]:
+    def _stat_directory(self) -> tuple[int, int]:
         """A value that changes whenever a ban is added or removed. Raises OSError."""
         try:
             status = self._directory.stat()
@@ -232,7 +234,7 @@ def _read(path: Path) -> Ban | None:
     Raises:
         OSError: the file cannot be read now.
     """
-    source = certs_files.read(path)
+    source = files.read(path)
     if source is None:
         return None
     try:

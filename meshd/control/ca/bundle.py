@@ -9,14 +9,14 @@ from __future__ import annotations
 import hashlib
 import json
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
 
 import attrs
 
 from meshd.certs import files
 from meshd.certs.spiffe.bundle import write_bundle
-from meshd.control.api.proxy.handlers import JSON, Answer, Handler, Request
+from meshd.control.api.requests import JSON, Answer, Request, Routes
 from meshd.control.ca.authority import Authority
 from meshd.control.ca.jwt import JwtAuthority
 
@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 
 @attrs.define(eq=False)
 class Published:
-    """Created by the control plane's mode, which passes ``routes`` to the API."""
+    """The handler of the bundle endpoint."""
 
     path: Path
     """The file with the sequence number."""
@@ -37,8 +37,7 @@ class Published:
     _sequence: int = attrs.field(default=0, init=False)
 
     @property
-    def routes(self) -> Mapping[tuple[bytes, str], Handler]:
-        """The handlers by method and path."""
+    def routes(self) -> Routes:
         return {(b"GET", "/v1/spiffe-bundle"): self.answer}
 
     async def answer(self, _: Request) -> Answer:
@@ -46,11 +45,11 @@ class Published:
         roots, keys = self.authority.bundle.roots, self.tokens.jwks
         version = hashlib.sha256("".join([*sorted(roots), keys]).encode()).hexdigest()
         if version != self._version:
-            self._number(version)
+            self._assign_sequence(version)
         tokens = [{**key, "use": "jwt-svid"} for key in json.loads(keys)["keys"]]
         return Answer(200, write_bundle(roots, self._sequence, tokens=tokens), (JSON,))
 
-    def _number(self, version: str) -> None:
+    def _assign_sequence(self, version: str) -> None:
         known, last = self._last()
         if known != version:
             # The clock keeps the numbers of control planes with separate directories nearly equal.

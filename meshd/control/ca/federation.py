@@ -34,8 +34,9 @@ from meshd.protocol.messages.proxy import MAX_PEM
 
 log = logging.getLogger(__name__)
 
-SILENT: Final = "MD0082"
-FIRST_TRIES: Final = 10.0
+
+UNREACHABLE: Final = "MD0082"
+FIRST_RETRY_INTERVAL: Final = 10.0
 """Seconds between attempts while an endpoint has never responded. Until then, all workloads of its domain are
 rejected."""
 
@@ -58,7 +59,7 @@ Fetch = Callable[[Endpoint], Awaitable[bytes]]
 
 @attrs.define(eq=False)
 class Domains:
-    """Created by the control plane's mode, which runs ``run``."""
+    """Keeps the roots of other trust domains up to date while ``run`` runs."""
 
     directory: Path
     """The directory with the last valid bundles."""
@@ -70,83 +71,83 @@ class Domains:
     on_change: Callable[[FederatedTrust], None]
     # All mutable state: the entries of MeshConfig, the last valid bundle of each URL and the time of the next fetch,
     # the resulting trust, the last errors, and an event that ends the wait.
-    _said: tuple[CertificateData, ...] = attrs.field(default=(), init=False)
+    _entries: tuple[CertificateData, ...] = attrs.field(default=(), init=False)
     _bundles: dict[str, SpiffeBundle] = attrs.field(factory=dict, init=False)
     _due: dict[str, float] = attrs.field(factory=dict, init=False)
     _others: FederatedTrust = attrs.field(factory=FederatedTrust, init=False)
-    _trouble: dict[str, str] = attrs.field(factory=dict, init=False)
-    _news: trio.Event = attrs.field(factory=trio.Event, init=False)
+    _problems: dict[str, str] = attrs.field(factory=dict, init=False)
+    _wake: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     @property
     def findings(self) -> tuple[Finding, ...]:
         """A finding for each domain whose roots cannot be fetched."""
         return tuple(
             Finding(
-                SILENT,
+                UNREACHABLE,
                 Level.WARNING,
                 f"the roots of {', '.join(each.trustDomains) or 'the mesh'} cannot be fetched: {why}",
             )
-            for each in self._said
-            if (why := self._trouble.get(each.spiffeBundleUrl or ""))
+            for each in self._entries
+            if (why := self._problems.get(each.spiffeBundleUrl or ""))
         )
 
-    def adopt(self, said: tuple[CertificateData, ...]) -> None:
+    def adopt(self, entries: tuple[CertificateData, ...]) -> None:
         """Use the entries of a new MeshConfig."""
-        if said == self._said:
+        if entries == self._entries:
             return
-        self._said = said
-        urls = {each.spiffeBundleUrl for each in said if each.spiffeBundleUrl}
+        self._entries = entries
+        urls = {each.spiffeBundleUrl for each in entries if each.spiffeBundleUrl}
         for url in urls - self._due.keys():
             self._due[url] = -math.inf
-            if (kept := self._kept(url)) is not None:
-                self._bundles[url] = kept
+            if (stored := self._load(url)) is not None:
+                self._bundles[url] = stored
         for url in self._due.keys() - urls:
             del self._due[url]
             self._bundles.pop(url, None)
-        self._settle()
-        self._news.set()
+        self._update_trust()
+        self._wake.set()
 
     async def run(self) -> None:
         """Fetch published bundles regularly, until cancelled. Errors are logged, and the fetch is repeated."""
         while True:
-            self._news = trio.Event()
+            self._wake = trio.Event()
             now = trio.current_time()
             for url in [url for url, due in self._due.items() if due <= now]:
-                await self._look(url)
+                await self._refresh(url)
             with trio.move_on_at(min(self._due.values(), default=math.inf)):
-                await self._news.wait()
+                await self._wake.wait()
 
-    async def _look(self, url: str) -> None:
+    async def _refresh(self, url: str) -> None:
         try:
             source = await self.fetch(self._endpoint(url))
             bundle = read_bundle(source)
         except MeshdError as error:
             known = self._bundles.get(url)
-            self._tell(url, str(error))
-            self._put_off(url, known.refresh if known else FIRST_TRIES)
+            self._set_problem(url, str(error))
+            self._schedule(url, known.refresh if known else FIRST_RETRY_INTERVAL)
             return
-        self._tell(url, "")
-        self._put_off(url, bundle.refresh)
+        self._set_problem(url, "")
+        self._schedule(url, bundle.refresh)
         if url in self._due and bundle != self._bundles.get(url):
             self._bundles[url] = bundle
-            self._keep(url, source)
-            self._settle()
+            self._save(url, source)
+            self._update_trust()
 
-    def _put_off(self, url: str, pause: float) -> None:
+    def _schedule(self, url: str, pause: float) -> None:
         # MeshConfig may have removed the URL in the meantime.
         if url in self._due:
             self._due[url] = trio.current_time() + pause
 
-    def _tell(self, url: str, trouble: str) -> None:
-        if trouble and trouble != self._trouble.get(url):
+    def _set_problem(self, url: str, trouble: str) -> None:
+        if trouble and trouble != self._problems.get(url):
             log.warning(
                 "the bundle of another trust domain cannot be fetched; the last one stays in force",
                 extra={"url": url, "error": trouble},
             )
-        self._trouble[url] = trouble
+        self._problems[url] = trouble
 
     def _endpoint(self, url: str) -> Endpoint:
-        domains = next(each.trustDomains for each in self._said if each.spiffeBundleUrl == url)
+        domains = next(each.trustDomains for each in self._entries if each.spiffeBundleUrl == url)
         spiffe_id = next((self.endpoint_ids[each] for each in domains if each in self.endpoint_ids), "")
         if not spiffe_id:
             return Endpoint(url)
@@ -161,10 +162,12 @@ class Domains:
 
     def _roots(self) -> Iterator[tuple[str, str]]:
         """Every domain with its roots. The same domain may occur several times."""
-        published = {each for said in self._said if said.spiffeBundleUrl in self._bundles for each in said.trustDomains}
+        published = {
+            each for entry in self._entries if entry.spiffeBundleUrl in self._bundles for each in entry.trustDomains
+        }
         # If the first roots authenticate a published bundle, the bundle replaces them.
         replaced = published & self.endpoint_ids.keys()
-        for each in self._said:
+        for each in self._entries:
             bundle = self._bundles.get(each.spiffeBundleUrl or "")
             pem = "".join(bundle.roots) if bundle is not None else _authorities(each.pem or "")
             for domain in each.trustDomains or (self.trust_domain,):
@@ -173,17 +176,17 @@ class Domains:
 
     def _tokens(self) -> Iterator[tuple[str, str]]:
         """The token keys of each domain. If a domain publishes several bundles, the first one counts."""
-        told: set[str] = {self.trust_domain}
-        for each in self._said:
+        covered: set[str] = {self.trust_domain}
+        for each in self._entries:
             bundle = self._bundles.get(each.spiffeBundleUrl or "")
             if bundle is None or not bundle.tokens:
                 continue
             for domain in each.trustDomains:
-                if domain not in told:
-                    told.add(domain)
+                if domain not in covered:
+                    covered.add(domain)
                     yield domain, bundle.tokens
 
-    def _settle(self) -> None:
+    def _update_trust(self) -> None:
         """Compute the resulting trust, and report it if it has changed."""
         found: dict[str, str] = {}
         for domain, pem in self._roots():
@@ -197,14 +200,14 @@ class Domains:
     def _path(self, url: str) -> Path:
         return self.directory / f"{hashlib.sha256(url.encode()).hexdigest()[:32]}.json"
 
-    def _kept(self, url: str) -> SpiffeBundle | None:
+    def _load(self, url: str) -> SpiffeBundle | None:
         try:
             source = files.read(self._path(url))
             return None if source is None else read_bundle(source)
         except (OSError, IdentityError):
             return None
 
-    def _keep(self, url: str, source: bytes) -> None:
+    def _save(self, url: str, source: bytes) -> None:
         try:
             files.ensure_directory(self.directory)
             files.write(self._path(url), source)

@@ -13,9 +13,9 @@ def hash_of(secret: str) -> str:
     return hashlib.sha256(secret.encode("ascii")).hexdigest()
 
 
-def matches_secret_hash(secret: str, kept: str) -> bool:
+def matches_secret_hash(secret: str, stored: str) -> bool:
     """Check a secret against the stored hash, in constant time."""
-    return hmac.compare_digest(hash_of(secret), kept)
+    return hmac.compare_digest(hash_of(secret), stored)
 
 
 def read_record(data: bytes | None) -> dict[str, Any] | None:

@@ -1,4 +1,6 @@
-"""Issues certificates: decides whether a caller may have one, signs it and records it. The control plane's own certificate also comes from this module.
+"""Issues certificates: decides whether a caller may have one, signs it and records it.
+
+The control plane's own certificate also comes from this module.
 
 The order is important. The control plane authenticates the caller, checks the request, marks the join token as used,
 signs the certificate, writes the audit log, and only then sends the response. A rejected request does not use up a
@@ -8,7 +10,6 @@ token.
 from __future__ import annotations
 
 import hmac
-import ipaddress
 import logging
 from collections.abc import Awaitable, Callable
 from random import Random
@@ -20,95 +21,20 @@ from meshd.certs.authority import Subject, check_request, request_pin
 from meshd.certs.renewal import Rotation
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import Identity
+from meshd.control.api.requests import Caller, ServiceAccount, is_loopback
+from meshd.control.api.requests import Refusal as Refusal  # noqa: PLC0414
 from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import Authority
 from meshd.control.ca.tokens import TokenStore
-from meshd.errors import IdentityError, MeshdError
-from meshd.net.address import Address
+from meshd.errors import IdentityError
 from meshd.net.backoff import Buckets, Rate
 from meshd.protocol.messages.proxy import CONTROL_PATH, CertificateRequest, CertificateResponse
 
-# Issues certificates: the decision, the signature and the audit record.
+log = logging.getLogger(__name__)
+
 
 DEFAULT_NAMESPACE = "default"
 DEFAULT_ACCOUNT = "default"
-
-
-class Refusal(MeshdError):
-    """An API request that gets an error response.
-
-    Args:
-        status: HTTP status.
-        code: A word for programs.
-        message: For people: the problem.
-        mend: How to fix the problem, or "".
-        retry_after: Seconds after which a retry is useful, 0 if unknown.
-    """
-
-    def __init__(self, status: int, code: str, message: str, *, mend: str = "", retry_after: float = 0.0) -> None:
-        super().__init__(message)
-        self.status = status
-        self.code = code
-        self.message = message
-        self.mend = mend
-        self.retry_after = retry_after
-
-
-@attrs.frozen
-class ServiceAccount:
-    """The service account of a token, as the cluster that issued the token reports it."""
-
-    namespace: str
-    name: str
-    pod: str = ""
-
-
-@attrs.frozen
-class Caller:
-    """The sender of a request, as far as the connection proves it."""
-
-    peer: Address
-    spiffe: SpiffeId | None = None
-    """The identity in a verified client certificate of this mesh."""
-    certificate_expiry: float = 0.0
-    bearer: str = attrs.field(default="", repr=False)
-    """The bearer credential of the Authorization header, "" if there is none."""
-    node: str = ""
-    reached: str = ""
-    """The control plane's address that the caller connected to."""
-    account: ServiceAccount | None = None
-    """The service account that a cluster has confirmed for the bearer token."""
-
-    @property
-    def may_be_of_cluster(self) -> bool:
-        """Whether the bearer token has the format of a Kubernetes service account token (a JWT)."""
-        return self.bearer.startswith("ey") and self.bearer.count(".") == 2
-
-    @property
-    def is_owner(self) -> bool:
-        """Whether the request came through the owner's Unix socket. Its peer address is a path."""
-        return self.peer.host.startswith("/")
-
-    @property
-    def from_outside(self) -> str:
-        """The address by which another machine reached the control plane, "" for a caller on this machine."""
-        return "" if is_loopback(self.reached) or self.peer.host == self.reached else self.reached
-
-    @property
-    def key(self) -> str:
-        """The key for rate limits: the identity, or the address of the peer."""
-        return str(self.spiffe) if self.spiffe else self.peer.host
-
-
-def is_loopback(host: str) -> bool:
-    """Return whether the address belongs to this machine (loopback)."""
-    try:
-        address = ipaddress.ip_address(host.partition("%")[0])
-    except ValueError:
-        return False
-    # A listener for IPv4 and IPv6 reports IPv4 clients with mapped addresses.
-    mapped = getattr(address, "ipv4_mapped", None)
-    return (mapped or address).is_loopback
 
 
 Review = Callable[[str], Awaitable[ServiceAccount]]
@@ -128,7 +54,7 @@ class IssueRates:
 
 
 class Issuer:
-    """Issues certificates. Created by the control plane's mode."""
+    """Issues certificates."""
 
     def __init__(
         self,
@@ -146,8 +72,8 @@ class Issuer:
         self._local_secret = local_secret
         rates = rates or IssueRates()
         # All mutable state: the request counts by caller, and the totals.
-        self._asked = Buckets(rates.per_caller)
-        self._failed = Buckets(rates.failures)
+        self._requests = Buckets(rates.per_caller)
+        self._failures = Buckets(rates.failures)
         self.issued = 0
         self.refused = 0
 
@@ -213,7 +139,7 @@ class Issuer:
         Raises:
             Refusal: the token is invalid, the cluster does not respond, or this caller has failed too often.
         """
-        if wait := self._failed.wait_for(caller.peer.host, now):
+        if wait := self._failures.wait_for(caller.peer.host, now):
             raise Refusal(429, "too_many_requests", "too many certificate requests failed", retry_after=wait)
         try:
             return attrs.evolve(caller, account=await review(caller.bearer))
@@ -221,7 +147,7 @@ class Issuer:
             raise self._refuse(caller, "service account", error, now) from error
 
     def _limit(self, caller: Caller, now: float) -> None:
-        wait = self._asked.take(caller.key, now) or self._failed.wait_for(caller.peer.host, now)
+        wait = self._requests.take(caller.key, now) or self._failures.wait_for(caller.peer.host, now)
         if wait:
             raise Refusal(429, "too_many_requests", "too many certificate requests", retry_after=wait)
 
@@ -267,7 +193,7 @@ class Issuer:
 
     def _refuse(self, caller: Caller, by: str, error: IdentityError, now: float) -> Refusal:
         self.refused += 1
-        self._failed.take(caller.peer.host, now)
+        self._failures.take(caller.peer.host, now)
         self._record_refusal(caller, by, str(error))
         if caller.spiffe is None and not caller.bearer:
             mend = (
@@ -292,24 +218,19 @@ def _expect(request: CertificateRequest, namespace: str, service_account: str, p
 
     A wrong flag must cause an error, not be ignored.
     """
-    for flag, asked, proven in (
+    for flag, requested, proven in (
         ("--namespace", request.namespace, namespace),
         ("--service-account", request.service_account, service_account),
     ):
-        if asked and asked != proven:
-            raise IdentityError(f"the {proof} is for {namespace}/{service_account}, but {flag} is {asked!r}")
-
-
-# The control plane's own certificate, with which it authenticates itself to proxies.
-
-log = logging.getLogger(__name__)
+        if requested and requested != proven:
+            raise IdentityError(f"the {proof} is for {namespace}/{service_account}, but {flag} is {requested!r}")
 
 
 @attrs.define
 class ControlIdentity:
     """The control plane's own certificate, renewed while the process runs. An ``IdentitySource``.
 
-    Created by the control plane's mode, which runs ``run`` in its nursery.
+    The creator must start ``run``.
     """
 
     _authority: Authority

@@ -27,6 +27,7 @@ from meshd.text import to_base64url
 
 log = logging.getLogger(__name__)
 
+
 SECONDS = 1.0
 MINUTES = 60 * SECONDS
 DAY = 24 * 60 * MINUTES
@@ -44,7 +45,7 @@ class _Key:
 
 
 class JwtAuthority:
-    """The keys of one trust domain. Created by the control plane's mode."""
+    """The keys of one trust domain."""
 
     def __init__(self, directory: Path, trust_domain: str, wall_clock: Callable[[], float]) -> None:
         """Use a directory. Create it and the first keys if necessary.
@@ -63,7 +64,7 @@ class JwtAuthority:
     @property
     def jwks(self) -> str:
         """The public keys as a JSON Web Key Set (RFC 7517). Unreadable keys are left out."""
-        self._turn()
+        self._current_key()
         return self._jwks
 
     @property
@@ -81,7 +82,7 @@ class JwtAuthority:
         Raises:
             IdentityError: there is no key to sign with.
         """
-        key = self._turn()
+        key = self._current_key()
         if key is None:
             raise IdentityError(
                 f"there is no usable key for signing tokens in {self._directory}: see the log for the reason"
@@ -97,7 +98,7 @@ class JwtAuthority:
         signed = f"{_encoded({'alg': 'ES256', 'kid': key.id, 'typ': 'JWT'})}.{_encoded(claims)}"
         return JwtResponse(f"{signed}.{signing.sign(key.key, signed.encode())}", now, now + int(LIFE))
 
-    def _turn(self) -> _Key | None:
+    def _current_key(self) -> _Key | None:
         """Return today's key, and read the other published keys when the day has changed."""
         today = int(self._wall_clock() // DAY)
         if today != self._today:
@@ -105,7 +106,7 @@ class JwtAuthority:
             found = {day: key for day in days if (key := self._key(day, make=day >= today)) is not None}
             self._keys, self._today = found, today
             self._jwks = json.dumps({"keys": [key.public for key in found.values()]}, separators=(",", ":"))
-            self._forget(before=today - 1)
+            self._remove_keys(before=today - 1)
         return self._keys.get(today)
 
     def _key(self, day: int, *, make: bool) -> _Key | None:
@@ -122,7 +123,7 @@ class JwtAuthority:
         log.error("a key for signing tokens cannot be used", extra={"file": str(path), "error": why})
         return None
 
-    def _forget(self, *, before: int) -> None:
+    def _remove_keys(self, *, before: int) -> None:
         for path in self._directory.glob("*.pem"):
             if path.stem.isdecimal() and int(path.stem) < before:
                 files.remove(path)

@@ -199,8 +199,8 @@ class TokenStore:
         except TypeError:
             return None
         kinds = (str, str, str, str, float, float, str, float, str)
-        sound = all(type(value) is kind for kind, value in zip(kinds, attrs.astuple(token), strict=True))
-        return token if sound else None
+        valid = all(type(value) is kind for kind, value in zip(kinds, attrs.astuple(token), strict=True))
+        return token if valid else None
 
     def _record(self, identifier: str) -> Path:
         return self._directory / f"{identifier}.json"

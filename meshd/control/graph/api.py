@@ -11,7 +11,8 @@ from urllib.parse import parse_qsl
 import attrs
 import trio
 
-from meshd.control.api.proxy.handlers import JSON, Answer, Handler, Polling, Request
+from meshd.control.api.proxy.handlers import Polling
+from meshd.control.api.requests import Answer, Request, Routes, uncached
 from meshd.control.graph.builder import (
     MINUTE,
     CallReports,
@@ -32,14 +33,15 @@ from meshd.protocol.messages.proxy import read, write
 
 log = logging.getLogger(__name__)
 
+
 LONGEST: Final = 3600
-ON_THE_WAY: Final = 2.0
+REPORT_DELAY: Final = 2.0
 """The longest delay of a report in seconds, for a busy proxy."""
 SLICE: Final = 50
 """The number of edges after which other tasks run. One edge with its history takes as long as fifty."""
 HISTORIES: Final = 200
 """The number of edges with a history. For thousands of edges, it would cost seconds of work and megabytes."""
-TELL: Final = 600.0
+WARNING_INTERVAL: Final = 600.0
 """Seconds between two warnings that the graph is full."""
 
 
@@ -57,10 +59,10 @@ class GraphQuery:
         Raises:
             ConfigError: the query is invalid.
         """
-        said = dict(parse_qsl(query, keep_blank_values=True))
-        if unknown := set(said) - {"seconds", "history"}:
+        parameters = dict(parse_qsl(query, keep_blank_values=True))
+        if unknown := set(parameters) - {"seconds", "history"}:
             raise ConfigError(f"unknown parameter {min(unknown)[:80]!r}: expected seconds or history")
-        seconds, history = said.get("seconds", "60"), said.get("history", "0")
+        seconds, history = parameters.get("seconds", "60"), parameters.get("history", "0")
         if re.fullmatch(r"[0-9]{1,4}(\.[0-9]{1,6})?", seconds) is None or not 1 <= float(seconds) <= LONGEST:
             raise ConfigError(f"seconds: expected a number from 1 to {LONGEST}, found {seconds[:80]!r}")
         if history not in ("0", "1"):
@@ -68,36 +70,35 @@ class GraphQuery:
         return cls(float(seconds), history == "1")
 
 
-async def _give_way(number: int, edge: GraphEdge) -> None:
+async def _checkpoint(number: int, edge: GraphEdge) -> None:
     if edge.minutes or number % SLICE == SLICE - 1:
         await trio.lowlevel.checkpoint()
 
 
 class ServiceGraphApi:
-    """Created by the API."""
+    """The handlers of the service graph."""
 
-    def __init__(self, memory: CallReports, nodes: Nodes, polling: Polling, wall_clock: Callable[[], float]) -> None:
-        self._memory = memory
+    def __init__(self, reports: CallReports, nodes: Nodes, polling: Polling, wall_clock: Callable[[], float]) -> None:
+        self._reports = reports
         self._nodes = nodes
         self._polling = polling
         self._wall_clock = wall_clock
         self._began = wall_clock()
         # All mutable state: when the last warning about a full graph was logged.
-        self._told = 0.0
+        self._warned_at = 0.0
 
     @property
-    def routes(self) -> Mapping[tuple[bytes, str], Handler]:
-        """The handlers by method and path."""
+    def routes(self) -> Routes:
         return {(b"POST", "/v1/signals"): self.hear}
 
     async def hear(self, request: Request) -> Answer:
         """``POST /v1/signals``."""
         node = self._polling.node_of(request, left=True)
         now = self._wall_clock()
-        self._memory.hear(node.key, workload_of(node), read(Signals, request.body), now)
-        left_out = self._memory.left_out(now)
-        if left_out and now >= self._told + TELL:
-            self._told = now
+        self._reports.hear(node.key, workload_of(node), read(Signals, request.body), now)
+        left_out = self._reports.left_out(now)
+        if left_out and now >= self._warned_at + WARNING_INTERVAL:
+            self._warned_at = now
             log.warning("the service graph is full: some calls are missing in it", extra={"left_out": left_out})
         return Answer(204, headers=())
 
@@ -107,63 +108,63 @@ class ServiceGraphApi:
         Raises:
             ConfigError: the query is invalid.
         """
-        asked, now = GraphQuery.read(query), self._wall_clock()
-        present = window(now, asked.seconds, interval(len(self._nodes)) + ON_THE_WAY, self._began)
+        graph_query, now = GraphQuery.read(query), self._wall_clock()
+        present = window(now, graph_query.seconds, interval(len(self._nodes)) + REPORT_DELAY, self._began)
         nodes = self._registered()
         connected = self._connected()
         absent = sorted(set(nodes) - connected)
         pieces = []
-        for each, edge in await self._edges(nodes, present, asked):
+        for each, edge in await self._edges(nodes, present, graph_query):
             nodes |= {each.source.id: each.source, each.target.id: each.target}
             # Write each edge separately, so that a large graph does not block the event loop.
             pieces.append(write(edge))
-            await _give_way(len(pieces), edge)
+            await _checkpoint(len(pieces), edge)
         keys = [node.key for node in self._nodes]
-        heard = self._memory.heard_since(keys, now - max(asked.seconds, MINUTE))
+        reporting = self._reports.heard_since(keys, now - max(graph_query.seconds, MINUTE))
         whole = GraphResponse(
             now,
             present.seconds,
             tuple(sorted(nodes.values(), key=lambda node: node.id)),
-            silent=len(keys) - heard,
-            left_out=self._memory.left_out(now),
+            silent=len(keys) - reporting,
+            left_out=self._reports.left_out(now),
             connected=len(connected),
             absent=tuple(absent),
         )
         body = write(whole)[:-1] + b',"edges":[%b]}' % b",".join(pieces)
-        return Answer(200, body, (JSON, (b"cache-control", b"no-store")))
+        return uncached(body)
 
     async def _edges(
-        self, nodes: Mapping[str, GraphNode], present: Window, asked: GraphQuery
+        self, nodes: Mapping[str, GraphNode], present: Window, graph_query: GraphQuery
     ) -> Sequence[tuple[ReportedGraphEdge, GraphEdge]]:
         """Return the edges with traffic in the window, or within the last hour if the history is requested."""
         found = []
-        for number, each in enumerate(build_graph_edges(self._memory.accounts, {**self._memory.nodes, **nodes})):
+        for number, each in enumerate(build_graph_edges(self._reports.accounts, {**self._reports.nodes, **nodes})):
             edge = edge_of(each, present)
-            if edge.rate or edge.bytes_rate or asked.history:
+            if edge.rate or edge.bytes_rate or graph_query.history:
                 found.append((each, edge))
-            await _give_way(number, edge)
-        if asked.history:
+            await _checkpoint(number, edge)
+        if graph_query.history:
             busiest = sorted(range(len(found)), key=lambda at: found[at][1].rate, reverse=True)
             for number, at in enumerate(busiest[:HISTORIES]):
                 each, edge = found[at]
                 found[at] = each, attrs.evolve(edge, minutes=tuple(minutes_of(each)))
-                await _give_way(number, found[at][1])
+                await _checkpoint(number, found[at][1])
         return found
 
     def _connected(self) -> set[str]:
         """Return the IDs of the workloads that have a connected proxy."""
-        away = {(each.name, each.namespace, each.service_account) for each in self._nodes.absent()}
+        absent = {(each.name, each.namespace, each.service_account) for each in self._nodes.absent()}
         return {
             workload_of(node).id
             for node in self._nodes
-            if (node.key.name, node.workload.namespace, node.workload.service_account) not in away
+            if (node.key.name, node.workload.namespace, node.workload.service_account) not in absent
         }
 
     def _registered(self) -> dict[str, GraphNode]:
         """Return the workloads of all proxies by ID, including those without calls and those of silent proxies."""
         found = {node.id: node for node in (*self._nodes.silent.workloads, *map(workload_of, self._nodes))}
         for name, node in found.items():
-            known = self._memory.nodes.get(name)
+            known = self._reports.nodes.get(name)
             if known is not None and known.service:
                 # After the first call, the graph knows better by which service the workload is called.
                 found[name] = attrs.evolve(node, service=known.service)

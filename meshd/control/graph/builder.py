@@ -30,8 +30,6 @@ import attrs
 from meshd.protocol.messages.graph import CLIENT, HELD, LOST, SERVER, TIMES, Seen, Signals
 from meshd.protocol.messages.operator import GraphEdge, GraphNode, Minute
 
-# The counters of calls: sums that can be added, divided over time, and stored in little memory.
-
 REQUESTS: Final = 0
 ERRORS: Final = 1
 SECURE: Final = 2
@@ -90,7 +88,7 @@ def pack(figures: Mapping[int, int]) -> bytes:
 
 
 def unpack(packed: bytes) -> Figures:
-    """See ``pack``."""
+    """Return the counters in a result of ``pack``."""
     numbers = array("Q", packed[:-1]) if len(packed) % 2 else array("I", packed)
     return dict(zip(numbers[::2], numbers[1::2], strict=True))
 
@@ -212,7 +210,7 @@ class CallReportKey:
     protocol: str
 
     @property
-    def teller(self) -> str:
+    def reporter(self) -> str:
         """The workload whose proxy reports the calls."""
         return self.target if self.way == SERVER else self.source
 
@@ -224,7 +222,7 @@ class Track:
     length: int
     """The length of an interval in seconds."""
     most: int
-    _kept: dict[int, bytes] = attrs.field(factory=dict, init=False)
+    _packed: dict[int, bytes] = attrs.field(factory=dict, init=False)
     _newest: int = attrs.field(default=-1, init=False)
     _present: Figures = attrs.field(factory=dict, init=False)
     """The counters of the latest interval, to which most new values are added."""
@@ -236,30 +234,30 @@ class Track:
             if not part:
                 continue
             if number > self._newest:
-                self._turn(number)
+                self._begin_interval(number)
             if number == self._newest:
                 add(self._present, part)
             elif number > self._newest - self.most:
                 add(part, self.of(number))
-                self._kept[number] = pack(part)
+                self._packed[number] = pack(part)
 
-    def _turn(self, number: int) -> None:
+    def _begin_interval(self, number: int) -> None:
         """Begin a new interval."""
         if self._present:
-            self._kept[self._newest] = pack(self._present)
+            self._packed[self._newest] = pack(self._present)
         self._newest, self._present = number, {}
-        for old in [each for each in self._kept if each <= number - self.most]:
-            del self._kept[old]
+        for old in [each for each in self._packed if each <= number - self.most]:
+            del self._packed[old]
 
     def of(self, number: int) -> Figures:
         """Return the counters of an interval."""
         if number == self._newest:
             return self._present
-        return unpack(self._kept.get(number, b""))
+        return unpack(self._packed.get(number, b""))
 
     def __iter__(self) -> Iterator[int]:
         """Yield the intervals with traffic."""
-        yield from self._kept
+        yield from self._packed
         if self._present:
             yield self._newest
 
@@ -296,16 +294,16 @@ class Account:
 
 
 class CallReports:
-    """Created by the control plane's API."""
+    """The reports of all proxies within the last hour."""
 
     def __init__(self, limits: GraphLimits | None = None) -> None:
         self._limits = limits or GraphLimits()
         # All mutable state: the accounts, their number by workload, the known workloads, the time of each proxy's last
         # report, the accounts that did not fit, and the time of the next cleanup.
         self._accounts: dict[CallReportKey, Account] = {}
-        self._told: Counter[str] = Counter()
+        self._account_counts: Counter[str] = Counter()
         self._nodes: dict[str, GraphNode] = {}
-        self._heard: dict[object, float] = {}
+        self._reported_at: dict[object, float] = {}
         self._left_out: dict[CallReportKey, float] = {}
         self._due = 0.0
 
@@ -322,70 +320,73 @@ class CallReports:
         """The known workloads by ID."""
         return self._nodes
 
-    def hear(self, key: object, teller: GraphNode, told: Signals, now: float) -> None:
+    def hear(self, key: object, reporter: GraphNode, signals: Signals, now: float) -> None:
         """Add a proxy's report.
 
         Args:
             key: The proxy.
-            teller: Its workload.
-            told: The report.
+            reporter: Its workload.
+            signals: The report.
             now: Seconds since the epoch.
         """
         if now >= self._due:
-            self._forget(now)
-        self._heard[key] = now
-        known = self._nodes.get(teller.id, teller).service
+            self._expire(now)
+        self._reported_at[key] = now
+        known = self._nodes.get(reporter.id, reporter).service
         # The callers' reports contain the service by which they call it.
-        called = next((seen.service for seen in told.seen if seen.way == SERVER and seen.service), known)
-        self._nodes[teller.id] = attrs.evolve(teller, service=called or teller.service)
-        begin = now - min(told.seconds, HOUR)
-        for seen in told.seen:
-            self._take(teller.id, seen, begin, now)
+        called = next((seen.service for seen in signals.seen if seen.way == SERVER and seen.service), known)
+        self._nodes[reporter.id] = attrs.evolve(reporter, service=called or reporter.service)
+        begin = now - min(signals.seconds, HOUR)
+        for seen in signals.seen:
+            self._add_calls(reporter.id, seen, begin, now)
 
     def heard_since(self, keys: Iterable[object], moment: float) -> int:
         """Return how many of these proxies have reported since then."""
-        return sum(1 for key in keys if self._heard.get(key, 0.0) >= moment)
+        return sum(1 for key in keys if self._reported_at.get(key, 0.0) >= moment)
 
     def left_out(self, now: float) -> int:
         """Return how many accounts did not fit within the last minute. Very large numbers are counted only in part."""
         return sum(1 for when in self._left_out.values() if when > now - MINUTE)
 
-    def _take(self, teller: str, seen: Seen, begin: float, now: float) -> None:
+    def _add_calls(self, reporter: str, seen: Seen, begin: float, now: float) -> None:
         other = f"{seen.namespace}/{seen.workload}" if seen.workload else ""
-        source, target = (other, teller) if seen.way == SERVER else (teller, other)
-        about = CallReportKey(seen.way, source, target, "" if target else seen.service, seen.protocol)
-        account = self._accounts.get(about)
+        source, target = (other, reporter) if seen.way == SERVER else (reporter, other)
+        call_key = CallReportKey(seen.way, source, target, "" if target else seen.service, seen.protocol)
+        account = self._accounts.get(call_key)
         if account is None:
-            if len(self._accounts) >= self._limits.accounts or self._told[teller] >= self._limits.accounts_of_one:
+            if (
+                len(self._accounts) >= self._limits.accounts
+                or self._account_counts[reporter] >= self._limits.accounts_of_one
+            ):
                 if len(self._left_out) < self._limits.accounts:
-                    self._left_out[about] = now
+                    self._left_out[call_key] = now
                 return
-            account = self._accounts[about] = Account(about)
-            self._told[teller] += 1
-            self._meet(other, seen)
+            account = self._accounts[call_key] = Account(call_key)
+            self._account_counts[reporter] += 1
+            self._add_peer(other, seen)
         figures = figures_of(seen)
         if figures.get(REQUESTS) or not account.last:
             account.secure = seen.secure
         account.add(figures, begin, now)
 
-    def _meet(self, other: str, seen: Seen) -> None:
+    def _add_peer(self, other: str, seen: Seen) -> None:
         """Store the facts about the other end. It may have no proxy that reports them itself."""
         if other and other not in self._nodes:
             called = seen.way != SERVER
             kind, service = ("outside", seen.service) if called else ("unknown", "")
             self._nodes[other] = GraphNode(other, seen.workload, seen.namespace, kind, service, seen.version)
 
-    def _forget(self, now: float) -> None:
+    def _expire(self, now: float) -> None:
         """Remove everything that is older than an hour."""
         self._due = now + MINUTE
         old = now - HOUR
-        for about in [about for about, account in self._accounts.items() if account.last < old]:
-            del self._accounts[about]
-            self._told[about.teller] -= 1
-        self._told = +self._told
-        self._heard = {key: when for key, when in self._heard.items() if when >= old}
-        self._left_out = {about: when for about, when in self._left_out.items() if when > now - MINUTE}
-        named = {name for about in self._accounts for name in (about.source, about.target)}
+        for call_key in [call_key for call_key, account in self._accounts.items() if account.last < old]:
+            del self._accounts[call_key]
+            self._account_counts[call_key.reporter] -= 1
+        self._account_counts = +self._account_counts
+        self._reported_at = {key: when for key, when in self._reported_at.items() if when >= old}
+        self._left_out = {call_key: when for call_key, when in self._left_out.items() if when > now - MINUTE}
+        named = {name for call_key in self._accounts for name in (call_key.source, call_key.target)}
         self._nodes = {name: node for name, node in self._nodes.items() if name in named}
 
 
@@ -416,10 +417,10 @@ class ReportedGraphEdge:
     accounts: tuple[Account, ...]
 
 
-def merge_edge_counters(told: Counted) -> Figures:
+def merge_edge_counters(reports: Counted) -> Figures:
     """Return the counters of an edge, with each call counted once."""
     ways: dict[str, Figures] = {}
-    for way, figures in told:
+    for way, figures in reports:
         add(ways.setdefault(way, {}), figures)
     found, held = ways.pop(SERVER, {}), ways.get(HELD, {})
     if found:
@@ -445,30 +446,30 @@ def build_graph_edges(accounts: Iterable[Account], nodes: Mapping[str, GraphNode
     called = {account.about.target for account in accounts if account.about.way != SERVER}
     clients = _clients(accounts)
     for account in accounts:
-        about = account.about
-        if about.way == SERVER and _told_better(about.source, clients.get((about.target, about.protocol), ())):
+        key = account.about
+        if key.way == SERVER and _is_reported_by_callers(key.source, clients.get((key.target, key.protocol), ())):
             continue
-        source = nodes.get(about.source, CALLERS)
-        target = nodes.get(about.target) or find(about.service)
-        edges.setdefault((source, target, about.protocol), []).append(account)
+        source = nodes.get(key.source, CALLERS)
+        target = nodes.get(key.target) or find(key.service)
+        edges.setdefault((source, target, key.protocol), []).append(account)
         if source.kind == "gateway" and source.id not in called:
             # Only the gateway itself reports its callers.
-            edges.setdefault((CALLERS, source, about.protocol), []).append(account)
+            edges.setdefault((CALLERS, source, key.protocol), []).append(account)
     ordered = sorted(edges.items(), key=lambda each: (each[0][0].id, each[0][1].id, each[0][2]))
-    return tuple(ReportedGraphEdge(*edge, tuple(told)) for edge, told in ordered)
+    return tuple(ReportedGraphEdge(*edge, tuple(members)) for edge, members in ordered)
 
 
 def _clients(accounts: Iterable[Account]) -> Mapping[tuple[str, str], set[str]]:
     """Return the callers that report TCP connections to each workload."""
     found: dict[tuple[str, str], set[str]] = {}
     for account in accounts:
-        about = account.about
-        if about.protocol == "tcp" and about.way != SERVER:
-            found.setdefault((about.target, about.protocol), set()).add(about.source)
+        key = account.about
+        if key.protocol == "tcp" and key.way != SERVER:
+            found.setdefault((key.target, key.protocol), set()).add(key.source)
     return found
 
 
-def _told_better(source: str, clients: Iterable[str]) -> bool:
+def _is_reported_by_callers(source: str, clients: Iterable[str]) -> bool:
     """Whether the callers themselves report these connections.
 
     A TCP server identifies its caller by the certificate. Workloads with the same identity therefore appear under the
@@ -528,12 +529,12 @@ def edge_of(each: ReportedGraphEdge, window: Window) -> GraphEdge:
 
 def minutes_of(each: ReportedGraphEdge) -> Iterator[Minute]:
     """Yield the traffic of an edge for each minute of the last hour with traffic."""
-    told: dict[int, list[tuple[str, Figures]]] = {}
+    by_minute: dict[int, list[tuple[str, Figures]]] = {}
     for account in each.accounts:
         for number, figures in account.minutes():
-            told.setdefault(number, []).append((account.about.way, figures))
-    for number in sorted(told):
-        figures = merge_edge_counters(told[number])
+            by_minute.setdefault(number, []).append((account.about.way, figures))
+    for number in sorted(by_minute):
+        figures = merge_edge_counters(by_minute[number])
         yield Minute(
             at=number * MINUTE,
             requests=figures.get(REQUESTS, 0),

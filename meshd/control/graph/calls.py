@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, TypeVar
 from urllib.parse import parse_qsl
@@ -17,7 +17,8 @@ from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.control.api.proxy.handlers import JSON, Answer, Handler, Polling, Request
+from meshd.control.api.proxy.handlers import Polling
+from meshd.control.api.requests import Answer, Request, Routes, uncached
 from meshd.control.registry.status import Node
 from meshd.errors import ConfigError
 from meshd.protocol.messages.calls import CallKind, CallReport, ComparedNames, RecordedCalls, RecordedCallsResponse
@@ -27,6 +28,7 @@ from meshd.protocol.messages.proxy import read, write
 from meshd.telemetry.calls.history import CallRecord, SavedCalls, restore, saved
 
 log = logging.getLogger(__name__)
+
 
 SAVE_INTERVAL: Final = 60.0
 """Seconds between two writes of the file. After a crash, the calls of this time are missing."""
@@ -42,7 +44,7 @@ Evaluate = Callable[[Sequence[RecordedCalls], TrafficRequest], Awaitable[bytes]]
 
 
 class RecordedCallsApi:
-    """Created by the control plane.
+    """The record, its handlers and its file.
 
     Args:
         path: The file, in a private directory; None keeps the record only in memory.
@@ -72,10 +74,10 @@ class RecordedCallsApi:
         """The value of ``CALLS_HEADER``."""
         return write(self._names())
 
-    def routes(self, polling: Polling) -> Mapping[tuple[bytes, str], Handler]:
+    def routes(self, polling: Polling) -> Routes:
         """The handler for the reports of proxies."""
 
-        async def hear(request: Request) -> Answer:
+        async def receive(request: Request) -> Answer:
             node, mesh = polling.node_of(request, left=True), self._mesh()
             for calls in read(CallReport, request.body, lenient=True).calls:
                 if mesh is not None and is_credible(calls.kind, node, mesh):
@@ -83,7 +85,7 @@ class RecordedCallsApi:
                     self._changed = True
             return Answer(204, headers=())
 
-        return {(b"POST", "/v1/calls"): hear}
+        return {(b"POST", "/v1/calls"): receive}
 
     async def show(self, query: str) -> Answer:
         """``GET /v1/calls?seconds=3600``: the calls of this time; without it, all calls.
@@ -91,16 +93,16 @@ class RecordedCallsApi:
         Raises:
             ConfigError: the query is not valid.
         """
-        said = dict(parse_qsl(query, keep_blank_values=True))
-        seconds = said.pop("seconds", "")
-        if said or not (seconds.isascii() and (seconds.isdigit() or not seconds)) or len(seconds) > 9:
+        parameters = dict(parse_qsl(query, keep_blank_values=True))
+        seconds = parameters.pop("seconds", "")
+        if parameters or not (seconds.isascii() and (seconds.isdigit() or not seconds)) or len(seconds) > 9:
             raise ConfigError("expected only seconds, as in ?seconds=3600")
         found = self.record.since(self._wall_clock() - int(seconds) if seconds else 0.0)
         lines = await _in_slices(json.dumps(write(calls).decode()).encode() for calls in found)
         body = write(RecordedCallsResponse(left_out=self.record.left_out))[:-1]
         separator = b"," if len(body) > 1 else b""
         body += separator + b'"lines":[%b]}' % b",".join(lines)
-        return Answer(200, body, (JSON, (b"cache-control", b"no-store")))
+        return uncached(body)
 
     async def answer(self, body: bytes) -> Answer:
         """``POST /v1/traffic``: the effect of new resources on the calls, or policies for them.
@@ -108,16 +110,16 @@ class RecordedCallsApi:
         Raises:
             ConfigError: the request is not valid.
         """
-        asked = read(TrafficRequest, body, limit=MOST_SENT)
-        since = self._wall_clock() - asked.seconds if asked.seconds else 0.0
+        request = read(TrafficRequest, body, limit=MOST_SENT)
+        since = self._wall_clock() - request.seconds if request.seconds else 0.0
         assert self.evaluate is not None
         calls = await _in_slices(self.record.since(since))
-        found = await self.evaluate(tuple(calls), asked)
+        found = await self.evaluate(tuple(calls), request)
         if self.record.left_out:
             response = read(TrafficResponse, found, limit=len(found))
             note = f"the record was full, so {self.record.left_out:,} kinds of old calls are missing"
             found = write(attrs.evolve(response, notes=(note, *response.notes)))
-        return Answer(200, found, (JSON, (b"cache-control", b"no-store")))
+        return uncached(found)
 
     def load(self) -> None:
         """Restore the record of the previous process."""

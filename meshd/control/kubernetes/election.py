@@ -19,7 +19,8 @@ import trio
 from meshd.control.sources.kubernetes.client import CONFLICT, FORBIDDEN, MISSING, ApiServer
 from meshd.net.clients.service import ServiceError
 
-logger = logging.getLogger(__name__)
+log = logging.getLogger(__name__)
+
 
 SECONDS = 1.0
 LASTS: Final = 15
@@ -29,17 +30,17 @@ GROUP: Final = "apis/coordination.k8s.io/v1"
 
 
 @attrs.frozen
-class Held:
+class LeaseState:
     """The last known state of the Lease: its holder, the holder's renewal time, and when it was first seen here."""
 
     holder: str
     renewed: str
     since: float
 
-    def seen(self, spec: Mapping[str, Any], now: float) -> Held:
+    def updated(self, spec: Mapping[str, Any], now: float) -> LeaseState:
         """Return the new state of the Lease, or the same one if nothing has changed."""
         holder, renewed = str(spec.get("holderIdentity") or ""), str(spec.get("renewTime") or "")
-        return self if (holder, renewed) == (self.holder, self.renewed) else Held(holder, renewed, now)
+        return self if (holder, renewed) == (self.holder, self.renewed) else LeaseState(holder, renewed, now)
 
     def may_take(self, name: str, now: float) -> bool:
         """Whether the Lease is ours, free or expired."""
@@ -66,29 +67,29 @@ class Election:
     wall_clock: Callable[[], float]
     rng: Random
     # All mutable state: the last known Lease, the time of our last renewal, and the last problem.
-    _held: Held = attrs.field(default=Held("", "", 0.0), init=False)
-    _ours_since: float | None = attrs.field(default=None, init=False)
-    _trouble: str = attrs.field(default="", init=False)
+    _state: LeaseState = attrs.field(default=LeaseState("", "", 0.0), init=False)
+    _renewed_at: float | None = attrs.field(default=None, init=False)
+    _problem: str = attrs.field(default="", init=False)
 
     @property
     def elected(self) -> bool:
         """Whether the Lease is certainly ours. Without a renewal, another control plane may take it after some time."""
-        return self._ours_since is not None and trio.current_time() - self._ours_since < LASTS - RENEWED
+        return self._renewed_at is not None and trio.current_time() - self._renewed_at < LASTS - RENEWED
 
     async def run(self) -> None:
         """Take and renew the Lease, until cancelled."""
         while True:
             try:
                 if await self._renew():
-                    self._ours_since = trio.current_time()
+                    self._renewed_at = trio.current_time()
             except ServiceError as error:
-                self._tell(error)
+                self._log_failure(error)
             else:
-                self._trouble = ""
+                self._problem = ""
             await trio.sleep(RENEWED * (0.75 + 0.5 * self.rng.random()))
 
     async def _renew(self) -> bool:
-        asked_at = trio.current_time()
+        began = trio.current_time()
         path = f"{GROUP}/namespaces/{self.namespace}/leases"
         try:
             lease = await self.server.exchange("GET", f"{path}/{self.lease}")
@@ -97,10 +98,10 @@ class Election:
                 raise
             lease = {"metadata": {"name": self.lease, "namespace": self.namespace}}
         spec = lease.get("spec") or {}
-        self._held = self._held.seen(spec, asked_at)
-        if not self._held.may_take(self.name, asked_at):
+        self._state = self._state.updated(spec, began)
+        if not self._state.may_take(self.name, began):
             return False
-        ours = self._held.holder == self.name
+        ours = self._state.holder == self.name
         now = datetime.fromtimestamp(self.wall_clock(), UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
         changed = {"holderIdentity": self.name, "leaseDurationSeconds": LASTS, "renewTime": now}
         if not ours:
@@ -118,21 +119,21 @@ class Election:
                 return False
             raise
         if not ours:
-            logger.info("this control plane now writes the status of Gateway API objects", extra={"lease": self.lease})
+            log.info("this control plane now writes the status of Gateway API objects", extra={"lease": self.lease})
         return True
 
-    def _tell(self, error: ServiceError) -> None:
-        trouble = str(error)
+    def _log_failure(self, error: ServiceError) -> None:
+        problem = str(error)
         if error.status == FORBIDDEN:
-            trouble = (
+            problem = (
                 f'grant "get", "create" and "update" on leases in the namespace {self.namespace} '
                 "to the control plane's service account"
             )
         elif error.status == MISSING:
-            trouble = f"the namespace {self.namespace} does not exist"
-        if trouble != self._trouble:
-            self._trouble = trouble
-            logger.warning(
+            problem = f"the namespace {self.namespace} does not exist"
+        if problem != self._problem:
+            self._problem = problem
+            log.warning(
                 "the status of Gateway API objects is not written, because the Lease cannot be read or written",
-                extra={"error": trouble},
+                extra={"error": problem},
             )

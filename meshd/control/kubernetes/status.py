@@ -23,12 +23,13 @@ from meshd.control.kubernetes.election import Election
 from meshd.control.sources.kubernetes.client import CONFLICT, FORBIDDEN, MISSING, ApiServer
 from meshd.net.clients.service import ServiceError
 
-logger = logging.getLogger(__name__)
+log = logging.getLogger(__name__)
+
 
 SECONDS = 1.0
 QUIET: Final = 0.3 * SECONDS
 """Time between two checks. Each write causes a change event."""
-AGAIN: Final = 10 * SECONDS
+RESYNC_INTERVAL: Final = 10 * SECONDS
 """Time after which to check without a change: another control plane may have stopped, or a right may have been
 granted."""
 
@@ -77,54 +78,54 @@ class StatusWriter:
                     await trio.sleep(SECONDS)
 
     async def _wait(self) -> None:
-        with trio.move_on_after(AGAIN):
+        with trio.move_on_after(RESYNC_INTERVAL):
             await self.changed()
         await trio.sleep(QUIET)
 
-    async def _write(self, standings: Iterable[Status]) -> None:
+    async def _write(self, updates: Iterable[Status]) -> None:
         refused: set[str] = set()
-        for standing in standings:
-            kind = standing.document.kind
+        for update in updates:
+            kind = update.document.kind
             if kind in refused or not self.election.elected:
                 continue
             try:
-                await self._write_one(standing)
+                await self._write_one(update)
             except ServiceError as error:
                 if error.status == FORBIDDEN:
                     refused.add(kind)
-                    self._tell_right(standing.document)
+                    self._log_missing_right(update.document)
                 elif error.status not in {CONFLICT, MISSING}:
-                    logger.warning(
+                    log.warning(
                         "the status of an object cannot be written",
-                        extra={"object": str(standing.document), "error": str(error)},
+                        extra={"object": str(update.document), "error": str(error)},
                     )
                     return
         self._refused = frozenset(refused)
 
-    async def _write_one(self, standing: Status) -> None:
+    async def _write_one(self, update: Status) -> None:
         """Write one status. Read the object first, because others may have written to it."""
-        path = path_of(standing.document)
-        there = await self.server.exchange("GET", path)
-        metadata, known = there["metadata"], standing.document
+        path = path_of(update.document)
+        existing = await self.server.exchange("GET", path)
+        metadata, known = existing["metadata"], update.document
         # An annotation can set the class of an Ingress, and does not change the generation.
         has_same_class = (metadata.get("annotations") or {}).get(CLASS) == known.annotations.get(CLASS)
         if metadata.get("generation", 0) != known.generation or not has_same_class:
             # The object has changed in the meantime. Its new version is handled later.
             return
         now = datetime.fromtimestamp(self.wall_clock(), UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
-        before = there.get("status") or {}
-        status = standing.written(before, now)
+        before = existing.get("status") or {}
+        status = update.written(before, now)
         if status == before or self._shortened.get(path) == (metadata.get("resourceVersion"), status):
             return
-        written = await self.server.exchange("PUT", f"{path}/status", there | {"status": status})
+        written = await self.server.exchange("PUT", f"{path}/status", existing | {"status": status})
         if written.get("status") != status:
             # An older resource definition. Without this note, each check would write again.
             self._shortened[path] = (written["metadata"].get("resourceVersion"), status)
 
-    def _tell_right(self, document: Document) -> None:
+    def _log_missing_right(self, document: Document) -> None:
         if document.kind not in self._refused:
             name = plural(document.kind)
-            logger.warning(
+            log.warning(
                 'the control plane has no right to write the status of %s: grant "get" on %s '
                 'and "update" on %s/status to its service account',
                 name,

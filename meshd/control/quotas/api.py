@@ -6,7 +6,7 @@ contains its identity.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from hashlib import blake2b
 from heapq import nlargest
@@ -15,9 +15,9 @@ from typing import Final
 import attrs
 
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.control.api.operator.roles import Operator, Role
-from meshd.control.api.proxy.handlers import JSON, Answer, Handler, Polling, Request
-from meshd.control.ca.issuer import Refusal
+from meshd.control.api.operator.roles import Allow, Operator, Role
+from meshd.control.api.proxy.handlers import Polling
+from meshd.control.api.requests import Answer, Refusal, Request, Routes, uncached
 from meshd.control.publisher import Publisher
 from meshd.control.quotas.counters import SharedQuotas
 from meshd.control.registry.status import Node
@@ -37,24 +37,18 @@ from meshd.protocol.messages.quota import (
 )
 from meshd.protocol.snapshot.filters import Quota
 
-# The part of the control plane's API with which operators see and reset the use of quotas.
-
 MOST_SHOWN: Final = 100
-
-Answering = Callable[[Request, Operator], Awaitable[Answer]]
-Allow = Callable[[Role, str, Answering], Handler]
 
 
 @attrs.frozen
 class QuotaQuestions:
-    """Created by the API."""
+    """The handlers with which operators see and reset the use of quotas."""
 
     bank: SharedQuotas
     record: Callable[..., None]
     """Writes a line of the audit log."""
 
-    def handlers(self, allow: Allow) -> Mapping[tuple[bytes, str], Handler]:
-        """The handlers by method and path."""
+    def handlers(self, allow: Allow) -> Routes:
         shown = "see the use of quotas"
         return {
             (b"GET", "/v1/quotas"): allow(Role.VIEWER, shown, self._all),
@@ -69,33 +63,33 @@ class QuotaQuestions:
         return self.answer(read(QuotaRequest, request.body))
 
     async def _reset(self, request: Request, operator: Operator) -> Answer:
-        asked = read(QuotaRequest, request.body)
-        if not asked.name or not asked.consumer:
+        message = read(QuotaRequest, request.body)
+        if not message.name or not message.consumer:
             raise Refusal(
                 400, "bad_request", "the request must have the name of the quota and the consumer: name and consumer"
             )
-        for quota in self._find(asked.name):
+        for quota in self._find(message.name):
             if quota.redis:
                 raise Refusal(
                     400, "elsewhere", f"Redis counts {quota.allowance.name}, at {quota.redis}: reset it there"
                 )
-            consumer = self._consumer(quota, asked.consumer)
-            self.record("quota_reset", by=operator.name, quota=asked.name, consumer=consumer)
+            consumer = self._consumer(quota, message.consumer)
+            self.record("quota_reset", by=operator.name, quota=message.name, consumer=consumer)
             if not self.bank.reset(quota.allowance, consumer):
-                raise Refusal(400, "no_consumer", f"{_shown(consumer)!r} has not used {asked.name} in this period")
-        return self.answer(asked)
+                raise Refusal(400, "no_consumer", f"{_shown(consumer)!r} has not used {message.name} in this period")
+        return self.answer(message)
 
-    def answer(self, asked: QuotaRequest) -> Answer:
+    def answer(self, message: QuotaRequest) -> Answer:
         """Return the use of quotas.
 
         Raises:
             Refusal: there is no quota with this name, or the request needs a name.
         """
-        if asked.all and not asked.name:
+        if message.all and not message.name:
             # One quota can have 100,000 consumers, and the control plane does nothing else while it writes them.
             raise Refusal(400, "bad_request", "all consumers are listed only for one quota: add its name")
-        rows = tuple(self._row(quota, asked) for quota in self._find(asked.name))
-        return Answer(200, write(QuotasResponse(rows)), (JSON, (b"cache-control", b"no-store")))
+        rows = tuple(self._row(quota, message) for quota in self._find(message.name))
+        return uncached(write(QuotasResponse(rows)))
 
     def _find(self, name: str) -> list[Quota]:
         every = sorted(self.bank.quotas(), key=lambda quota: quota.allowance.name)
@@ -105,15 +99,15 @@ class QuotaQuestions:
             raise Refusal(400, "no_quota", f"there is no Quota {name[:80]!r}; the existing ones are: {known}")
         return found
 
-    def _row(self, quota: Quota, asked: QuotaRequest) -> QuotaRow:
+    def _row(self, quota: Quota, message: QuotaRequest) -> QuotaRow:
         allowance = quota.allowance
         used = self.bank.used(allowance)
         begun, ends = self.bank.period(allowance)
-        if asked.consumer:
-            key = self._consumer(quota, asked.consumer)
+        if message.consumer:
+            key = self._consumer(quota, message.consumer)
             shown = [(key, used.get(key, 0))]
         else:
-            shown = nlargest(len(used) if asked.all else MOST_SHOWN, used.items(), key=lambda each: each[1])
+            shown = nlargest(len(used) if message.all else MOST_SHOWN, used.items(), key=lambda each: each[1])
         rows = tuple(Consumption(_shown(key), number) for key, number in shown)
         return QuotaRow(_name(quota), allowance.amount, allowance.period, begun, ends, len(used), rows, quota.redis)
 
@@ -140,30 +134,27 @@ def _shown(key: str) -> str:
     return key.replace(SEPARATOR, ", ")
 
 
-# The part of the control plane's API with which proxies get their leases of shared limits.
-
 MOST_HOLDERS_NAME: Final = 32
 
 
 @attrs.frozen
 class QuotaLeaseApi:
-    """Created by the API."""
+    """The handler with which proxies get their leases of shared limits."""
 
     bank: SharedQuotas
     polling: Polling
     publisher: Publisher[object, ProxyAttributes]
 
     @property
-    def routes(self) -> Mapping[tuple[bytes, str], Handler]:
-        """The handlers by method and path."""
+    def routes(self) -> Routes:
         return {(b"POST", "/v1/leases"): self.lease}
 
     async def lease(self, request: Request) -> Answer:
         """``POST /v1/leases``."""
         node = self.polling.node_of(request)
-        asked = read(LeaseRequest, request.body)
-        replies = tuple(self._reply(node, question) for question in asked.questions)
-        return Answer(200, write(LeaseResponse(replies)), (JSON, (b"cache-control", b"no-store")))
+        message = read(LeaseRequest, request.body)
+        replies = tuple(self._reply(node, question) for question in message.questions)
+        return uncached(write(LeaseResponse(replies)))
 
     def _reply(self, node: Node, question: Question) -> Reply:
         with suppress(ConfigError):
@@ -175,12 +166,12 @@ class QuotaLeaseApi:
                 refused=f"the configuration of {node.key.name} has no shared limit {question.allowance[:80]!r}"
             )
         # The proxy's identity is part of the holder's name, so that no proxy can report for another one.
-        whose = blake2b(f"{node.key.spiffe_id} {node.key.name}".encode(), digest_size=8).hexdigest()
+        owner = blake2b(f"{node.key.spiffe_id} {node.key.name}".encode(), digest_size=8).hexdigest()
         asks = []
         for ask in question.asks:
             if len(ask.holder) > MOST_HOLDERS_NAME:
                 raise ConfigError(
                     f"the name has more than {MOST_HOLDERS_NAME} characters, which is the limit", path="holder"
                 )
-            asks.append(attrs.evolve(ask, holder=f"{whose} {ask.holder}"))
+            asks.append(attrs.evolve(ask, holder=f"{owner} {ask.holder}"))
         return Reply(self.bank.lend(allowance, asks))

@@ -27,9 +27,8 @@ from meshd.protocol.messages.quota import period_at
 from meshd.protocol.snapshot.filters import Quota
 from meshd.protocol.snapshot.limits import Allowance, Ask, Lease
 
-# The use of budgets on disk. Changes are appended, and the file is rewritten when most of its lines are outdated.
-
 log = logging.getLogger(__name__)
+
 
 MIB: Final = 1024 * 1024
 LEAST: Final = 1 * MIB
@@ -39,7 +38,7 @@ LARGEST: Final = 1024 * MIB
 
 
 class QuotaUsageFile:
-    """The file. Created by the bank."""
+    """The file. Changes are appended, and it is rewritten when most of its lines are outdated."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -63,17 +62,16 @@ class QuotaUsageFile:
             )
             return
         self._size = len(data)
-        unread = 0
-        for plain in _parse([line for line in data.split(b"\n") if line]):
-            row = _row(plain)
+        invalid = 0
+        for row in map(_row, _parse(data)):
             if row is None:
-                unread += 1
+                invalid += 1
             else:
                 yield row
-        if unread:
+        if invalid:
             log.warning(
                 "invalid lines in the stored use of quotas are ignored",
-                extra={"file": str(self._path), "lines": unread},
+                extra={"file": str(self._path), "lines": invalid},
             )
 
     def add(self, rows: Iterable[Row]) -> None:
@@ -120,11 +118,12 @@ def lines(rows: Iterable[Row]) -> bytes:
 
 def read_rows(data: bytes) -> Iterator[Row]:
     """Parse the lines of the file. Invalid lines are skipped."""
-    return filter(None, map(_row, _parse([line for line in data.split(b"\n") if line])))
+    return filter(None, map(_row, _parse(data)))
 
 
-def _parse(found: list[bytes]) -> Iterable[Any]:
+def _parse(data: bytes) -> Iterable[Any]:
     """Return the value of each line, None for an invalid one."""
+    found = [line for line in data.split(b"\n") if line]
     try:
         # Parsing all lines together is ten times faster, and nearly always works.
         every = json.loads(b"[" + b",".join(found) + b"]")
@@ -147,18 +146,16 @@ def _row(plain: Any) -> Row | None:
     return None
 
 
-# Counts shared limits for all proxies, and stores the use of budgets on disk.
-
 QUOTAS = "quotas.jsonl"
 """The file in the state directory."""
 MINUTE = 60.0
 """Seconds between two removals of expired counters."""
-LOOK = 1.0
+CHECK_INTERVAL = 1.0
 """Seconds between two checks of the file's size."""
 
 
 class SharedQuotas:
-    """Created by the mode of a control plane, or of a proxy without one, which runs ``run`` in its nursery."""
+    """Counts shared limits in a control plane, or in a proxy without one. The creator must start ``run``."""
 
     def __init__(
         self, path: Path | None, wall_clock: Callable[[], float], quotas: Callable[[], tuple[Quota, ...]] = tuple
@@ -172,18 +169,17 @@ class SharedQuotas:
         """
         self.quotas = quotas
         self._wall_clock = wall_clock
-        self._book = QuotaUsageFile(path) if path is not None else None
+        self._file = QuotaUsageFile(path) if path is not None else None
         self.accounts = Accounts()
-        if self._book is not None:
-            self.accounts.restore(self._book.read())
+        if self._file is not None:
+            self.accounts.restore(self._file.read())
         # The other mutable state: an event for unsaved changes, and the rows that the disk rejected.
         self._changed = trio.Event()
         self._unsaved: dict[tuple[str, str], Row] = {}
-        self._meanwhile: dict[tuple[str, str], Row] | None = None
+        self._during_rewrite: dict[tuple[str, str], Row] | None = None
         """The changes since the control plane began to rewrite the file."""
 
     async def ask(self, allowance: Allowance, asks: Sequence[Ask]) -> Sequence[Lease]:
-        """See ``Pool``."""
         await trio.lowlevel.checkpoint()
         return self.lend(allowance, asks)
 
@@ -210,38 +206,38 @@ class SharedQuotas:
     async def run(self) -> None:
         """Write changes shortly after they happen, and remove expired counters, until cancelled."""
         # Both tasks handle the expected error: the disk rejects writes.
-        async with trio.open_nursery() as bank_nursery:
-            bank_nursery.start_soon(keep_saved, lambda: self._changed, self._save, "quotas")
-            next_tidying = trio.current_time() + MINUTE
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(keep_saved, lambda: self._changed, self._save, "quotas")
+            next_cleanup = trio.current_time() + MINUTE
             while True:
-                await trio.sleep(LOOK)
-                if trio.current_time() >= next_tidying:
-                    next_tidying += MINUTE
+                await trio.sleep(CHECK_INTERVAL)
+                if trio.current_time() >= next_cleanup:
+                    next_cleanup += MINUTE
                     for _ in self.accounts.tidy(trio.current_time(), self._wall_clock()):
                         await trio.lowlevel.checkpoint()
-                if self._book is not None and self._book.is_long:
-                    await self._write_anew(self._book)
+                if self._file is not None and self._file.is_long:
+                    await self._rewrite(self._file)
 
     def _save(self) -> None:
         self._changed = trio.Event()
         changes = {(row.name, row.key): row for row in self.accounts.take_changes()}
         self._unsaved |= changes
-        if self._meanwhile is not None:
-            self._meanwhile |= changes
-        if self._unsaved and self._book is not None:
-            self._book.add(self._unsaved.values())
+        if self._during_rewrite is not None:
+            self._during_rewrite |= changes
+        if self._unsaved and self._file is not None:
+            self._file.add(self._unsaved.values())
             self._unsaved = {}
 
-    async def _write_anew(self, book: QuotaUsageFile) -> None:
+    async def _rewrite(self, file: QuotaUsageFile) -> None:
         """Rewrite the file in slices, so that proxies do not wait for a hundred thousand lines."""
-        self._meanwhile = {}
+        self._during_rewrite = {}
         try:
             pieces = []
             for rows in self.accounts.slices():
                 pieces.append(lines(rows))
                 await trio.lowlevel.checkpoint()
-            book.replace(b"".join((*pieces, lines(self._meanwhile.values()))))
+            file.replace(b"".join((*pieces, lines(self._during_rewrite.values()))))
         except OSError as error:
             log.warning("the file with the use of quotas cannot be rewritten", extra={"error": error.strerror})
         finally:
-            self._meanwhile = None
+            self._during_rewrite = None

@@ -26,8 +26,6 @@ import attrs
 from meshd.protocol.messages.quota import period_at
 from meshd.protocol.snapshot.limits import Allowance, Ask, Lease
 
-# One key of a shared limit: the used amount, and the leases of the proxies.
-
 SECONDS: Final = 1.0
 PACE: Final = 0.1 * SECONDS
 """A bucket's holder gets the amount for this time, and sends requests at this interval."""
@@ -59,7 +57,7 @@ class Holder:
 
 @attrs.define
 class Account:
-    """Created at the first request for its key."""
+    """One key of a shared limit: the used amount, and the leases of the proxies."""
 
     spent: float = 0.0
     begun: int = 0
@@ -115,7 +113,7 @@ class Account:
             holder = Holder(used=ask.told, heard=now)
         self.holders[ask.holder] = holder
         fresh = max(0, ask.used - holder.used)
-        self._note(holder, fresh, now)
+        self._record_use(holder, fresh, now)
         if end:
             # The use just before the start of the period is reported after it.
             self.spent += fresh if wall - ask.ago >= self.begun else 0
@@ -146,7 +144,7 @@ class Account:
         self.lent += holds - holder.holds
         holder.holds = holds
 
-    def _note(self, holder: Holder, fresh: int, now: float) -> None:
+    def _record_use(self, holder: Holder, fresh: int, now: float) -> None:
         """Record how much each holder uses."""
         before = holder.lately
         holder.lately = before * math.exp((holder.heard - now) / LATELY) + fresh
@@ -172,11 +170,9 @@ class Account:
         return max(missing / rate, min(pace, allowance.amount / rate / 4))
 
 
-# All counters of shared limits, by limit and key.
-
 MOST_KEYS: Final = 100_000
 """Keys of one shared limit: 64 MB if one proxy uses each key, 115 MB if four do."""
-FORGOTTEN: Final = 0.1
+EVICTED_SHARE: Final = 0.1
 """The fraction of the keys that is removed when there are too many, because sorting takes time."""
 SLICE: Final = 1000
 """The number of keys that are handled without a pause: some milliseconds."""
@@ -214,28 +210,28 @@ class News:
     _more: dict[tuple[str, str], tuple[int, float]] = attrs.field(factory=dict)
     _due: dict[tuple[str, str], None] = attrs.field(factory=dict)
 
-    def note(self, which: tuple[str, str], begun: int, more: float, enough: float) -> None:
+    def note(self, key: tuple[str, str], begun: int, more: float, enough: float) -> None:
         """Add some use. It is reported when the total reaches ``enough``."""
-        since, before = self._more.get(which, (begun, 0.0))
+        since, before = self._more.get(key, (begun, 0.0))
         more += before if since == begun else 0.0
-        self._more[which] = begun, more
+        self._more[key] = begun, more
         if abs(more) >= enough:
-            self._due[which] = None
+            self._due[key] = None
 
     def take(self, *, every: bool = False) -> tuple[Row, ...]:
         """Return the use that is large enough to report, or all use."""
         due, self._due = self._more if every else self._due, {}
-        found = [(which, self._more.pop(which)) for which in tuple(due)]
-        return tuple(Row(*which, begun, round(more)) for which, (begun, more) in found if round(more))
+        found = [(key, self._more.pop(key)) for key in tuple(due)]
+        return tuple(Row(*key, begun, round(more)) for key, (begun, more) in found if round(more))
 
 
 class Accounts:
-    """Created by the process that counts: the control plane, or a proxy without one."""
+    """All counters of shared limits, by limit and key."""
 
     def __init__(self, *, most: int = MOST_KEYS) -> None:
         self._most = most
         # All mutable state: the accounts, and the keys of budgets that were used since ``take_changes``.
-        self._pots: dict[str, SharedLimitAccounts] = {}
+        self._limits: dict[str, SharedLimitAccounts] = {}
         self._changed: dict[tuple[str, str], None] = {}
         self.news: News | None = None
         """The use that other control planes have not received yet; None if there are no others."""
@@ -243,8 +239,8 @@ class Accounts:
     def restore(self, rows: Iterable[Row]) -> None:
         """Restore the counters of an earlier process."""
         for row in rows:
-            pot = self._pots.setdefault(row.name, SharedLimitAccounts())
-            pot.accounts[row.key] = Account(spent=float(row.used), begun=row.begun)
+            limit = self._limits.setdefault(row.name, SharedLimitAccounts())
+            limit.accounts[row.key] = Account(spent=float(row.used), begun=row.begun)
 
     def ask(self, allowance: Allowance, asks: Sequence[Ask], now: float, wall: float) -> tuple[Lease, ...]:
         """Respond to holders.
@@ -255,16 +251,16 @@ class Accounts:
             now: Seconds of a monotonic clock.
             wall: Seconds since the epoch.
         """
-        pot = self._pots.setdefault(allowance.name, SharedLimitAccounts())
-        pot.allowance = allowance
-        return tuple(self._answer(pot, allowance, ask, now, wall) for ask in asks)
+        limit = self._limits.setdefault(allowance.name, SharedLimitAccounts())
+        limit.allowance = allowance
+        return tuple(self._answer(limit, allowance, ask, now, wall) for ask in asks)
 
-    def _answer(self, pot: SharedLimitAccounts, allowance: Allowance, ask: Ask, now: float, wall: float) -> Lease:
-        account = pot.accounts.get(ask.key)
+    def _answer(self, limit: SharedLimitAccounts, allowance: Allowance, ask: Ask, now: float, wall: float) -> Lease:
+        account = limit.accounts.get(ask.key)
         if account is None:
-            if len(pot.accounts) >= self._most:
-                self._make_room(pot.accounts, allowance.name)
-            account = pot.accounts[ask.key] = Account(seen=now)
+            if len(limit.accounts) >= self._most:
+                self._evict(limit.accounts, allowance.name)
+            account = limit.accounts[ask.key] = Account(seen=now)
         before, begun = account.spent, account.begun
         lease = account.answer(allowance, ask, now, wall)
         if allowance.period and account.spent != before:
@@ -274,23 +270,23 @@ class Accounts:
                 self.news.note((allowance.name, ask.key), account.begun, more, allowance.amount / PART)
         return lease
 
-    def _make_room(self, accounts: dict[str, Account], name: str) -> None:
+    def _evict(self, accounts: dict[str, Account], name: str) -> None:
         least = sorted(accounts, key=lambda key: (accounts[key].spent + accounts[key].lent, accounts[key].seen))
-        for key in least[: max(1, int(self._most * FORGOTTEN))]:
+        for key in least[: max(1, int(self._most * EVICTED_SHARE))]:
             del accounts[key]
             self._changed.pop((name, key), None)
 
     def tidy(self, now: float, wall: float) -> Iterator[None]:
         """Remove budgets of earlier periods and empty buckets. Other tasks may run between two steps."""
-        for name, pot in list(self._pots.items()):
-            for number, key in enumerate(list(pot.accounts)):
-                account = pot.accounts.get(key)
-                if account is not None and self._is_over(pot.allowance, account, now, wall):
-                    del pot.accounts[key]
+        for name, limit in list(self._limits.items()):
+            for number, key in enumerate(list(limit.accounts)):
+                account = limit.accounts.get(key)
+                if account is not None and self._is_over(limit.allowance, account, now, wall):
+                    del limit.accounts[key]
                 if number % SLICE == SLICE - 1:
                     yield
-            if not pot.accounts:
-                self._pots.pop(name, None)
+            if not limit.accounts:
+                self._limits.pop(name, None)
 
     def _is_over(self, allowance: Allowance | None, account: Account, now: float, wall: float) -> bool:
         if allowance is None:
@@ -300,8 +296,8 @@ class Accounts:
 
     def reset(self, name: str, key: str) -> bool:
         """Reset a budget's key. Return False if it has no use."""
-        pot = self._pots.get(name)
-        account = pot.accounts.get(key) if pot is not None else None
+        limit = self._limits.get(name)
+        account = limit.accounts.get(key) if limit is not None else None
         if account is None or not account.spent:
             return False
         if self.news is not None:
@@ -315,11 +311,11 @@ class Accounts:
 
         ``whole``: the row is the total, including the use counted here.
         """
-        accounts = self._pots.setdefault(row.name, SharedLimitAccounts()).accounts
+        accounts = self._limits.setdefault(row.name, SharedLimitAccounts()).accounts
         account = accounts.get(row.key)
         if account is None or account.begun < row.begun:
             if account is None and len(accounts) >= self._most:
-                self._make_room(accounts, row.name)
+                self._evict(accounts, row.name)
             account = accounts[row.key] = Account(begun=row.begun)
         if account.begun == row.begun:
             account.spent = max(account.spent, row.used) if whole else max(0.0, account.spent + row.used)
@@ -327,8 +323,8 @@ class Accounts:
 
     def end_of(self, row: Row) -> int:
         """Return when the period of a row ends."""
-        pot = self._pots.get(row.name)
-        allowance = pot.allowance if pot is not None else None
+        limit = self._limits.get(row.name)
+        allowance = limit.allowance if limit is not None else None
         return (
             period_at(allowance.period, allowance.time_zone, row.begun)[1] if allowance else row.begun + round(LONGEST)
         )
@@ -341,26 +337,26 @@ class Accounts:
         return tuple(row for name, key in changed if (row := self._row(name, key)) is not None)
 
     def _row(self, name: str, key: str) -> Row | None:
-        account = self._pots[name].accounts.get(key) if name in self._pots else None
+        account = self._limits[name].accounts.get(key) if name in self._limits else None
         return None if account is None else Row(name, key, account.begun, round(account.spent))
 
     def slices(self) -> Iterator[tuple[Row, ...]]:
         """Yield all used keys of budgets. Other tasks may run between two slices."""
-        for name, pot in list(self._pots.items()):
-            if pot.allowance is None or pot.allowance.period:
-                keys = list(pot.accounts)
+        for name, limit in list(self._limits.items()):
+            if limit.allowance is None or limit.allowance.period:
+                keys = list(limit.accounts)
                 for at in range(0, len(keys), SLICE):
                     rows = (self._row(name, key) for key in keys[at : at + SLICE])
                     yield tuple(row for row in rows if row is not None and row.used)
 
     def used(self, allowance: Allowance, wall: float) -> dict[str, int]:
         """Return the use of each key of a budget in the present period."""
-        pot = self._pots.get(allowance.name)
-        if pot is None:
+        limit = self._limits.get(allowance.name)
+        if limit is None:
             return {}
         begun, end = period_at(allowance.period, allowance.time_zone, wall)
-        return {key: round(each.spent) for key, each in pot.accounts.items() if begun <= each.begun <= end}
+        return {key: round(each.spent) for key, each in limit.accounts.items() if begun <= each.begun <= end}
 
     def statistics(self) -> dict[str, int]:
         """Return the number of shared limits and keys."""
-        return {"allowances": len(self._pots), "keys": sum(len(pot.accounts) for pot in self._pots.values())}
+        return {"allowances": len(self._limits), "keys": sum(len(limit.accounts) for limit in self._limits.values())}

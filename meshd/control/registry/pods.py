@@ -81,18 +81,18 @@ class PodIndex:
 
     def labels_of(self, workload: Workload, before: PodLabels | None) -> PodLabels | None:
         """The labels of a proxy's pod; None if it has none. ``before``: the previous result for this proxy."""
-        said = workload.registration
-        if before is not None and before.address != said.address:
+        registration = workload.registration
+        if before is not None and before.address != registration.address:
             before = None
         pod = self._find(workload)
         if pod is None:
             # A proxy may still serve after its pod was deleted, and must keep its policies.
             return before
-        registered = {name for name, _ in said.labels} - ADDED
+        registered = {name for name, _ in registration.labels} - ADDED
         if STATUS not in pod.annotations:
             # The user has started this proxy, perhaps with labels that the pod never had.
             registered &= set() if before is None else {*before.labels, *before.lost}
-        return PodLabels(pod.labels, frozenset(registered - pod.labels.keys()), said.address)
+        return PodLabels(pod.labels, frozenset(registered - pod.labels.keys()), registration.address)
 
     def has(self, workload: Workload) -> bool:
         """Whether a proxy's pod is running. The address is no proof, because another pod may have got it."""
@@ -122,22 +122,26 @@ class PodIndex:
         return self._at(workload, index, hostname) or self._at(workload, index, hostname.partition(".")[0])
 
     def _find(self, workload: Workload) -> Document | None:
-        said = workload.registration
+        registration = workload.registration
         named = self._named(workload)
-        found = self._at(workload, self.by_address, said.address)
+        found = self._at(workload, self.by_address, registration.address)
         if len(found) > 1:
             found = [pod for pod in found if pod in named]
         elif not found:
             # Gateways register no address, and a sidecar may register before the kubelet has reported the address.
-            found = [pod for pod in named if not (said.address and pod.status.get("podIP"))]
+            found = [pod for pod in named if not (registration.address and pod.status.get("podIP"))]
         # Pods with the same hostname are replicas. The newest one replaces the others.
         return max(found, key=lambda pod: pod.seniority, default=None)
 
 
 def is_injected(workload: Workload) -> bool:
     """Whether the injection has started the proxy. It sets these labels, and names no application."""
-    said = workload.registration
-    return not said.app_port and not said.group and {NODE, WORKLOAD_NAME} <= dict(said.labels).keys()
+    registration = workload.registration
+    return (
+        not registration.app_port
+        and not registration.group
+        and {NODE, WORKLOAD_NAME} <= dict(registration.labels).keys()
+    )
 
 
 def _hostnames(pod: Document) -> Iterator[str]:
@@ -153,7 +157,7 @@ def _hostnames(pod: Document) -> Iterator[str]:
 
 def _hostname(workload: Workload) -> str:
     """The hostname in the name of a proxy: ``SERVICE-VERSION.HOSTNAME.PORT``."""
-    said = workload.registration
-    version = dict(said.labels).get("version", "") if said.kind == "sidecar" else ""
-    prefix = "-".join(filter(None, (said.service, version))) or "sidecar"
+    registration = workload.registration
+    version = dict(registration.labels).get("version", "") if registration.kind == "sidecar" else ""
+    prefix = "-".join(filter(None, (registration.service, version))) or "sidecar"
     return workload.node.removeprefix(f"{prefix}.").rpartition(".")[0]

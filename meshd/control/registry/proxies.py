@@ -21,7 +21,7 @@ from pathlib import Path
 import attrs
 import trio
 
-from meshd.certs import files as certs_files
+from meshd.certs import files
 from meshd.config.documents.source import ListedClusters, SourceSet
 from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.proxy import ProxyAttributes
@@ -40,11 +40,11 @@ from meshd.protocol.snapshot.formats import FORMAT
 
 log = logging.getLogger(__name__)
 
-MIB = 1024 * 1024
-
-# The registered proxies: their identities, their configuration versions, and the times of their last requests.
 
 SECONDS = 1.0
+MIB = 1024 * 1024
+
+MAX_FILE = 256 * MIB
 MOST_LEFT = 1000
 """The number of unregistered proxies that are remembered."""
 QUIET = 0.02 * SECONDS
@@ -68,7 +68,7 @@ class TooManyNodes(MeshdError):
 
 
 class Nodes:
-    """The registry of all proxies. Created by the control plane's mode; the API server reports requests to it."""
+    """The registry of all proxies. The API server reports requests to it."""
 
     def __init__(
         self,
@@ -90,7 +90,7 @@ class Nodes:
         self._on_scope_gone = on_scope_gone
         self.limits = limits or NodeLimits()
         self.silent = silent or SilentNodes(None, wall_clock)
-        self.silent.on_change = self._tell
+        self.silent.on_change = self._notify
         # All mutable state: the registered proxies, and those that have unregistered; their number by identity and by
         # scope; an event for changes of the registrations, and an event for a deadline that has become earlier; the pods.
         self._nodes: dict[NodeKey, Node] = {}
@@ -98,7 +98,7 @@ class Nodes:
         self._of_identity: Counter[str] = Counter()
         self._of_scope: Counter[ProxyAttributes] = Counter()
         self._changed = trio.Event()
-        self._sooner = trio.Event()
+        self._deadline_moved = trio.Event()
         self._expired = 0
         self._home = ""
         self._pods = PodIndex.of(())
@@ -168,9 +168,9 @@ class Nodes:
     def _follow_labels(self) -> None:
         changed = [node for node in self if self._pods.labels_of(node.workload, node.pod) != node.pod]
         for node in changed:
-            self._describe(node, node.workload, node.scope.trust_domain)
+            self._update_scope(node, node.workload, node.scope.trust_domain)
         if changed:
-            self._tell()
+            self._notify()
 
     def restore(self, key: NodeKey, workload: Workload, trust_domain: str) -> None:
         """Restore the registration of a proxy from a previous process.
@@ -180,7 +180,7 @@ class Nodes:
         deadline = trio.current_time() + self.limits.ttl
         self._home = workload.home or self._home
         pod = self._pods.labels_of(workload, None)
-        self._enter(Node(key, workload, scope_of(workload, trust_domain, pod), deadline, pod=pod))
+        self._add(Node(key, workload, scope_of(workload, trust_domain, pod), deadline, pod=pod))
 
     def get(self, key: NodeKey) -> Node | None:
         """Return a registered proxy."""
@@ -209,7 +209,7 @@ class Nodes:
         node = self._nodes.get(key)
         changed = node is None or node.workload != workload
         if node is None:
-            self._check_room(key)
+            self._check_limits(key)
             # Without the previous reason, a rejection of this new proxy is logged as a change.
             node = Node(key, attrs.evolve(workload, refused=""), scope_of(workload, trust_domain), now)
             node.start_deadline = now + START_PERIOD
@@ -227,11 +227,11 @@ class Nodes:
         if changed:
             if node.move(workload.address, now, self.limits.ttl):
                 log.warning("two machines have the same hostname", extra={"node": key.name, "at": workload.address})
-            _tell_trouble(key, node.workload, workload)
+            _log_health_change(key, node.workload, workload)
             if has_failed(node, workload):
                 node.start_deadline = -math.inf
-            self._describe(node, workload, trust_domain)
-            self._tell()
+            self._update_scope(node, workload, trust_domain)
+            self._notify()
         if via not in ("", self._home):
             self._move_home(via)
         return node
@@ -244,15 +244,15 @@ class Nodes:
         if self._home and any(node.via == self._home for node in self._nodes.values()):
             return
         self._home = address
-        beside = [node for node in self if node.workload.at_home]
-        for node in beside:
-            self._describe(node, self._placed(node.workload), node.scope.trust_domain)
-        if beside:
+        local = [node for node in self if node.workload.at_home]
+        for node in local:
+            self._update_scope(node, self._placed(node.workload), node.scope.trust_domain)
+        if local:
             log.info(
                 "proxies of other machines reach the services of this machine at this address",
-                extra={"address": address, "nodes": len(beside)},
+                extra={"address": address, "nodes": len(local)},
             )
-            self._tell()
+            self._notify()
 
     def report(self, node: Node, status: PollStatus, reads: int = FORMAT) -> None:
         """Record a poll: the proxy is running, and reports its version and the snapshot format that it reads."""
@@ -271,10 +271,10 @@ class Nodes:
         node.deadline = max(node.deadline, trio.current_time() + self.limits.ttl)
 
     def hear(
-        self, node: Node, ejections: Ejections, troubles: Troubles, files: FileCertificates = FileCertificates()
+        self, node: Node, ejections: Ejections, troubles: Troubles, certificates: FileCertificates = FileCertificates()
     ) -> None:
         """Replace the ejected endpoints, the problems and the certificates that a proxy reported."""
-        node.troubles, node.files = troubles, files
+        node.troubles, node.files = troubles, certificates
         node.ejections, node.heard_at = ejections, trio.current_time()
 
     def expect_poll(self, node: Node) -> None:
@@ -287,7 +287,7 @@ class Nodes:
         deadline = trio.current_time() + self.limits.grace
         if deadline < node.deadline:
             node.deadline = deadline
-            self._sooner.set()
+            self._deadline_moved.set()
 
     def remove(self, key: NodeKey) -> bool:
         """Unregister a proxy."""
@@ -300,18 +300,18 @@ class Nodes:
         if len(self._left) > MOST_LEFT:
             del self._left[next(iter(self._left))]
         log.info("node left", extra={"node": key.name, "identity": key.spiffe_id})
-        self._tell()
+        self._notify()
         return True
 
     async def run(self) -> None:
         """Remove proxies that stopped renewing, until cancelled."""
         while True:
-            self._sooner = trio.Event()
+            self._deadline_moved = trio.Event()
             self._expire(trio.current_time())
             # A new or renewed registration lasts for the full time, so it cannot expire before the next check.
             due = min((node.deadline for node in self._nodes.values()), default=math.inf)
             with trio.CancelScope(deadline=min(due, trio.current_time() + self.limits.ttl)):
-                await self._sooner.wait()
+                await self._deadline_moved.wait()
                 await trio.sleep(QUIET)
 
     def rows(self, version_of: Callable[[Node], str]) -> tuple[NodeStatus, ...]:
@@ -338,7 +338,7 @@ class Nodes:
         """Return the number of registered proxies, and of those that were removed because they stopped renewing."""
         return {"registered": len(self._nodes), "expired": self._expired}
 
-    def _check_room(self, key: NodeKey) -> None:
+    def _check_limits(self, key: NodeKey) -> None:
         if len(self._nodes) >= self.limits.most:
             raise TooManyNodes(f"the limit of {self.limits.most} registered proxies is reached")
         if self._of_identity[key.spiffe_id] >= self.limits.most_per_identity:
@@ -347,7 +347,7 @@ class Nodes:
                 f"{key.spiffe_id}"
             )
 
-    def _describe(self, node: Node, workload: Workload, trust_domain: str) -> None:
+    def _update_scope(self, node: Node, workload: Workload, trust_domain: str) -> None:
         """Compute the scope of a proxy from its registration and its pod."""
         node.pod = self._pods.labels_of(workload, node.pod)
         self._replace(node, workload, attrs.evolve(scope_of(workload, trust_domain, node.pod), reads=node.scope.reads))
@@ -357,18 +357,18 @@ class Nodes:
         self._of_scope[scope] += 1
         self._drop(node.key)
         node.workload, node.scope = workload, scope
-        self._enter(node)
+        self._add(node)
         self._of_scope[scope] -= 1
 
-    def _enter(self, node: Node) -> None:
+    def _add(self, node: Node) -> None:
         self._nodes[node.key] = node
         self._of_scope[node.scope] += 1
         self._of_identity[node.key.spiffe_id] += 1
 
-    def _drop(self, key: NodeKey) -> bool:
+    def _drop(self, key: NodeKey) -> None:
         node = self._nodes.pop(key, None)
         if node is None:
-            return False
+            return
         self._of_identity[key.spiffe_id] -= 1
         if not self._of_identity[key.spiffe_id]:
             del self._of_identity[key.spiffe_id]
@@ -377,7 +377,6 @@ class Nodes:
             del self._of_scope[node.scope]
             if self._on_scope_gone is not None:
                 self._on_scope_gone(node.scope)
-        return True
 
     def _expire(self, now: float) -> None:
         self.silent.expire()
@@ -390,12 +389,12 @@ class Nodes:
             log.warning("node fell silent", extra={"node": node.key.name, "identity": node.key.spiffe_id})
         self._remove_without_pods(self._pods)
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
 
 
-def _tell_trouble(key: NodeKey, before: Workload, now: Workload) -> None:
+def _log_health_change(key: NodeKey, before: Workload, now: Workload) -> None:
     """Log when the application of a proxy becomes unhealthy or healthy, or when its registration is rejected."""
     was, trouble = before.registration.trouble, now.registration.trouble
     if trouble and trouble != was:
@@ -404,11 +403,6 @@ def _tell_trouble(key: NodeKey, before: Workload, now: Workload) -> None:
         log.info("the application of a proxy is healthy again", extra={"node": key.name})
     if now.refused and now.refused != before.refused:
         log.warning("a proxy is not allowed to provide its service", extra={"node": key.name, "why": now.refused})
-
-
-# Stores the registrations of proxies in a file, so that they are available after a restart.
-
-MAX_FILE = 256 * MIB
 
 
 @attrs.frozen
@@ -440,7 +434,7 @@ class NodeFile:
         Call this inside trio, before ``run``.
         """
         try:
-            data = certs_files.read(self._path, limit=MAX_FILE)
+            data = files.read(self._path, limit=MAX_FILE)
             saved = () if data is None else Codecs().of(tuple[_Saved, ...]).read(json.loads(data), "")
         except (OSError, ValueError, RecursionError, ConfigError) as error:
             log.warning(
@@ -462,7 +456,7 @@ class NodeFile:
 
     def _save(self) -> None:
         saved = tuple(_saved(node) for node in self._nodes)
-        certs_files.write(self._path, json.dumps(Codecs().of(tuple[_Saved, ...]).write(saved)).encode())
+        files.write(self._path, json.dumps(Codecs().of(tuple[_Saved, ...]).write(saved)).encode())
 
 
 def _saved(node: Node) -> _Saved:
@@ -478,9 +472,6 @@ def _saved(node: Node) -> _Saved:
     )
 
 
-# The registered proxies as a source of resources.
-
-
 class ProxySource:
     """Publishes the resources for the registrations."""
 
@@ -491,9 +482,9 @@ class ProxySource:
 
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
         """Publish the complete set now and after every change, until cancelled."""
-        kept = IncrementalCache()
+        cache = IncrementalCache()
         while True:
             changed = self._nodes.changed
-            publish(SourceSet.of(self.name, documents(self._nodes.endpoints, kept)))
+            publish(SourceSet.of(self.name, documents(self._nodes.endpoints, cache)))
             await changed.wait()
             await trio.sleep(QUIET)

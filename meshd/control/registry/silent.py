@@ -27,6 +27,7 @@ from meshd.protocol.snapshot.codec import Codecs
 
 log = logging.getLogger(__name__)
 
+
 MIB = 1024 * 1024
 HOURS = 3600.0
 KEPT = 24 * HOURS
@@ -125,12 +126,12 @@ class SilentNodes:
         if node.workload.serves:
             self._endpoints[node.key] = attrs.evolve(node.workload, silent=True)
         self._prune()
-        self._tell()
+        self._notify()
 
     def expire(self) -> None:
         """Remove the proxies that have been silent for a day."""
         if self._prune():
-            self._tell()
+            self._notify()
 
     def _prune(self) -> bool:
         before = len(self._silent)
@@ -147,7 +148,7 @@ class SilentNodes:
         self._injected.pop(key, None)
         self._endpoints.pop(key, None)
         if self._silent.pop(key, None) is not None:
-            self._tell()
+            self._notify()
 
     def forget(self, name: str, namespace: str) -> tuple[str, ...]:
         """Remove the proxies that match a name.
@@ -159,18 +160,20 @@ class SilentNodes:
         Returns:
             Their names with their namespaces.
         """
-        meant = {key: _full_name(each) for key, each in self._silent.items() if _is_called(each.node, name, namespace)}
-        for key in meant:
+        matching = {
+            key: _full_name(each) for key, each in self._silent.items() if _is_called(each.node, name, namespace)
+        }
+        for key in matching:
             del self._silent[key]
-        if meant:
-            self._tell()
-        return tuple(meant.values())
+        if matching:
+            self._notify()
+        return tuple(matching.values())
 
     async def run(self) -> None:
         """Write the file shortly after every change, until cancelled."""
         await keep_saved(lambda: self._changed, self._save, "silent nodes")
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
         self.on_change()

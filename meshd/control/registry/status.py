@@ -19,8 +19,6 @@ from meshd.protocol.messages.operator import GraphNode
 from meshd.protocol.messages.proxy import Absent, Ejecting, NodeStatus, PollStatus, Starting
 from meshd.protocol.messages.reports import NONE, Ejections, Trouble, Troubles
 
-# The state of one proxy in the control plane.
-
 
 @attrs.frozen
 class NodeKey:
@@ -32,7 +30,7 @@ class NodeKey:
 
 @attrs.define
 class Node:
-    """One proxy. Only ``RunningProxies`` changes it."""
+    """One proxy. Only ``Nodes`` changes it."""
 
     key: NodeKey
     workload: Workload
@@ -104,18 +102,18 @@ class Node:
 
 def scope_of(workload: Workload, trust_domain: str, pod: PodLabels | None = None) -> ProxyAttributes:
     """Return the scope for which the configuration of a workload is compiled."""
-    said = workload.registration
+    registration = workload.registration
     return ProxyAttributes(
-        kind="gateway" if said.kind == "gateway" else "sidecar",
+        kind="gateway" if registration.kind == "gateway" else "sidecar",
         namespace=workload.namespace,
         service_account=workload.service_account,
         name=workload.name,
         labels=workload.labels if pod is None else pod.of_proxy(workload),
         address=workload.address,
-        app_ports=(said.app_port,) if said.app_port else (),
-        app_host=said.app_host,
+        app_ports=(registration.app_port,) if registration.app_port else (),
+        app_host=registration.app_host,
         trust_domain=trust_domain,
-        group=said.group,
+        group=registration.group,
     )
 
 
@@ -124,23 +122,23 @@ def scope_of(workload: Workload, trust_domain: str, pod: PodLabels | None = None
 
 def row(node: Node, version: str) -> NodeStatus:
     """Return the row of a proxy. ``version`` is the configuration that it should run now."""
-    said = node.workload.registration
+    registration = node.workload.registration
     status, address = node.status or PollStatus(), node.workload.address
     return NodeStatus(
         name=node.key.name,
         namespace=node.workload.namespace,
         service_account=node.workload.service_account,
-        kind=said.kind,
-        service=said.service,
-        address=f"{address}:{said.inbound_port}" if address and said.inbound_port else address,
+        kind=registration.kind,
+        service=registration.service,
+        address=f"{address}:{registration.inbound_port}" if address and registration.inbound_port else address,
         status=judge(status, version),
         applied=status.applied,
         published=version,
         reason=status.reason,
         last_seen=node.last_seen,
         certificate_expiry=node.certificate_expiry,
-        healthy=said.healthy and not said.trouble and node.last_seen > 0 and not node.lost_at,
-        release=said.release,
+        healthy=registration.healthy and not registration.trouble and node.last_seen > 0 and not node.lost_at,
+        release=registration.release,
     )
 
 
@@ -214,12 +212,16 @@ def absent_agents(rows: Iterable[NodeStatus], now: float) -> Iterator[Absent]:
 
 def workload_of(node: Node) -> GraphNode:
     """Return the workload of a registered proxy for the service graph, with the name that telemetry uses."""
-    scope, said = node.scope, node.workload.registration
+    scope, registration = node.scope, node.workload.registration
     peer = peer_of(dict(scope.labels), workload=scope.name, namespace=scope.namespace, principal="")
     # Callers reach a gateway by its address, not by a service.
-    service = service_host(said.service, scope.namespace) if said.service and said.kind == "sidecar" else ""
+    service = (
+        service_host(registration.service, scope.namespace)
+        if registration.service and registration.kind == "sidecar"
+        else ""
+    )
     return GraphNode(
-        f"{peer.namespace}/{peer.workload}", peer.workload, peer.namespace, said.kind, service, peer.version
+        f"{peer.namespace}/{peer.workload}", peer.workload, peer.namespace, registration.kind, service, peer.version
     )
 
 

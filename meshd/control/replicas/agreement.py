@@ -53,8 +53,7 @@ class SingleControlPlane:
     """
 
     async def settle(self, act: Callable[[], T]) -> T:
-        """See ``Agreement``."""
         return act()
 
     async def hear(self) -> None:
-        """See ``Agreement``."""
+        """Return immediately, because there is only one audit log."""

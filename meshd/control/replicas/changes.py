@@ -78,14 +78,14 @@ def read_past(text: bytes) -> Past:
         ConfigError: a newer release has written it.
     """
     try:
-        said = json.loads(text)
+        plain = json.loads(text)
         steps = (
             Step(
                 int(each["number"]), str(each["id"]), None if each["names"] is None else tuple(map(str, each["names"]))
             )
-            for each in said["steps"]
+            for each in plain["steps"]
         )
-        past = Past(str(said["mesh"]), str(said["folder"]), tuple(steps))
+        past = Past(str(plain["mesh"]), str(plain["folder"]), tuple(steps))
     except (ValueError, TypeError, KeyError) as error:
         raise ConfigError("a newer release has written the shared state in etcd: upgrade this control plane") from error
     if not past.steps:

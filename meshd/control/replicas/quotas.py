@@ -24,6 +24,7 @@ from meshd.net.clients.service import ServiceError
 
 log = logging.getLogger(__name__)
 
+
 PAUSE: Final = 1.0
 """Seconds between two writes. A proxy requests its lease at the same interval."""
 AT_ONCE: Final = 2000
@@ -33,7 +34,7 @@ USED: Final = "used/"
 
 @attrs.define(eq=False)
 class QuotaUsageSync:
-    """Created by the control plane's mode."""
+    """Writes the counters of this control plane to etcd, and adds those of the others."""
 
     accounts: Accounts
     ledger: EtcdState
@@ -43,7 +44,7 @@ class QuotaUsageSync:
     # None until all have been read.
     _waiting: dict[str, bytes] = attrs.field(factory=dict, init=False)
     _number: int = attrs.field(default=0, init=False)
-    _heard: set[str] | None = attrs.field(default=None, init=False)
+    _read_keys: set[str] | None = attrs.field(default=None, init=False)
 
     async def run(self) -> None:
         """Write the counters to etcd, until cancelled."""
@@ -51,14 +52,14 @@ class QuotaUsageSync:
         try:
             while True:
                 await trio.sleep(PAUSE)
-                self._gather(news.take())
-                await self._tell()
+                self._enqueue(news.take())
+                await self._write()
         finally:
-            self._gather(news.take(every=True))
+            self._enqueue(news.take(every=True))
             with trio.move_on_after(PAUSE, shield=True):
-                await self._tell()
+                await self._write()
 
-    def _gather(self, rows: Iterable[Row]) -> None:
+    def _enqueue(self, rows: Iterable[Row]) -> None:
         by_end: defaultdict[int, list[Row]] = defaultdict(list)
         for row in rows:
             by_end[self.accounts.end_of(row)].append(row)
@@ -67,7 +68,7 @@ class QuotaUsageSync:
                 self._number += 1
                 self._waiting[f"{USED}{end:011d}-{self.name}-{self._number}"] = lines(found[at : at + AT_ONCE])
 
-    async def _tell(self) -> None:
+    async def _write(self) -> None:
         try:
             for name, text in tuple(self._waiting.items()):
                 # If a response was lost, the key already exists and must not be counted twice.
@@ -83,17 +84,17 @@ class QuotaUsageSync:
         """Add the counters in these events of a watch."""
         for event in events:
             name = event.key.removeprefix(self.ledger.prefix)
-            if self._heard is not None and name.startswith(USED):
+            if self._read_keys is not None and name.startswith(USED):
                 if event.value is None:
-                    self._heard.discard(name)
+                    self._read_keys.discard(name)
                 else:
-                    self._take(name, event.value, self._heard)
+                    self._add(name, event.value, self._read_keys)
 
-    def _take(self, name: str, value: bytes, heard: set[str]) -> None:
-        if name not in heard and name.split("-")[1] != self.name:
+    def _add(self, name: str, value: bytes, read_keys: set[str]) -> None:
+        if name not in read_keys and name.split("-")[1] != self.name:
             for row in self._rows(name, value):
                 self.accounts.hear(row)
-        heard.add(name)
+        read_keys.add(name)
 
     def _rows(self, name: str, value: bytes) -> tuple[Row, ...]:
         try:
@@ -112,9 +113,9 @@ class QuotaUsageSync:
         """
         found = await self.ledger.client.get_all(f"{self.ledger.prefix}{USED}")
         items = {f"{USED}{name}": item.value for name, item in found.items()}
-        if self._heard is not None:
+        if self._read_keys is not None:
             for name, value in items.items():
-                self._take(name, value, self._heard)
+                self._add(name, value, self._read_keys)
             return
         sums: defaultdict[tuple[str, str, int], int] = defaultdict(int)
         for name, value in items.items():
@@ -122,4 +123,4 @@ class QuotaUsageSync:
                 sums[row.name, row.key, row.begun] += row.used
         for (name, key, begun), used in sums.items():
             self.accounts.hear(Row(name, key, begun, used), whole=True)
-        self._heard = set(items)
+        self._read_keys = set(items)

@@ -39,7 +39,7 @@ def asking(state: Path) -> tuple[Path, ...]:
         return ()
 
 
-def acknowledge_replication(asked: Iterable[Path]) -> None:
+def acknowledge_replication(receipts: Iterable[Path]) -> None:
     """Remove the files, because all control planes have the changes."""
-    for path in asked:
+    for path in receipts:
         files.remove(path)

@@ -39,9 +39,8 @@ from meshd.control.replicas.changes import Past, Step, read_past
 from meshd.errors import ConfigError
 from meshd.net.clients.etcd import Compare, EtcdClient, Event
 
-# The files of a state directory that all control planes of a mesh share, and their state in etcd.
-
 log = logging.getLogger(__name__)
+
 
 KIB: Final = 1024
 MOST: Final = 512 * KIB
@@ -51,7 +50,7 @@ REPORTS: Final = "control-planes/"
 """Each file in this directory belongs to one control plane and is removed after its end."""
 SHARED: Final = ("ca", "next-ca", "roots", "in-use", "jwt", "bans", "operators", "tokens", "control-planes", "acme")
 """The shared directories within the state directory. All other files belong to one control plane."""
-COMING_AND_GOING: Final = frozenset({"ca", "next-ca"})
+OPTIONAL_DIRECTORIES: Final = frozenset({"ca", "next-ca"})
 """Directories whose existence has a meaning."""
 Stamp = tuple[int, int, int]
 ONCE: Final[Stamp] = (0, 0, 0)
@@ -84,7 +83,7 @@ def is_name(name: str) -> bool:
 
 @attrs.define(eq=False)
 class Folder:
-    """The files of one state directory. Created by the replica."""
+    """The files of one state directory."""
 
     state: Path
     # All mutable state: the files in etcd, the timestamps of the local files that are equal to them, and the files that
@@ -95,7 +94,7 @@ class Folder:
     _unread: set[str] = attrs.field(factory=set, init=False)
     _times: tuple[int, ...] = attrs.field(default=(), init=False)
 
-    def stirred(self) -> bool:
+    def may_have_changed(self) -> bool:
         """Whether a file was created, removed or replaced since ``differences``.
 
         This check is fast, but may miss a change of the last moment.
@@ -106,9 +105,9 @@ class Folder:
         """Return the local files that differ from etcd; None for missing files."""
         found: dict[str, bytes | None] = {}
         self._times = self._times_now()
-        there = dict(self._scan())
+        local = dict(self._scan())
         self._read = {}
-        for name, stamp in there.items():
+        for name, stamp in local.items():
             if self._equal.get(name) == stamp:
                 continue
             try:
@@ -128,18 +127,18 @@ class Folder:
             else:
                 found[name], self._read[name] = data, stamp
         # The reports of other control planes are removed with their leases.
-        found |= {name: None for name in self.known.keys() - there.keys() if not name.startswith(REPORTS)}
+        found |= {name: None for name in self.known.keys() - local.keys() if not name.startswith(REPORTS)}
         return found
 
     def assume_empty(self) -> None:
         """Assume that etcd contains no files, so that ``differences`` returns all local files."""
         self.known, self._equal = {}, {}
 
-    def believe(self) -> None:
+    def assume_equal(self) -> None:
         """Assume that etcd contains the local files, as it did at the last contact."""
-        self.told(self.differences())
+        self.mark_synced(self.differences())
 
-    def told(self, changes: Mapping[str, bytes | None]) -> None:
+    def mark_synced(self, changes: Mapping[str, bytes | None]) -> None:
         """Record that etcd now contains these files, as they were found."""
         for name, data in changes.items():
             self._note(name, data)
@@ -230,7 +229,7 @@ class Folder:
                 self._replace(name, data)
         for directory, time in before.items():
             path = self.state / directory
-            if directory in COMING_AND_GOING:
+            if directory in OPTIONAL_DIRECTORIES:
                 with contextlib.suppress(OSError):
                     path.rmdir()
             # Two changes within one clock tick leave the directory's time unchanged, and a reader would miss the second
@@ -263,14 +262,14 @@ FORMAT: Final = b"\x01"
 MAKE: Final = "create a key with: head -c 32 /dev/urandom | base64"
 
 
-def _named(key: bytes) -> bytes:
+def _key_id(key: bytes) -> bytes:
     """Return the ID of a key, which is stored with the encrypted data."""
     return hashlib.sha256(b"meshd state key\0" + key).digest()[:8]
 
 
 @attrs.frozen
 class Encryption:
-    """The keys. The first one encrypts."""
+    """Encrypts the data in etcd, so that readers of etcd or its backups cannot use it. The first key encrypts."""
 
     keys: tuple[bytes, ...] = attrs.field(repr=False)
     chance: Callable[[int], bytes] = os.urandom
@@ -299,11 +298,11 @@ class Encryption:
     def close(self, name: str, text: bytes) -> bytes:
         """Encrypt the data for a name."""
         key, nonce = self.keys[0], self.chance(NONCE)
-        return FORMAT + _named(key) + nonce + AESGCM(key).encrypt(nonce, text, name.encode())
+        return FORMAT + _key_id(key) + nonce + AESGCM(key).encrypt(nonce, text, name.encode())
 
     def is_old(self, sealed: bytes) -> bool:
         """Whether the data must be encrypted again, because the first key has changed."""
-        return not sealed.startswith(FORMAT + _named(self.keys[0]))
+        return not sealed.startswith(FORMAT + _key_id(self.keys[0]))
 
     def open(self, name: str, sealed: bytes) -> bytes:
         """Decrypt the data for a name.
@@ -312,7 +311,7 @@ class Encryption:
             ConfigError: the key is unknown, or the data was changed or belongs to another name.
         """
         begun, rest = sealed[:9], sealed[9:]
-        key = next((each for each in self.keys if FORMAT + _named(each) == begun), None)
+        key = next((each for each in self.keys if FORMAT + _key_id(each) == begun), None)
         if key is None:
             raise ConfigError(
                 f"{name} in etcd is encrypted with an unknown key: give every control plane the same --state-key file"
@@ -336,7 +335,7 @@ Files = Mapping[str, bytes | None]
 
 @attrs.define(eq=False)
 class EtcdState:
-    """Created by the replica.
+    """Reads and writes the shared state in etcd.
 
     Asynchronous methods raise ``ServiceError`` if etcd does not respond, and ``ConfigError`` for invalid data.
     """

@@ -28,7 +28,8 @@ from meshd.control.replicas.state import MOST_BYTES, REPORTS, EtcdState, Folder,
 from meshd.errors import ConfigError
 from meshd.net.clients.service import ServiceError
 
-# The file in a state directory that identifies the mesh whose shared state it contains.
+log = logging.getLogger(__name__)
+
 
 FILE: Final = "replica.json"
 LOCK: Final = "replica.lock"
@@ -90,14 +91,9 @@ def is_kept(state: Path) -> bool:
     return descriptor is None
 
 
-# Keeps a state directory equal to the state in etcd. It also restores data that etcd has lost.
-
-log = logging.getLogger(__name__)
-
-
 @attrs.define(eq=False)
 class Copy:
-    """Created by the replica, which prevents parallel use.
+    """A state directory as a copy of the state in etcd. The replica prevents parallel use.
 
     All asynchronous methods raise ``ServiceError`` if etcd does not respond, ``ConfigError`` for unusable data, and
     ``OSError``.
@@ -136,7 +132,7 @@ class Copy:
         names = past.since(known)
         if older or not past.has(known):
             names = None
-            await self._return(past)
+            await self._restore_protections(past)
         elif names is not None and before is not None and before.folder == past.folder:
             self.folder.take(await self.ledger.read(names, past))
         else:
@@ -174,7 +170,7 @@ class Copy:
 
         self.folder.take_all(files, keep)
 
-    async def _return(self, past: Past) -> None:
+    async def _restore_protections(self, past: Past) -> None:
         """Write back the protecting files after etcd was restored from a backup."""
         files = await self.ledger.read_all(past)
         back = [name for name in files if name.startswith(("operators/", "tokens/")) and not self._has(name)]
@@ -214,7 +210,7 @@ class Copy:
             return False
         await self._take_all(past)
         self.ledger.past = past
-        await self._bring_log()
+        await self._upload_log()
         self.remember(self.ledger.written)
         return True
 
@@ -234,7 +230,7 @@ class Copy:
             certs_files.write(self.folder.state / SIGNING_ROOT, split_pem(root.decode("ascii"))[0].encode("ascii"))
         return len(self.folder.known)
 
-    async def _bring_log(self) -> None:
+    async def _upload_log(self) -> None:
         """Write the audit log to etcd.
 
         For the ban of a machine, every control plane must know its valid certificates.
@@ -261,8 +257,6 @@ class Copy:
                 self.mark = mark
 
 
-# Prepares the local copy of the shared state before the control plane opens anything else.
-
 SECONDS: Final = 1.0
 PAUSE: Final = 2 * SECONDS
 BEGUN: Final = Mark("", 0, "")
@@ -281,7 +275,7 @@ async def begin(copy: Copy, prepare: Callable[[], None]) -> None:
     Raises:
         ConfigError: there are two different states, and only an operator can choose one.
     """
-    told = False
+    warned = False
     while True:
         try:
             await _begin(copy, prepare)
@@ -291,11 +285,11 @@ async def begin(copy: Copy, prepare: Callable[[], None]) -> None:
                     "etcd does not respond; the control plane starts with its copy of the shared state",
                     extra={"error": str(error)},
                 )
-                copy.folder.believe()
+                copy.folder.assume_equal()
                 return
-            if not told:
+            if not warned:
                 log.warning("the control plane waits for the shared state in etcd", extra={"error": str(error)})
-            told = True
+            warned = True
             await trio.sleep(PAUSE)
         else:
             return

@@ -32,19 +32,21 @@ from meshd.errors import MeshdError
 from meshd.net.clients.etcd import WatchBatch
 
 log = logging.getLogger(__name__)
+
+
 T = TypeVar("T")
 
 SECONDS: Final = 1.0
-LOOK: Final = 0.25 * SECONDS
+CHECK_INTERVAL: Final = 0.25 * SECONDS
 """Time between two checks for changes by commands."""
-LOOK_AT_ALL: Final = 5 * SECONDS
+FULL_CHECK_INTERVAL: Final = 5 * SECONDS
 TRIES: Final = 20
 """Attempts to write before another control plane does."""
-DECIDE: Final = 10 * SECONDS
+DECISION_TIMEOUT: Final = 10 * SECONDS
 """The time for a decision. A proxy waits 15 seconds for its certificate, and then tries another control plane."""
-AGAIN: Final = 4 * SECONDS
+RETRY_TIMEOUT: Final = 4 * SECONDS
 """The same time after a failed decision: enough for one server of etcd."""
-TOGETHER: Final = 32
+BATCH_SIZE: Final = 32
 """The number of functions that are handled together. etcd accepts 100 files, and signing 32 certificates takes about 30
 ms."""
 PAUSE: Final = 1 * SECONDS
@@ -55,13 +57,13 @@ SWEEP: Final = 600 * SECONDS
 KEEP: Final = 7 * 86400 * SECONDS
 """How long lines of the audit log stay in etcd for control planes that are not running. Lines with certificates stay
 until these expire."""
-PATIENCE: Final = 10 * SECONDS
+LOG_TIMEOUT: Final = 10 * SECONDS
 TAIL: Final = 1024 * 1024
 """The part of the audit log in bytes that is searched for repeated lines."""
 
 
 @attrs.define(eq=False)
-class _Asked:
+class _Transaction:
     act: Callable[[], object]
     lines: list[bytes] = attrs.field(factory=list)
     found: outcome.Value[object] | outcome.Error | None = None
@@ -70,10 +72,7 @@ class _Asked:
 
 @attrs.define(eq=False)
 class Replica:
-    """An ``Agreement``.
-
-    Created by the control plane's mode, which runs ``run`` in its nursery when ``audit`` is open.
-    """
+    """An ``Agreement`` through etcd. The creator must start ``run`` when ``audit`` is open."""
 
     copy: Copy
     audit: AuditLog | None = None
@@ -83,38 +82,36 @@ class Replica:
     """Why no decision is possible now, "" if it is."""
     # The other mutable state: the waiting functions and the event for them; the lock of the directory; the missing
     # files and since when they are missing; the changes that were read from others.
-    _asked: list[_Asked] = attrs.field(factory=list, init=False)
+    _pending: list[_Transaction] = attrs.field(factory=list, init=False)
     _wake: trio.Event = attrs.field(factory=trio.Event, init=False)
-    _alone: trio.Lock = attrs.field(factory=trio.Lock, init=False)
+    _lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
     _missing: dict[str, float] = attrs.field(factory=dict, init=False)
-    _heard: int = attrs.field(default=0, init=False)
-    _noted: float = attrs.field(default=-LOOK_AT_ALL, init=False)
-    _news: trio.Event = attrs.field(factory=trio.Event, init=False)
+    _revision: int = attrs.field(default=0, init=False)
+    _saved_at: float = attrs.field(default=-FULL_CHECK_INTERVAL, init=False)
+    _advanced: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     async def settle(self, act: Callable[[], T]) -> T:
-        """See ``Agreement``."""
         found: list[T] = []
 
         def keep() -> None:
             found[:] = [act()]
 
-        asked = _Asked(keep)
-        self._asked.append(asked)
+        transaction = _Transaction(keep)
+        self._pending.append(transaction)
         self._wake.set()
         try:
-            await asked.done.wait()
+            await transaction.done.wait()
         finally:
             with contextlib.suppress(ValueError):
-                self._asked.remove(asked)
-        assert asked.found is not None
-        asked.found.unwrap()
+                self._pending.remove(transaction)
+        assert transaction.found is not None
+        transaction.found.unwrap()
         return found[0]
 
     async def hear(self) -> None:
-        """See ``Agreement``."""
-        with trio.move_on_after(PATIENCE):
-            while self._heard < self.copy.ledger.written:
-                await self._news.wait()
+        with trio.move_on_after(LOG_TIMEOUT):
+            while self._revision < self.copy.ledger.written:
+                await self._advanced.wait()
             return
         raise SharedStateUnavailable(
             "etcd does not respond, so the latest audit log lines of the other control planes are missing"
@@ -124,38 +121,35 @@ class Replica:
         """Keep the directory and etcd equal, until cancelled."""
         try:
             # Each task handles the expected error: etcd does not respond.
-            await self._run()
+            async with trio.open_nursery() as replica_nursery:
+                replica_nursery.start_soon(self._decide)
+                replica_nursery.start_soon(self._serve_commands)
+                replica_nursery.start_soon(self._follow)
+                replica_nursery.start_soon(self._keep_lease)
         finally:
             with contextlib.suppress(OSError):
-                self.copy.remember(self._heard)
-
-    async def _run(self) -> None:
-        async with trio.open_nursery() as replica_nursery:
-            replica_nursery.start_soon(self._decide)
-            replica_nursery.start_soon(self._serve_commands)
-            replica_nursery.start_soon(self._follow)
-            replica_nursery.start_soon(self._live)
+                self.copy.remember(self._revision)
 
     # Decisions of this control plane.
 
     async def _decide(self) -> None:
-        looked = trio.current_time()
+        checked_at = trio.current_time()
         while True:
-            with trio.move_on_after(LOOK):
+            with trio.move_on_after(CHECK_INTERVAL):
                 await self._wake.wait()
-            batch, self._asked = self._asked[:TOGETHER], self._asked[TOGETHER:]
-            if not self._asked:
+            batch, self._pending = self._pending[:BATCH_SIZE], self._pending[BATCH_SIZE:]
+            if not self._pending:
                 self._wake = trio.Event()
             now = trio.current_time()
-            if batch or self._missing or now - looked >= LOOK_AT_ALL or self.copy.folder.stirred():
-                looked = now
+            if batch or self._missing or now - checked_at >= FULL_CHECK_INTERVAL or self.copy.folder.may_have_changed():
+                checked_at = now
                 await self._serve(batch)
 
     async def _serve_commands(self) -> None:
         """Write the log lines of waiting commands, and confirm their changes when all control planes have them."""
         written: set[Path] = set()
         while True:
-            await trio.sleep(LOOK)
+            await trio.sleep(CHECK_INTERVAL)
             waiting = asking(self.copy.folder.state)
             written &= set(waiting)
             if waiting:
@@ -167,36 +161,36 @@ class Replica:
                         await self.hear()
                         acknowledge_replication(waiting)
 
-    async def _serve(self, batch: list[_Asked]) -> None:
+    async def _serve(self, batch: list[_Transaction]) -> None:
         try:
-            async with self._alone:
-                with trio.fail_after(AGAIN if self.problem else DECIDE):
+            async with self._lock:
+                with trio.fail_after(RETRY_TIMEOUT if self.problem else DECISION_TIMEOUT):
                     await self._agree(batch)
         except (MeshdError, OSError, trio.TooSlowError) as error:
             why = "etcd did not respond in time" if isinstance(error, trio.TooSlowError) else error
             problem = f"the shared state of the control planes cannot be read or written: {why}"
-            self._tell(problem)
-            for asked in batch:
-                asked.lines = []
-                asked.found = outcome.Error(SharedStateUnavailable(problem))
+            self._set_problem(problem)
+            for transaction in batch:
+                transaction.lines = []
+                transaction.found = outcome.Error(SharedStateUnavailable(problem))
         else:
-            self._tell("")
-        for asked in batch:
-            if isinstance(asked.found, outcome.Error) and self.audit is not None and asked.lines:
+            self._set_problem("")
+        for transaction in batch:
+            if isinstance(transaction.found, outcome.Error) and self.audit is not None and transaction.lines:
                 # Other control planes do not need the records of rejected requests, and unknown clients could cause
                 # many of them.
                 with contextlib.suppress(MeshdError):
-                    self.audit.append(b"".join(asked.lines))
-            asked.done.set()
+                    self.audit.append(b"".join(transaction.lines))
+            transaction.done.set()
 
-    async def _agree(self, batch: list[_Asked]) -> None:
+    async def _agree(self, batch: list[_Transaction]) -> None:
         """Run the waiting functions. Raise an error if it is unknown whether the results are valid."""
         copy = self.copy
         for _ in range(TRIES):
-            if await copy.catch_up() < self._heard:
+            if await copy.catch_up() < self._revision:
                 # etcd was restored, and the history may not contain all lost changes.
                 await self._read_all()
-            if not await self._tell_others():
+            if not await self._push_local_changes():
                 continue
             if not batch:
                 return
@@ -205,7 +199,7 @@ class Replica:
             changes = {
                 name: data
                 for name, data in copy.folder.differences().items()
-                if self._is_told(name) and not (name in before and before[name] == data)
+                if self._is_shared(name) and not (name in before and before[name] == data)
             }
             if not changes and not lines:
                 return
@@ -215,21 +209,21 @@ class Replica:
                 self._undo(changes)
                 raise
             if done:
-                copy.folder.told(changes)
+                copy.folder.mark_synced(changes)
                 copy.remember()
                 return
             self._undo(changes)
-            await self._look_again(changes)
+            await self._reread(changes)
         raise SharedStateUnavailable("other control planes change the shared state continuously")
 
-    def _act(self, batch: Iterable[_Asked]) -> list[bytes]:
+    def _act(self, batch: Iterable[_Transaction]) -> list[bytes]:
         """Run the functions. Return the lines for the audit logs of all control planes."""
         lines: list[bytes] = []
-        for asked in batch:
-            with self._holding() as asked.lines:
-                asked.found = outcome.capture(asked.act)
-            if isinstance(asked.found, outcome.Value):
-                lines += asked.lines
+        for transaction in batch:
+            with self._holding() as transaction.lines:
+                transaction.found = outcome.capture(transaction.act)
+            if isinstance(transaction.found, outcome.Value):
+                lines += transaction.lines
         return lines
 
     def _holding(self) -> contextlib.AbstractContextManager[list[bytes]]:
@@ -244,13 +238,13 @@ class Replica:
         # Bans stay in force, and are written to etcd as soon as possible.
         self.copy.folder.restore(name for name, data in changes.items() if data is None or not name.startswith("bans/"))
 
-    async def _look_again(self, names: Iterable[str]) -> None:
+    async def _reread(self, names: Iterable[str]) -> None:
         """Read some files again that others may have changed, because the history does not contain every change."""
         past = self.copy.ledger.past
         assert past is not None
         self.copy.folder.take(await self.copy.ledger.read(names, past))
 
-    async def _tell_others(self) -> bool:
+    async def _push_local_changes(self) -> bool:
         """Write the changes that were made outside ``settle``.
 
         Return False if another control plane has just changed the same files.
@@ -259,7 +253,7 @@ class Replica:
         found: dict[str, bytes | None] = {
             name: folder.known[name] for name in self.copy.ledger.old & folder.known.keys()
         }
-        found |= {name: data for name, data in folder.differences().items() if self._is_told(name)}
+        found |= {name: data for name, data in folder.differences().items() if self._is_shared(name)}
         gone = [name for name, data in found.items() if data is None]
         if gone and not (folder.state / FILE).exists():
             # If the whole directory is removed, this does not mean that the bans are lifted.
@@ -273,22 +267,26 @@ class Replica:
             return True
         self._missing = {name: self._missing.get(name, now) for name in gone}
         # When a directory is being removed, its files may disappear before its mark.
-        sure = {name: data for name, data in found.items() if data is not None or now - self._missing[name] >= LOOK}
-        if not sure:
+        confirmed = {
+            name: data
+            for name, data in found.items()
+            if data is not None or now - self._missing[name] >= CHECK_INTERVAL
+        }
+        if not confirmed:
             return True
-        if await self.copy.ledger.write(sure, b"", 0.0):
-            folder.told(sure)
-            self._missing = {name: since for name, since in self._missing.items() if name not in sure}
+        if await self.copy.ledger.write(confirmed, b"", 0.0):
+            folder.mark_synced(confirmed)
+            self._missing = {name: since for name, since in self._missing.items() if name not in confirmed}
             self.copy.remember()
             return True
-        await self._look_again(name for name in sure if not name.startswith("bans/"))
+        await self._reread(name for name in confirmed if not name.startswith("bans/"))
         return False
 
-    def _is_told(self, name: str) -> bool:
+    def _is_shared(self, name: str) -> bool:
         """Whether to write a file to etcd. A report needs a lease, with which it expires."""
         return bool(self.copy.ledger.lease) or not name.startswith(REPORTS)
 
-    def _tell(self, problem: str) -> None:
+    def _set_problem(self, problem: str) -> None:
         if problem and not self.problem:
             log.error(
                 "the control plane cannot issue certificates or tokens at the moment; everything else works",
@@ -306,12 +304,12 @@ class Replica:
         while True:
             try:
                 if behind:
-                    async with self._alone:
+                    async with self._lock:
                         await self._read_all()
                     behind = False
-                news = await client.wait_news(prefix, self._heard)
-                async with self._alone:
-                    behind = not await self._take(news)
+                batch = await client.wait_news(prefix, self._revision)
+                async with self._lock:
+                    behind = not await self._take(batch)
             except (MeshdError, OSError) as error:
                 log.debug("the changes of other control planes cannot be read", extra={"error": str(error)})
                 behind = True
@@ -329,40 +327,40 @@ class Replica:
             self._append(line for _, text in fresh for line in text.splitlines(keepends=True) if line not in known)
         await copy.refresh()
         # Write back the missing files immediately.
-        await self._tell_others()
+        await self._push_local_changes()
         if self.counting is not None:
             await self.counting.catch_up()
-        self._note(max([now, *(revision for revision, _ in fresh)]))
+        self._advance(max([now, *(revision for revision, _ in fresh)]))
 
-    async def _take(self, news: WatchBatch) -> bool:
+    async def _take(self, batch: WatchBatch) -> bool:
         """Handle the events of a watch. Return False if events were missed."""
-        if news.events is None:
+        if batch.events is None:
             return False
         copy = self.copy
-        if any(map(copy.ledger.is_step, news.events)):
+        if any(map(copy.ledger.is_step, batch.events)):
             await copy.catch_up()
-        copy.folder.take(dict(filter(None, map(copy.ledger.take, news.events))))
-        self._append(map(copy.ledger.lines, news.events))
+        copy.folder.take(dict(filter(None, map(copy.ledger.take, batch.events))))
+        self._append(map(copy.ledger.lines, batch.events))
         if self.counting is not None:
-            self.counting.hear(news.events)
-        self._note(news.revision)
+            self.counting.hear(batch.events)
+        self._advance(batch.revision)
         return True
 
     def _append(self, lines: Iterable[bytes]) -> None:
         if self.audit is not None and (text := b"".join(lines)):
             self.audit.append(text)
 
-    def _note(self, revision: int) -> None:
-        self._heard = revision
-        if trio.current_time() - self._noted >= LOOK_AT_ALL:
-            self._noted = trio.current_time()
+    def _advance(self, revision: int) -> None:
+        self._revision = revision
+        if trio.current_time() - self._saved_at >= FULL_CHECK_INTERVAL:
+            self._saved_at = trio.current_time()
             self.copy.remember(revision)
-        self._news.set()
-        self._news = trio.Event()
+        self._advanced.set()
+        self._advanced = trio.Event()
 
     # The lease that shows that this control plane is running.
 
-    async def _live(self) -> None:
+    async def _keep_lease(self) -> None:
         ledger, swept = self.copy.ledger, -SWEEP
         while True:
             with contextlib.suppress(MeshdError, OSError):
@@ -371,7 +369,7 @@ class Replica:
                 self.copy.folder.touch(self.copy.wall_clock())
                 if trio.current_time() - swept >= SWEEP:
                     await ledger.sweep(self.copy.wall_clock())
-                    async with self._alone:
+                    async with self._lock:
                         await self.copy.refresh()
                     swept = trio.current_time()
             await trio.sleep(LEASE / 4)

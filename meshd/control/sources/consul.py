@@ -45,8 +45,6 @@ from meshd.net.clients.http import ClientContext, ServiceClient
 from meshd.net.clients.service import Service, ServiceError
 from meshd.net.http.client import ClientResponse
 
-# Requests to a Consul agent, with the present credential. Errors during a leader election are retried.
-
 T = TypeVar("T")
 SECONDS: Final = 1.0
 PATIENCE: Final = 10 * SECONDS
@@ -79,14 +77,14 @@ class Agent:
 
     Args:
         service: Returns the address and the present credential.
-        world: What a client needs.
+        client_context: The network, resolver and clocks for requests.
         datacenter: "" for the agent's own.
     """
 
-    def __init__(self, service: Callable[[], Service], world: ClientContext, datacenter: str = "") -> None:
+    def __init__(self, service: Callable[[], Service], client_context: ClientContext, datacenter: str = "") -> None:
         self._service = service
-        self._world = world
-        self._about: Mapping[str, str] = {"dc": datacenter} if datacenter else {}
+        self._client_context = client_context
+        self._query: Mapping[str, str] = {"dc": datacenter} if datacenter else {}
         # All mutable state: the clients with the last credential, one of them for blocking queries, and whether any
         # request has succeeded.
         self._current = service()
@@ -104,18 +102,18 @@ class Agent:
         Raises:
             ServiceError: the agent fails for longer than usual, or rejects the request.
         """
-        asked = index
+        current = index
 
         async def ask(_: str) -> Index:
-            nonlocal asked
+            nonlocal current
             try:
-                answer = await self._ask(path, asked.query, waiting=True)
+                answer = await self._ask(path, current.query, waiting=True)
             except ServiceError:
-                asked = asked.anew()
+                current = current.anew()
                 raise
-            return asked.after(_text(answer, INDEX))
+            return current.after(_text(answer, INDEX))
 
-        return await self._persist(ask)
+        return await self._retry(ask)
 
     def renewed(self) -> bool:
         """Whether there is another credential since the last request, or none that can be read."""
@@ -139,16 +137,16 @@ class Agent:
                 )
             return Catalog(names, Index().after(_text(answer, INDEX)), _is_filtered(answer))
 
-        return await self._persist(ask)
+        return await self._retry(ask)
 
     async def instances(self, service: str) -> Found:
         """Return all instances of a service with their health. Raises as ``wait``."""
-        answer = await self._persist(lambda query: self._ask(f"health/service/{quote(service, safe='')}", query))
+        answer = await self._retry(lambda query: self._ask(f"health/service/{quote(service, safe='')}", query))
         return Found(self._read(read_instances, answer), _is_filtered(answer))
 
     async def _ask(self, path: str, query: str = "", *, waiting: bool = False) -> ClientResponse:
-        whole = "&".join(filter(None, (urlencode(self._about), query)))
-        client = self._fresh()[waiting]
+        whole = "&".join(filter(None, (urlencode(self._query), query)))
+        client = self._current_clients()[waiting]
         if waiting:
             # If a kept connection is closed, the client would repeat the request with the same index. Restarted servers
             # may have lower indexes, and would then not respond until the longest wait is over.
@@ -163,7 +161,7 @@ class Agent:
         self._known = True
         return answer
 
-    async def _persist(self, ask: Callable[[str], Awaitable[T]]) -> T:
+    async def _retry(self, ask: Callable[[str], Awaitable[T]]) -> T:
         """Repeat a request until it succeeds. After a failure, the query excludes outdated responses."""
         failures, since = 0, trio.current_time()
         while True:
@@ -177,7 +175,7 @@ class Agent:
                 if not temporary or not self._known or now - since >= PATIENCE:
                     raise
             failures += 1
-            await trio.sleep(PAUSES.after(failures, self._world.rng.random()))
+            await trio.sleep(PAUSES.after(failures, self._client_context.rng.random()))
 
     def _read(self, read: Callable[[bytes], T], answer: ClientResponse) -> T:
         try:
@@ -189,7 +187,7 @@ class Agent:
                 hint="check that the URL is the address of a Consul agent",
             ) from error
 
-    def _fresh(self) -> tuple[ServiceClient, ServiceClient]:
+    def _current_clients(self) -> tuple[ServiceClient, ServiceClient]:
         try:
             service = self._service()
         except ConfigError as error:
@@ -204,8 +202,10 @@ class Agent:
     def _make(self, service: Service) -> tuple[ServiceClient, ServiceClient]:
         # Retries happen in this class, and never with an index that may come from other servers.
         once = attrs.evolve(service.limits, tries=1)
-        patient = attrs.evolve(once, answer=LONGEST, total=LONGEST)
-        quick, waiting = (ServiceClient(attrs.evolve(service, limits=each), self._world) for each in (once, patient))
+        blocking = attrs.evolve(once, answer=LONGEST, total=LONGEST)
+        quick, waiting = (
+            ServiceClient(attrs.evolve(service, limits=each), self._client_context) for each in (once, blocking)
+        )
         return quick, waiting
 
 
@@ -224,7 +224,7 @@ QUIET: Final = 0.05 * SECONDS
 """Changes within this time are read together, because a deployment changes many instances at once."""
 SERVICES_PER_SECOND: Final = 200
 """The average reading rate during continuous changes. It needs about a tenth of a processor on both sides."""
-ANYWAY: Final = 60 * SECONDS
+RESYNC_INTERVAL: Final = 60 * SECONDS
 """Everything is read after this time even without a reported change, because Consul does not guarantee a report of
 every change."""
 HIDDEN_AGAIN: Final = 10 * SECONDS
@@ -239,7 +239,7 @@ MOST_NAMED: Final = 5
 AGENTS_RETURN: Final = 120 * SECONDS
 """Within a minute, agents report their local services to the servers again (Consul's anti-entropy; larger clusters take
 longer)."""
-OFTEN: Final = Rate(1 / 2, 4)
+QUERY_RATE: Final = Rate(1 / 2, 4)
 """How often a query is repeated, as Consul's documentation recommends: quickly at first, then more slowly."""
 
 
@@ -249,14 +249,16 @@ class ConsulSource:
     Args:
         name: The registry's URL.
         service: Returns the agent with its present credential.
-        world: What a client needs.
+        client_context: The network, resolver and clocks for requests.
         datacenter: "" for the agent's own.
     """
 
-    def __init__(self, name: str, service: Callable[[], Service], world: ClientContext, datacenter: str = "") -> None:
+    def __init__(
+        self, name: str, service: Callable[[], Service], client_context: ClientContext, datacenter: str = ""
+    ) -> None:
         self.name = name
         self._service = service
-        self._world = world
+        self._client_context = client_context
         self._datacenter = datacenter
         # All mutable state: the index of each query, until when the servers may have incomplete data, the content of
         # each service, and the resulting resources; whether the service ``consul`` was ever visible; the services with
@@ -265,41 +267,40 @@ class ConsulSource:
         self._indexes = dict.fromkeys(CHANGES, Index())
         self._unsure_until = -math.inf
         self._read: dict[str, tuple[Instance, ...]] = {}
-        self._kept = IncrementalCache()
+        self._cache = IncrementalCache()
         self._own_seen = False
         self._hidden: set[str] = set()
         self._absent: dict[str, float] = {}
 
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
-        """See ``Source``."""
-        agent = Agent(self._service, self._world, self._datacenter)
+        agent = Agent(self._service, self._client_context, self._datacenter)
         changes = _Changes()
         self._indexes = {path: index.anew() for path, index in self._indexes.items()}
         try:
-            async with trio.open_nursery() as questions_nursery:
+            async with trio.open_nursery() as nursery:
                 for path in CHANGES:
-                    questions_nursery.start_soon(self._wait, agent, path, changes)
-                questions_nursery.start_soon(_wait_credential, agent, changes)
+                    nursery.start_soon(self._wait, agent, path, changes)
+                nursery.start_soon(_wait_credential, agent, changes)
                 await self._keep_reading(agent, changes, publish)
         finally:
             agent.close()
 
     async def _wait(self, agent: Agent, path: str, changes: _Changes) -> None:
-        pace = Buckets(OFTEN)
+        pace = Buckets(QUERY_RATE)
         while True:
             before = self._indexes[path]
             now = await agent.wait(path, before)
             self._compare(before, now)
             self._indexes[path] = now
             if now != before:
-                changes.tell()
+                changes.set()
             await trio.sleep(pace.wait_for(path, trio.current_time()))
             # A little longer, so that a rounding error does not cause an unnecessary request.
             pace.take(path, trio.current_time() + QUIET)
 
     async def _keep_reading(self, agent: Agent, changes: _Changes, publish: Callable[[SourceSet], None]) -> None:
         while True:
-            await changes.wait(min(HIDDEN_AGAIN if self._hidden else ANYWAY, self._unsure_for()))
+            await changes.wait(min(HIDDEN_AGAIN if self._hidden else RESYNC_INTERVAL, self._unsure_for()))
             before = self._indexes[SERVICES]
             catalog = await agent.catalog()
             self._compare(before, catalog.index)
@@ -351,18 +352,18 @@ class ConsulSource:
         return left if left > 0 else math.inf
 
     def _set(self) -> SourceSet:
-        self._kept.turn()
+        self._cache.turn()
         made: list[Document] = []
         for _, instances in sorted(self._read.items()):
-            made += self._kept.call(documents_of, self.name, instances)
+            made += self._cache.call(documents_of, self.name, instances)
         whole = SourceSet.of(self.name, made)
         findings = tuple(
-            Finding(CANNOT_BE_READ, Level.WARNING, trouble, origin=Origin(self.name)) for trouble in self._troubles()
+            Finding(CANNOT_BE_READ, Level.WARNING, problem, origin=Origin(self.name)) for problem in self._problems()
         )
         unsure = (f"{self.name}/",) if self._unsure_for() < math.inf else ()
         return attrs.evolve(whole, findings=findings, unsure=unsure) if findings else whole
 
-    def _troubles(self) -> Iterator[str]:
+    def _problems(self) -> Iterator[str]:
         """Return the reasons why missing services may still exist."""
         if self._hidden:
             names = ", ".join(sorted(self._hidden)[:MOST_NAMED])
@@ -383,7 +384,7 @@ async def _wait_credential(agent: Agent, changes: _Changes) -> None:
     while True:
         await trio.sleep(CREDENTIAL)
         if agent.renewed():
-            changes.tell()
+            changes.set()
 
 
 class _Changes:
@@ -392,7 +393,7 @@ class _Changes:
     def __init__(self) -> None:
         self._event = trio.Event()
 
-    def tell(self) -> None:
+    def set(self) -> None:
         """Set the event."""
         self._event.set()
 

@@ -28,8 +28,6 @@ from meshd.control.sources.instances import (
 )
 from meshd.errors import ConfigError
 
-# Parses Consul's responses.
-
 
 def read_names(body: bytes) -> tuple[str, ...]:
     """Return the sorted names of the services in a catalog.
@@ -135,9 +133,9 @@ class Index:
         """The parameters for the URL."""
         return f"index={self.ask}&wait={WAIT:.0f}s" if self.ask else CONSISTENT
 
-    def after(self, said: str) -> Index:
+    def after(self, header: str) -> Index:
         """Return the state after a response with this value of ``X-Consul-Index``."""
-        number = int(said) if said.isascii() and said.isdigit() and len(said) <= 20 else 0
+        number = int(header) if header.isascii() and header.isdigit() and len(header) <= 20 else 0
         # A query with the index 1 always waits, even if the content does not exist yet.
         return Index(max(1, number), max(1, number))
 

@@ -14,9 +14,8 @@ import trio
 
 from meshd.config.documents.source import SourceSet
 
-# Detects changes of files: with the notifications of the operating system if possible, otherwise by polling.
+log = logging.getLogger(__name__)
 
-LOG = logging.getLogger(__name__)
 
 POLL = 0.5
 """Seconds between two checks without notifications."""
@@ -113,20 +112,20 @@ class NativeWatcher:
         """The thread: report every change to the event loop."""
         while not self._stop.is_set():
             try:
-                seen = self._notify.watch(_DEBOUNCE_MS, _STEP_MS, _TIMEOUT_MS, self._stop)
-                if not isinstance(seen, str):  # "timeout", "stop" or "signal": nothing changed
-                    token.run_sync_soon(self._tell)
+                changes = self._notify.watch(_DEBOUNCE_MS, _STEP_MS, _TIMEOUT_MS, self._stop)
+                if not isinstance(changes, str):  # "timeout", "stop" or "signal": nothing changed
+                    token.run_sync_soon(self._set_changed)
             except trio.RunFinishedError:
                 break
             except (OSError, RuntimeError) as error:
-                LOG.warning(
+                log.warning(
                     "the notifications about file changes have stopped; the files are polled instead",
                     extra={"reason": str(error)},
                 )
                 break
         self._notify.close()
 
-    def _tell(self) -> None:
+    def _set_changed(self) -> None:
         self._event.set()
 
 
@@ -140,7 +139,7 @@ def make_watcher(paths: Sequence[str]) -> Watcher:
             return PollingWatcher()
         return NativeWatcher(paths)
     except (ImportError, OSError, RuntimeError) as error:
-        LOG.warning(
+        log.warning(
             "the system cannot watch the files for changes; they are polled instead", extra={"reason": str(error)}
         )
         return PollingWatcher()
@@ -167,8 +166,6 @@ class ManualWatcher:
         """Do nothing."""
 
 
-# Files and directories as a source. They are read at the start and after every change.
-
 T = TypeVar("T")
 
 
@@ -187,17 +184,17 @@ class Store(Protocol):
 
 PAUSE = 0.05
 """Seconds between two reads of files that another process may be writing."""
-PEACE = 0.5
+IDLE_DELAY = 0.5
 """Seconds without a change before the follow-up work starts, because it would delay the updates of proxies."""
 LONGEST = 5.0
 """Seconds after which the follow-up work starts despite further changes. It is also its time limit when the process
 ends."""
-MOST_LOOKS = 20
+MOST_READS = 20
 """After this number of reads the present content is used, even if the files still change."""
 
 
 class RunSync(Protocol):
-    """Runs functions that may be slow."""
+    """Runs a function that may be slow, usually in a thread."""
 
     def __call__(self, function: Callable[[], T], /) -> Awaitable[T]: ...
 
@@ -242,7 +239,7 @@ class FileSource:
         self._after = after
         # All mutable state: whether a new read was requested, the wait that this request ends, whether everything is
         # published, and when the follow-up work is due (infinite: there is none).
-        self._asked = False
+        self._requested = False
         self._waiting: trio.CancelScope | None = None
         self._idle = False
         self._due = math.inf
@@ -250,49 +247,49 @@ class FileSource:
     @property
     def looking(self) -> bool:
         """Whether a change may not be read or published yet. After ``look``, this is reliable."""
-        return self._asked or not self._idle
+        return self._requested or not self._idle
 
     def look(self) -> None:
         """Read again now, without a reported change (SIGHUP)."""
-        self._asked = True
+        self._requested = True
         if self._waiting is not None:
             self._waiting.cancel()
 
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
         """Publish the complete set now and after every change, until cancelled."""
         last: SourceSet | None = None
-        told = False
+        notified = False
         watcher = self._watch()
         try:
             while True:
-                asked, self._asked, self._idle = self._asked, False, False
+                requested, self._requested, self._idle = self._requested, False, False
                 now = await self._run_sync(self._store.read)
-                if not (asked or told or last is None):
-                    now = await self._written(last, now)
+                if not (requested or notified or last is None):
+                    now = await self._read_until_stable(last, now)
                 # A requested read also retries resources that could not be used before.
-                news = asked or last is None or _is_news(last, now)
-                if news:
-                    publish(attrs.evolve(now, gathered=told))
+                changed = requested or last is None or _differs(last, now)
+                if changed:
+                    publish(attrs.evolve(now, gathered=notified))
                     last = now
                     if self._after is not None:
                         self._due = min(self._due, trio.current_time() + LONGEST)
                 self._idle = True
-                if self._due < math.inf and (not news or trio.current_time() >= self._due):
+                if self._due < math.inf and (not changed or trio.current_time() >= self._due):
                     await self._finish()
-                told = self._due < math.inf and await self._hears(watcher, PEACE)
-                if not told:
+                notified = self._due < math.inf and await self._wait_change(watcher, IDLE_DELAY)
+                if not notified:
                     await self._finish()
-                    told = await self._hears(watcher, self._rescan)
-                told = told and watcher.gathers
+                    notified = await self._wait_change(watcher, self._rescan)
+                notified = notified and watcher.gathers
         finally:
             watcher.close()
             with trio.move_on_after(LONGEST, shield=True):
                 await self._finish()
 
-    async def _hears(self, watcher: Watcher, seconds: float) -> bool:
+    async def _wait_change(self, watcher: Watcher, seconds: float) -> bool:
         """Return whether there is a change within this number of seconds. A requested read ends the wait."""
         with trio.move_on_after(seconds) as self._waiting:
-            if not self._asked:
+            if not self._requested:
                 await watcher.wait_change()
                 return True
         return False
@@ -303,18 +300,18 @@ class FileSource:
             done = await self._run_sync(self._after)
             self._due = math.inf if done else trio.current_time() + LONGEST
 
-    async def _written(self, last: SourceSet, now: SourceSet) -> SourceSet:
+    async def _read_until_stable(self, last: SourceSet, now: SourceSet) -> SourceSet:
         """Read until the files no longer change. A half-written file would remove the routes in its other half."""
         before = last
-        for _ in range(MOST_LOOKS):
-            if not _is_news(before, now):
+        for _ in range(MOST_READS):
+            if not _differs(before, now):
                 break
             await trio.sleep(PAUSE)
             before, now = now, await self._run_sync(self._store.read)
         return now
 
 
-def _is_news(last: SourceSet, now: SourceSet) -> bool:
+def _differs(last: SourceSet, now: SourceSet) -> bool:
     """Whether a set differs from the previous one.
 
     The store returns the same entries for an unchanged file. After a change, equal entries may have other line

@@ -34,14 +34,14 @@ class GatewayNames:
         # All mutable state: the names by source, the known addresses of each, and an event for new names.
         self._wanted: dict[str, frozenset[str]] = {}
         self._known: dict[str, str] = {}
-        self._news = trio.Event()
+        self._changed = trio.Event()
 
     def heed(self, source: str, documents: Iterable[Document]) -> bool:
         """Set the present resources of a source. Return whether there are names to look up."""
         before = self._names
         self._wanted[source] = names_of_gateways(documents)
         if self._names != before:
-            self._news.set()
+            self._changed.set()
         return bool(self._names)
 
     @property
@@ -49,16 +49,16 @@ class GatewayNames:
         return frozenset().union(*self._wanted.values())
 
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
-        """See ``Source``. The known addresses stay in force while the DNS server does not respond."""
+        """The known addresses stay in force while the DNS server does not respond."""
         while True:
-            self._news = trio.Event()
+            self._changed = trio.Event()
             names = sorted(self._names)
             findings = [finding for name in names if (finding := await self._look_up(name)) is not None]
             known = Map({name: self._known[name] for name in names if name in self._known})
             document = Document.of(ConfigMap(known), ADDRESSES, namespace=SYSTEM_NAMESPACES[-1], origin=Origin(NAME))
             publish(SourceSet(NAME, SourceSet.of(NAME, [document]).entries, tuple(findings)))
             with trio.move_on_after(REFRESH):
-                await self._news.wait()
+                await self._changed.wait()
 
     async def _look_up(self, name: str) -> Finding | None:
         try:

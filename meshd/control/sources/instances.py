@@ -95,7 +95,7 @@ def member(value: Mapping[str, Any], name: str, kind: type[T]) -> T:
 # Converts instances to resources.
 
 PROTOCOL, EXTERNAL = "protocol", "external"
-UNHEARD: Final = Map({"galley.istio.io/analyze-suppress": "IST0134"})
+SUPPRESSION: Final = Map({"galley.istio.io/analyze-suppress": "IST0134"})
 """The annotation of every service. It disables a finding about missing addresses, which a registry cannot store."""
 _HTTP: Final = frozenset({"", "http", "http2", "grpc", "grpc-web"})
 
@@ -128,8 +128,8 @@ def protocol_of(instance: Instance) -> str:
 def labels_of(registry: Registry, instance: Instance) -> Map[str, str]:
     """Return the labels: the tags with a key, and the metadata without another meaning."""
     tagged = dict(tag.split("|")[:2] for tag in instance.tags if "|" in tag)
-    said = {key: value for key, value in instance.meta if key not in (PROTOCOL, EXTERNAL)}
-    labels = {"app": instance.service, **said, **tagged, registry.label: instance.service}
+    metadata = {key: value for key, value in instance.meta if key not in (PROTOCOL, EXTERNAL)}
+    labels = {"app": instance.service, **metadata, **tagged, registry.label: instance.service}
     version = labels.get("version", "")
     return Map({WORKLOAD_LABEL: f"{instance.service}-{version}" if version else instance.service} | labels)
 
@@ -147,17 +147,17 @@ def _service(registry: Registry, place: str, instances: list[Instance]) -> Docum
     )
     # Consul's names have no suffix, because annotations and scripts of users may contain them.
     name = f"{first.service}.{first.datacenter if registry is CONSUL else registry.name}"
-    return Document.of(entry, name, origin=Origin(f"{place}/{first.service}"), annotations=UNHEARD)
+    return Document.of(entry, name, origin=Origin(f"{place}/{first.service}"), annotations=SUPPRESSION)
 
 
 def _ports(instances: Iterable[Instance]) -> tuple[ServicePort, ...]:
     """Return the instances' ports, and port 80 for HTTP, because schedulers give each instance a different port."""
     ports = {each.port: ServicePort(each.port, _name(each), protocol_of(each)) for each in instances}
-    spoken = {port.protocol for port in ports.values()}
-    if spoken <= _HTTP:
+    protocols = {port.protocol for port in ports.values()}
+    if protocols <= _HTTP:
         ports.pop(HTTP_PORT, None)
-        said = spoken - {""}
-        ports[HTTP_PORT] = ServicePort(HTTP_PORT, "http", said.pop() if len(said) == 1 else "http")
+        declared = protocols - {""}
+        ports[HTTP_PORT] = ServicePort(HTTP_PORT, "http", declared.pop() if len(declared) == 1 else "http")
     return tuple(port for _, port in sorted(ports.items()))
 
 

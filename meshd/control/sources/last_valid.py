@@ -24,7 +24,8 @@ from meshd.config.yaml.document import Key
 from meshd.config.yaml.loader import Loader
 from meshd.errors import ConfigError
 
-logger = logging.getLogger(__name__)
+log = logging.getLogger(__name__)
+
 
 INDEX = "index.json"
 MAX_INDEX = 64 * 1024 * 1024
@@ -52,7 +53,7 @@ class LastValidResourceStore:
         self._directory = directory
         # All mutable state: the last set that has not been processed yet, the valid versions (None: not read yet),
         # those that are written, whether writing works, and the texts that are not written yet.
-        self._heard: tuple[SourceSet, Mapping[str, tuple[str, bytes | None]]] | None = None
+        self._pending: tuple[SourceSet, Mapping[str, tuple[str, bytes | None]]] | None = None
         self._index: dict[Place, Copy] | None = None
         self._written: dict[Place, Copy] | None = None
         self._works = True
@@ -69,19 +70,19 @@ class LastValidResourceStore:
             loader: Parses texts.
         """
         # Versions that were valid in between also count, even if they were not written.
-        self._take_in()
-        self._heard = (found, texts)
+        self._update_index()
+        self._pending = (found, texts)
         if self._index is not None:
             return found
         self._index = self._read()
-        now = self._take_in()
+        now = self._update_index()
         good = {(entry.key, entry.file) for entry in found.entries if entry.document is not None}
-        remembered = self._recall({place: copy for place, copy in now.items() if place not in good}, loader)
+        remembered = self._restore({place: copy for place, copy in now.items() if place not in good}, loader)
         return attrs.evolve(found, remembered=remembered) if remembered else found
 
     def save(self) -> bool:
         """Write the valid versions. Return False if this fails and must be repeated."""
-        now = self._take_in()
+        now = self._update_index()
         if now != self._written or not self._works:
             self._write(now)
             self._written = now
@@ -89,24 +90,24 @@ class LastValidResourceStore:
             self._unwritten = {}
         return self._works
 
-    def _take_in(self) -> dict[Place, Copy]:
+    def _update_index(self) -> dict[Place, Copy]:
         """Return the valid versions after the last set."""
         before = self._index or {}
-        if self._heard is None or self._index is None:
+        if self._pending is None or self._index is None:
             return before
-        (found, texts), self._heard = self._heard, None
+        (found, texts), self._pending = self._pending, None
         self._index = _in_force(before, found, texts)
         self._unwritten |= {digest: text for digest, text in texts.values() if text is not None}
         return self._index
 
-    def _recall(self, lost: Mapping[Place, Copy], loader: Loader) -> tuple[Entry, ...]:
+    def _restore(self, lost: Mapping[Place, Copy], loader: Loader) -> tuple[Entry, ...]:
         found: list[Entry] = []
         for digest, file in sorted({(copy.digest, place[1]) for place, copy in lost.items()}):
             try:
                 text = files.read(self._directory / digest, limit=loader.limits.max_bytes)
             except OSError as error:
                 text = None
-                logger.warning(
+                log.warning(
                     "a stored copy of the configuration cannot be read", extra={"file": file, "error": str(error)}
                 )
             if text is None:
@@ -122,7 +123,7 @@ class LastValidResourceStore:
             rows = [] if data is None else json.loads(data)
             return {(Key(*map(str, key)), str(file)): Copy(_name(digest)) for key, file, digest, _ in rows}
         except (OSError, ValueError, TypeError, RecursionError) as error:
-            logger.warning(
+            log.warning(
                 "the configuration that was in force before the restart cannot be read",
                 extra={"file": str(self._directory / INDEX), "error": str(error)},
             )
@@ -136,15 +137,15 @@ class LastValidResourceStore:
         rows = [[attrs.astuple(key), file, copy.digest, 0] for (key, file), copy in index.items()]
         try:
             files.ensure_directory(self._directory)
-            there = {path.name for path in self._directory.iterdir()}
-            fresh = {digest: texts[digest] for digest in sorted(wanted - there) if digest in texts}
+            existing = {path.name for path in self._directory.iterdir()}
+            fresh = {digest: texts[digest] for digest in sorted(wanted - existing) if digest in texts}
             files.write_all(self._directory, fresh)
             files.write(self._directory / INDEX, json.dumps(rows).encode())
-            for name in there - wanted - {INDEX}:
+            for name in existing - wanted - {INDEX}:
                 files.remove(self._directory / name)
         except (OSError, ConfigError) as error:
             if self._works:
-                logger.warning(
+                log.warning(
                     "the present configuration cannot be stored for a restart",
                     extra={"directory": str(self._directory), "error": str(error)},
                 )
@@ -158,7 +159,7 @@ def _in_force(
 ) -> dict[Place, Copy]:
     """Return the valid versions: the present ones, or the previous ones of invalid or unreadable resources.
 
-    ``source_merge.settle`` follows the same rule.
+    ``IncrementalMerge.settle`` follows the same rule.
     """
     now: dict[Place, Copy] = {}
     broken: set[Place] = set()

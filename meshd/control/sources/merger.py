@@ -23,7 +23,8 @@ from meshd.config.documents.source import SourceSet
 from meshd.config.documents.version import Change, compare
 from meshd.config.yaml.document import Document
 
-logger = logging.getLogger(__name__)
+log = logging.getLogger(__name__)
+
 
 QUIET = 0.1
 """Seconds without a change before a change takes effect (Istio's PILOT_DEBOUNCE_AFTER)."""
@@ -83,24 +84,24 @@ class SourceMerger:
         self._expected = set(expected)
         self._settled = dict(settled)
         self._merging = IncrementalMerge()
-        self._handed = known
-        self._looked = -math.inf
+        self._delivered = known
+        self._flushed_at = -math.inf
         self._changed = trio.Event()
-        self._held = False
+        self._pending = False
         self._gathered = False
 
     @property
     def pending(self) -> bool:
         """Whether a change has not been passed on yet. True until the sources have responded."""
-        return self._held or bool(self._required or self._expected)
+        return self._pending or bool(self._required or self._expected)
 
     def accept(self, incoming: SourceSet) -> None:
         """Accept a new set of a source. Pass this function to ``Source.run`` as ``publish``."""
         self._settled[incoming.name] = self._merging.settle(self._settled.get(incoming.name), incoming)
         self._required.discard(incoming.name)
         self._expected.discard(incoming.name)
-        self._gathered = incoming.gathered and (self._gathered or not self._held)
-        self._held = True
+        self._gathered = incoming.gathered and (self._gathered or not self._pending)
+        self._pending = True
         self._changed.set()
 
     def in_force(self, name: str) -> tuple[Document, ...]:
@@ -110,7 +111,7 @@ class SourceMerger:
 
     def expect(self, name: str) -> None:
         """Add a source that a start also waits for."""
-        if self._handed is None and name not in self._settled:
+        if self._delivered is None and name not in self._settled:
             self._expected.add(name)
 
     def leave(self, name: str) -> None:
@@ -119,48 +120,48 @@ class SourceMerger:
         self._settled.pop(name, None)
         self._merging.leave(name)
         self._gathered = False
-        self._held = True
+        self._pending = True
         self._changed.set()
 
     def forget(self) -> None:
         """The last set could not be used. Pass on the next set even if it is equal."""
-        self._handed = None
+        self._delivered = None
 
     async def run(self) -> None:
         """Pass on changes after a quiet time, until cancelled."""
-        give_up = trio.current_time() + self._patience
+        deadline = trio.current_time() + self._patience
         while True:
             # The time limit does not apply to required sources.
-            impatient = bool(self._expected) and not self._required
-            with trio.CancelScope(deadline=give_up if impatient else math.inf):
+            limited = bool(self._expected) and not self._required
+            with trio.CancelScope(deadline=deadline if limited else math.inf):
                 await self._changed.wait()
                 await self._wait_quiet()
-            if self._expected and not self._required and trio.current_time() >= give_up:
-                self._go_on_without()
+            if self._expected and not self._required and trio.current_time() >= deadline:
+                self._stop_waiting()
             self.flush()
-            self._looked = trio.current_time()
+            self._flushed_at = trio.current_time()
 
     def flush(self) -> None:
         """Pass on changes now, if the sources have responded."""
         self._changed = trio.Event()
         if self._required or self._expected:
             return
-        self._held = False
+        self._pending = False
         # Merge in the order of the names. The choice between two equally new objects must not depend on the order of
         # arrival.
         merged = self._merging.combine(self._settled[name] for name in sorted(self._settled))
-        handed = self._handed
+        delivered = self._delivered
         change = Change.CONTENT
-        if handed is not None:
-            documents, change = compare(handed.documents, merged.documents)
+        if delivered is not None:
+            documents, change = compare(delivered.documents, merged.documents)
             merged = Merged(documents, merged.findings)
-            if change is Change.NOTHING and merged.findings == handed.findings:
+            if change is Change.NOTHING and merged.findings == delivered.findings:
                 return
-        self._handed = merged
+        self._delivered = merged
         self._on_merged(merged, change)
 
-    def _go_on_without(self) -> None:
-        logger.warning(
+    def _stop_waiting(self) -> None:
+        log.warning(
             "some sources have not responded yet; the mesh starts without them and adds their resources later",
             extra={"sources": ", ".join(sorted(self._expected))},
         )
@@ -168,7 +169,7 @@ class SourceMerger:
 
     async def _wait_quiet(self) -> None:
         # During a series of changes, each wait combines several of them.
-        busy = trio.current_time() - self._looked < self._longest
+        busy = trio.current_time() - self._flushed_at < self._longest
         if self._gathered and not busy:
             return
         with trio.move_on_after(self._longest):

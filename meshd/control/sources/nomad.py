@@ -67,13 +67,13 @@ class NomadApi:
 
     Args:
         service: Returns the address and the present credential.
-        world: What a client needs.
+        client_context: The network, resolver and clocks for requests.
         region: "" for the agent's own.
     """
 
-    def __init__(self, service: Callable[[], Service], world: ClientContext, region: str) -> None:
+    def __init__(self, service: Callable[[], Service], client_context: ClientContext, region: str) -> None:
         self._service = service
-        self._world = world
+        self._client_context = client_context
         self._region = {"region": region} if region else {}
         # All mutable state: the last credential, and its client.
         self._current: Service | None = None
@@ -91,7 +91,10 @@ class NomadApi:
             self.close()
             # A retry could reach a server with lower indexes, and would then wait although the content differs.
             limits = attrs.evolve(service.limits, answer=LONGEST, total=LONGEST, tries=1)
-            self._current, self._client = service, ServiceClient(attrs.evolve(service, limits=limits), self._world)
+            self._current, self._client = (
+                service,
+                ServiceClient(attrs.evolve(service, limits=limits), self._client_context),
+            )
 
     async def get(self, path: str, read: Callable[[bytes], T], **query: str) -> tuple[T, int]:
         """Return the content of a response, and its index.
@@ -111,8 +114,8 @@ class NomadApi:
         try:
             return read(response.body), int(index) if index.isdigit() and len(index) <= 20 else 0
         except ConfigError as error:
-            mend = "check that the URL is the address of a Nomad agent"
-            raise ServiceError(name, f"sent an unexpected response: {error}", hint=mend) from error
+            hint = "check that the URL is the address of a Nomad agent"
+            raise ServiceError(name, f"sent an unexpected response: {error}", hint=hint) from error
 
 
 class NomadSource:
@@ -121,16 +124,21 @@ class NomadSource:
     Args:
         name: The registry's URL.
         service: Returns the agent with its present credential.
-        world: What a client needs.
+        client_context: The network, resolver and clocks for requests.
         namespace: "" for all that the token may read.
         region: "" for the agent's own.
     """
 
     def __init__(
-        self, name: str, service: Callable[[], Service], world: ClientContext, namespace: str = "", region: str = ""
+        self,
+        name: str,
+        service: Callable[[], Service],
+        client_context: ClientContext,
+        namespace: str = "",
+        region: str = "",
     ) -> None:
         self.name = name
-        self._make_api = partial(NomadApi, service, world, region)
+        self._make_api = partial(NomadApi, service, client_context, region)
         self._namespace = namespace or "*"
         # All mutable state, which is kept between runs: the instances of each service, the last results of the checks,
         # the services that the token may not read any more, and the resources.
@@ -138,10 +146,9 @@ class NomadSource:
         self._checks: dict[Allocation, Checks] = {}
         self._hidden: frozenset[ServiceName] = frozenset()
         self._instances: dict[ServiceName, tuple[Instance, ...]] = {}
-        self._kept = IncrementalCache()
+        self._cache = IncrementalCache()
 
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
-        """See ``Source``."""
         api = self._make_api()
         try:
             index = await self._read_services(api, 0)
@@ -216,14 +223,14 @@ class NomadSource:
                 checks_nursery.start_soon(work)
 
     def _set(self) -> SourceSet:
-        self._kept.turn()
+        self._cache.turn()
         before, self._instances = self._instances, {}
         documents: list[Document] = []
         for service, registrations in sorted(self._services.items()):
             instances = tuple(with_health(each, self._checks.get(each.allocation)) for each in registrations)
             # Keep the same object for unchanged services, so that their resources are not created again.
             self._instances[service] = before[service] if before.get(service) == instances else instances
-            documents += self._kept.call(documents_of, self.name, self._instances[service])
+            documents += self._cache.call(documents_of, self.name, self._instances[service])
         return attrs.evolve(SourceSet.of(self.name, documents), findings=tuple(self._findings()))
 
     def _findings(self) -> Iterator[Finding]:

@@ -23,11 +23,8 @@ from meshd.config.yaml.document import Origin
 from meshd.errors import MeshdError
 from meshd.net.backoff import Backoff
 
-# Merges the resources of all sources into one set, after a short time without changes.
+log = logging.getLogger(__name__)
 
-logger = logging.getLogger(__name__)
-
-# Runs every source independently of the others.
 
 SECONDS = 1.0
 BUG = "a bug in meshd; see the log for details"
@@ -122,7 +119,7 @@ class Supervisor:
         self._sources[source.name] = source
         self._status[source.name] = SourceStatus(source.name, State.WAITING, self._wall_clock())
         if self._nursery is not None:
-            self._nursery.start_soon(self._keep, source)
+            self._nursery.start_soon(self._supervise, source)
 
     def remove(self, name: str) -> None:
         """Remove a source. It publishes nothing more; the caller must remove its last set."""
@@ -137,23 +134,23 @@ class Supervisor:
 
     async def run(self) -> None:
         """Run all sources until cancelled."""
-        # ``_keep`` handles the errors of sources. Any other error is a bug of the supervisor, and ends the process.
+        # ``_supervise`` handles the errors of sources. Any other error is a bug of the supervisor, and ends the process.
         async with trio.open_nursery() as self._nursery:
             for source in tuple(self._sources.values()):
-                self._nursery.start_soon(self._keep, source)
+                self._nursery.start_soon(self._supervise, source)
 
     def _has(self, source: Source) -> bool:
         return self._sources.get(source.name) is source
 
-    async def _keep(self, source: Source) -> None:
+    async def _supervise(self, source: Source) -> None:
         in_a_row = 0
         while self._has(source):
             began = trio.current_time()
-            anew = await self._run_once(source)
-            if anew or trio.current_time() - began > 2 * self._pauses.most:
+            restarted = await self._run_once(source)
+            if restarted or trio.current_time() - began > 2 * self._pauses.most:
                 # The source worked for long enough, or has a new configuration, so this counts as a first failure.
                 in_a_row = 0
-            if anew or not self._has(source):
+            if restarted or not self._has(source):
                 continue
             in_a_row += 1
             with trio.CancelScope() as self._runs[source.name]:
@@ -184,7 +181,7 @@ class Supervisor:
         self._publish(incoming)
         status = self._status[name]
         if status.state is State.FAILING:
-            logger.info("a source works again", extra={"source": name})
+            log.info("a source works again", extra={"source": name})
         self._status[name] = attrs.evolve(
             status,
             state=State.WORKING,
@@ -198,9 +195,9 @@ class Supervisor:
             return
         name = source.name
         status = self._status[name]
-        news = status.state is not State.FAILING
-        if news or (bug is not None and status.problem != problem):
-            logger.error(
+        is_new = status.state is not State.FAILING
+        if is_new or (bug is not None and status.problem != problem):
+            log.error(
                 "a source fails and is retried; %s",
                 status.stays,
                 extra={"source": name, "error": problem},
@@ -209,7 +206,7 @@ class Supervisor:
         self._status[name] = attrs.evolve(
             status,
             state=State.FAILING,
-            since=self._wall_clock() if news else status.since,
+            since=self._wall_clock() if is_new else status.since,
             problem=problem,
             failures=status.failures + 1,
         )

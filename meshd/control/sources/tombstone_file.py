@@ -36,6 +36,7 @@ from meshd.protocol.snapshot.codec import Codecs
 
 log = logging.getLogger(__name__)
 
+
 T = TypeVar("T")
 
 SIDECARS = "sidecars.json"
@@ -74,7 +75,7 @@ class ServiceMemory:
         self._clusters: dict[str, str] = {}
         self._hosts = DeclaredHosts()
         self._changed = trio.Event()
-        self.sidecars = SidecarHistory(self._tell)
+        self.sidecars = SidecarHistory(self._notify)
 
     @property
     def gone(self) -> tuple[KnownService, ...]:
@@ -103,7 +104,7 @@ class ServiceMemory:
             missing = self._clusters.keys() - declared.active
             for host in [host for host in missing if self._clusters[host] in listed.names]:
                 self._drop(host)
-                self._tell()
+                self._notify()
         self._gone = {each: before.get(each) or each.document for each in undeclared(self._known, declared.active)}
         self._silent = declared.silent
         added = [document for service, document in self._gone.items() if service.host not in self._silent]
@@ -115,7 +116,7 @@ class ServiceMemory:
         if services is mesh.services and backends is mesh.backends:
             return
         self._learned = (mesh.services, mesh.backends)
-        news = False
+        changed = False
         for found in mesh.by_host.values():
             # If several services have the same host, always remember the same one.
             several = len(found) > 1
@@ -129,17 +130,17 @@ class ServiceMemory:
             known = KnownService.of(service)
             if self._known.get(service.host) != known:
                 self._known[service.host] = known
-                news = True
+                changed = True
             cluster = self._hosts.clusters.get(service.host)
             # A remembered service keeps the cluster that it came from.
             if service.host in self._hosts.active and self._clusters.get(service.host) != cluster:
                 self._clusters.pop(service.host, None)
                 self._clusters |= {} if cluster is None else {service.host: cluster}
-                news = True
+                changed = True
         while len(self._known) > MOST:
             self._drop(next(iter(self._known)))
-        if news:
-            self._tell()
+        if changed:
+            self._notify()
 
     def forget(self, name: str, namespace: str) -> str:
         """Remove a stopped service, by any name that callers in a namespace use for it.
@@ -153,7 +154,7 @@ class ServiceMemory:
         host = next(gone, "")
         if host:
             self._drop(host)
-            self._tell()
+            self._notify()
         if self.sidecars.forget(host or name.lower()):
             host = host or name.lower()
         if host:
@@ -169,7 +170,7 @@ class ServiceMemory:
         self._clusters.pop(host, None)
         self._made_of.pop(host, None)
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
 

@@ -149,9 +149,9 @@ def declared_hosts(documents: Iterable[Document]) -> DeclaredHosts:
     return DeclaredHosts(frozenset(active), frozenset(silent), clusters)
 
 
-def declared_hosts_after_update(declared: DeclaredHosts, news: Replaced[Document]) -> DeclaredHosts | None:
+def declared_hosts_after_update(declared: DeclaredHosts, replaced: Replaced[Document]) -> DeclaredHosts | None:
     """Return the declared hosts after some resources were replaced; None if the new ones may declare other hosts."""
-    return None if any(each.kind in _DECLARE for each in chain.from_iterable(news)) else declared
+    return None if any(each.kind in _DECLARE for each in chain.from_iterable(replaced)) else declared
 
 
 def undeclared(known: Mapping[str, KnownService], declared: Collection[str]) -> tuple[KnownService, ...]:

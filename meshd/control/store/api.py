@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import attrs
 import trio
@@ -13,9 +13,8 @@ import trio
 from meshd.config.documents.version import SHORT
 from meshd.config.kinds.aliases import kinds_named
 from meshd.config.yaml.document import Key
-from meshd.control.api.operator.roles import NOBODY, Operator, Role
-from meshd.control.api.proxy.handlers import JSON, Answer, Handler, Request
-from meshd.control.ca.issuer import Refusal
+from meshd.control.api.operator.roles import NOBODY, Allow, Operator, Role
+from meshd.control.api.requests import JSON, NO_STORE, Answer, Handler, Refusal, Request, Routes
 from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import Node, Standing, absence, judge
 from meshd.control.store.apply import ConfigurationChange, ConfigurationChanger, Done, Refused
@@ -38,10 +37,8 @@ from meshd.protocol.messages.operator import (
 )
 from meshd.protocol.messages.proxy import PollStatus, read, write
 
-# Finds out whether every proxy runs the present configuration, and which proxies do not.
-
 SECONDS = 1.0
-LOOK: Final = 0.1 * SECONDS
+CHECK_INTERVAL: Final = 0.1 * SECONDS
 SHARE: Final = 20
 """After a slow check, the next one starts after this multiple of its duration."""
 LONGEST: Final = 20
@@ -53,7 +50,7 @@ MOST_WITH_TEXTS: Final = 100
 
 @attrs.frozen
 class RolloutWaiter:
-    """Created by the API."""
+    """Finds out whether every proxy runs the present configuration, and which proxies do not."""
 
     chronicle: VersionHistory
     nodes: Nodes
@@ -63,53 +60,47 @@ class RolloutWaiter:
     published: Callable[[], bool]
     """Returns whether the whole content of the store is published."""
 
-    async def wait(self, asked: WaitRequest) -> WaitResponse:
+    async def wait(self, request: WaitRequest) -> WaitResponse:
         """Wait until all proxies run the version, another version replaces it, or the time is over.
 
         Raises:
-            Unwanted: the version does not exist.
+            ChangeNotPossible: the version does not exist.
         """
-        if asked.version and self.chronicle.past.find(asked.version) is None:
+        if request.version and self.chronicle.past.find(request.version) is None:
             raise ChangeNotPossible(
-                "no_version", [f"there is no version {asked.version!r:.80}; `meshd history` lists the versions"]
+                "no_version", [f"there is no version {request.version!r:.80}; `meshd history` lists the versions"]
             )
-        with trio.move_on_after(min(asked.seconds, LONGEST)):
+        with trio.move_on_after(min(request.seconds, LONGEST)):
             while True:
                 began = trio.current_time()
-                found = self._look()
+                found = self._check()
                 if found.done or found.in_vain:
                     return found
-                await trio.sleep(max(LOOK, SHARE * (trio.current_time() - began)))
-        return self._look()
+                await trio.sleep(max(CHECK_INTERVAL, SHARE * (trio.current_time() - began)))
+        return self._check()
 
-    def _look(self) -> WaitResponse:
+    def _check(self) -> WaitResponse:
         waiting = tuple(self._waiting())
         done = not waiting and self.published() and self.chronicle.settled
-        count = sum(1 for _ in self.nodes)
         more = max(0, len(waiting) - MOST_NAMED)
-        return WaitResponse(self.chronicle.version, done, count, waiting[:MOST_NAMED], more)
+        return WaitResponse(self.chronicle.version, done, len(self.nodes), waiting[:MOST_NAMED], more)
 
     def _waiting(self) -> Iterator[Waiting]:
         for node in self.nodes:
             name = f"{node.key.name}.{node.workload.namespace}"
-            said = node.status or PollStatus()
-            status = judge(said, self.version_of(node))
-            if away := absence(node, trio.current_time(), self.nodes.limits.ttl):
+            status_report = node.status or PollStatus()
+            status = judge(status_report, self.version_of(node))
+            if reason := absence(node, trio.current_time(), self.nodes.limits.ttl):
                 # It returns, or is silent within seconds. Then the others decide.
-                yield Waiting(name, "UNKNOWN", away)
+                yield Waiting(name, "UNKNOWN", reason)
             elif status != "SYNCED":
                 held_back = self.standing(node).held_back
-                yield Waiting(name, "HELD_BACK" if held_back else status, held_back or said.reason)
+                yield Waiting(name, "HELD_BACK" if held_back else status, held_back or status_report.reason)
 
 
-# The part of the control plane's API with which operators read and change the configuration.
-
-Answering = Callable[[Request, Operator], Awaitable[Answer]]
-Allow = Callable[[Role, str, Answering], Handler]
 Ask = Callable[[bytes, Operator], Awaitable[object]]
-T = TypeVar("T")
 
-MEND: Final[Mapping[str, str]] = {
+HINTS: Final[Mapping[str, str]] = {
     "refused": "fix the errors, or apply the change nevertheless with --force",
     "conflict": "`meshd history` shows the latest changes and their authors",
 }
@@ -117,10 +108,10 @@ MEND: Final[Mapping[str, str]] = {
 
 @attrs.frozen
 class ChangeQuestions:
-    """Created by the API."""
+    """The handlers with which operators read and change the configuration."""
 
     changing: ConfigurationChanger
-    awaiting: RolloutWaiter
+    rollout: RolloutWaiter
 
     @property
     def asked(self) -> Mapping[str, Ask]:
@@ -134,8 +125,7 @@ class ChangeQuestions:
             "wait": self._wait,
         }
 
-    def handlers(self, allow: Allow) -> Mapping[tuple[bytes, str], Handler]:
-        """The handlers by method and path."""
+    def handlers(self, allow: Allow) -> Routes:
 
         def handle(ask: Ask) -> Handler:
             async def answer(request: Request, operator: Operator) -> Answer:
@@ -152,44 +142,46 @@ class ChangeQuestions:
         Raises:
             Refusal: the request is invalid.
         """
-        headers = (JSON, (b"cache-control", b"no-store"))
+        headers = (JSON, NO_STORE)
         try:
             return Answer(200, write(await ask(body, operator)), headers)
         except Refused as refused:
-            said = {"code": refused.code, "message": str(refused), "mend": MEND.get(refused.code, "")}
+            error_body = {"code": refused.code, "message": str(refused), "mend": HINTS.get(refused.code, "")}
             found = [attrs.asdict(each) for each in remarks(refused.findings)]
-            return Answer(400, json.dumps({**said, "findings": found}).encode(), headers)
+            return Answer(400, json.dumps({**error_body, "findings": found}).encode(), headers)
         except ChangeNotPossible as error:
-            raise Refusal(400, error.code, str(error), mend=MEND.get(error.code, "")) from error
+            raise Refusal(400, error.code, str(error), mend=HINTS.get(error.code, "")) from error
         except ConcurrentChange as error:
             raise Refusal(400, "conflict", str(error)) from error
         except NotWritable as error:
             raise Refusal(400, "not_writable", str(error)) from error
 
     async def _objects(self, body: bytes, _: Operator) -> ObjectsResponse:
-        asked = read(ObjectsRequest, body)
+        request = read(ObjectsRequest, body)
         await self.changing.wait_ready()
-        ground = self.changing.ground
-        kinds = frozenset((kind.group, kind.name) for kind in kinds_named(asked.kind)) if asked.kind else frozenset()
+        deps = self.changing.ground
+        kinds = (
+            frozenset((kind.group, kind.name) for kind in kinds_named(request.kind)) if request.kind else frozenset()
+        )
         documents = tuple(
             each
-            for each in ground.documents()
-            if asked.name in ("", each.name) and (not asked.namespace or each.namespace in ("", asked.namespace))
+            for each in deps.documents()
+            if request.name in ("", each.name) and (not request.namespace or each.namespace in ("", request.namespace))
         )
-        present = Present(ground.held(), str, ground.name_of, ground.read_text)
-        found = await ground.work(partial(rows, documents, kinds, present, texts=asked.texts))
+        present = Present(deps.held(), str, deps.name_of, deps.read_text)
+        found = await deps.work(partial(rows, documents, kinds, present, texts=request.texts))
         return ObjectsResponse(self.changing.chronicle.version, tuple(found))
 
     async def _apply(self, body: bytes, operator: Operator) -> ChangeResponse:
-        asked = read(ChangeRequest, body, limit=MOST_SENT)
-        wish = _wish(operator, "apply", asked)
-        return await self._done(await self.changing.apply(asked.texts, asked.namespace, wish), wish)
+        request = read(ChangeRequest, body, limit=MOST_SENT)
+        options = _options(operator, "apply", request)
+        return await self._done(await self.changing.apply(request.texts, request.namespace, options), options)
 
     async def _delete(self, body: bytes, operator: Operator) -> ChangeResponse:
-        asked = read(ChangeRequest, body, limit=MOST_SENT)
-        wish = _wish(operator, "delete", asked)
-        keys = [*self._keys(asked.objects), *await self.changing.keys_of(asked.texts, asked.namespace)]
-        return await self._done(await self.changing.delete(keys, wish, missing=asked.missing), wish)
+        request = read(ChangeRequest, body, limit=MOST_SENT)
+        options = _options(operator, "delete", request)
+        keys = [*self._keys(request.objects), *await self.changing.keys_of(request.texts, request.namespace)]
+        return await self._done(await self.changing.delete(keys, options, missing=request.missing), options)
 
     def _keys(self, objects: tuple[ObjectName, ...]) -> Iterator[Key]:
         """Yield the keys of the requested resources. If several kinds have the same name, use the one that exists."""
@@ -211,53 +203,53 @@ class ChangeQuestions:
         steps = await self.changing.ground.work(partial(self.changing.steps_of, change)) if change.texts else ()
         shown = past_change(change)
         if steps:
-            told = tuple(map(change_of, steps))
-            names = {each.object for each in told}
+            changes = tuple(map(change_of, steps))
+            names = {each.object for each in changes}
             # There are no texts for a cluster's own objects.
             others = tuple(each for each in shown.objects if each.object not in names)
-            shown = attrs.evolve(shown, objects=(*told, *others), count=len(told) + len(others))
+            shown = attrs.evolve(shown, objects=(*changes, *others), count=len(changes) + len(others))
         return HistoryResponse(past.version, (shown,))
 
     async def _rollback(self, body: bytes, operator: Operator) -> ChangeResponse:
-        asked = read(RollbackRequest, body)
+        request = read(RollbackRequest, body)
         past = self.changing.chronicle.past
-        index = _find(past, asked.version) if asked.version else 1
+        index = _find(past, request.version) if request.version else 1
         if index >= len(past.changes):
             raise ChangeNotPossible("no_version", ["there is no version before this one"])
         version = past.changes[index].version
-        wish = _wish(operator, f"rollback to {version}", asked)
+        options = _options(operator, f"rollback to {version}", request)
         texts = await self.changing.ground.work(lambda: self.changing.texts_then(index))
         if not texts and index:
             why = f"no change since {version} can be reverted: name an earlier version"
             raise ChangeNotPossible("no_version", [f"{why}; `meshd history` lists the versions"])
-        return await self._done(await self.changing.restore(texts, wish), wish)
+        return await self._done(await self.changing.restore(texts, options), options)
 
     async def _wait(self, body: bytes, _: Operator) -> object:
-        asked = read(WaitRequest, body)
+        request = read(WaitRequest, body)
         await self.changing.wait_ready()
-        return await self.awaiting.wait(asked)
+        return await self.rollout.wait(request)
 
-    async def _done(self, done: Done, wish: ConfigurationChange) -> ChangeResponse:
+    async def _done(self, done: Done, options: ConfigurationChange) -> ChangeResponse:
         """Return the result of a change.
 
         Only a dry run needs the texts of many resources. They take much time, so a thread writes them.
         """
         steps = done.plan.steps
-        texts = wish.dry_run or len(steps) <= MOST_WITH_TEXTS
+        texts = options.dry_run or len(steps) <= MOST_WITH_TEXTS
         changes = await self.changing.ground.work(lambda: tuple(change_of(step, texts=texts) for step in steps))
         return ChangeResponse(self.changing.chronicle.version, changes, tuple(remarks(done.findings)))
 
 
-def _wish(operator: Operator, how: str, asked: ChangeRequest | RollbackRequest) -> ConfigurationChange:
+def _options(operator: Operator, how: str, request: ChangeRequest | RollbackRequest) -> ConfigurationChange:
     """Return how to apply the change, if the operator may make it.
 
     Raises:
         Refusal: the operator may only read.
     """
-    if not asked.dry_run and operator is NOBODY:
+    if not request.dry_run and operator is NOBODY:
         mend = "send the request as an operator: leave out --control, or give it the https URL"
         raise Refusal(403, "not_admin", "the console port does not accept changes", mend=mend)
-    if not asked.dry_run and operator.role < Role.EDITOR:
+    if not request.dry_run and operator.role < Role.EDITOR:
         raise Refusal(
             403,
             "not_admin",
@@ -266,7 +258,7 @@ def _wish(operator: Operator, how: str, asked: ChangeRequest | RollbackRequest) 
             mend="run on the control plane's machine, with `sudo` if systemd runs it: "
             f"meshd operator add {operator.name} --role {Role.EDITOR.word}",
         )
-    return ConfigurationChange(operator, how, asked.dry_run, asked.force, getattr(asked, "since", ""))
+    return ConfigurationChange(operator, how, request.dry_run, request.force, getattr(request, "since", ""))
 
 
 def _find(past: ConfigurationHistory, version: str) -> int:

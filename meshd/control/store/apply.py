@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 import attrs
 import trio
@@ -17,7 +17,8 @@ from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document, Key
 from meshd.config.yaml.loader import Loader
 from meshd.control.api.operator.roles import Operator, Role
-from meshd.control.ca.issuer import Refusal
+from meshd.control.api.requests import Refusal
+from meshd.control.sources.files import RunSync
 from meshd.control.sources.sidecars.workloads import restore_generated_services
 from meshd.control.store.changes import AnnouncedChange, Change
 from meshd.control.store.history import VersionHistory
@@ -38,7 +39,7 @@ from meshd.control.store.plan import (
 )
 from meshd.protocol.messages.operator import SentText
 
-# A store with its own validation, such as a Kubernetes API server. It may also change the resources.
+log = logging.getLogger(__name__)
 
 
 @attrs.frozen
@@ -71,10 +72,10 @@ class DryRunResult:
 
 
 class ValidatingStore(Protocol):
-    """The writing side of such a store."""
+    """A store with its own validation, such as a Kubernetes API server. It may also change the resources."""
 
     def read_text(self, name: str) -> bytes | None:
-        """See ``WritableStore``."""
+        """Return the present text; None if it does not exist."""
         ...
 
     def keys_of(self, names: Iterable[str]) -> tuple[Key, ...]:
@@ -85,32 +86,20 @@ class ValidatingStore(Protocol):
         """Return the present content of these resources.
 
         Raises:
-            Unwanted: the store does not have their kinds.
+            ChangeNotPossible: the store does not have their kinds.
             NotWritable: the store does not respond.
         """
         ...
 
-    async def rehearse(self, plan: Plan, way: ApplyOptions) -> DryRunResult:
+    async def rehearse(self, plan: Plan, options: ApplyOptions) -> DryRunResult:
         """Validate a plan without writing it. Raises as ``present``, and ``ConcurrentChange``."""
         ...
 
 
-# Applies changes of operators: plan, validate, write, and wait until the change is in force.
-
-log = logging.getLogger(__name__)
-
 SECONDS = 1.0
-PATIENCE: Final = 15 * SECONDS
+TIMEOUT: Final = 15 * SECONDS
 """How long to wait until a written change is in force. A store with 20,000 files needs several seconds."""
-LOOK: Final = 0.02 * SECONDS
-
-T = TypeVar("T")
-
-
-class Work(Protocol):
-    """Runs slow functions in a thread, so that they do not block the event loop."""
-
-    def __call__(self, function: Callable[[], T], /) -> Awaitable[T]: ...
+CHECK_INTERVAL: Final = 0.02 * SECONDS
 
 
 @attrs.frozen
@@ -132,15 +121,15 @@ class ChangeDependencies:
     """Returns whether the whole content of the store is in force."""
     record: Callable[..., None]
     """Writes a line of the audit log. If this fails, the change is rejected."""
-    work: Work
+    work: RunSync
     keeper: ValidatingStore | None = None
-    """A store with its own validation, instead of a shelf."""
+    """A store with its own validation, instead of ``store``."""
     registered: Callable[[], tuple[Document, ...]] = tuple
     """Returns the generated resources of all registered workloads."""
     unread: Callable[[], str] = str
     """Returns why the store cannot be read, "" if it can."""
     without_certificate: Level | None = Level.ERROR
-    """See ``Loader``."""
+    """The level of the finding about a missing certificate, for ``Loader``."""
 
     def read_text(self, name: str) -> bytes | None:
         """Read a text of the store. Return None if it does not exist, or the store has no texts."""
@@ -158,7 +147,7 @@ class ConfigurationChange:
     force: bool = False
     since: str = ""
     whole: bool = False
-    """See ``FilterChainContext``."""
+    """Restore the complete resources, as in ``ApplyOptions``."""
 
 
 @attrs.frozen
@@ -183,7 +172,7 @@ class ConfigurationChanger:
 
     ground: ChangeDependencies
     chronicle: VersionHistory
-    _turn: trio.Lock = attrs.field(factory=trio.Lock, init=False)
+    _lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
 
     async def wait_ready(self) -> None:
         """Wait until the store has been read.
@@ -192,36 +181,38 @@ class ConfigurationChanger:
             Refusal: it cannot be read.
         """
         why = ""
-        with trio.move_on_after(PATIENCE):
+        with trio.move_on_after(TIMEOUT):
             while not why:
                 if self.chronicle.version:
                     return
                 why = self.ground.unread()
-                await trio.sleep(0 if why else LOOK)
+                await trio.sleep(0 if why else CHECK_INTERVAL)
         raise Refusal(503, "not_ready", f"the control plane has not read its store yet{': ' if why else ''}{why}")
 
-    async def apply(self, texts: Sequence[SentText], namespace: str, wish: ConfigurationChange) -> Done:
+    async def apply(self, texts: Sequence[SentText], namespace: str, options: ConfigurationChange) -> Done:
         """Create or update the resources in these texts.
 
         Raises:
-            Unwanted: this is not possible or not allowed.
-            NotWritable, Overtaken: see ``WritableStore``.
+            ChangeNotPossible: this is not possible or not allowed.
+            NotWritable, ConcurrentChange: see ``WritableStore``.
         """
         wanted, findings = await self.ground.work(partial(self._read, texts, namespace))
         keys = [each.key for each in wanted]
-        return await self._change(wish, keys, lambda there: plan_apply(wanted, there, looking=wish.dry_run), findings)
+        return await self._change(
+            options, keys, lambda present: plan_apply(wanted, present, looking=options.dry_run), findings
+        )
 
-    async def delete(self, keys: Iterable[Key], wish: ConfigurationChange, *, missing: bool = False) -> Done:
+    async def delete(self, keys: Iterable[Key], options: ConfigurationChange, *, missing: bool = False) -> Done:
         """Delete resources. Raises as ``apply``."""
         wanted = dict.fromkeys(keys)
         others = {each.key: each.origin for each in self.ground.documents() if each.key in wanted}
         make = partial(plan_delete, wanted, missing=missing, others=others)
-        return await self._change(wish, wanted, make)
+        return await self._change(options, wanted, make)
 
-    async def restore(self, texts: Mapping[str, bytes | None], wish: ConfigurationChange) -> Done:
+    async def restore(self, texts: Mapping[str, bytes | None], options: ConfigurationChange) -> Done:
         """Restore texts of an older version. Raises as ``apply``."""
         wanted = () if self.ground.keeper is None else self.ground.keeper.keys_of(texts)
-        return await self._change(attrs.evolve(wish, whole=True), wanted, lambda there: plan_texts(texts, there))
+        return await self._change(attrs.evolve(options, whole=True), wanted, lambda present: plan_texts(texts, present))
 
     async def keys_of(self, texts: Sequence[SentText], namespace: str) -> tuple[Key, ...]:
         """Return the keys of the resources in texts, even if the resources have errors."""
@@ -240,7 +231,7 @@ class ConfigurationChanger:
         Slow.
 
         Raises:
-            Unwanted: one of them is not stored, or meshd cannot write to the store.
+            ChangeNotPossible: one of them is not stored, or meshd cannot write to the store.
         """
         if self.ground.shelf is None and self.ground.keeper is None:
             raise ChangeNotPossible("elsewhere", [self.ground.elsewhere])
@@ -271,7 +262,7 @@ class ConfigurationChanger:
         """Return the present content of the store, or of these resources.
 
         Raises:
-            Unwanted: meshd cannot write to the store.
+            ChangeNotPossible: meshd cannot write to the store.
         """
         if self.ground.keeper is not None:
             return await self.ground.keeper.present(keys)
@@ -292,50 +283,55 @@ class ConfigurationChanger:
 
     async def _change(
         self,
-        wish: ConfigurationChange,
+        options: ConfigurationChange,
         keys: Iterable[Key],
         make: Callable[[Present], Plan],
         findings: tuple[Finding, ...] = (),
     ) -> Done:
-        async with self._turn:
+        async with self._lock:
             await self.wait_ready()
-            if wish.since and not self.chronicle.version.startswith(wish.since):
-                now = f"the version in force is not {wish.since} any more, but {self.chronicle.version}"
+            if options.since and not self.chronicle.version.startswith(options.since):
+                now = f"the version in force is not {options.since} any more, but {self.chronicle.version}"
                 raise ChangeNotPossible("conflict", [f"{now}: check the latest changes, then try again"])
             present = await self._present(keys)
             plan = await self.ground.work(lambda: make(present))
-            alone = (*findings, *(each for step in plan.steps if step.after for each in step.after.entry.findings))
-            _refuse(alone)
-            rehearsal = await self._rehearse(plan, wish)
-            plan, alone = rehearsal.plan, (*alone, *rehearsal.refused)
-            _refuse(alone)
-            found = (*alone, *(across := (*rehearsal.found, *await self._judge(plan))))
-            if wish.dry_run:
+            own_findings = (
+                *findings,
+                *(each for step in plan.steps if step.after for each in step.after.entry.findings),
+            )
+            _refuse(own_findings)
+            result = await self._dry_run(plan, options)
+            plan, own_findings = result.plan, (*own_findings, *result.refused)
+            _refuse(own_findings)
+            found = (*own_findings, *(cross_findings := (*result.found, *await self._analyze(plan))))
+            if options.dry_run:
                 return Done(plan, found)
-            if _errors(across) and not wish.force:
+            if _errors(cross_findings) and not options.force:
                 raise Refused("refused", "nothing was changed, because the change would cause these errors", found)
             if plan.texts:
-                await self._write(rehearsal, wish)
+                await self._write(result, options)
             return Done(plan, found)
 
-    async def _rehearse(self, plan: Plan, wish: ConfigurationChange) -> DryRunResult:
+    async def _dry_run(self, plan: Plan, options: ConfigurationChange) -> DryRunResult:
         """Let the store validate the plan, if it can."""
         if self.ground.keeper is not None:
-            unasked = wish.operator.role < Role.EDITOR
-            return await self.ground.keeper.rehearse(plan, ApplyOptions(wish.dry_run, wish.force, wish.whole, unasked))
+            unasked = options.operator.role < Role.EDITOR
+            return await self.ground.keeper.rehearse(
+                plan, ApplyOptions(options.dry_run, options.force, options.whole, unasked)
+            )
         shelf = self.ground.shelf
         assert shelf is not None
         return DryRunResult(plan, lambda: shelf.replace(plan.texts, plan.expected))
 
-    async def _judge(self, plan: Plan) -> tuple[Finding, ...]:
+    async def _analyze(self, plan: Plan) -> tuple[Finding, ...]:
         """Return the errors that the plan would add, with all other resources taken into account."""
         before = self.ground.documents()
-        there = {document.key for document in before}
+        existing = {document.key for document in before}
         # References to resources of a store that meshd cannot write to are allowed. An operator may create them later.
         changed = [
             step
             for step in plan.steps
-            if step.action is not Action.UNCHANGED or (step.problem and step.key not in there)
+            if step.action is not Action.UNCHANGED or (step.problem and step.key not in existing)
         ]
         if not changed:
             return ()
@@ -347,29 +343,33 @@ class ConfigurationChanger:
             after = restore_generated_services(after, self.ground.registered())
         return await self.ground.work(lambda: self.ground.judge(before, after))
 
-    async def _write(self, rehearsal: DryRunResult, wish: ConfigurationChange) -> None:
-        plan = rehearsal.plan
+    async def _write(self, result: DryRunResult, options: ConfigurationChange) -> None:
+        plan = result.plan
         digests = {name: digest_of(text) for name, text in plan.texts.items()}
         objects = [f"{step.action} {step.key}" for step in plan.steps if step.action is not Action.UNCHANGED]
         # A change without an audit record must not happen.
-        self.ground.record("configuration_changed", by=wish.operator.name, how=wish.how, objects=", ".join(objects))
+        self.ground.record(
+            "configuration_changed", by=options.operator.name, how=options.how, objects=", ".join(objects)
+        )
         before = {name: digest for name, digest in plan.expected.items() if name in digests}
-        told = AnnouncedChange(wish.operator.name, wish.how, digests, before)
+        announced = AnnouncedChange(options.operator.name, options.how, digests, before)
         try:
-            await self.ground.work(lambda: self.chronicle.history.tell(told))
+            await self.ground.work(lambda: self.chronicle.history.tell(announced))
         except OSError as error:
             raise NotWritable(f"the state directory cannot be written: {error.strerror}") from error
         try:
-            await rehearsal.write()
+            await result.write()
         except (ConcurrentChange, NotWritable) as error:
-            self.ground.record("configuration_not_changed", by=wish.operator.name, how=wish.how, reason=str(error))
+            self.ground.record(
+                "configuration_not_changed", by=options.operator.name, how=options.how, reason=str(error)
+            )
             raise
         self.ground.look()
-        with trio.move_on_after(PATIENCE):
+        with trio.move_on_after(TIMEOUT):
             while True:
                 if self.ground.settled() and self.chronicle.settled:
                     return
-                await trio.sleep(LOOK)
+                await trio.sleep(CHECK_INTERVAL)
         log.warning("a change is written, but the store has not been read since")
 
 

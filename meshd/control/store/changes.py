@@ -15,8 +15,6 @@ from meshd.config.yaml.document import Document, Key
 from meshd.control.store.plan import Action, ChangeNotPossible, Present, Step
 from meshd.protocol.messages.operator import MIB, ObjectChange, ObjectRow, PastChange, Remark
 
-# The history of the configuration as a list of changes.
-
 MOST_CHANGES: Final = 200
 """The number of stored changes."""
 MOST_OBJECTS: Final = 100
@@ -98,7 +96,7 @@ def follow(
     past: ConfigurationHistory,
     marks: Marks,
     digests: Digests,
-    told: AnnouncedChange,
+    announced: AnnouncedChange,
     *,
     now: float,
     release: str,
@@ -110,7 +108,7 @@ def follow(
         past: The previous history.
         marks: The marks of the resources in force.
         digests: The digests of the texts that contain them.
-        told: The last announced change of an operator.
+        announced: The last announced change of an operator.
         now: Seconds since the epoch.
         release: The release of meshd.
         elsewhere: The author of changes without edited texts or a new release.
@@ -127,17 +125,17 @@ def follow(
         for name in sorted({*past.digests, *digests})
         if past.digests.get(name) != digests.get(name)
     }
-    theirs = {name for name, (_, after) in texts.items() if name in told.texts and told.texts[name] == after}
-    texts |= {name: (told.before.get(name, texts[name][0]), texts[name][1]) for name in theirs}
+    theirs = {name for name, (_, after) in texts.items() if name in announced.texts and announced.texts[name] == after}
+    texts |= {name: (announced.before.get(name, texts[name][0]), texts[name][1]) for name in theirs}
     # Objects of a cluster are not files that a user has edited. Their author is unknown here.
     files = tuple(name for name in texts if name not in theirs and not name.startswith(CLUSTER))
-    unsaid = elsewhere if texts or release == past.release else f"meshd {release}"
+    fallback = elsewhere if texts or release == past.release else f"meshd {release}"
     objects = tuple(_compare(past.marks, marks))
     change = Change(
         version,
         now,
-        told.by if theirs else "",
-        told.how if theirs else "" if files else unsaid,
+        announced.by if theirs else "",
+        announced.how if theirs else "" if files else fallback,
         files,
         objects[:MOST_OBJECTS],
         len(objects),
@@ -176,12 +174,12 @@ def without_oldest(past: ConfigurationHistory, sizes: Mapping[str, int], most: i
     return past
 
 
-def unneeded(past: ConfigurationHistory, present: Iterable[str], there: Iterable[str]) -> set[str]:
+def unneeded(past: ConfigurationHistory, present: Iterable[str], stored: Iterable[str]) -> set[str]:
     """Return the digests of stored texts that nothing uses any more."""
-    return {*there} - {*present} - {*past.digests.values()} - {*past.named_digests()}
+    return {*stored} - {*present} - {*past.digests.values()} - {*past.named_digests()}
 
 
-def past_of(said: dict[str, Any]) -> ConfigurationHistory:
+def past_of(plain: dict[str, Any]) -> ConfigurationHistory:
     """Parse the result of ``attrs.asdict``.
 
     Raises:
@@ -196,12 +194,10 @@ def past_of(said: dict[str, Any]) -> ConfigurationHistory:
                 "texts": {name: (str(before), str(after)) for name, (before, after) in each["texts"].items()},
             }
         )
-        for each in said["changes"]
+        for each in plain["changes"]
     )
-    return ConfigurationHistory(dict(said["marks"]), dict(said["digests"]), changes, str(said["release"]))
+    return ConfigurationHistory(dict(plain["marks"]), dict(plain["digests"]), changes, str(plain["release"]))
 
-
-# Resources and changes in the form for operators: without secrets, and easy to compare.
 
 MOST_TEXT: Final = 32 * MIB
 """The highest number of characters in one response."""
@@ -220,7 +216,7 @@ def rows(
         texts: Whether to include the texts.
 
     Raises:
-        Unwanted: the response would be too large.
+        ChangeNotPossible: the response would be too large.
     """
     found: list[ObjectRow] = []
     size = 0

@@ -17,7 +17,7 @@ import json
 import os
 import stat
 import threading
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -27,15 +27,13 @@ import attrs
 from meshd.certs import files
 from meshd.config.documents.source import SourceSet
 from meshd.config.yaml.document import Key
-from meshd.control.sources.files import Store
+from meshd.control.sources.files import RunSync, Store
 from meshd.control.store.plan import APPLIED, ConcurrentChange, NotWritable, digest_of, place_of
 
-NOTE: Final = "change.json"
+JOURNAL: Final = "change.json"
 PRIVATE, USUAL = 0o600, 0o666
 MOST_BYTES: Final = 64 * 1024 * 1024
 """The largest file that is read. The limit of the store itself is much lower."""
-
-Work = Callable[[Callable[[], None]], Awaitable[None]]
 
 
 @attrs.frozen
@@ -57,9 +55,9 @@ class Folder:
 
     root: Path
     state: Path
-    work: Work
+    work: RunSync
     """Runs blocking functions in a thread."""
-    _alone: threading.Lock = attrs.field(factory=threading.Lock, init=False)
+    _lock: threading.Lock = attrs.field(factory=threading.Lock, init=False)
     _swept: bool = attrs.field(default=False, init=False)
 
     def name_of(self, file: str) -> str:
@@ -77,8 +75,8 @@ class Folder:
         Raises:
             OSError: it cannot be completed.
         """
-        with self._alone:
-            self._go_on()
+        with self._lock:
+            self._finish_journal()
             if not self._swept:
                 # Remove the staged files of an earlier process that ended before it wrote the journal.
                 for path, below, _ in os.walk(self.root):
@@ -88,29 +86,26 @@ class Folder:
             yield
 
     def place_of(self, key: Key) -> str:
-        """See ``WritableStore``."""
         return place_of(key)
 
     def read_text(self, name: str) -> bytes | None:
-        """See ``WritableStore``."""
         return files.read(self.root / name, limit=MOST_BYTES)
 
     async def replace(self, texts: Mapping[str, bytes | None], expected: Mapping[str, str]) -> None:
-        """See ``WritableStore``."""
         await self.work(partial(self._replace, texts, expected))
 
     def _replace(self, texts: Mapping[str, bytes | None], expected: Mapping[str, str]) -> None:
-        with self._alone:
+        with self._lock:
             try:
-                self._go_on()
+                self._finish_journal()
                 for name, digest in expected.items():
                     if digest_of(self.read_text(name)) != digest:
                         raise ConcurrentChange(
                             f"{name} was changed at the same time: check the latest version, then try again"
                         )
                 moves = self._stage(texts, expected)
-                files.write(self.state / NOTE, json.dumps([attrs.asdict(move) for move in moves]).encode())
-                self._go_on()
+                files.write(self.state / JOURNAL, json.dumps([attrs.asdict(move) for move in moves]).encode())
+                self._finish_journal()
             except OSError as error:
                 raise NotWritable(_why(self.root, error)) from error
 
@@ -139,23 +134,23 @@ class Folder:
             raise
         return moves
 
-    def _go_on(self) -> None:
+    def _finish_journal(self) -> None:
         """Complete the change in the journal, if there is one.
 
         Raises:
             OSError: a file cannot be moved. The journal stays for the next attempt.
         """
         # One change can have tens of thousands of files.
-        note = files.read(self.state / NOTE, limit=MOST_BYTES)
-        if note is None:
+        journal = files.read(self.state / JOURNAL, limit=MOST_BYTES)
+        if journal is None:
             return
-        moves = [Move(**move) for move in json.loads(note)]
+        moves = [Move(**move) for move in json.loads(journal)]
         for move in moves:
             _carry_out(move)
         # A directory that was created for a file must also be flushed.
-        for directory in {above for move in moves for above in Path(move.file).parents[:3]}:
+        for directory in {parent for move in moves for parent in Path(move.file).parents[:3]}:
             files.flush_directory(directory)
-        files.remove(self.state / NOTE)
+        files.remove(self.state / JOURNAL)
         _sweep(self.root / APPLIED)
 
 
@@ -204,12 +199,10 @@ def _carry_out(move: Move) -> None:
 
 
 def _why(root: Path, error: OSError) -> str:
-    said = f"the directory {root} cannot be written: {(error.strerror or str(error)).lower()}"
+    message = f"the directory {root} cannot be written: {(error.strerror or str(error)).lower()}"
     if error.errno in (errno.EROFS, errno.EACCES, errno.EPERM):
-        return (
-            f"{said}. Change its files at their source, or give the control plane's user write access to the directory"
-        )
-    return said
+        return f"{message}. Change its files at their source, or give the control plane's user write access to the directory"
+    return message
 
 
 def _remove(staged: str) -> None:

@@ -51,6 +51,7 @@ MOST_PAST: Final = 16 * MIB
 """The size of texts that only the history needs. Every control plane keeps them in memory."""
 AT_ONCE: Final = 100
 """Keys in one request. The limit of etcd is 128."""
+CHANGED: Final = "the configuration was changed at the same time: check the latest version, then try again"
 
 
 @attrs.define(eq=False)
@@ -79,7 +80,7 @@ class EtcdStore:
     _texts: dict[str, bytes] = attrs.field(factory=dict, init=False)
     _entries: dict[tuple[str, str], tuple[Entry, ...]] = attrs.field(factory=dict, init=False)
     _missing: tuple[str, ...] = attrs.field(default=(), init=False)
-    _told: AnnouncedChange = attrs.field(factory=AnnouncedChange, init=False)
+    _announced: AnnouncedChange = attrs.field(factory=AnnouncedChange, init=False)
     _client: EtcdClient | None = attrs.field(default=None, init=False)
     _changes: ManualWatcher = attrs.field(factory=ManualWatcher, init=False)
     _files: FileSource = attrs.field(init=False)
@@ -90,12 +91,11 @@ class EtcdStore:
     # Methods of ``Source``.
 
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
-        """See ``Source``."""
         client = self._client = self.connect()
         try:
-            seen = await self._look(client)
+            revision = await self._read_head(client)
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._follow, client, seen)
+                nursery.start_soon(self._follow, client, revision)
                 await self._files.run(publish)
         finally:
             self._client = None
@@ -103,15 +103,13 @@ class EtcdStore:
 
     @property
     def looking(self) -> bool:
-        """See ``FileSource``."""
         return self._files.looking
 
     def look(self) -> None:
-        """See ``FileSource``."""
         self._files.look()
 
     def read(self) -> SourceSet:
-        """See ``Store``. Returns the resources that the head names."""
+        """Returns the resources that the head names."""
         missing = tuple(
             Finding(
                 CANNOT_BE_READ,
@@ -123,15 +121,15 @@ class EtcdStore:
         )
         return SourceSet(self.name, self.held.entries, missing, self._missing)
 
-    async def _follow(self, client: EtcdClient, seen: int) -> None:
+    async def _follow(self, client: EtcdClient, revision: int) -> None:
         while True:
-            await client.wait_change(f"{self.prefix}head", seen)
-            seen = await self._look(client)
+            await client.wait_change(f"{self.prefix}head", revision)
+            revision = await self._read_head(client)
 
-    async def _look(self, client: EtcdClient) -> int:
+    async def _read_head(self, client: EtcdClient) -> int:
         """Read the head. Return the revision of etcd at that moment."""
         before = self._revision
-        head, seen = await client.get(f"{self.prefix}head")
+        head, revision = await client.get(f"{self.prefix}head")
         if head is None and before:
             raise ConfigError(f"the key {self.prefix}head was deleted from etcd, so the store is empty")
         if head is None and self._had_configuration():
@@ -146,7 +144,7 @@ class EtcdStore:
             # A change made here in the meantime is newer. The watch reports it immediately.
             if self._revision == before:
                 self._adopt(past, 0 if head is None else head.revision)
-        return seen
+        return revision
 
     async def _read(self, past: ConfigurationHistory) -> None:
         """Parse the texts, and let other tasks run in between."""
@@ -201,15 +199,12 @@ class EtcdStore:
     # Methods of ``WritableStore``.
 
     def place_of(self, key: Key) -> str:
-        """See ``WritableStore``."""
         return place_of(key)
 
     def read_text(self, name: str) -> bytes | None:
-        """See ``WritableStore``."""
         return self._texts.get(self.shared.digests.get(name, ""))
 
     async def replace(self, texts: Mapping[str, bytes | None], expected: Mapping[str, str]) -> None:
-        """See ``WritableStore``."""
         client = self._client
         if client is None:
             raise NotWritable(
@@ -217,9 +212,7 @@ class EtcdStore:
                 "force. The log of the control plane contains the reason"
             )
         if any(self.shared.digests.get(name, "") != digest for name, digest in expected.items()):
-            raise ConcurrentChange(
-                "the configuration was changed at the same time: check the latest version, then try again"
-            )
+            raise ConcurrentChange(CHANGED)
         past = self._with(texts)
         while len(head := pack(past)) > MOST_VALUE and len(past.changes) > 1:
             past = attrs.evolve(past, changes=past.changes[: len(past.changes) // 2])
@@ -255,7 +248,7 @@ class EtcdStore:
                 marks.pop(identify(document), None)
             marks |= marks_of(self._documents(name, text), IncrementalCache())
         known = attrs.evolve(self.past, digests=self.shared.digests)
-        past = follow(known, marks, digests, self._told, now=self.wall_clock(), release=__version__)
+        past = follow(known, marks, digests, self._announced, now=self.wall_clock(), release=__version__)
         # Store the new digests also after a change without an effect, for example in a comment.
         past = attrs.evolve(past, digests=digests)
         return without_oldest(past, {digest: len(text) for digest, text in self._texts.items()}, MOST_PAST)
@@ -280,13 +273,11 @@ class EtcdStore:
         """Return the revision that wrote this head, after a lost response.
 
         Raises:
-            Overtaken: another control plane has written a different head.
+            ConcurrentChange: another control plane has written a different head.
         """
         found, _ = await client.get(f"{self.prefix}head")
         if found is None or found.value != head:
-            raise ConcurrentChange(
-                "the configuration was changed at the same time: check the latest version, then try again"
-            )
+            raise ConcurrentChange(CHANGED)
         return found.revision
 
     async def _sweep(self, client: EtcdClient, digests: Iterable[str]) -> None:
@@ -298,9 +289,9 @@ class EtcdStore:
 
     # Methods of ``Memory``.
 
-    def tell(self, told: AnnouncedChange) -> None:
+    def tell(self, announced: AnnouncedChange) -> None:
         """Record that an operator is about to change the store."""
-        self._told = told
+        self._announced = announced
 
     def record(self, marks: Marks, digests: Digests, now: float) -> ConfigurationHistory:
         """Add the present configuration. Resources from outside the store are known only to this control plane."""

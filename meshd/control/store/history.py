@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import logging
 import threading
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol
@@ -23,6 +23,7 @@ from meshd.certs import files
 from meshd.config.documents.version import marks_of
 from meshd.config.model.cache import IncrementalCache
 from meshd.config.yaml.document import Document
+from meshd.control.sources.files import RunSync
 from meshd.control.sources.sidecars.workloads import ORIGIN
 from meshd.control.store.changes import (
     AnnouncedChange,
@@ -37,30 +38,29 @@ from meshd.control.store.changes import (
 )
 from meshd.errors import ConfigError
 
-# The history of a configuration in a private directory: ``index.json``, and every text that it names.
-
 log = logging.getLogger(__name__)
+
 
 MIB = 1024 * 1024
 MOST_BYTES: Final = 64 * MIB
 """The size of texts that only the history needs."""
 MOST_INDEX: Final = 256 * MIB
 """A resource needs 100 bytes, a file 150, a change of a thousand files 300 kB."""
-INDEX, TOLD, TEXTS = "index.json", "told.json", "texts"
+INDEX, ANNOUNCED, TEXTS = "index.json", "told.json", "texts"
 
 
 class History:
     """The changes of a configuration, with their authors.
 
     Args:
-        directory: A private directory. It is created if it does not exist.
+        directory: A private directory for ``index.json`` and every text that it names. It is created if it does not exist.
         elsewhere: See ``follow``.
     """
 
     def __init__(self, directory: Path, elsewhere: str = "") -> None:
         self._directory = directory
         self._elsewhere = elsewhere
-        self._alone = threading.Lock()
+        self._lock = threading.Lock()
         self.authors: Callable[[Iterable[str]], str] = lambda _names: ""
         """Returns the last authors of texts by their names, if the store knows them."""
         # All mutable state: the known history, the present texts of the store, the texts that are not written yet, and
@@ -79,27 +79,27 @@ class History:
             digests: The digests of all texts by name.
             fresh: The new texts by digest.
         """
-        with self._alone:
+        with self._lock:
             self._present = frozenset(digests.values())
             self._fresh = {**self._fresh, **fresh}
 
-    def tell(self, told: AnnouncedChange) -> None:
+    def tell(self, announced: AnnouncedChange) -> None:
         """Record that an operator is about to change the store.
 
         Raises:
             OSError: the disk rejected the write.
         """
         files.ensure_directory(self._directory)
-        files.write(self._directory / TOLD, json.dumps(attrs.asdict(told)).encode())
+        files.write(self._directory / ANNOUNCED, json.dumps(attrs.asdict(announced)).encode())
 
     def record(self, marks: Marks, digests: Digests, now: float) -> ConfigurationHistory:
         """Add the present configuration if it has changed. Return the history."""
-        with self._alone:
+        with self._lock:
             if self._fresh:
                 self._try(lambda: self._add(self._fresh))
                 self._fresh = {}
-            told = self._told()
-            past = follow(self.past, marks, digests, told, now=now, release=__version__, elsewhere=self._elsewhere)
+            announced = self._read_announced()
+            past = follow(self.past, marks, digests, announced, now=now, release=__version__, elsewhere=self._elsewhere)
             if past is not self.past:
                 newest = past.changes[0]
                 if newest.how == self._elsewhere and (who := self.authors(newest.texts)):
@@ -108,7 +108,7 @@ class History:
                 self._try(self._write)
                 if past.changes[0].by:
                     # Otherwise a later manual change with the same content would be attributed to this operator.
-                    self._try(lambda: files.remove(self._directory / TOLD))
+                    self._try(lambda: files.remove(self._directory / ANNOUNCED))
             return self.past
 
     def text(self, digest: str) -> bytes | None:
@@ -122,8 +122,8 @@ class History:
 
     def _add(self, fresh: Mapping[str, bytes]) -> None:
         texts = files.ensure_directory(files.ensure_directory(self._directory) / TEXTS)
-        there = {path.name for path in texts.iterdir()}
-        files.write_all(texts, {digest: text for digest, text in fresh.items() if digest not in there})
+        stored = {path.name for path in texts.iterdir()}
+        files.write_all(texts, {digest: text for digest, text in fresh.items() if digest not in stored})
 
     def _write(self) -> None:
         texts = files.ensure_directory(files.ensure_directory(self._directory) / TEXTS)
@@ -146,28 +146,23 @@ class History:
         else:
             self._works = True
 
-    def _told(self) -> AnnouncedChange:
+    def _read_announced(self) -> AnnouncedChange:
         try:
-            return AnnouncedChange(**json.loads(files.read(self._directory / TOLD, limit=MOST_INDEX) or b"{}"))
+            return AnnouncedChange(**json.loads(files.read(self._directory / ANNOUNCED, limit=MOST_INDEX) or b"{}"))
         except (OSError, ValueError, TypeError):
             return AnnouncedChange()
 
     def _read(self) -> ConfigurationHistory:
         path = self._directory / INDEX
         try:
-            said = files.read(path, limit=MOST_INDEX)
-            return ConfigurationHistory() if said is None else past_of(json.loads(said))
+            data = files.read(path, limit=MOST_INDEX)
+            return ConfigurationHistory() if data is None else past_of(json.loads(data))
         except (OSError, ValueError, TypeError, KeyError, RecursionError) as error:
             log.warning(
                 "the history of the configuration cannot be read, and a new history begins",
                 extra={"file": str(path), "error": str(error)},
             )
             return ConfigurationHistory()
-
-
-# The version of the configuration in force, and its history.
-
-Work = Callable[[Callable[[], ConfigurationHistory]], Awaitable[ConfigurationHistory]]
 
 
 class Memory(Protocol):
@@ -178,7 +173,7 @@ class Memory(Protocol):
         """The known history."""
         ...
 
-    def tell(self, told: AnnouncedChange) -> None:
+    def tell(self, announced: AnnouncedChange) -> None:
         """Record that an operator is about to change the store.
 
         Raises:
@@ -201,10 +196,10 @@ class Memory(Protocol):
 
 @attrs.define(eq=False)
 class VersionHistory:
-    """Created by the control plane's mode, which reports every published configuration to it."""
+    """Adds every published configuration to the history, and knows the version in force."""
 
     history: Memory
-    work: Work
+    work: RunSync
     """Runs slow functions in a thread, so that they do not block the event loop."""
     wall_clock: Callable[[], float]
     on_version: Callable[[str, Change | None], None] = lambda _version, _change: None
@@ -217,7 +212,7 @@ class VersionHistory:
     _next: tuple[tuple[Document, ...], Digests] | None = attrs.field(default=None, init=False)
     _fresh: trio.Event = attrs.field(factory=trio.Event, init=False)
     _busy: bool = attrs.field(default=False, init=False)
-    _kept: IncrementalCache = attrs.field(factory=IncrementalCache, init=False)
+    _cache: IncrementalCache = attrs.field(factory=IncrementalCache, init=False)
 
     @property
     def version(self) -> str:
@@ -254,9 +249,9 @@ class VersionHistory:
                 self.past = await self.work(partial(self._record, documents, digests))
             finally:
                 self._busy = False
-            news = before.changes and before.version != self.version
-            self.on_version(self.version, self.past.changes[0] if news else None)
+            is_new = before.changes and before.version != self.version
+            self.on_version(self.version, self.past.changes[0] if is_new else None)
 
     def _record(self, documents: tuple[Document, ...], digests: Digests) -> ConfigurationHistory:
         written = (each for each in documents if each.origin != ORIGIN)
-        return self.history.record(marks_of(written, self._kept), digests, self.wall_clock())
+        return self.history.record(marks_of(written, self._cache), digests, self.wall_clock())

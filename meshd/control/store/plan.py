@@ -1,4 +1,6 @@
-"""Plans which texts of a store must be written so that its resources are as an operator wants them, or explains why that is impossible. The module also defines the interface of a writable store.
+"""Plans which texts of a store must be written so that its resources are as an operator wants them, or explains why that is impossible.
+
+``WritableStore`` is the writing side of a store, and a ``Source`` the reading side.
 
 A text has a name (a file, a key) and contains one or more resources. A change includes the digests of the texts that
 it was based on: either all texts change, or none.
@@ -28,8 +30,6 @@ from meshd.config.kinds.registry import CORE, FOREIGN_KINDS
 from meshd.config.yaml.document import Key, Origin
 from meshd.config.yaml.loader import Loader
 from meshd.errors import MeshdError
-
-# The content of a store at the last read: the place of each resource, and the digests of the files.
 
 
 @attrs.frozen
@@ -65,18 +65,14 @@ class RecordingMemory:
     held: Held = attrs.field(factory=Held, init=False)
 
     def keep(self, found: SourceSet, texts: Mapping[str, tuple[str, bytes | None]], loader: Loader) -> SourceSet:
-        """See ``Memory``."""
         digests = {self.name_of(file): digest for file, (digest, _) in texts.items()}
         self.keep_texts(digests, {digest: text for digest, text in texts.values() if text is not None})
         self.held = Held(found.entries, digests)
         return self.memory.keep(found, texts, loader)
 
     def save(self) -> bool:
-        """See ``Memory``."""
         return self.memory.save()
 
-
-# The writing side of a store. A ``Source`` is the reading side.
 
 ABSENT: Final = ""
 """The digest of a text that does not exist."""
@@ -117,7 +113,7 @@ class WritableStore(Protocol):
             expected: The digests (``digest_of``) of all texts that the change was based on.
 
         Raises:
-            Overtaken: one of them has changed in the meantime.
+            ConcurrentChange: one of them has changed in the meantime.
             NotWritable: the store rejects writes.
         """
         ...
@@ -137,8 +133,6 @@ def place_of(key: Key) -> str:
         name = f"{name[:100]}-{digest_of(name.encode())[:16]}"
     return "/".join(filter(None, (APPLIED, key.namespace, f"{kind}-{name}.yaml")))
 
-
-# Plans the writes for a change of resources, or returns why the change is not possible.
 
 MOST_TOLD: Final = 10
 """The highest number of reasons in one error message."""
@@ -215,16 +209,16 @@ class Present:
             self._texts[name] = () if text is None else read_written(self.loader, text, name)[0]
         return self._texts[name]
 
-    def holds(self, one: WrittenResource) -> bool:
+    def holds(self, resource: WrittenResource) -> bool:
         """Whether a resource is unchanged, and only its own text contains it.
 
         This check is fast and usually sufficient.
         """
-        own = self.place_of(one.key)
-        if one.seen or any(self.name_of(entry.file) != own for entry in self.held.places(one.key)):
+        own = self.place_of(resource.key)
+        if resource.seen or any(self.name_of(entry.file) != own for entry in self.held.places(resource.key)):
             return False
         text = self.read(own)
-        if text is None or text != _text_of(one):
+        if text is None or text != _text_of(resource):
             return False
         self.expected[own] = digest_of(text)
         return True
@@ -239,16 +233,16 @@ class Present:
             own_first: Whether to prefer the applied form if the resource exists twice.
 
         Raises:
-            Unwanted: its text is being changed.
+            ChangeNotPossible: its text is being changed.
         """
         own = self.place_of(key)
         names = list(dict.fromkeys(self.name_of(entry.file) for entry in self.held.places(key)))
         for name in sorted(names, key=lambda name: (name == own) is not own_first):
-            there = self.objects(name)
-            found = next((each for each in there if each.key == key), None)
+            resources = self.objects(name)
+            found = next((each for each in resources if each.key == key), None)
             if found is None:
                 raise ChangeNotPossible("conflict", [f"{name} is being changed: try again"])
-            if name != own or len(there) > 1:
+            if name != own or len(resources) > 1:
                 return name, found, found.origin
             return own, found, None
         return own, next((each for each in self.objects(own) if each.key == key), None), None
@@ -263,74 +257,97 @@ def plan_apply(wanted: Iterable[WrittenResource], present: Present, *, looking: 
         looking: Whether to include changes that are not possible.
 
     Raises:
-        Unwanted: one of them is written by hand in another file, occurs twice, or was changed in the meantime.
+        ChangeNotPossible: one of them is written by hand in another file, occurs twice, or was changed in the meantime.
     """
     steps: dict[Key, Step] = {}
     problems: dict[str, list[str]] = {}
-    for one in wanted:
-        if one.key not in steps and _is_as_shown(one, present):
-            steps[one.key] = Step(one.key, Action.UNCHANGED, present.place_of(one.key))
+    for resource in wanted:
+        if resource.key not in steps and _is_as_shown(resource, present):
+            steps[resource.key] = Step(resource.key, Action.UNCHANGED, present.place_of(resource.key))
             continue
-        code, problem, entry = _left_out(one, present)
+        code, problem, entry = _left_out(resource, present)
         if code and looking:
-            after = attrs.evolve(one, entry=entry)
-            steps[one.key] = Step(one.key, Action.UNCHANGED, present.place_of(one.key), None, after, problem)
+            after = attrs.evolve(resource, entry=entry)
+            steps[resource.key] = Step(
+                resource.key, Action.UNCHANGED, present.place_of(resource.key), None, after, problem
+            )
             continue
-        name, before, by_hand = present.place_of(one.key), None, None
-        if not code and one.key not in steps and present.holds(one):
-            steps[one.key] = Step(one.key, Action.UNCHANGED, name, one, one)
+        name, before, by_hand = present.place_of(resource.key), None, None
+        if not code and resource.key not in steps and present.holds(resource):
+            steps[resource.key] = Step(resource.key, Action.UNCHANGED, name, resource, resource)
             continue
         if not code:
-            name, before, by_hand = present.find(one.key)
-            code, problem = _objection(one, before, by_hand, steps.get(one.key), present)
+            name, before, by_hand = present.find(resource.key)
+            code, problem = _objection(resource, before, by_hand, steps.get(resource.key), present)
         if problem and not (looking and code in ("by_hand", "conflict")):
             problems.setdefault(code, []).append(problem)
         else:
-            steps[one.key] = Step(one.key, action_of(before, one), name, before, one, problem)
+            steps[resource.key] = Step(resource.key, action_of(before, resource), name, before, resource, problem)
     _refuse(problems)
     return _planned(steps.values(), present)
 
 
-def _is_as_shown(one: WrittenResource, present: Present) -> bool:
+def _is_as_shown(resource: WrittenResource, present: Present) -> bool:
     """Whether a resource is unchanged output of ``meshd get`` that cannot be written.
 
     It is a Secret with hidden values, or it comes from the registration of a proxy.
     """
-    if present.not_ours(one.key):
+    if present.not_ours(resource.key):
         return False
-    if is_hidden(one.value):
-        _, before, _ = present.find(one.key)
-        return before is not None and is_same_secret(one, before)
-    return not one.seen and not present.held.places(one.key) and present.registered(one.key) == one.stamp
+    if is_hidden(resource.value):
+        _, before, _ = present.find(resource.key)
+        return before is not None and is_same_secret(resource, before)
+    return (
+        not resource.seen
+        and not present.held.places(resource.key)
+        and present.registered(resource.key) == resource.stamp
+    )
 
 
-def _left_out(one: WrittenResource, present: Present) -> tuple[str, str, Entry]:
+def _left_out(resource: WrittenResource, present: Present) -> tuple[str, str, Entry]:
     """Return why a resource cannot be compared, and the entry that is valid nevertheless; "" if it can be compared."""
-    if elsewhere := present.not_ours(one.key):
+    if elsewhere := present.not_ours(resource.key):
         # Assume that the resource will exist.
-        return "elsewhere", f"{one.key} at {one.origin} {elsewhere}", attrs.evolve(one.entry, findings=())
-    if is_hidden(one.value):
+        return (
+            "elsewhere",
+            f"{resource.key} at {resource.origin} {elsewhere}",
+            attrs.evolve(resource.entry, findings=()),
+        )
+    if is_hidden(resource.value):
         why = (
-            f"{one.key} at {one.origin} has hidden values, as `meshd get` prints them: replace them with the real "
+            f"{resource.key} at {resource.origin} has hidden values, as `meshd get` prints them: replace them with the real "
             "values"
         )
-        return "hidden", why, Entry(one.key)
-    return "", "", one.entry
+        return "hidden", why, Entry(resource.key)
+    return "", "", resource.entry
 
 
 def _objection(
-    one: WrittenResource, before: WrittenResource | None, by_hand: Origin | None, twice: Step | None, present: Present
+    resource: WrittenResource,
+    before: WrittenResource | None,
+    by_hand: Origin | None,
+    twice: Step | None,
+    present: Present,
 ) -> tuple[str, str]:
     """Return why a resource cannot be written; "" if it can."""
     if twice is not None and twice.after is not None:
-        return "twice", f"{one.key} occurs twice: at {twice.after.origin} and at {one.origin}; remove one of them"
-    if one.seen and before is None:
-        if present.was_deleted(one.key):
-            return "conflict", f"{one.key} has been deleted in the meantime: to create it again, remove its {STAMP}"
-    elif one.seen and before is not None and before.stamp not in {one.seen, one.stamp}:
-        return "conflict", f"{one.key} has changed since you read it: get the latest version, or remove its {STAMP}"
-    if by_hand is not None and before is not None and before.stamp != one.stamp:
-        return "by_hand", _by_hand(one.key, by_hand)
+        return (
+            "twice",
+            f"{resource.key} occurs twice: at {twice.after.origin} and at {resource.origin}; remove one of them",
+        )
+    if resource.seen and before is None:
+        if present.was_deleted(resource.key):
+            return (
+                "conflict",
+                f"{resource.key} has been deleted in the meantime: to create it again, remove its {STAMP}",
+            )
+    elif resource.seen and before is not None and before.stamp not in {resource.seen, resource.stamp}:
+        return (
+            "conflict",
+            f"{resource.key} has changed since you read it: get the latest version, or remove its {STAMP}",
+        )
+    if by_hand is not None and before is not None and before.stamp != resource.stamp:
+        return "by_hand", _by_hand(resource.key, by_hand)
     return "", ""
 
 
@@ -346,7 +363,7 @@ def plan_delete(
         others: The origins of all resources, including those outside the store.
 
     Raises:
-        Unwanted: one of them does not exist, or is written by hand in a file.
+        ChangeNotPossible: one of them does not exist, or is written by hand in a file.
     """
     steps: list[Step] = []
     problems: dict[str, list[str]] = {}

@@ -20,7 +20,7 @@ from meshd.app.control.explain import MOST_CALLS, Explainer
 from meshd.cli.explain import remote
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
-from meshd.control.ca.issuer import Refusal
+from meshd.control.api.requests import Refusal
 from meshd.errors import ConfigError, StartError
 from tests.config.model.documents import documents
 from tests.programs import PATIENCE, environment, finished, running

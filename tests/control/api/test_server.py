@@ -18,9 +18,10 @@ from meshd.certs.x509.crypto import describe
 from meshd.control.api.context import ApiLimits
 from meshd.control.api.listener import ServingLimits
 from meshd.control.api.operator.roles import Role
+from meshd.control.api.requests import Caller, Refusal
 from meshd.control.ca.authority import open_authority
 from meshd.control.ca.bundle import Published
-from meshd.control.ca.issuer import Caller, IssueRates, Refusal
+from meshd.control.ca.issuer import IssueRates
 from meshd.control.graph.calls import RecordedCallsApi
 from meshd.control.registry.proxies import NodeLimits
 from meshd.errors import ConfigError, IdentityError

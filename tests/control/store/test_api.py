@@ -14,7 +14,7 @@ import trio
 from meshd.app.control import program as control_program
 from meshd.app.control import stores
 from meshd.control.api.operator.roles import NOBODY, Operator, Role
-from meshd.control.ca.issuer import Refusal
+from meshd.control.api.requests import Refusal
 from meshd.control.sources.files import PollingWatcher
 from meshd.errors import ConfigError
 from meshd.protocol.messages.operator import (

@@ -14,8 +14,8 @@ from typing import TypeVar
 import attrs
 
 from meshd.app.kubeconfig import KubeAccess, api_server
+from meshd.control.api.requests import Refusal, ServiceAccount
 from meshd.control.ca.attestation import KubernetesNode
-from meshd.control.ca.issuer import Refusal, ServiceAccount
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.clients.http import ClientContext, ServiceClient
 from meshd.net.clients.service import Limits, ServiceError

@@ -86,14 +86,14 @@ def similar_targets(ban: Ban, owners: Iterable[CertificateOwner]) -> tuple[str, 
     accounts = {each.identity: f"{each.namespace}/{each.service_account}" for each in owners}
     nodes = {each.node for each in owners if each.node}
     if ban.kind == NODE:
-        return tuple(f"--node {each}" for each in _close(ban.name, nodes))
+        return tuple(f"--node {each}" for each in _similar(ban.name, nodes))
     short = "/".join(SpiffeId.parse(ban.name).path.strip("/").split("/")[1::2])
     # Other commands print the name of the workload, which differs from its service account.
     workloads = sorted({each.node for each in owners if each.node and each.is_named(short)})[:MOST_SIMILAR]
-    return (*(f"--node {each}" for each in workloads), *_close(short, set(accounts.values())))
+    return (*(f"--node {each}" for each in workloads), *_similar(short, set(accounts.values())))
 
 
-def _close(name: str, known: set[str]) -> list[str]:
+def _similar(name: str, known: set[str]) -> list[str]:
     # The name of a node begins with its workload, followed by the machine.
     by_start = {start[:LONGEST]: each for each in sorted(known) for start in (each, each.partition(".")[0])}
     found = similar_names(name, by_start, most=MOST_SIMILAR)

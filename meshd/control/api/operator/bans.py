@@ -1,8 +1,8 @@
-"""Bans and unbans identities, nodes and certificates, for the API and for commands that write to a state directory. The module also finds the certificates that each ban affects."""
+"""Bans and unbans identities, nodes and certificates, for the API and for commands that write to a state directory."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -12,21 +12,17 @@ import trio
 from meshd.certs.spiffe.id import SCHEME
 from meshd.control.api.context import ApiContext
 from meshd.control.api.operator.ban_targets import CertificateOwner, is_known, node_named, similar_targets
-from meshd.control.api.operator.roles import Operator, Role
-from meshd.control.api.proxy.handlers import JSON, Answer, Handler, Request
+from meshd.control.api.operator.roles import Allow, Operator, Role
+from meshd.control.api.requests import Answer, Refusal, Request, Routes, uncached
 from meshd.control.audit import Issued, live
 from meshd.control.ca.authority import AUDIT_LOG, BANS
 from meshd.control.ca.bans import IDENTITY, NODE, SERIAL, Ban, Bans, check_name, in_force, one_line
-from meshd.control.ca.issuer import Refusal
 from meshd.errors import MeshdError
 from meshd.protocol.messages.operator import BanRequest, BanRow, BansResponse
 from meshd.protocol.messages.proxy import read, write
 
-MOST_LIFE: Final = 90 * 86400.0
+MAX_LIFETIME: Final = 90 * 86400.0
 """The longest lifetime of a workload's certificate in seconds (``certs/authority.py``)."""
-
-Answering = Callable[[Request, Operator], Awaitable[Answer]]
-Allow = Callable[[Role, str, Answering], Handler]
 
 
 class NotBanned(MeshdError):
@@ -44,7 +40,7 @@ class Banning:
     trust_domain: str
     wall_clock: Callable[[], float]
 
-    def resolve(self, asked: BanRequest) -> BanRequest:
+    def resolve(self, message: BanRequest) -> BanRequest:
         """Replace the name of a proxy, in any form that a command prints, by the name of its node.
 
         Can run in any thread, as ``certificates``.
@@ -52,32 +48,32 @@ class Banning:
         Raises:
             ConfigError: several proxies have this name.
         """
-        if not asked.node:
-            return asked
+        if not message.node:
+            return message
         try:
             owners = self._owners()
         except OSError:
             # The ban of a complete name must work all the same.
-            return asked
+            return message
         banned = (each.name for each in self._store.all if each.kind == NODE)
-        return attrs.evolve(asked, node=node_named(asked.node, owners, banned))
+        return attrs.evolve(message, node=node_named(message.node, owners, banned))
 
-    def begin(self, what: str, node: str = "", reason: str = "") -> Ban:
+    def begin(self, target: str, node: str = "", reason: str = "") -> Ban:
         """Store the ban. This happens before the audit log is read, so that no certificate is issued in between.
 
         Args:
-            what: ``spiffe://...``, ``NAMESPACE/ACCOUNT`` or a serial number; "" together with ``node``.
+            target: ``spiffe://...``, ``NAMESPACE/ACCOUNT`` or a serial number; "" together with ``node``.
             node: The name of a node, or "".
             reason: Shown to the banned workload and to operators.
 
         Raises:
             ConfigError: the name cannot be banned, or the ban cannot be stored.
         """
-        found = Ban(*self._meant(what, node), self.wall_clock(), one_line(reason))
+        found = Ban(*self._parse_target(target, node), self.wall_clock(), one_line(reason))
         self._store.add(found)
         return found
 
-    def certificates(self, begun: Ban) -> tuple[Issued, ...]:
+    def certificates(self, ban: Ban) -> tuple[Issued, ...]:
         """Return the valid certificates that the ban affects.
 
         Can run in any thread. The audit log of a large mesh takes seconds.
@@ -85,20 +81,18 @@ class Banning:
         Raises:
             OSError: the audit log cannot be read.
         """
-        return tuple(
-            each for each in live(self.state / AUDIT_LOG, begun.since) if getattr(each, begun.kind) == begun.name
-        )
+        return tuple(each for each in live(self.state / AUDIT_LOG, ban.since) if getattr(each, ban.kind) == ban.name)
 
-    def finish(self, begun: Ban, certificates: tuple[Issued, ...]) -> BanRow:
+    def finish(self, ban: Ban, certificates: tuple[Issued, ...]) -> BanRow:
         """Send the affected certificates to the proxies, so that they reject them. Raises as ``begin``."""
-        if begun.kind == NODE:
-            self._store.add(attrs.evolve(begun, serials={each.serial: each.not_after for each in certificates}))
-        elif begun.kind == SERIAL:
+        if ban.kind == NODE:
+            self._store.add(attrs.evolve(ban, serials={each.serial: each.not_after for each in certificates}))
+        elif ban.kind == SERIAL:
             # The log does not contain this certificate. Someone with the CA's key may have signed it, so assume the
             # longest lifetime.
-            ends = max((each.not_after for each in certificates), default=begun.since + MOST_LIFE)
-            self._store.add(attrs.evolve(begun, serials={begun.name: ends}))
-        return BanRow(begun.kind, begun.name, begun.since, len(certificates), begun.reason)
+            ends = max((each.not_after for each in certificates), default=ban.since + MAX_LIFETIME)
+            self._store.add(attrs.evolve(ban, serials={ban.name: ends}))
+        return BanRow(ban.kind, ban.name, ban.since, len(certificates), ban.reason)
 
     def with_similar_names(self, row: BanRow) -> BanRow:
         """Add to the result of a ban that the name is unknown, and similar names. Can run in any thread."""
@@ -114,14 +108,14 @@ class Banning:
     def _owners(self) -> set[CertificateOwner]:
         return {CertificateOwner.of(each) for each in live(self.state / AUDIT_LOG, 0.0)}
 
-    def unban(self, what: str, node: str = "") -> BanRow:
+    def unban(self, target: str, node: str = "") -> BanRow:
         """Remove a ban.
 
         Raises:
             ConfigError: the name cannot be banned.
             NotBanned: the name is not banned.
         """
-        kind, name = self._meant(what, node)
+        kind, name = self._parse_target(target, node)
         if not self._store.remove(kind, name):
             raise NotBanned(f"{kind} {name} is not banned; `meshd cert banned` lists all bans")
         return BanRow(kind, name, 0.0)
@@ -138,48 +132,45 @@ class Banning:
     def _store(self) -> Bans:
         return Bans(self.state / BANS, self.wall_clock)
 
-    def _meant(self, what: str, node: str) -> tuple[str, str]:
+    def _parse_target(self, target: str, node: str) -> tuple[str, str]:
         """Return the kind and name in the stored form."""
-        kind, name = (NODE, node) if node else (SERIAL, what)
-        if not node and "/" in what:
-            namespace, _, account = what.partition("/")
+        kind, name = (NODE, node) if node else (SERIAL, target)
+        if not node and "/" in target:
+            namespace, _, account = target.partition("/")
             short = f"{SCHEME}{self.trust_domain}/ns/{namespace}/sa/{account}"
-            kind, name = IDENTITY, what if what.startswith(SCHEME) else short
+            kind, name = IDENTITY, target if target.startswith(SCHEME) else short
         return kind, check_name(kind, name, self.trust_domain)
 
 
 class BanQuestions:
-    """The same actions for operators on other machines. Created by the API."""
+    """The handlers for operators on other machines."""
 
-    def __init__(self, parts: ApiContext) -> None:
-        self._parts = parts
-        authority = parts.authority
-        self._banning = Banning(authority.state, authority.trust_domain, parts.wall_clock)
+    def __init__(self, context: ApiContext) -> None:
+        self._context = context
+        authority = context.authority
+        self._editor = Banning(authority.state, authority.trust_domain, context.wall_clock)
 
-    def handlers(self, allow: Allow) -> Mapping[tuple[bytes, str], Handler]:
-        """The handlers by method and path. ``allow`` restricts a handler to operators with a role."""
+    def handlers(self, allow: Allow) -> Routes:
+        """Return the routes. ``allow`` restricts a handler to operators with a role."""
         return {
             (b"GET", "/v1/bans"): allow(Role.ADMIN, "list bans", self._list),
             (b"POST", "/v1/bans"): allow(Role.ADMIN, "ban identities", self._ban),
-            (b"POST", "/v1/bans/lift"): allow(Role.ADMIN, "remove bans", self._lift),
+            (b"POST", "/v1/bans/lift"): allow(Role.ADMIN, "remove bans", self._unban),
         }
 
     async def _list(self, _: Request, __: Operator) -> Answer:
-        return _answer(*self._banning.rows())
+        return _answer(*self._editor.rows())
 
     async def _ban(self, request: Request, operator: Operator) -> Answer:
-        asked = await trio.to_thread.run_sync(self._banning.resolve, read(BanRequest, request.body))
-        agreement = self._parts.authority.agreement
-        begun = await agreement.settle(lambda: self._banning.begin(asked.what, asked.node, asked.reason))
+        message = await trio.to_thread.run_sync(self._editor.resolve, read(BanRequest, request.body))
+        agreement = self._context.authority.agreement
+        ban = await agreement.settle(lambda: self._editor.begin(message.what, message.node, message.reason))
         # Other control planes may have issued certificates until now.
         await agreement.hear()
         try:
-            certificates = await trio.to_thread.run_sync(self._banning.certificates, begun)
+            certificates = await trio.to_thread.run_sync(self._editor.certificates, ban)
         except OSError as error:
-            why = (
-                f"{begun.kind} {begun.name} gets no new certificates, but the audit log cannot be read: "
-                f"{error.strerror}"
-            )
+            why = f"{ban.kind} {ban.name} gets no new certificates, but the audit log cannot be read: {error.strerror}"
             raise Refusal(
                 503,
                 "no_log",
@@ -190,26 +181,26 @@ class BanQuestions:
             ) from error
 
         def finish() -> BanRow:
-            row = self._banning.finish(begun, certificates)
-            self._parts.record("banned", by=operator.name, kind=row.kind, name=row.name, reason=row.reason)
+            row = self._editor.finish(ban, certificates)
+            self._context.record("banned", by=operator.name, kind=row.kind, name=row.name, reason=row.reason)
             return row
 
         row = await agreement.settle(finish)
-        return _answer(await trio.to_thread.run_sync(self._banning.with_similar_names, row))
+        return _answer(await trio.to_thread.run_sync(self._editor.with_similar_names, row))
 
-    async def _lift(self, request: Request, operator: Operator) -> Answer:
-        asked = await trio.to_thread.run_sync(self._banning.resolve, read(BanRequest, request.body))
+    async def _unban(self, request: Request, operator: Operator) -> Answer:
+        message = await trio.to_thread.run_sync(self._editor.resolve, read(BanRequest, request.body))
 
-        def lift() -> BanRow:
-            row = self._banning.unban(asked.what, asked.node)
-            self._parts.record("unbanned", by=operator.name, kind=row.kind, name=row.name)
+        def unban() -> BanRow:
+            row = self._editor.unban(message.what, message.node)
+            self._context.record("unbanned", by=operator.name, kind=row.kind, name=row.name)
             return row
 
         try:
-            return _answer(await self._parts.authority.agreement.settle(lift))
+            return _answer(await self._context.authority.agreement.settle(unban))
         except NotBanned as error:
             raise Refusal(400, "not_banned", str(error)) from error
 
 
 def _answer(*rows: BanRow) -> Answer:
-    return Answer(200, write(BansResponse(rows)), (JSON, (b"cache-control", b"no-store")))
+    return uncached(write(BansResponse(rows)))

@@ -19,12 +19,16 @@ import attrs
 import trio
 
 from meshd.control.api.context import ApiContext
-from meshd.control.api.operator.handlers import configuration, found, handle_explain_request, ordered_certificates
+from meshd.control.api.operator.handlers import (
+    configuration,
+    handle_explain_request,
+    list_findings,
+    ordered_certificates,
+)
 from meshd.control.api.operator.roles import NOBODY, Role
-from meshd.control.api.proxy.handlers import JSON, Answer, Request
+from meshd.control.api.requests import Answer, Caller, Refusal, Request, uncached
 from meshd.control.api.server import ControlApi, bearer, path_of, read_body, refused, respond, with_resources
 from meshd.control.audit import NotWritten
-from meshd.control.ca.issuer import Caller, Refusal
 from meshd.control.ca.signing.rotation import Report
 from meshd.control.sources.supervisor import SourceStatus
 from meshd.errors import ConfigError, ConnectionLost, DeadlineExceeded, ProtocolError
@@ -34,11 +38,9 @@ from meshd.net.http.headers import Headers
 from meshd.protocol.messages.proxy import read, write
 from meshd.protocol.messages.quota import QuotaRequest
 
-# The files of the console, from ``console/``.
-
 PAGE = "index.html"
-BELOW = "/console/"
-KINDS = {
+PREFIX = "/console/"
+CONTENT_TYPES = {
     "html": b"text/html; charset=utf-8",
     "css": b"text/css; charset=utf-8",
     "js": b"text/javascript; charset=utf-8",
@@ -50,7 +52,7 @@ POLICY = (
 )
 """The browser runs only scripts from the control plane and sends nothing elsewhere, even if a name in the mesh contains
 HTML."""
-GUARDS = (
+SECURITY_HEADERS = (
     (b"content-security-policy", POLICY),
     (b"x-content-type-options", b"nosniff"),
     (b"referrer-policy", b"no-referrer"),
@@ -66,10 +68,10 @@ def _files() -> dict[str, tuple[bytes, bytes, bytes]]:
     """Return every file by its path: content type, entity tag, content."""
     found = {}
     for file in resources.files("meshd.control").joinpath("console").iterdir():
-        kind = KINDS.get(file.name.rpartition(".")[2])
+        kind = CONTENT_TYPES.get(file.name.rpartition(".")[2])
         if kind is not None:
             content = file.read_bytes()
-            path = "/" if file.name == PAGE else BELOW + file.name
+            path = "/" if file.name == PAGE else PREFIX + file.name
             found[path] = (kind, f'"{hashlib.sha256(content).hexdigest()[:16]}"'.encode(), content)
     return found
 
@@ -81,16 +83,14 @@ def page(path: str, headers: Headers) -> Answer | None:
         return None
     kind, tag, content = file
     if headers.get(b"if-none-match") == tag:
-        return Answer(304, headers=((b"etag", tag), *GUARDS))
-    return Answer(200, content, ((b"content-type", kind), (b"etag", tag), *GUARDS))
+        return Answer(304, headers=((b"etag", tag), *SECURITY_HEADERS))
+    return Answer(200, content, ((b"content-type", kind), (b"etag", tag), *SECURITY_HEADERS))
 
 
-# The control plane's plain HTTP port for operators (15014), with the console and its data.
-
-OPEN = frozenset({"/ready", "/metrics"})
+PUBLIC_PATHS = frozenset({"/ready", "/metrics"})
 """Paths for probes and Prometheus, which send no credential."""
 ONLY_GET = Refusal(405, "method_not_allowed", "only GET")
-READING = frozenset({b"GET", b"HEAD"})
+READ_METHODS = frozenset({b"GET", b"HEAD"})
 MOST_FIELDS = 20
 """The highest number of fields in a query."""
 NO_OTHERS: Mapping[str, Callable[[Mapping[str, str]], Awaitable[bytes]]] = {}
@@ -109,7 +109,7 @@ class OperatorApi:
 
     def __init__(
         self,
-        parts: ApiContext,
+        context: ApiContext,
         api: ControlApi,
         *,
         ready: Callable[[], str],
@@ -123,7 +123,7 @@ class OperatorApi:
         """Connect the parts.
 
         Args:
-            parts: As for ``ControlApi``.
+            context: As for ``ControlApi``.
             api: Returns the status of the proxies.
             ready: Returns why the control plane is not ready, "" if it is ready.
             metrics: The metrics page, in slices.
@@ -133,7 +133,7 @@ class OperatorApi:
             names: The accepted names in the Host header.
             private: Whether only operators can use the port.
         """
-        self._parts = parts
+        self._context = context
         self._api = api
         self._ready = ready
         self._metrics = metrics
@@ -146,13 +146,13 @@ class OperatorApi:
     async def handle(self, stream: ServerStream) -> None:
         """Respond to one request on port 15014."""
         try:
-            if stream.request.method in READING and (part := page(path_of(stream), stream.request.headers)):
+            if stream.request.method in READ_METHODS and (part := page(path_of(stream), stream.request.headers)):
                 # The files of the console contain no data of the mesh. The console needs a right for every request that
                 # it sends.
                 await respond(stream, part)
                 return
-            operator = self._operator(stream)
-            if not operator and not self._is_named(stream):
+            operator = self._is_operator(stream)
+            if not operator and not self._has_allowed_host(stream):
                 answer = refused(
                     Refusal(
                         421,
@@ -162,23 +162,23 @@ class OperatorApi:
                         "from `meshd operator add`",
                     )
                 )
-            elif not self._own_page(stream, operator=operator):
+            elif not self._has_allowed_origin(stream, operator=operator):
                 answer = refused(Refusal(403, "from_a_page", "web pages of other origins cannot use the control plane"))
-            elif not operator and path_of(stream) not in OPEN and self._private:
+            elif not operator and path_of(stream) not in PUBLIC_PATHS and self._private:
                 mend = "send the credential from `meshd operator add` in the header authorization: Bearer ..."
                 answer = refused(Refusal(401, "no_credential", "only operators can use the console", mend=mend))
             elif stream.request.method == b"POST":
-                answer = await self._answer_question(stream, path_of(stream).removeprefix("/debug/"))
-            elif stream.request.method not in READING:
+                answer = await self._handle_post(stream, path_of(stream).removeprefix("/debug/"))
+            elif stream.request.method not in READ_METHODS:
                 answer = refused(ONLY_GET)
             elif path_of(stream) == "/debug/graph":
                 answer = await self._api.graph.show(stream.request.query.decode("ascii", "replace"))
-            elif path_of(stream) == "/debug/calls" and self._parts.calls is not None:
-                answer = await self._parts.calls.show(stream.request.query.decode("ascii", "replace"))
+            elif path_of(stream) == "/debug/calls" and self._context.calls is not None:
+                answer = await self._context.calls.show(stream.request.query.decode("ascii", "replace"))
             elif (other := self._others.get(path_of(stream))) is not None:
-                answer = Answer(200, await other(_query(stream)), (JSON, (b"cache-control", b"no-store")))
+                answer = uncached(await other(_query(stream)))
             else:
-                answer = await self._answer(path_of(stream))
+                answer = await self._handle_get(path_of(stream))
             await respond(stream, answer)
         except Refusal as refusal:
             await respond(stream, refused(refusal))
@@ -189,15 +189,15 @@ class OperatorApi:
         except (ConnectionLost, DeadlineExceeded, ProtocolError) as error:
             stream.abort(error)
 
-    def _is_named(self, stream: ServerStream) -> bool:
+    def _has_allowed_host(self, stream: ServerStream) -> bool:
         """Whether the Host header is allowed.
 
         Probes and Prometheus may use an IP address, which DNS rebinding cannot do.
         """
         host = _host_of(stream.request.authority)
-        return host in self._names or (path_of(stream) in OPEN and is_ip_literal(host))
+        return host in self._names or (path_of(stream) in PUBLIC_PATHS and is_ip_literal(host))
 
-    def _operator(self, stream: ServerStream) -> bool:
+    def _is_operator(self, stream: ServerStream) -> bool:
         """Whether an operator sent the request.
 
         Raises:
@@ -207,7 +207,7 @@ class OperatorApi:
         if not credential:
             return False
         caller = Caller(stream.connection.peer, bearer=credential)
-        return bool(self._parts.access.require(caller, Role.VIEWER, "see the console"))
+        return bool(self._context.access.require(caller, Role.VIEWER, "see the console"))
 
     async def _requests(self, stream: ServerStream) -> Answer:
         """Return the last requests.
@@ -215,11 +215,11 @@ class OperatorApi:
         Only editors can see them: other clients prove only that they are on this machine.
         """
         caller = Caller(stream.connection.peer, bearer=bearer(stream.request.headers))
-        body = await read_body(stream, self._parts.limits)
-        asked = Request(stream.request.method, path_of(stream), stream.request.headers, body, caller)
-        return await self._api.tapping.tap(asked)
+        body = await read_body(stream, self._context.limits)
+        request = Request(stream.request.method, path_of(stream), stream.request.headers, body, caller)
+        return await self._api.tapping.tap(request)
 
-    def _own_page(self, stream: ServerStream, *, operator: bool) -> bool:
+    def _has_allowed_origin(self, stream: ServerStream, *, operator: bool) -> bool:
         """Whether the request comes from a page of the control plane, or from no web page.
 
         An operator may use the control plane under another name.
@@ -230,26 +230,26 @@ class OperatorApi:
         host = origin.partition(b"://")[2]
         return _host_of(host) in self._names or (operator and host == stream.request.authority)
 
-    async def _answer_question(self, stream: ServerStream, name: str) -> Answer:
+    async def _handle_post(self, stream: ServerStream, name: str) -> Answer:
         """Respond to a request with a body. Names and responses are the same as in the API."""
-        limits, questions = self._parts.limits, self._api.questions
+        limits, questions = self._context.limits, self._api.questions
         match name:
             case "requests":
                 return await self._requests(stream)
             case "configuration":
-                return configuration(self._parts, await read_body(stream, limits))
+                return configuration(self._context, await read_body(stream, limits))
             case "explain" | "describe":
-                return await handle_explain_request(self._parts, await read_body(stream, limits))
+                return await handle_explain_request(self._context, await read_body(stream, limits))
             case "quotas":
                 return questions.quotas.answer(read(QuotaRequest, await read_body(stream, limits)))
-            case "traffic" if self._parts.calls is not None:
-                return await self._parts.calls.answer(await read_body(stream, with_resources(limits)))
+            case "traffic" if self._context.calls is not None:
+                return await self._context.calls.answer(await read_body(stream, with_resources(limits)))
         if questions.changes is not None and (ask := questions.changes.asked.get(name)):
             body = await read_body(stream, with_resources(limits))
             return await questions.changes.answer(ask, body, NOBODY)
         return refused(ONLY_GET)
 
-    async def _answer(self, path: str) -> Answer:
+    async def _handle_get(self, path: str) -> Answer:
         plain = (b"content-type", b"text/plain; charset=utf-8")
         match path:
             case "/ready":
@@ -265,14 +265,14 @@ class OperatorApi:
             case "/debug/nodes":
                 return Answer(200, write(self._api.questions.nodes_response()))
             case "/debug/health":
-                return Answer(200, write(await self._parts.health.answer("")))
+                return Answer(200, write(await self._context.health.answer("")))
             case "/debug/history" if self._api.questions.changes is not None:
                 changes = self._api.questions.changes
                 return await changes.answer(changes.asked["history"], b"", NOBODY)
             case "/debug/findings":
-                return found(self._parts)
+                return list_findings(self._context)
             case "/debug/certificates":
-                return ordered_certificates(self._parts)
+                return ordered_certificates(self._context)
             case "/debug/quotas":
                 return self._api.questions.quotas.answer(QuotaRequest())
             case "/debug/statistics":
@@ -295,12 +295,12 @@ class OperatorApi:
 
     def statistics(self) -> dict[str, object]:
         """Return the counters of the control plane's parts."""
-        issuer = self._parts.issuer
+        issuer = self._context.issuer
         return {
-            "publisher": self._parts.publisher.statistics(),
-            "nodes": self._parts.nodes.statistics(),
+            "publisher": self._context.publisher.statistics(),
+            "nodes": self._context.nodes.statistics(),
             "polls": {"waiting": self._api.polling.waiting},
-            "shared": self._parts.bank.accounts.statistics(),
+            "shared": self._context.bank.accounts.statistics(),
             "certificates": {"issued": issuer.issued, "refused": issuer.refused},
         }
 

@@ -16,12 +16,10 @@ import attrs
 
 from meshd.certs import files
 from meshd.control.api.operator.roles import Operator, Role
+from meshd.control.api.requests import Caller, Refusal
 from meshd.control.ca.hashes import hash_of, matches_secret_hash, read_record
-from meshd.control.ca.issuer import Caller, Refusal
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.proxy import is_name
-
-# The operators that can use the control plane from other machines, each in a file of its state directory.
 
 OPERATORS = "operators"
 """The name of the directory within the state directory."""
@@ -116,8 +114,6 @@ class OperatorStore:
     def _file(self, name: str) -> Path:
         return self._directory / f"{name}.json"
 
-
-# Finds out which operator sent a request, and whether the operator has the necessary role.
 
 OWNER = Operator("owner", Role.ADMIN)
 """The holder of the local credential can read and write the state directory, and therefore already has every right."""

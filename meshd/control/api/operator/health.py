@@ -45,9 +45,9 @@ from meshd.protocol.messages.health import (
 from meshd.protocol.messages.proxy import START_PERIOD
 
 MIB: Final = 1024 * 1024
-LITTLE_ROOM: Final = 16 * MIB
+LOW_DISK_SPACE: Final = 16 * MIB
 """The audit log of a thousand proxies needs this in about three weeks."""
-FRESH: Final = 1.0
+PROBE_MAX_AGE: Final = 1.0
 """Seconds for which workloads get the last result of the probes, so that many of them cause few probes."""
 REPAIR_DISK: Final = "free space on its disk, or correct its permissions"
 
@@ -90,7 +90,7 @@ def check_directory(state: Path, audit: AuditLog) -> Iterator[Line]:
         yield Line(CONTROL, ERROR, text, (f"{state}: {error.strerror}",), REPAIR_DISK)
         return
     yield from report(CONTROL, ERROR, text, (audit.probe(),), REPAIR_DISK)
-    if free < LITTLE_ROOM:
+    if free < LOW_DISK_SPACE:
         text = "the disk of the state directory is almost full; then no certificate is issued or renewed"
         yield Line(CONTROL, WARNING, text, (f"{state}: {free // MIB} MiB are free",), "free space on this disk")
 
@@ -99,7 +99,7 @@ def check_directory(state: Path, audit: AuditLog) -> Iterator[Line]:
 class Health:
     """The checks of one control plane. Created by its mode."""
 
-    parts: ApiContext
+    context: ApiContext
     rotation: RootRotation
     audit: AuditLog
     domains: Domains
@@ -119,26 +119,26 @@ class Health:
 
     async def answer(self, identity: str) -> HealthResponse:
         """Run all checks. ``identity``: the SPIFFE ID of the workload that asks, "" for an operator."""
-        parts = self.parts
-        own = (*self._check_ca(), *await self._probe(FRESH if identity else 0.0), *self._check_links())
+        context = self.context
+        own = (*self._check_ca(), *await self._probe(PROBE_MAX_AGE if identity else 0.0), *self._check_links())
         traffic = await self._check_traffic(identity)
         if not identity:
             lines = (*own, *self.warnings, *self._check_proxies(), *traffic)
-            return HealthResponse(parts.wall_clock(), lines, tuple(self._covered()))
+            return HealthResponse(context.wall_clock(), lines, tuple(self._covered()))
         problems = (attrs.evolve(line, details=()) for line in own if line.state != OK)
         silent = tuple(
             each.node.name
-            for each in parts.nodes.silent.rows
+            for each in context.nodes.silent.rows
             if identity.endswith(f"/ns/{each.node.namespace}/sa/{each.node.service_account}")
         )
-        return HealthResponse(parts.wall_clock(), (*problems, *traffic), silent=silent)
+        return HealthResponse(context.wall_clock(), (*problems, *traffic), silent=silent)
 
     def _check_ca(self) -> Iterator[Line]:
-        authority = self.parts.authority
+        authority = self.context.authority
         signer, root = authority.signer, describe(authority.bundle.roots[0])[0]
         times = (signer.facts.not_before, signer.facts.not_after, signer.not_after, root.not_after)
         chain = SigningChain(authority.source.kind, *times, is_root=signer.facts.self_signed)
-        yield from check_chain(chain, self.parts.wall_clock())
+        yield from check_chain(chain, self.context.wall_clock())
         text = "the files of the CA cannot be used; the previous CA signs until the control plane stops"
         mend = "correct or restore the files before the next start of the control plane"
         yield from report(CONTROL, ERROR, text, (authority.problem,), mend)
@@ -151,12 +151,12 @@ class Health:
         text = "a revocation list is overdue, and may lack revoked certificates"
         yield from report(CONTROL, WARNING, text, (authority.overdue,), "replace the file with a new list of the CA")
 
-    async def _probe(self, oldest: float) -> tuple[Line, ...]:
-        asked = trio.current_time()
+    async def _probe(self, max_age: float) -> tuple[Line, ...]:
+        began = trio.current_time()
         async with self._probing:
-            if self._probed_at < asked - oldest:
+            if self._probed_at < began - max_age:
                 vault = () if self.vault is None else (check_vault(await self.vault()),)
-                self._probed = (*vault, *check_directory(self.parts.authority.state, self.audit))
+                self._probed = (*vault, *check_directory(self.context.authority.state, self.audit))
                 self._probed_at = trio.current_time()
         return self._probed
 
@@ -164,7 +164,7 @@ class Health:
         store: list[str] = []
         registries: list[str] = []
         for each in self.supervisor.status.values():
-            late = each.state is State.WAITING and self.parts.wall_clock() - each.since > START_PERIOD
+            late = each.state is State.WAITING and self.context.wall_clock() - each.since > START_PERIOD
             if late or each.state is State.FAILING:
                 detail = f"{each.name}: {each.problem or 'it has not responded yet'}; {each.stays}"
                 (store if each.name == self.store else registries).append(detail)
@@ -181,7 +181,7 @@ class Health:
         yield from report(CONTROL, WARNING, text, (each.message for each in self.domains.findings), mend)
         text = "the webhooks of the cluster do not get the root certificates, so new pods may be refused"
         mend = "check the control plane's access to the Kubernetes API"
-        yield from report(CONTROL, ERROR, text, (self.parts.health.webhooks(),), mend)
+        yield from report(CONTROL, ERROR, text, (self.context.health.webhooks(),), mend)
 
     def _check_proxies(self) -> Iterator[Line]:
         text = "some proxies still use old root certificates, revocation lists or bans"
@@ -193,7 +193,7 @@ class Health:
         ):
             problems = (
                 f"{node.key.name}.{node.workload.namespace}: {each.problem}"
-                for node in self.parts.nodes
+                for node in self.context.nodes
                 for each in node.troubles.rows
                 if each.resource == resource
             )
@@ -201,21 +201,21 @@ class Health:
 
     def _covered(self) -> Iterator[str]:
         troubles = troubles_of(
-            (f"{node.key.name}.{node.workload.namespace}", node.troubles) for node in self.parts.nodes
+            (f"{node.key.name}.{node.workload.namespace}", node.troubles) for node in self.context.nodes
         )
         own = (each for each in troubles if each.resource in (OWN_CERTIFICATE, OWN_STATE))
         return (each.message for each in (*self.supervisor.findings, *self.domains.findings, *own))
 
     async def _check_traffic(self, identity: str) -> Iterable[Line]:
-        parts, mesh = self.parts, self.parts.publisher.mesh
-        accounts = parts.graph.accounts
+        context, mesh = self.context, self.context.publisher.mesh
+        accounts = context.graph.accounts
         if identity:
-            own = {workload_of(node).id for node in parts.nodes if node.key.spiffe_id == identity}
+            own = {workload_of(node).id for node in context.nodes if node.key.spiffe_id == identity}
             accounts = tuple(each for each in accounts if each.about.source in own or each.about.target in own)
-        edges = build_graph_edges(accounts, parts.graph.nodes)
+        edges = build_graph_edges(accounts, context.graph.nodes)
         targets = []
         for each in recent_requests(
-            edges, mesh.by_host if isinstance(mesh, Mesh) else (), parts.wall_clock(), interval(len(parts.nodes))
+            edges, mesh.by_host if isinstance(mesh, Mesh) else (), context.wall_clock(), interval(len(context.nodes))
         ):
             targets.append(each)
             await trio.lowlevel.checkpoint()

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from enum import IntEnum
 
 import attrs
+
+from meshd.control.api.requests import Answer, Handler, Request
 
 
 class Role(IntEnum):
@@ -15,7 +18,7 @@ class Role(IntEnum):
     EDITOR = 2
     """Can change the configuration."""
     ADMIN = 3
-    """Can manage identities: tokens, bans, operators."""
+    """Can manage join tokens and bans. Operators are managed only in the state directory, not through the API."""
 
     @property
     def word(self) -> str:
@@ -33,3 +36,7 @@ class Operator:
 
 NOBODY = Operator("", Role.VIEWER)
 """An anonymous user of the console, who can change nothing."""
+
+OperatorHandler = Callable[[Request, Operator], Awaitable[Answer]]
+Allow = Callable[[Role, str, OperatorHandler], Handler]
+"""Restricts a handler to operators with a role. The text names the action for the error message."""

@@ -7,7 +7,7 @@ only the parts of its own last versions, and only the secrets that its present c
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from urllib.parse import unquote
 
@@ -16,8 +16,7 @@ import trio
 
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.control.api.proxy.broadcast import ProxyRequests
-from meshd.control.ca.issuer import Caller, Refusal
+from meshd.control.api.requests import JSON, NO_STORE, Answer, Refusal, Request, uncached
 from meshd.control.graph.builder import interval
 from meshd.control.publisher import Published, Publisher
 from meshd.control.registry.proxies import Nodes, TooManyNodes
@@ -53,7 +52,6 @@ SECONDS = 1.0
 _VERSION = re.compile(rb'(?:W/)?"([0-9a-f]{64})"')
 _WAIT = re.compile(rb"(?:^|[,;]\s*)wait=(\d{1,6})\b")
 
-JSON = (b"content-type", b"application/json")
 LINES = (b"content-type", b"application/jsonl")
 
 SecretLookup = Callable[[ProxyAttributes, str], SecretResponse | None]
@@ -73,33 +71,48 @@ class PollLimits:
     """A proxy sends one poll at a time. More polls come from broken connections."""
 
 
-@attrs.frozen
-class Answer:
-    """A response of the API."""
-
-    status: int
-    body: bytes = b""
-    headers: tuple[tuple[bytes, bytes], ...] = (JSON,)
+Header = tuple[bytes, bytes]
 
 
-@attrs.frozen
-class Request:
-    """A request of the API, with its complete body and the proven identity of its sender."""
+@attrs.define(eq=False)
+class Question:
+    """A question that some proxies have not received yet."""
 
-    method: bytes
-    path: str
-    headers: Headers
-    body: bytes = attrs.field(repr=False)
-    caller: Caller
-    query: str = ""
-    """The part of the URL after ``?``."""
+    header: Callable[[], Header]
+    """Makes the header that contains the question. It is made just before it is sent, because it may contain an age."""
+    unsent: set[NodeKey]
 
 
-Handler = Callable[[Request], Awaitable[Answer]]
+class ProxyRequests:
+    """Questions to many proxies. Each proxy receives them with the response to its poll."""
+
+    def __init__(self) -> None:
+        self._open: list[Question] = []
+
+    def begin(self, header: Callable[[], Header], nodes: Iterable[NodeKey]) -> Question:
+        """Send a question to these proxies. The caller must then wake their polls."""
+        question = Question(header, set(nodes))
+        self._open.append(question)
+        return question
+
+    def end(self, question: Question) -> None:
+        """Stop sending this question."""
+        self._open.remove(question)
+
+    def pending(self, node: NodeKey) -> bool:
+        """Return whether there is a question that this proxy has not received."""
+        return any(node in question.unsent for question in self._open)
+
+    def take(self, node: NodeKey) -> tuple[Header, ...]:
+        """Return the headers with the questions for this proxy. Each question is sent to it once."""
+        questions = [question for question in self._open if node in question.unsent]
+        for question in questions:
+            question.unsent.remove(node)
+        return tuple(question.header() for question in questions)
 
 
 class Polling:
-    """Created by ``ControlApi``."""
+    """The handlers for proxies."""
 
     def __init__(
         self,
@@ -114,10 +127,7 @@ class Polling:
         record: Callable[..., None] = lambda _event, **_fields: None,
         calls: Callable[[], bytes] = bytes,
     ) -> None:
-        """Connect the parts.
-
-        For ``refusal`` and ``record`` see ``ApiContext``. ``calls`` returns the value of ``CALLS_HEADER``, b"" for none.
-        """
+        """``calls`` returns the value of ``CALLS_HEADER``, b"" for none. ``ApiContext`` describes the others."""
         self._publisher = publisher
         self._nodes = nodes
         self._epoch = epoch
@@ -164,7 +174,7 @@ class Polling:
         if request.headers.get(STATUS_HEADER) is not None:
             # The proxy also knows other control planes, and polls one of them.
             self._nodes.report(node, _status(request.headers), format_of(request.headers))
-        self._hear(node, request.headers)
+        self._store_reports(node, request.headers)
         if scope is not None and scope != node.scope:
             self._publisher.wake()
         ttl = max(1, int(self._nodes.limits.ttl))
@@ -196,7 +206,7 @@ class Polling:
         node = self.node_of(request)
         status = _status(request.headers)
         self._nodes.report(node, status, format_of(request.headers))
-        self._hear(node, request.headers)
+        self._store_reports(node, request.headers)
         # The first release does not report its trust bundle, but it fetches the bundle of the last response before it
         # polls again.
         node.tells = request.headers.get(TELLS_HEADER) is not None
@@ -210,10 +220,10 @@ class Polling:
         try:
             if not self._publisher.generation:
                 # The control plane has just started. A short delay is better than an error and a retry.
-                await self._await_other(node, frozenset(), self._limits.start_wait)
-            published = self._now(node.scope)
+                await self._wait_change(node, frozenset(), self._limits.start_wait)
+            published = self._current(node.scope)
             if published.version in known and wait > 0:
-                published = await self._await_other(node, known, wait) or published
+                published = await self._wait_change(node, known, wait) or published
         except trio.Cancelled:
             # During a hot restart, another process of the same proxy may be polling.
             if node.key not in self._waiting:
@@ -226,18 +236,18 @@ class Polling:
             (b"etag", f'"{published.version}"'.encode()),
             (BUNDLE_HEADER, node.told.encode()),
             (GENERATION_HEADER, f"{self._epoch}.{self._publisher.generation}".encode()),
-            (b"cache-control", b"no-store"),
+            NO_STORE,
             *self.asking.take(node.key),
         )
         if published.version in known:
             return Answer(304, headers=headers)
-        taken = request.headers.get(NEWS_HEADER) or b""
-        most = min(int(taken), MOST_BYTES) if taken.isdigit() and len(taken) < 10 else 0
+        accepted = request.headers.get(NEWS_HEADER) or b""
+        most = min(int(accepted), MOST_BYTES) if accepted.isdigit() and len(accepted) < 10 else 0
         parts = self._publisher.news(node.scope, published, known, most) if most else ()
         if not parts:
             return Answer(200, published.manifest, (JSON, *headers))
-        told = (NEWS_HEADER, str(len(parts)).encode())
-        return Answer(200, b"\n".join((published.manifest, *parts)), (LINES, told, *headers))
+        count_header = (NEWS_HEADER, str(len(parts)).encode())
+        return Answer(200, b"\n".join((published.manifest, *parts)), (LINES, count_header, *headers))
 
     async def part(self, request: Request) -> Answer:
         """``GET /v1/parts/{digest}``."""
@@ -246,30 +256,30 @@ class Polling:
         part = self._publisher.held(node.scope, digest)
         if part is None:
             raise _no_part(digest)
-        return Answer(200, part, (JSON, (b"etag", f'"{digest}"'.encode()), (b"cache-control", b"no-store")))
+        return Answer(200, part, (JSON, (b"etag", f'"{digest}"'.encode()), NO_STORE))
 
     async def parts(self, request: Request) -> Answer:
         """``POST /v1/parts``: several parts, each on its own line, in the order of the request."""
         node = self.node_of(request)
-        asked = read(PartsRequest, request.body)
-        digests = asked.digests[:MAX_BATCH]
+        message = read(PartsRequest, request.body)
+        digests = message.digests[:MAX_BATCH]
         lines = []
         for digest, part in zip(digests, self._publisher.held_of(node.scope, digests), strict=True):
             if part is None:
                 raise _no_part(digest)
             lines.append(part)
         # The last line also needs a line end.
-        return Answer(200, b"\n".join((*lines, b"")), (LINES, (b"cache-control", b"no-store")))
+        return Answer(200, b"\n".join((*lines, b"")), (LINES, NO_STORE))
 
     async def secret(self, request: Request) -> Answer:
         """``GET /v1/secrets/{name}``: only a secret that the proxy's configuration names."""
         node = self.node_of(request)
         name = unquote(request.path.removeprefix("/v1/secrets/"))
-        version = self._now(node.scope).secrets.get(name)
+        version = self._current(node.scope).secrets.get(name)
         found = self._secrets(node.scope, name) if version is not None else None
         if found is None:
             raise Refusal(404, "no_secret", f"the configuration of {node.key.name} names no secret {name[:80]!r}")
-        return Answer(200, write(found), (JSON, (b"cache-control", b"no-store")))
+        return uncached(write(found))
 
     def version_of(self, node: Node) -> str:
         """Return the version that a proxy should run now, "" if there is none, or none that it can run."""
@@ -279,7 +289,7 @@ class Polling:
             return ""
         return published.version if published and not self._publisher.standing(node.scope).held_back else ""
 
-    async def _await_other(self, node: Node, known: frozenset[str], wait: float) -> Published | None:
+    async def _wait_change(self, node: Node, known: frozenset[str], wait: float) -> Published | None:
         if self.waiting >= self._limits.max_waiting:
             raise Refusal(429, "too_many_polls", "too many polls are waiting", retry_after=5 * SECONDS)
         if self._waiting.get(node.key, 0) >= self._limits.max_waiting_per_node:
@@ -310,14 +320,14 @@ class Polling:
             if not self._waiting[node.key]:
                 del self._waiting[node.key]
 
-    def _hear(self, node: Node, headers: Headers) -> None:
+    def _store_reports(self, node: Node, headers: Headers) -> None:
         """Store the additional reports of a proxy."""
         node.counts_calls = headers.get(CALLS_HEADER) is not None
         files = headers.get(CERTIFICATES_HEADER)
         certificates = read(FileCertificates, files, lenient=True) if files is not None else FileCertificates()
         self._nodes.hear(node, _ejections(headers), _troubles(headers), certificates)
 
-    def _now(self, scope: ProxyAttributes) -> Published:
+    def _current(self, scope: ProxyAttributes) -> Published:
         try:
             published = self._publisher.current(scope)
         except ConfigError as error:

@@ -36,20 +36,20 @@ def is_meant(pattern: str, node: str) -> bool:
     return node == pattern
 
 
-def _entry(owned: NamedResource[WorkloadIdentity], trust_domain: str) -> Entry | None:
+def _entry(named: NamedResource[WorkloadIdentity], trust_domain: str) -> Entry | None:
     """Return None for invalid resources.
 
     A source may have kept one from an older release, and this function would otherwise use it.
     """
-    identity = owned.resource
+    identity = named.resource
     selectors = _selectors(identity.selectors)
     try:
-        spiffe = SpiffeId.of_service_account(trust_domain, owned.namespace, identity.serviceAccount)
+        spiffe = SpiffeId.of_service_account(trust_domain, named.namespace, identity.serviceAccount)
     except IdentityError:
         return None
     if spiffe.path == CONTROL_PATH or not selectors:
         return None
-    return Entry(f"{owned.namespace}/{owned.name}", str(spiffe), selectors, identity.hint, identity.dnsNames)
+    return Entry(f"{named.namespace}/{named.name}", str(spiffe), selectors, identity.hint, identity.dnsNames)
 
 
 def _selectors(given: ProcessSelectors) -> Selectors:

@@ -9,18 +9,18 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable
 
 import attrs
 import trio
 
 from meshd.config.extensions.workload_identity import WorkloadIdentity
 from meshd.config.model.resource import NamedResource
-from meshd.control.api.proxy.handlers import JSON, Answer, Request, versions_of, wait_of
+from meshd.control.api.proxy.handlers import versions_of, wait_of
 from meshd.control.api.proxy.identities import entries_for
+from meshd.control.api.requests import JSON, NO_STORE, Answer, Refusal, Request, Routes, uncached
 from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import Authority
-from meshd.control.ca.issuer import Refusal
 from meshd.control.ca.jwt import JwtAuthority
 from meshd.errors import IdentityError
 from meshd.net.backoff import Buckets, Rate
@@ -37,7 +37,6 @@ from meshd.protocol.messages.proxy import BUNDLE_HEADER, NodeStatus, read, write
 from meshd.protocol.snapshot.formats import FORMAT
 
 SECONDS = 1.0
-NO_STORE = (b"cache-control", b"no-store")
 
 Identities = tuple[NamedResource[WorkloadIdentity], ...]
 
@@ -79,7 +78,7 @@ class KnownNodeAgent:
 
 
 class Workloads:
-    """Created by the control plane's mode, which passes ``routes`` to the API."""
+    """The handlers for node agents."""
 
     def __init__(
         self,
@@ -112,17 +111,16 @@ class Workloads:
         self._limits = limits or WorkloadLimits()
         # All mutable state: the entries of each machine, and what they were made from; the agents that have sent
         # requests, their request counts and waiting requests; and whether requests may still wait.
-        self._made_of: tuple[Identities, str, tuple[tuple[str, str], ...]] = ((), "", ())
-        self._told: dict[str, EncodedWorkloadEntries] = {}
-        self._seen: dict[str, KnownNodeAgent] = {}
-        self._certified = Buckets(self._limits.certificates)
-        self._signed = Buckets(self._limits.tokens)
+        self._inputs: tuple[Identities, str, tuple[tuple[str, str], ...]] = ((), "", ())
+        self._encoded: dict[str, EncodedWorkloadEntries] = {}
+        self._agents: dict[str, KnownNodeAgent] = {}
+        self._certificate_rates = Buckets(self._limits.certificates)
+        self._token_rates = Buckets(self._limits.tokens)
         self._waiting: Counter[str] = Counter()
         self._draining = False
 
     @property
-    def routes(self) -> Mapping[tuple[bytes, str], Callable[[Request], Awaitable[Answer]]]:
-        """The handlers by method and path."""
+    def routes(self) -> Routes:
         return {
             (b"GET", "/v1/jwks"): self.jwks,
             (b"GET", "/v1/node/entries"): self.entries,
@@ -137,13 +135,13 @@ class Workloads:
     def rows(self) -> tuple[NodeStatus, ...]:
         """The agents with a valid certificate, for ``proxy-status``."""
         now = self._wall_clock()
-        self._seen = {node: seen for node, seen in self._seen.items() if seen.certificate_expiry > now}
-        return tuple(self._row(node, self._seen[node]) for node in sorted(self._seen))
+        self._agents = {node: agent for node, agent in self._agents.items() if agent.certificate_expiry > now}
+        return tuple(self._row(node, self._agents[node]) for node in sorted(self._agents))
 
-    def _row(self, node: str, seen: KnownNodeAgent) -> NodeStatus:
-        told = self._now(node)
-        published = told.version if told is not None else ""
-        applied = published if published in seen.known else next(iter(seen.known), "")
+    def _row(self, node: str, agent: KnownNodeAgent) -> NodeStatus:
+        encoded = self._current(node)
+        published = encoded.version if encoded is not None else ""
+        applied = published if published in agent.known else next(iter(agent.known), "")
         banned = self._banned(node)
         current = published and applied == published and not banned
         return NodeStatus(
@@ -152,13 +150,13 @@ class Workloads:
             service_account="",
             kind="agent",
             service="",
-            address=seen.address,
+            address=agent.address,
             status="SYNCED" if current else "STALE" if applied else "NEVER",
             applied=applied,
             published=published,
             reason=banned,
-            last_seen=self._wall_clock() if node in self._waiting else seen.at,
-            certificate_expiry=seen.certificate_expiry,
+            last_seen=self._wall_clock() if node in self._waiting else agent.at,
+            certificate_expiry=agent.certificate_expiry,
             healthy=True,
             release="",
         )
@@ -180,54 +178,54 @@ class Workloads:
         node = self._machine(request)
         known = versions_of(request.headers)
         caller = request.caller
-        self._seen[node] = KnownNodeAgent(self._wall_clock(), caller.certificate_expiry, caller.peer.host, known)
-        told = self._now(node)
+        self._agents[node] = KnownNodeAgent(self._wall_clock(), caller.certificate_expiry, caller.peer.host, known)
+        encoded = self._current(node)
         # The roots may have changed since the last response.
         bundle = (request.headers.get(BUNDLE_HEADER) or self._bundle.encode()).decode("latin-1")
-        if told is None:
+        if encoded is None:
             # The control plane has just started. A short delay is better than an error and a retry.
-            told = await self._await_other(node, frozenset(), bundle, self._limits.start_wait)
-        elif told.version in known and (wait := wait_of(request.headers)):
-            told = await self._await_other(node, known, bundle, min(wait, self._limits.max_wait))
-        if told is None:
+            encoded = await self._wait_change(node, frozenset(), bundle, self._limits.start_wait)
+        elif encoded.version in known and (wait := wait_of(request.headers)):
+            encoded = await self._wait_change(node, known, bundle, min(wait, self._limits.max_wait))
+        if encoded is None:
             raise Refusal(503, "not_ready", "the control plane has not read its store yet", retry_after=SECONDS)
-        headers = ((b"etag", f'"{told.version}"'.encode()), (BUNDLE_HEADER, self._bundle.encode()), NO_STORE)
-        return Answer(304, headers=headers) if told.version in known else Answer(200, told.body, (JSON, *headers))
+        headers = ((b"etag", f'"{encoded.version}"'.encode()), (BUNDLE_HEADER, self._bundle.encode()), NO_STORE)
+        return Answer(304, headers=headers) if encoded.version in known else Answer(200, encoded.body, (JSON, *headers))
 
     async def certificates(self, request: Request) -> Answer:
         """``POST /v1/node/certificates``."""
         node = self._machine(request)
-        asked = read(WorkloadRequests, request.body)
-        self._limit(self._certified, node, "certificates")
+        message = read(WorkloadRequests, request.body)
+        self._limit(self._certificate_rates, node, "certificates")
         made = await self._authority.agreement.settle(
-            lambda: tuple(self._certificate(request, node, each) for each in asked.requests)
+            lambda: tuple(self._certificate(request, node, each) for each in message.requests)
         )
-        return Answer(200, write(WorkloadCertificates(made)), (JSON, NO_STORE))
+        return uncached(write(WorkloadCertificates(made)))
 
     async def jwt(self, request: Request) -> Answer:
         """``POST /v1/node/jwt``."""
         node = self._machine(request)
-        asked = read(JwtRequest, request.body)
-        self._limit(self._signed, node, "tokens")
-        entry = self._entry(node, asked.entry)
+        message = read(JwtRequest, request.body)
+        self._limit(self._token_rates, node, "tokens")
+        entry = self._entry(node, message.entry)
         self._authority.bans.check(entry.spiffe_id)
-        made = self._tokens.sign(entry.spiffe_id, asked.audiences)
+        made = self._tokens.sign(entry.spiffe_id, message.audiences)
         self._audit.write(
             "token_issued",
             identity=entry.spiffe_id,
-            audiences=" ".join(asked.audiences),
+            audiences=" ".join(message.audiences),
             expires=made.expires_at,
             by=f"entry {entry.name}",
             node=node,
             peer=str(request.caller.peer),
         )
-        return Answer(200, write(made), (JSON, NO_STORE))
+        return uncached(write(made))
 
     @property
     def _bundle(self) -> str:
         return self._authority.version_for(FORMAT)
 
-    async def _await_other(
+    async def _wait_change(
         self, node: str, known: frozenset[str], bundle: str, wait: float
     ) -> EncodedWorkloadEntries | None:
         if self._waiting[node] >= self._limits.max_waiting:
@@ -237,7 +235,7 @@ class Workloads:
         self._waiting[node] += 1
         try:
             with trio.move_on_after(wait):
-                while (told := self._now(node)) is None or (told.version in known and self._bundle == bundle):
+                while (encoded := self._current(node)) is None or (encoded.version in known and self._bundle == bundle):
                     if self._draining:
                         break
                     await self._changed().wait()
@@ -245,9 +243,9 @@ class Workloads:
             self._waiting[node] -= 1
             if not self._waiting[node]:
                 del self._waiting[node]
-            if node in self._seen:
-                self._seen[node] = attrs.evolve(self._seen[node], at=self._wall_clock())
-        return self._now(node)
+            if node in self._agents:
+                self._agents[node] = attrs.evolve(self._agents[node], at=self._wall_clock())
+        return self._current(node)
 
     def _machine(self, request: Request) -> str:
         """Return the machine whose agent sent the request.
@@ -267,19 +265,19 @@ class Workloads:
             raise Refusal(403, "banned", str(error)) from error
         return spiffe.node
 
-    def _now(self, node: str) -> EncodedWorkloadEntries | None:
+    def _current(self, node: str) -> EncodedWorkloadEntries | None:
         identities = self._identities()
         if identities is None:
             return None
-        made_of = identities, self._tokens.jwks, self._authority.others.tokens
-        if made_of != self._made_of:
-            self._made_of = made_of
-            self._told.clear()
-        if node not in self._told:
+        inputs = identities, self._tokens.jwks, self._authority.others.tokens
+        if inputs != self._inputs:
+            self._inputs = inputs
+            self._encoded.clear()
+        if node not in self._encoded:
             entries = entries_for(identities, self._authority.trust_domain, node)
-            body = write(EntriesResponse(node, entries, *made_of[1:]))
-            self._told[node] = EncodedWorkloadEntries(entries, body, hashlib.sha256(body).hexdigest())
-        return self._told[node]
+            body = write(EntriesResponse(node, entries, *inputs[1:]))
+            self._encoded[node] = EncodedWorkloadEntries(entries, body, hashlib.sha256(body).hexdigest())
+        return self._encoded[node]
 
     def _entry(self, node: str, name: str) -> Entry:
         """Return an entry of a machine.
@@ -287,18 +285,18 @@ class Workloads:
         Raises:
             IdentityError: it has no entry with this name.
         """
-        told = self._now(node)
-        for entry in told.entries if told is not None else ():
+        encoded = self._current(node)
+        for entry in encoded.entries if encoded is not None else ():
             if entry.name == name:
                 return entry
         raise IdentityError(f"there is no WorkloadIdentity {name[:512]!r} for the machine {node!r}")
 
-    def _certificate(self, request: Request, node: str, asked: WorkloadRequest) -> WorkloadCertificate:
+    def _certificate(self, request: Request, node: str, message: WorkloadRequest) -> WorkloadCertificate:
         peer = str(request.caller.peer)
-        by = f"entry {asked.entry}"
+        by = f"entry {message.entry}"
         try:
-            entry = self._entry(node, asked.entry)
-            issued = self._authority.issue(asked.csr, entry.spiffe_id, dns=entry.dns_names)
+            entry = self._entry(node, message.entry)
+            issued = self._authority.issue(message.csr, entry.spiffe_id, dns=entry.dns_names)
             self._audit.write(
                 "certificate_issued",
                 identity=entry.spiffe_id,
@@ -315,8 +313,8 @@ class Workloads:
         except IdentityError as error:
             identity = str(request.caller.spiffe)
             self._audit.write("certificate_refused", identity=identity, by=by, node=node, peer=peer, why=str(error))
-            return WorkloadCertificate(asked.entry, refused=str(error))
-        return WorkloadCertificate(asked.entry, issued.chain_pem)
+            return WorkloadCertificate(message.entry, refused=str(error))
+        return WorkloadCertificate(message.entry, issued.chain_pem)
 
     def _limit(self, buckets: Buckets, node: str, what: str) -> None:
         if wait := buckets.take(node, trio.current_time()):

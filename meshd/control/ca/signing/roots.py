@@ -38,9 +38,8 @@ from meshd.certs.x509.roots import split_pem
 from meshd.errors import ConfigError, IdentityError
 from meshd.text import NotText, read_text
 
-# The trusted roots in addition to the signing one: ``roots/`` of a state directory.
-
 log = logging.getLogger(__name__)
+
 
 MARGIN = 0.05
 """A fraction of a certificate's lifetime. The stored time is later by this amount, so that not every new certificate
@@ -84,7 +83,7 @@ class Roots:
         self._in_use = files.ensure_directory(state / "in-use")
         self._wall_clock = wall_clock
         # All mutable state, a cache: the stored time for each root.
-        self._noted: dict[str, float] = {}
+        self._expiries: dict[str, float] = {}
 
     def stamp(self) -> tuple[int, ...]:
         """A value that changes when a file is created, removed or replaced.
@@ -92,8 +91,8 @@ class Roots:
         All files of this directory are written in these ways.
         """
         with contextlib.suppress(OSError):
-            about = self.directory.stat()
-            return about.st_mtime_ns, about.st_ino, sum(1 for _ in os.scandir(self.directory))
+            status = self.directory.stat()
+            return status.st_mtime_ns, status.st_ino, sum(1 for _ in os.scandir(self.directory))
         return ()
 
     def usable(self) -> Iterator[str]:
@@ -135,7 +134,7 @@ class Roots:
         for kind in ("pem", "vouched", "retired"):
             files.remove(self.directory / f"{name}.{kind}")
         files.remove(self._in_use / name)
-        self._noted.pop(name, None)
+        self._expiries.pop(name, None)
 
     def retire(self, name: str) -> None:
         """Mark a root for removal after the last certificate below it has expired.
@@ -160,7 +159,7 @@ class Roots:
 
     def note(self, name: str, end: float) -> None:
         """Record when a certificate below a root expires."""
-        if end <= self._noted.get(name, 0.0):
+        if end <= self._expiries.get(name, 0.0):
             return
         mark = end + MARGIN * max(0.0, end - self._wall_clock())
         try:
@@ -168,7 +167,7 @@ class Roots:
                 known = self.until(name) or 0.0
                 if known < end:
                     files.write(self._in_use / name, f"{mark:.0f}\n".encode())
-                self._noted[name] = max(known, mark)
+                self._expiries[name] = max(known, mark)
         except OSError as error:
             log.warning("the expiry time of a certificate cannot be stored", extra={"error": error.strerror})
 
@@ -255,16 +254,14 @@ class OwnCa:
 
     @property
     def origin(self) -> str:
-        """See ``Source``."""
         return str(self.directory)
 
     def stamp(self) -> tuple[int, ...]:
-        """See ``Source``."""
         found: list[int] = []
         for path in (self.directory / CERTIFICATE, self.directory / KEY):
             with contextlib.suppress(OSError):
-                about = path.stat()
-                found += [about.st_mtime_ns, about.st_size, about.st_ino]
+                status = path.stat()
+                found += [status.st_mtime_ns, status.st_size, status.st_ino]
             found.append(0)
         return tuple(found)
 
@@ -281,7 +278,6 @@ class OwnCa:
         return material
 
     def read(self) -> CaMaterial:
-        """See ``Source``."""
         files.ensure_directory(self.directory)
         key = self.directory / KEY
         if key.exists() and key.stat().st_mode & 0o077:
@@ -316,8 +312,8 @@ class OwnCa:
             # A process was interrupted between its last two steps.
             return None
         try:
-            said = json.loads(plan)
-            return Successor(material, float(said["prepared"]), bool(said["by_itself"]))
+            plain = json.loads(plan)
+            return Successor(material, float(plain["prepared"]), bool(plain["by_itself"]))
         except (ValueError, TypeError, KeyError) as error:
             raise ConfigError(
                 "the next root cannot be read: remove the directory, and run `meshd ca rotate prepare` again",
@@ -388,14 +384,14 @@ def _read(directory: Path) -> CaMaterial:
     raise IdentityError("root.pem changes continuously: find the process that writes it")
 
 
-def _make(directory: Path, material: CaMaterial, beside: dict[str, bytes] | None = None) -> None:
+def _make(directory: Path, material: CaMaterial, other_files: dict[str, bytes] | None = None) -> None:
     # Complete the files in a temporary directory first. If two control planes start together, one renames its
     # directory, and the other uses the result.
     temporary = Path(tempfile.mkdtemp(prefix=".ca.", dir=directory.parent))
     try:
         files.write(temporary / KEY, material.key_pem.encode("ascii"))
         files.write(temporary / CERTIFICATE, material.certificate_pem.encode("ascii"))
-        for name, data in (beside or {}).items():
+        for name, data in (other_files or {}).items():
             files.write(temporary / name, data)
         temporary.rename(directory)
     except OSError:

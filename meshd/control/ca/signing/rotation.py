@@ -38,12 +38,11 @@ from meshd.control.registry.status import Node
 from meshd.control.replicas.agreement import SharedStateUnavailable
 from meshd.errors import MeshdError
 
-# Reports of control planes in the state directory, for other control planes and ``meshd ca``.
-
 log = logging.getLogger(__name__)
 
+
 SECONDS = 1.0
-ALIVE = 60 * SECONDS
+REPORT_TTL = 60 * SECONDS
 """If a file has not been renewed for this time, its control plane has stopped or cannot write. Others do not wait
 for it any more."""
 MOST_NAMED = 20
@@ -101,8 +100,8 @@ class Reports:
         self._wall_clock = wall_clock
         self._own = self._directory / f"{own}.json"
         # All mutable state: the last written report, and when it was written.
-        self._told: Report | None = None
-        self._told_at = 0.0
+        self._written: Report | None = None
+        self._written_at = 0.0
 
     def tell(self, report: Report) -> None:
         """Write the report, or only renew its timestamp.
@@ -111,23 +110,23 @@ class Reports:
             ConfigError, OSError: it cannot be written.
         """
         now = self._wall_clock()
-        if report == self._told and 0 <= now - self._told_at < ALIVE / 3:
+        if report == self._written and 0 <= now - self._written_at < REPORT_TTL / 3:
             return
-        if self._told is None:
+        if self._written is None:
             files.ensure_directory(self._directory)
-        if report != self._told or not self._own.exists():
+        if report != self._written or not self._own.exists():
             files.write(self._own, json.dumps(attrs.asdict(report)).encode())
-        self._told, self._told_at = report, now
+        self._written, self._written_at = report, now
         os.utime(self._own, (now, now))
         for path in self._directory.glob("*.json"):
             # The proxies of a stopped control plane have found another one, or register again when it returns.
-            if path != self._own and not self._lives(path):
+            if path != self._own and not self._is_alive(path):
                 files.remove(path)
 
     def end(self) -> None:
         """Mark this control plane as stopped. Its last report stays."""
         with contextlib.suppress(OSError):
-            then = self._wall_clock() - ALIVE
+            then = self._wall_clock() - REPORT_TTL
             os.utime(self._own, (then, then))
 
     def read(self) -> tuple[tuple[Report, ...], bool]:
@@ -135,13 +134,13 @@ class Reports:
 
         Reports of stopped ones are used only if none runs.
         """
-        found = [(report, self._lives(path)) for path in self._directory.glob("*.json") if (report := _read(path))]
-        alive = tuple(report for report, lives in found if lives)
+        found = [(report, self._is_alive(path)) for path in self._directory.glob("*.json") if (report := _read(path))]
+        alive = tuple(report for report, is_alive in found if is_alive)
         return alive or tuple(report for report, _ in found), bool(alive)
 
-    def _lives(self, path: Path) -> bool:
+    def _is_alive(self, path: Path) -> bool:
         with contextlib.suppress(OSError):
-            return self._wall_clock() - path.stat().st_mtime < ALIVE
+            return self._wall_clock() - path.stat().st_mtime < REPORT_TTL
         return False
 
 
@@ -161,10 +160,10 @@ def proxies_without_root(reports: Iterable[Report], root: str) -> ProxiesWithout
 def _read(path: Path) -> Report | None:
     known = {field.name for field in attrs.fields(Report)}
     try:
-        said = json.loads(files.read(path) or b"")
-        said["roots"] = tuple(said["roots"])
-        said["lacking"] = ProxiesWithoutRoot(tuple(said["lacking"]["names"]), said["lacking"]["others"])
-        return Report(**{name: value for name, value in said.items() if name in known})
+        plain = json.loads(files.read(path) or b"")
+        plain["roots"] = tuple(plain["roots"])
+        plain["lacking"] = ProxiesWithoutRoot(tuple(plain["lacking"]["names"]), plain["lacking"]["others"])
+        return Report(**{name: value for name, value in plain.items() if name in known})
     except (OSError, ValueError, TypeError, KeyError) as error:
         log.warning("the report of a control plane cannot be read", extra={"file": str(path), "error": str(error)})
         return None
@@ -220,8 +219,8 @@ class Steps:
             successor = self.own.successor()
             if successor is None:
                 raise Refused("no root is prepared: begin with `meshd ca rotate prepare`")
-            if not force and (who := self.lacking(successor.name)):
-                raise Refused(f"some proxies do not trust the new root yet: {who}. Wait for them, {FORCE}")
+            if not force and (proxies := self.lacking(successor.name)):
+                raise Refused(f"some proxies do not trust the new root yet: {proxies}. Wait for them, {FORCE}")
             present = self.own.read()
             if not self.own.has_ended():
                 before = CertificateAuthority(present, self.own.trust_domain, self.own.wall_clock)
@@ -317,14 +316,14 @@ def _registered(path: Path) -> tuple[str, ...]:
 
 # Updates the signing CA and the trusted roots while a control plane runs.
 
-LOOK = 5.0
+CHECK_INTERVAL = 5.0
 """Seconds between two checks."""
-FOLLOW = 60 * SECONDS
+PROPAGATION_TIME = 60 * SECONDS
 """The time in which connected proxies get changed roots, and replace a certificate whose root was removed."""
 
 
 class RootRotation:
-    """Created by the control plane's mode, which runs ``run`` in its nursery."""
+    """Updates the signing CA and the trusted roots while ``run`` runs."""
 
     def __init__(
         self,
@@ -353,7 +352,7 @@ class RootRotation:
         self.above: Callable[[], str] = str
         """Returns why the service above the mesh's CA does not sign any more, if there is one."""
         self.on_root_removed: Callable[[], None] = lambda: None
-        """Called ``FOLLOW`` seconds after the removal of a root, to end the connections that it has verified."""
+        """Called ``PROPAGATION_TIME`` seconds after the removal of a root, to end the connections that it has verified."""
         self.report = Report()
         """The present state, as the other control planes receive it."""
         self.problem = ""
@@ -368,7 +367,7 @@ class RootRotation:
     def outdated(self) -> ProxiesWithoutRoot:
         """The proxies that have not taken the present roots, lists and bans in time."""
         version, since = self._bundle
-        if version != self._authority.bundle.version or self._authority.wall_clock() < since + FOLLOW:
+        if version != self._authority.bundle.version or self._authority.wall_clock() < since + PROPAGATION_TIME:
             return ProxiesWithoutRoot()
         return self._lacking(node for node in self._nodes if node.trusts and not node.lost_at)
 
@@ -381,7 +380,7 @@ class RootRotation:
                 except SharedStateUnavailable:
                     # Other control planes may take another step at the same time.
                     self.look(steps=False)
-                await trio.sleep(LOOK)
+                await trio.sleep(CHECK_INTERVAL)
         finally:
             self._steps.reports.end()
 
@@ -392,7 +391,7 @@ class RootRotation:
             anew: Whether to read everything, even without a visible change.
             steps: Whether to take steps.
         """
-        trouble = ""
+        problem = ""
         try:
             if anew or self._authority.changed():
                 self._reload()
@@ -407,20 +406,20 @@ class RootRotation:
             # Another control plane has already taken the step.
             pass
         except (MeshdError, OSError) as error:
-            trouble = str(error)
-            if trouble != self.problem:
+            problem = str(error)
+            if problem != self.problem:
                 log.error(  # noqa: TRY400 - not a bug
                     "the signing CA and the trusted roots cannot be updated; the control plane retries",
-                    extra={"error": trouble},
+                    extra={"error": problem},
                 )
-        self.problem = trouble
+        self.problem = problem
 
     def _follow_roots(self, before: Report) -> None:
         now, version = self._authority.wall_clock(), self._authority.bundle.version
         if version != self._bundle[0]:
             self._bundle = version, now
         if not set(before.roots) <= set(self.report.roots):
-            self._removal_due = now + FOLLOW
+            self._removal_due = now + PROPAGATION_TIME
         elif now >= self._removal_due:
             self._removal_due = math.inf
             self.on_root_removed()
@@ -464,11 +463,11 @@ class RootRotation:
             self._rotate(successor)
         elif authority.coming is not None:
             name = id_of(authority.coming.bundle.roots[0])
-            who = steps.lacking(name)
+            proxies = steps.lacking(name)
             now = steps.own.wall_clock()
-            step = due_below_another(now, self._waits_since, self._leaf_life, lacking=bool(who))
+            step = due_below_another(now, self._waits_since, self._leaf_life, lacking=bool(proxies))
             if step is not Step.NONE:
-                _warn(step, who)
+                _warn(step, proxies)
                 before = authority.root
                 authority.activate()
                 if authority.source.kind != "files":
@@ -479,7 +478,7 @@ class RootRotation:
     def _rotate(self, successor: Successor | None) -> None:
         """Take the next step from our own root to another."""
         steps, facts = self._steps, self._authority.signer.facts
-        who = steps.lacking(successor.name) if successor else ProxiesWithoutRoot()
+        proxies = steps.lacking(successor.name) if successor else ProxiesWithoutRoot()
         situation = Situation(
             now=steps.own.wall_clock(),
             begins=facts.not_before,
@@ -487,7 +486,7 @@ class RootRotation:
             leaf_life=self._leaf_life,
             prepared=successor.prepared if successor else None,
             by_itself=successor.by_itself if successor else False,
-            lacking=bool(who),
+            lacking=bool(proxies),
         )
         step = due(situation)
         if step in (Step.PREPARE, Step.GO_ON):
@@ -497,12 +496,12 @@ class RootRotation:
                 extra={"why": "the present root certificate expires soon"},
             )
         elif step is not Step.NONE:
-            _warn(step, who)
+            _warn(step, proxies)
             steps.activate(force=True)
         if step is not Step.NONE:
             self._reload()
 
 
-def _warn(step: Step, who: ProxiesWithoutRoot) -> None:
+def _warn(step: Step, proxies: ProxiesWithoutRoot) -> None:
     if step is Step.INSIST:
-        log.warning("a new root signs now, although some proxies do not trust it yet", extra={"proxies": str(who)})
+        log.warning("a new root signs now, although some proxies do not trust it yet", extra={"proxies": str(proxies)})

@@ -51,9 +51,7 @@ class Given:
     decided: bool = False
 
     def stamp(self) -> Hashable:
-        """See ``Source``."""
         return None
 
     def read(self) -> CaMaterial:
-        """See ``Source``."""
         return self.material

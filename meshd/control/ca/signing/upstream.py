@@ -37,12 +37,10 @@ from meshd.net.clients.http import ClientContext, ServiceClient
 from meshd.net.clients.service import TEMPORARY_STATUSES, Limits, Service, ServiceError, Trust
 from meshd.text import NotText, read_text
 
-# A CA above the mesh's own.
-
 log = logging.getLogger(__name__)
 
 FILE = "upstream-ca.json"
-LOOK = 30.0
+CHECK_INTERVAL = 30.0
 """Seconds between two checks whether an operator has requested a new intermediate."""
 MOST_RETRY_PAUSE = 600.0
 """The longest pause between two attempts in seconds. The present intermediate is valid for days."""
@@ -87,14 +85,12 @@ class UpstreamCa:
     decided: bool = False
 
     def stamp(self) -> tuple[int, ...]:
-        """See ``Source``."""
         with contextlib.suppress(OSError):
-            about = self._path.stat()
-            return about.st_mtime_ns, about.st_size, about.st_ino
+            status = self._path.stat()
+            return status.st_mtime_ns, status.st_size, status.st_ino
         return ()
 
     def read(self) -> CaMaterial:
-        """See ``Source``."""
         try:
             return CaMaterial(**json.loads(files.read(self._path) or b""))
         except (ValueError, TypeError) as error:
@@ -109,7 +105,7 @@ class UpstreamCa:
             OSError: it cannot be written.
         """
         files.write(self._path, json.dumps(attrs.asdict(material)).encode())
-        files.remove(self._wish)
+        files.remove(self._request_file)
 
     def want_another(self) -> None:
         """Request a new intermediate as soon as a control plane runs.
@@ -117,15 +113,15 @@ class UpstreamCa:
         Raises:
             OSError: this cannot be written.
         """
-        files.write(self._wish, b"")
+        files.write(self._request_file, b"")
 
     @property
     def another_is_wanted(self) -> bool:
         """Whether an operator has requested a new intermediate."""
-        return self._wish.exists()
+        return self._request_file.exists()
 
     @property
-    def _wish(self) -> Path:
+    def _request_file(self) -> Path:
         return self.state / f"{FILE}.renew"
 
     @property
@@ -134,11 +130,11 @@ class UpstreamCa:
 
 
 class Renewal:
-    """Renews the intermediate in time. Created by the control plane's mode."""
+    """Renews the intermediate in time."""
 
     def __init__(
         self,
-        above: IntermediateSigner,
+        signer: IntermediateSigner,
         state: Path,
         trust_domain: str,
         wall_clock: Callable[[], float],
@@ -147,8 +143,8 @@ class Renewal:
         ttl: float,
     ) -> None:
         """Load the state from a state directory."""
-        self._above = above
-        self._source = UpstreamCa(state, above.kind, above.origin)
+        self._signer = signer
+        self._source = UpstreamCa(state, signer.kind, signer.origin)
         self._trust_domain = trust_domain
         self._wall_clock = wall_clock
         self._rng = rng
@@ -157,7 +153,7 @@ class Renewal:
         # All mutable state: the last error; a key that is not signed yet; and the lifetime of the intermediate that was
         # read last.
         self.problem = ""
-        self._made: KeyAndRequest | None = None
+        self._pending_key: KeyAndRequest | None = None
         self._known: tuple[tuple[int, ...], tuple[float, float]] = (), (0.0, 0.0)
 
     async def begin(self) -> None:
@@ -169,7 +165,7 @@ class Renewal:
         failures = 0
         while True:
             with contextlib.suppress(IdentityError):
-                if self._life()[1] > self._wall_clock():
+                if self._validity()[1] > self._wall_clock():
                     return
             try:
                 await self._obtain()
@@ -177,7 +173,7 @@ class Renewal:
                 if not error.temporary:
                     raise ConfigError(str(error)) from error
                 failures += 1
-                self._say(error, logging.WARNING)
+                self._log_failure(error, logging.WARNING)
                 await trio.sleep(self._rotation.retry_after(failures, 0, self._rng.random()))
 
     async def run(self) -> None:
@@ -188,11 +184,11 @@ class Renewal:
         failures, draw = 0, self._rng.uniform(-1, 1)
         while True:
             try:
-                begins, ends = self._life()
+                begins, ends = self._validity()
                 wait = self._rotation.sleep(self._rotation.renew_at(begins, ends, draw), self._wall_clock())
                 if wait and not self._source.another_is_wanted:
                     self.problem = ""
-                    await trio.sleep(min(wait, LOOK))
+                    await trio.sleep(min(wait, CHECK_INTERVAL))
                     continue
                 await self._obtain()
                 failures, draw = 0, self._rng.uniform(-1, 1)
@@ -201,7 +197,7 @@ class Renewal:
                 failures += 1
                 now = self._wall_clock()
                 late = self._rotation.freshness(begins, ends, now) in (Freshness.ALARM, Freshness.EXPIRED)
-                self._say(error, logging.ERROR if late else logging.WARNING)
+                self._log_failure(error, logging.ERROR if late else logging.WARNING)
                 await trio.sleep(self._rotation.retry_after(failures, ends - now, self._rng.random()))
 
     async def retry(self) -> None:
@@ -210,16 +206,16 @@ class Renewal:
             try:
                 await self._obtain()
             except (MeshdError, OSError) as error:
-                self._say(error, logging.WARNING)
+                self._log_failure(error, logging.WARNING)
 
     async def _obtain(self) -> None:
-        made = self._made = self._made or make_key_and_request()
-        certificate, chain = await self._above.sign(made.csr_pem, self._trust_domain, self._ttl)
+        made = self._pending_key = self._pending_key or make_key_and_request()
+        certificate, chain = await self._signer.sign(made.csr_pem, self._trust_domain, self._ttl)
         self._source.keep(CaMaterial(certificate, made.key_pem, chain))
-        self._made = None
+        self._pending_key = None
         self.problem = ""
-        log.info("a new intermediate certificate was signed", extra={"by": self._above.origin})
-        left = self._life()[1] - self._wall_clock()
+        log.info("a new intermediate certificate was signed", extra={"by": self._signer.origin})
+        left = self._validity()[1] - self._wall_clock()
         if left < SHORTENED * self._ttl:
             log.warning(
                 "the intermediate certificate is valid for %.1f hours instead of %.1f: raise max_lease_ttl of the PKI engine,"
@@ -228,7 +224,7 @@ class Renewal:
                 self._ttl / HOURS,
             )
 
-    def _life(self) -> tuple[float, float]:
+    def _validity(self) -> tuple[float, float]:
         """Return when the validity of the present intermediate begins and ends."""
         stamp = self._source.stamp()
         if stamp != self._known[0]:
@@ -236,7 +232,7 @@ class Renewal:
             self._known = stamp, (facts.not_before, facts.not_after)
         return self._known[1]
 
-    def _say(self, error: Exception, level: int) -> None:
+    def _log_failure(self, error: Exception, level: int) -> None:
         # Log each new problem once, not each attempt.
         if str(error) != self.problem:
             log.log(
@@ -295,22 +291,20 @@ class _Rights:
 
 
 class Vault:
-    """An ``IntermediateSigner``. Created by the control plane's mode."""
+    """An ``IntermediateSigner``."""
 
     kind = "vault"
 
-    def __init__(self, at: VaultAt, world: ClientContext) -> None:
-        self._at = at
-        self._world = world
+    def __init__(self, settings: VaultAt, client_context: ClientContext) -> None:
+        self._settings = settings
+        self._client_context = client_context
 
     @property
     def origin(self) -> str:
-        """See ``IntermediateSigner``."""
-        return self._at.origin
+        return self._settings.origin
 
     async def sign(self, csr_pem: str, trust_domain: str, ttl: float) -> tuple[str, str]:
-        """See ``IntermediateSigner``."""
-        wanted = {
+        body = {
             "csr": csr_pem,
             "common_name": f"meshd {trust_domain}",
             # The common name is not a host name, and Vault would add it as one.
@@ -323,9 +317,9 @@ class Vault:
         with contextlib.closing(self._client()) as client:
             token = await self._token(client)
             while True:
-                wanted["not_before_duration"] = f"{backdates.pop(0):.0f}s"
+                body["not_before_duration"] = f"{backdates.pop(0):.0f}s"
                 try:
-                    signed = (await self._post(client, _Answer, self._sign_path, wanted, token)).data
+                    signed = (await self._post(client, _Answer, self._sign_path, body, token)).data
                 except ServiceError as error:
                     if not backdates or b"notBefore" not in error.body:
                         raise
@@ -341,14 +335,14 @@ class Vault:
         mount = self._mount
         try:
             with contextlib.closing(self._client(PROBE_LIMITS)) as client:
-                token = await self._token(client) if self._at.login.method == "token" else ""
+                token = await self._token(client) if self._settings.login.method == "token" else ""
                 issuer = f"{mount}/json" if "/issuer/" in mount else f"{mount}/cert/ca"
                 await client.request("GET", issuer, headers=[("x-vault-token", token)] if token else [])
                 if token:
-                    asked = {"paths": [self._sign_path]}
-                    rights = await self._post(client, _Rights, "sys/capabilities-self", asked, token)
+                    body = {"paths": [self._sign_path]}
+                    rights = await self._post(client, _Rights, "sys/capabilities-self", body, token)
                     if {"root", "update"}.isdisjoint(rights.capabilities):
-                        return f"the token for Vault at {self._at.url} has no permission for {self._sign_path}"
+                        return f"the token for Vault at {self._settings.url} has no permission for {self._sign_path}"
         except ServiceError as error:
             # A policy or a proxy may allow only the request for a signature.
             only_probe = error.status in (403, 405) and b"invalid token" not in error.body
@@ -359,7 +353,7 @@ class Vault:
 
     @property
     def _mount(self) -> str:
-        return quote(self._at.mount.strip("/"))
+        return quote(self._settings.mount.strip("/"))
 
     @property
     def _sign_path(self) -> str:
@@ -368,38 +362,40 @@ class Vault:
 
     async def run(self) -> NoReturn:
         """Renew a configured token. With the other methods, each login gives a new token."""
-        trouble = ""
+        problem = ""
         while True:
             pause = MOST_PAUSE
-            if self._at.login.method == "token":
+            if self._settings.login.method == "token":
                 client = self._client()
                 try:
                     answer = await self._post(client, _Login, "auth/token/renew-self", {}, await self._token(client))
-                    pause, trouble = answer.auth.lease_duration / 2, ""
+                    pause, problem = answer.auth.lease_duration / 2, ""
                 except (ServiceError, ConfigError) as error:
                     # Vault rejects the renewal of a non-renewable token with the status 400. Such a token may be valid
                     # forever.
-                    if str(error) != trouble and getattr(error, "status", 0) != 400:
+                    if str(error) != problem and getattr(error, "status", 0) != 400:
                         log.warning("the Vault token cannot be renewed", extra={"error": str(error)})
-                    pause, trouble = 10 * MINUTES, str(error)
+                    pause, problem = 10 * MINUTES, str(error)
                 finally:
                     client.close()
             await trio.sleep(min(max(pause, LEAST_PAUSE), MOST_PAUSE))
 
     def _client(self, limits: Limits = LIMITS) -> ServiceClient:
-        at, login = self._at, self._at.login
+        settings, login = self._settings, self._settings.login
         credential = None
         if login.certificate is not None and login.key is not None:
             credential = Credential(_read(login.certificate), _read(login.key))
-        namespace = (("x-vault-namespace", at.namespace),) if at.namespace else ()
+        namespace = (("x-vault-namespace", settings.namespace),) if settings.namespace else ()
         # Vault agents require this header as a protection against forged requests.
         headers = (("x-vault-request", "true"), *namespace)
-        trust = Trust(at.roots, credential=credential)
-        url = f"{at.url.rstrip('/')}/v1/"
-        return ServiceClient(Service(f"Vault at {at.url}", url, headers, trust, limits, PASSING_AT_VAULT), self._world)
+        trust = Trust(settings.roots, credential=credential)
+        url = f"{settings.url.rstrip('/')}/v1/"
+        return ServiceClient(
+            Service(f"Vault at {settings.url}", url, headers, trust, limits, PASSING_AT_VAULT), self._client_context
+        )
 
     async def _token(self, client: ServiceClient) -> str:
-        login = self._at.login
+        login = self._settings.login
         secret = _read(login.secret).strip() if login.secret is not None else login.given
         match login.method:
             case "approle":
@@ -424,7 +420,7 @@ class Vault:
             return decode_json(answer.body, kind)
         except ConfigError as error:
             raise ServiceError(
-                f"Vault at {self._at.url}",
+                f"Vault at {self._settings.url}",
                 f"sent an unexpected response: {error}",
                 hint="check that the URL is the address of a Vault server",
                 status=answer.status,

@@ -18,12 +18,13 @@ from meshd.control.kubernetes.injection.selection import INJECT, PROXY, STATUS, 
 from meshd.control.sources.kubernetes.client import FORBIDDEN, MISSING, ApiServer
 from meshd.net.clients.service import ServiceError
 
-logger = logging.getLogger(__name__)
-
-ASKING: Final = f"labelSelector={INJECT}%3Dtrue"
+log = logging.getLogger(__name__)
 
 
-def is_unfilled(pod: Mapping[str, Any], since: str) -> bool:
+INJECTED_SELECTOR: Final = f"labelSelector={INJECT}%3Dtrue"
+
+
+def lacks_proxy(pod: Mapping[str, Any], since: str) -> bool:
     """Whether a pod needs a proxy from the webhook and is too old to have one.
 
     ``since``: when the webhook was created. Only pods with a controller count, because the controller creates a new
@@ -48,21 +49,21 @@ class UninjectedPods:
     server: ApiServer
     namespace: str
     # All mutable state: the last problem.
-    _trouble: str = attrs.field(default="", init=False)
+    _problem: str = attrs.field(default="", init=False)
 
-    async def remake(self, since: str) -> None:
+    async def recreate(self, since: str) -> None:
         """Delete these pods, so that their controller creates new ones."""
         path = f"api/v1/namespaces/{self.namespace}/pods"
         try:
-            for pod in (await self.server.exchange("GET", f"{path}?{ASKING}")).get("items") or ():
-                if is_unfilled(pod, since):
+            for pod in (await self.server.exchange("GET", f"{path}?{INJECTED_SELECTOR}")).get("items") or ():
+                if lacks_proxy(pod, since):
                     name = pod["metadata"]["name"]
                     await self.server.exchange("DELETE", f"{path}/{name}")
-                    logger.info("a pod without a proxy is older than the webhook and is recreated", extra={"pod": name})
+                    log.info("a pod without a proxy is older than the webhook and is recreated", extra={"pod": name})
         except ServiceError as error:
-            if str(error) != self._trouble:
-                self._trouble = str(error)
-                logger.warning("pods without a proxy cannot be recreated", extra={"error": self._trouble})
+            if str(error) != self._problem:
+                self._problem = str(error)
+                log.warning("pods without a proxy cannot be recreated", extra={"error": self._problem})
 
 
 SECONDS = 1.0
@@ -90,11 +91,11 @@ class WebhookCaBundleUpdater:
     waiting: UninjectedPods
     asked_for: bool = True
     # All mutable state: the last problem.
-    _trouble: str = attrs.field(default="", init=False)
+    _problem: str = attrs.field(default="", init=False)
 
     def problem(self) -> str:
         """Return why the last check has failed, "" if it has not."""
-        return self._trouble
+        return self._problem
 
     async def run(self) -> None:
         """Check regularly, until cancelled."""
@@ -105,43 +106,43 @@ class WebhookCaBundleUpdater:
     async def look(self) -> None:
         """Check once."""
         try:
-            injection, _ = [await self._keep(f"{GROUP}/{kind}/{self.name}") for kind in KINDS]
+            injection, _ = [await self._update(f"{GROUP}/{kind}/{self.name}") for kind in KINDS]
         except ServiceError as error:
             if self.asked_for or error.status != FORBIDDEN:
-                self._tell(error)
+                self._log_failure(error)
         else:
-            self._trouble = ""
+            self._problem = ""
             if injection:
-                await self.waiting.remake(injection)
+                await self.waiting.recreate(injection)
 
-    async def _keep(self, path: str) -> str:
+    async def _update(self, path: str) -> str:
         """Write the bundle if it is missing. Return when the configuration was created, "" if it does not exist."""
         bundle = base64.b64encode(self.roots().encode()).decode()
         try:
-            there = await self.server.exchange("GET", path)
+            existing = await self.server.exchange("GET", path)
         except ServiceError as error:
             if error.status == MISSING:
                 return ""
             raise
         webhooks = [
             each | {"clientConfig": (each.get("clientConfig") or {}) | {"caBundle": bundle}}
-            for each in there.get("webhooks") or ()
+            for each in existing.get("webhooks") or ()
         ]
-        if webhooks != (there.get("webhooks") or []):
-            await self.server.exchange("PUT", path, there | {"webhooks": webhooks})
-            logger.info(
+        if webhooks != (existing.get("webhooks") or []):
+            await self.server.exchange("PUT", path, existing | {"webhooks": webhooks})
+            log.info(
                 "the webhook configuration now contains the control plane's root certificates",
                 extra={"configuration": path},
             )
-        return str((there.get("metadata") or {}).get("creationTimestamp") or "")
+        return str((existing.get("metadata") or {}).get("creationTimestamp") or "")
 
-    def _tell(self, error: ServiceError) -> None:
-        trouble = str(error)
+    def _log_failure(self, error: ServiceError) -> None:
+        problem = str(error)
         if error.status == FORBIDDEN:
-            trouble = (
+            problem = (
                 f'grant "get" and "update" on {" and ".join(KINDS)} named {self.name} '
                 "to the control plane's service account"
             )
-        if trouble != self._trouble:
-            self._trouble = trouble
-            logger.warning("caBundle of the webhook configurations cannot be updated", extra={"error": trouble})
+        if problem != self._problem:
+            self._problem = problem
+            log.warning("caBundle of the webhook configurations cannot be updated", extra={"error": problem})

@@ -66,19 +66,19 @@ def read(body: bytes) -> AdmissionRequest:
     )
 
 
-def give_sidecar(asked: AdmissionRequest, sidecar: Sidecar) -> bytes:
+def give_sidecar(request: AdmissionRequest, sidecar: Sidecar) -> bytes:
     """Admit a pod, and add a sidecar if the pod is configured for one."""
     try:
-        if injection_skip_reason(asked.object, asked.namespace):
-            return asked.answer()
-        made = inject(asked.object, sidecar)
-        warnings = injection_warnings(asked.object)
+        if injection_skip_reason(request.object, request.namespace):
+            return request.answer()
+        made = inject(request.object, sidecar)
+        warnings = injection_warnings(request.object)
     except ConfigError as error:
-        return asked.refuse(f"no sidecar can be injected: {error}")
+        return request.refuse(f"no sidecar can be injected: {error}")
     patch = [
         {"op": "add", "path": f"/{name}", "value": made[name]}
         for name in ("metadata", "spec")
-        if made[name] != asked.object.get(name)
+        if made[name] != request.object.get(name)
     ]
     encoded = base64.b64encode(json.dumps(patch).encode()).decode()
-    return asked.answer(patchType="JSONPatch", patch=encoded, **({"warnings": warnings} if warnings else {}))
+    return request.answer(patchType="JSONPatch", patch=encoded, **({"warnings": warnings} if warnings else {}))

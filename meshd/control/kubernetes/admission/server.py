@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from types import MappingProxyType
 from typing import Final
@@ -11,18 +11,16 @@ import attrs
 
 from meshd.config.model.discovery.localities import CLUSTER, NETWORK
 from meshd.control.api.context import ApiLimits
-from meshd.control.api.proxy.handlers import JSON, Answer
+from meshd.control.api.requests import JSON, Answer, Refusal
 from meshd.control.api.server import path_of, read_body, refused, respond
-from meshd.control.ca.issuer import Refusal
 from meshd.control.kubernetes.admission.ownership import Controllers
 from meshd.control.kubernetes.admission.reviews import AdmissionRequest, give_sidecar, read
 from meshd.control.kubernetes.admission.validation import validate
 from meshd.control.kubernetes.injection.pod import Sidecar
+from meshd.control.sources.files import RunSync
 from meshd.errors import ConfigError, ConnectionLost, DeadlineExceeded, ProtocolError
 from meshd.net.http.abc import ServerStream
 from meshd.protocol.messages.proxy import is_name
-
-Work = Callable[[Callable[[], bytes]], Awaitable[bytes]]
 
 PLACES: Final = {"cluster": CLUSTER, "net": NETWORK}
 """Words in a path, and the labels that they set."""
@@ -39,7 +37,7 @@ class Webhooks:
     """
 
     def __init__(
-        self, sidecar: Callable[[], Sidecar | None], work: Work, controllers: Callable[[], Controllers] = Controllers
+        self, sidecar: Callable[[], Sidecar | None], work: RunSync, controllers: Callable[[], Controllers] = Controllers
     ) -> None:
         """``sidecar``: returns the sidecar for new pods; None: no image is configured.
 
@@ -62,44 +60,44 @@ class Webhooks:
 
     async def _answer(self, stream: ServerStream) -> Answer:
         path, *place = path_of(stream).split("/", 2)[1:]
-        decide = self._ways.get(f"/{path}")
+        decide = self._handlers.get(f"/{path}")
         if decide == self._inject:
             decide = partial(self._inject, place=_place(*place))
         elif place:
             decide = None
         if decide is None:
-            raise Refusal(404, "not_found", f"the only paths are {' and '.join(self._ways)}")
+            raise Refusal(404, "not_found", f"the only paths are {' and '.join(self._handlers)}")
         if stream.request.method != b"POST":
             raise Refusal(405, "method_not_allowed", "only POST")
-        asked = read(await read_body(stream, LIMITS))
+        request = read(await read_body(stream, LIMITS))
         # A resource of one megabyte takes a second. Requests of proxies must not wait for that.
-        return Answer(200, await self._work(partial(decide, asked)), (JSON,))
+        return Answer(200, await self._work(partial(decide, request)), (JSON,))
 
     @property
-    def _ways(self) -> Mapping[str, Callable[[AdmissionRequest], bytes]]:
+    def _handlers(self) -> Mapping[str, Callable[[AdmissionRequest], bytes]]:
         return {"/validate": self._validate, "/inject": self._inject}
 
-    def _validate(self, asked: AdmissionRequest) -> bytes:
-        return validate(asked, self._controllers())
+    def _validate(self, request: AdmissionRequest) -> bytes:
+        return validate(request, self._controllers())
 
-    def _inject(self, asked: AdmissionRequest, place: Mapping[str, str] = MappingProxyType({})) -> bytes:
+    def _inject(self, request: AdmissionRequest, place: Mapping[str, str] = MappingProxyType({})) -> bytes:
         sidecar = self._sidecar()
         if sidecar is None:
-            return asked.refuse("no sidecar can be injected: start the control plane with --proxy-image IMAGE")
+            return request.refuse("no sidecar can be injected: start the control plane with --proxy-image IMAGE")
         if place:
             labels = {PLACES[word]: value for word, value in place.items() if word in PLACES}
             # Only the chart in that cluster knows whether its nodes can install the rules.
             sidecar = attrs.evolve(sidecar, labels=labels, capture=place.get(CAPTURE, "init"))
-        return give_sidecar(asked, sidecar)
+        return give_sidecar(request, sidecar)
 
 
-def _place(said: str = "") -> Mapping[str, str]:
+def _place(rest: str = "") -> Mapping[str, str]:
     """Return the values in the rest of a path, by the words before them.
 
     Raises:
         Refusal: the path is invalid.
     """
-    words = iter(said.split("/") if said else ())
+    words = iter(rest.split("/") if rest else ())
     found = {}
     for word in words:
         value = next(words, "")

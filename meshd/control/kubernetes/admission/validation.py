@@ -30,28 +30,28 @@ UNUSABLE: Final = "meshd cannot use this resource: "
 _KINDS: Final = {(kind.group, kind.name): kind for kind in (*KINDS, *FOREIGN_KINDS)}
 
 
-def validate(asked: AdmissionRequest, controllers: Controllers = Controllers()) -> bytes:
+def validate(request: AdmissionRequest, controllers: Controllers = Controllers()) -> bytes:
     """Reject a resource that the mesh cannot use, with all errors. Other findings are warnings."""
-    value = asked.object
+    value = request.object
     metadata = _metadata(value)
-    if asked.operation == "DELETE" or not value or metadata.get("deletionTimestamp"):
+    if request.operation == "DELETE" or not value or metadata.get("deletionTimestamp"):
         # Always allow a deletion, also when it happens by removing the last finalizer.
-        return asked.answer()
+        return request.answer()
     group, _, version = str(value.get("apiVersion")).rpartition("/")
-    namespace = str(metadata.get("namespace") or asked.namespace)
+    namespace = str(metadata.get("namespace") or request.namespace)
     key = Key(group, str(value.get("kind")), namespace, str(metadata.get("name")))
     owner = controllers.owner(key, value)
     if owner is Owner.OTHER:
-        return asked.answer()
+        return request.answer()
     findings = _findings(value)
     errors = [each for each in findings if each.level is Level.ERROR]
     warnings = [each for each in findings if each.level is Level.WARNING]
     kind = _KINDS.get((group, key.kind))
     is_ours = owner is Owner.MESHD and kind is not None and version in kind.versions
-    if kind and is_ours and _has_mistake(kind, errors) and not _is_unchanged(asked, errors):
-        return asked.refuse("; ".join(_texts(errors)), _shortened(_texts(warnings)))
-    told = _shortened([*(UNUSABLE + each for each in _texts(errors)), *_texts(warnings)])
-    return asked.answer(warnings=told) if told else asked.answer()
+    if kind and is_ours and _has_mistake(kind, errors) and not _is_unchanged(request, errors):
+        return request.refuse("; ".join(_texts(errors)), _shortened(_texts(warnings)))
+    messages = _shortened([*(UNUSABLE + each for each in _texts(errors)), *_texts(warnings)])
+    return request.answer(warnings=messages) if messages else request.answer()
 
 
 def _metadata(value: Mapping[str, Any]) -> dict[str, Any]:
@@ -90,10 +90,10 @@ def _field_names(cls: Any) -> Iterator[str]:
         yield from _field_names(each)
 
 
-def _is_unchanged(asked: AdmissionRequest, errors: list[Finding]) -> bool:
+def _is_unchanged(request: AdmissionRequest, errors: list[Finding]) -> bool:
     """Whether an update changes only metadata and adds no error, for example if a controller adds a finalizer."""
-    before = asked.old_object
-    if not before or before.get("spec") != asked.object.get("spec"):
+    before = request.old_object
+    if not before or before.get("spec") != request.object.get("spec"):
         return False
     return set(_texts(errors)) <= set(_texts(_findings(before)))
 

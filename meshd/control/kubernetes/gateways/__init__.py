@@ -1,5 +1,4 @@
 """Starts proxies in a Kubernetes cluster for each Gateway of the Gateway API, and a Service in front of them.
 
-``objects.py`` computes the wanted objects,
-and ``controller.py`` writes them to the cluster.
+``objects.py`` computes the wanted objects, and ``controller.py`` writes them to the cluster.
 """

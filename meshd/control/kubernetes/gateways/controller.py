@@ -44,12 +44,13 @@ from meshd.control.store.plan import digest_of
 from meshd.net.backoff import Backoff
 from meshd.net.clients.service import ServiceError
 
-logger = logging.getLogger(__name__)
+log = logging.getLogger(__name__)
+
 
 SECONDS = 1.0
 QUIET: Final = 0.3 * SECONDS
 """Time between two comparisons with the cluster. Each write causes a change event."""
-AGAIN: Final = 30 * SECONDS
+RESYNC_INTERVAL: Final = 30 * SECONDS
 """Time after which to compare without a change: an operator may have changed or deleted an object."""
 PAUSES: Final = Backoff(first=1 * SECONDS, most=30 * SECONDS)
 """After an error of the API server."""
@@ -91,7 +92,7 @@ class GatewayDeployer:
     _written: dict[ObjectKey, str] = attrs.field(factory=dict, init=False)
     _next: float = attrs.field(default=0.0, init=False)
     _failures: int = attrs.field(default=0, init=False)
-    _trouble: str = attrs.field(default="", init=False)
+    _problem: str = attrs.field(default="", init=False)
 
     async def run(self) -> None:
         """Compare and write until cancelled."""
@@ -109,20 +110,20 @@ class GatewayDeployer:
             await trio.sleep(QUIET)
 
     async def _round(self, plan: DeploymentPlan) -> None:
-        self._next = trio.current_time() + AGAIN
+        self._next = trio.current_time() + RESYNC_INTERVAL
         try:
             refused = await self._reconcile(plan)
         except ServiceError as error:
             self._failures += 1
             pause = PAUSES.after(self._failures, self.rng.random(), at_least=error.retry_after)
             self._next = trio.current_time() + pause
-            self._tell(str(error))
+            self._set_problem(str(error))
         else:
             self._failures = 0
             self._planned = plan
             needed = {each.key for one in plan.gateways for each in one.objects}
             self._written = {key: digest for key, digest in self._written.items() if key in needed}
-            self._tell(refused)
+            self._set_problem(refused)
 
     async def _reconcile(self, plan: DeploymentPlan) -> str:
         """Make the objects in the cluster equal to the plan. Return why old objects could not be deleted, or "".
@@ -130,7 +131,7 @@ class GatewayDeployer:
         Raises:
             ServiceError: the server does not respond, or is busy.
         """
-        there, refused = await self._existing() if plan.gateways or plan.served else ({}, {})
+        existing, refused = await self._existing() if plan.gateways or plan.served else ({}, {})
         owners = await self._owners() if plan.gateways else {}
         faults = {}
         for each in plan.gateways:
@@ -138,17 +139,17 @@ class GatewayDeployer:
                 return ""
             uid, generation = owners.get(each.name, ("", 0))
             if generation == each.generation:
-                fault = each.fault or await self._apply_all(each, uid, there, refused)
+                fault = each.fault or await self._apply_all(each, uid, existing, refused)
             else:
                 # The Gateway was changed or deleted in the meantime. The next plan considers this.
                 fault = self.faults.get(each.name)
             if fault is not None:
                 faults[each.name] = fault
         if faults != self.faults:
-            self._tell_faults(faults)
+            self._log_faults(faults)
             self.faults = faults
         return "; ".join(
-            [found for old in unneeded_objects(plan, there.values()) if (found := await self._delete(old))]
+            [found for old in unneeded_objects(plan, existing.values()) if (found := await self._delete(old))]
         )
 
     async def _existing(self) -> tuple[dict[ObjectKey, ExistingObject], dict[ObjectKind, DeploymentFault]]:
@@ -183,12 +184,12 @@ class GatewayDeployer:
         self,
         plan: GatewayPlan,
         uid: str,
-        there: Mapping[ObjectKey, ExistingObject],
+        existing: Mapping[ObjectKey, ExistingObject],
         refused: Mapping[ObjectKind, DeploymentFault],
     ) -> DeploymentFault | None:
         """Write the objects of a Gateway that are missing or different. Stop at the first fault, and return it."""
         for each in plan.objects:
-            wanted, present = each.owned_by(uid), there.get(each.key)
+            wanted, present = each.owned_by(uid), existing.get(each.key)
             if each.kind == DEPLOYMENT:
                 wanted = with_scaling(wanted, {} if present is None else present.value)
             if present is not None and self._written.get(each.key) == _digest(wanted, present.value):
@@ -227,7 +228,7 @@ class GatewayDeployer:
             return None
         self._written[wanted.key] = _digest(value, written)
         if is_new:
-            logger.info("created an object for a Gateway", extra={"object": str(wanted)})
+            log.info("created an object for a Gateway", extra={"object": str(wanted)})
         return None
 
     async def _delete(self, old: ExistingObject) -> str:
@@ -242,12 +243,12 @@ class GatewayDeployer:
             if error.status not in {CONFLICT, MISSING}:
                 raise
         else:
-            logger.info(
+            log.info(
                 "deleted an object that its Gateway no longer needs", extra={"object": f"{kind} {namespace}/{name}"}
             )
         return ""
 
-    def _tell_faults(self, faults: Mapping[GatewayName, DeploymentFault]) -> None:
+    def _log_faults(self, faults: Mapping[GatewayName, DeploymentFault]) -> None:
         """Log each new fault once, also if it affects many Gateways."""
         known = {each.message for each in self.faults.values()}
         new: dict[str, str] = {}
@@ -255,19 +256,19 @@ class GatewayDeployer:
             if fault.message not in known:
                 new.setdefault(fault.message, f"{namespace}/{name}")
         for message, gateway in new.items():
-            logger.warning(
+            log.warning(
                 "the proxies of a Gateway cannot be started or updated", extra={"gateway": gateway, "error": message}
             )
 
-    def _tell(self, trouble: str) -> None:
-        if trouble and trouble != self._trouble:
-            logger.warning("the proxies of Gateways cannot be started or updated now", extra={"error": trouble})
-        self._trouble = trouble
+    def _set_problem(self, problem: str) -> None:
+        if problem and problem != self._problem:
+            log.warning("the proxies of Gateways cannot be started or updated now", extra={"error": problem})
+        self._problem = problem
 
 
-def _digest(wanted: Mapping[str, Any], there: Mapping[str, Any]) -> str:
+def _digest(wanted: Mapping[str, Any], existing: Mapping[str, Any]) -> str:
     """Changes if the wanted object changes, or one of its fields in the cluster."""
-    return digest_of(json.dumps((wanted, common_fields(wanted, there)), sort_keys=True).encode())
+    return digest_of(json.dumps((wanted, common_fields(wanted, existing)), sort_keys=True).encode())
 
 
 def _fault_of(error: ServiceError) -> DeploymentFault:
@@ -290,14 +291,14 @@ class GatewayClassCreator:
     server: ApiServer
     exists: Callable[[], bool]
     # All mutable state: whether a missing right was reported.
-    _told: bool = attrs.field(default=False, init=False)
+    _warned: bool = attrs.field(default=False, init=False)
 
     async def run(self) -> None:
         """Create it again after each deletion, until cancelled."""
         while True:
             if not self.exists():
                 await self._create()
-            await trio.sleep(AGAIN)
+            await trio.sleep(RESYNC_INTERVAL)
 
     async def _create(self) -> None:
         spec = {"controllerName": OWN_CONTROLLER}
@@ -311,10 +312,10 @@ class GatewayClassCreator:
             await self.server.exchange("POST", f"{CLASSES}?{MANAGER}", value)
         except ServiceError as error:
             # Without the Gateway API the path does not exist, and another control plane may have been faster.
-            if error.status not in {MISSING, CONFLICT} and not self._told:
-                self._told = True
+            if error.status not in {MISSING, CONFLICT} and not self._warned:
+                self._warned = True
                 message = _fault_of(error).message if error.status == FORBIDDEN else str(error)
-                logger.warning("the GatewayClass meshd cannot be created", extra={"error": message})
+                log.warning("the GatewayClass meshd cannot be created", extra={"error": message})
         else:
-            self._told = False
-            logger.info("created the GatewayClass meshd")
+            self._warned = False
+            log.info("created the GatewayClass meshd")

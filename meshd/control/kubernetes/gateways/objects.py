@@ -161,8 +161,8 @@ def _patched(
     name = account(gateway) if kind is SERVICE_ACCOUNT else infrastructure_name(gateway)
     own = _selector(gateway) | {CLASS_NAME: gateway.resource.gatewayClassName, MANAGED: MANAGED_BY}
     metadata = {"name": name, "namespace": gateway.namespace, "labels": {**object_labels(gateway), **own}}
-    if said := object_annotations(gateway):
-        metadata["annotations"] = dict(said)
+    if copied := object_annotations(gateway):
+        metadata["annotations"] = dict(copied)
     value: dict[str, Any] = {"apiVersion": kind.api_version, "kind": kind.kind, "metadata": metadata, **content}
     before = _identity(value)
     for patch in patches:

@@ -67,7 +67,7 @@ def deployment_plan(documents: Iterable[Document], sidecar: Sidecar) -> Deployme
         kinds.setdefault(document.kind, []).append(document)
     classes = {each.name: each for each in kinds.get("GatewayClass", ())}
     maps = {(each.namespace, each.name): each.resource.data for each in kinds.get("ConfigMap", ())}
-    spaces = {each.name: each.labels for each in kinds.get("Namespace", ())}
+    namespaces = {each.name: each.labels for each in kinds.get("Namespace", ())}
     sets = sorted(kinds.get("ListenerSet", ()), key=lambda each: each.seniority)
     plans: list[GatewayPlan] = []
     done: set[GatewayName] = set()
@@ -83,15 +83,15 @@ def deployment_plan(documents: Iterable[Document], sidecar: Sidecar) -> Deployme
         if _is_programmed(gateway):
             done.add((gateway.namespace, gateway.name))
         if not has_changed_controller:
-            accepted = merge_listener_sets(gateway, sets, spaces).accepted
+            accepted = merge_listener_sets(gateway, sets, namespaces).accepted
             listeners = [holder.resource.listeners[index] for holder, index in accepted]
             plans.append(_plan(gateway, listeners, owner, maps, sidecar))
     return DeploymentPlan(tuple(plans), frozenset(done))
 
 
 def _is_programmed(gateway: Document) -> bool:
-    said = condition_in_status(gateway, "Programmed")
-    return said.get("status") == "True" and said.get("observedGeneration") == gateway.generation
+    condition = condition_in_status(gateway, "Programmed")
+    return condition.get("status") == "True" and condition.get("observedGeneration") == gateway.generation
 
 
 def _plan(
@@ -165,37 +165,37 @@ def unneeded_objects(plan: DeploymentPlan, existing: Iterable[ExistingObject]) -
             yield each
 
 
-def with_scaling(wanted: Mapping[str, Any], there: Mapping[str, Any]) -> dict[str, Any]:
+def with_scaling(wanted: Mapping[str, Any], existing: Mapping[str, Any]) -> dict[str, Any]:
     """The Deployment to apply. The replicas of a patch are set once: after that, operators and autoscalers decide.
 
     Args:
         wanted: The planned Deployment.
-        there: The Deployment in the cluster; empty if there is none.
+        existing: The Deployment in the cluster; empty if there is none.
     """
     spec, metadata = dict(wanted.get("spec") or {}), wanted["metadata"]
-    last = ((there.get("metadata") or {}).get("annotations") or {}).get(REPLICAS)
-    present = (there.get("spec") or {}).get("replicas")
-    asked = spec.pop("replicas", None)
+    last = ((existing.get("metadata") or {}).get("annotations") or {}).get(REPLICAS)
+    present = (existing.get("spec") or {}).get("replicas")
+    requested = spec.pop("replicas", None)
     annotations = dict(metadata.get("annotations") or {})
-    if asked is not None:
-        annotations[REPLICAS] = str(asked)
+    if requested is not None:
+        annotations[REPLICAS] = str(requested)
     elif last is not None and last == str(present):
         annotations[REPLICAS] = last
-    if asked is not None and str(asked) != last:
-        spec["replicas"] = asked
+    if requested is not None and str(requested) != last:
+        spec["replicas"] = requested
     elif last is not None and last == str(present):
         # Nobody else owns the field yet, so without it the server would return to one replica.
         spec["replicas"] = present
     return {**wanted, "metadata": {**metadata, **({"annotations": annotations} if annotations else {})}, "spec": spec}
 
 
-def common_fields(wanted: Any, there: Any) -> Any:
+def common_fields(wanted: Any, existing: Any) -> Any:
     """The fields of an object in the cluster that the wanted object also has.
 
     The cluster adds fields, and changes the format of some values: ``cpu: 2`` becomes ``cpu: "2"``.
     """
-    if isinstance(wanted, Mapping) and isinstance(there, Mapping):
-        return {name: common_fields(each, there.get(name)) for name, each in wanted.items()}
-    if isinstance(wanted, list | tuple) and isinstance(there, list) and len(wanted) == len(there):
-        return [common_fields(*pair) for pair in zip(wanted, there, strict=True)]
-    return there
+    if isinstance(wanted, Mapping) and isinstance(existing, Mapping):
+        return {name: common_fields(each, existing.get(name)) for name, each in wanted.items()}
+    if isinstance(wanted, list | tuple) and isinstance(existing, list) and len(wanted) == len(existing):
+        return [common_fields(*pair) for pair in zip(wanted, existing, strict=True)]
+    return existing

@@ -26,7 +26,7 @@ MERGE_KEYS: Final[Mapping[str, tuple[str, ...]]] = {
 """The keys of the lists that are merged, by the name of the field."""
 DIRECTIVE: Final = "$patch"
 KEPT: Final = "$retainKeys"
-WAYS: Final = frozenset({"merge", "replace", "delete"})
+DIRECTIVES: Final = frozenset({"merge", "replace", "delete"})
 
 
 def apply_strategic_patch(value: Mapping[str, Any], patch: Mapping[str, Any]) -> dict[str, Any]:
@@ -39,11 +39,11 @@ def apply_strategic_patch(value: Mapping[str, Any], patch: Mapping[str, Any]) ->
 
 
 def _patched(value: Mapping[str, Any], patch: Mapping[str, Any], path: str) -> dict[str, Any]:
-    way = _way(patch, path)
-    if way == "delete":
+    directive = _directive(patch, path)
+    if directive == "delete":
         return {}
     kept = patch.get(KEPT)
-    made = {} if way == "replace" else {name: old for name, old in value.items() if kept is None or name in kept}
+    made = {} if directive == "replace" else {name: old for name, old in value.items() if kept is None or name in kept}
     for name, new in patch.items():
         at = f"{path}.{name}" if path else str(name)
         if name in {DIRECTIVE, KEPT}:
@@ -62,19 +62,19 @@ def _patched(value: Mapping[str, Any], patch: Mapping[str, Any], path: str) -> d
     return made
 
 
-def _merged_list(olds: Sequence[Any], news: Sequence[Any], keys: tuple[str, ...], path: str) -> list[Any]:
-    if not all(isinstance(each, Mapping) for each in news):
+def _merged_list(existing: Sequence[Any], patches: Sequence[Any], keys: tuple[str, ...], path: str) -> list[Any]:
+    if not all(isinstance(each, Mapping) for each in patches):
         raise ConfigError("expected a list of objects", path=path)
-    if any(set(each) == {DIRECTIVE} and _way(each, path) == "replace" for each in news):
-        return [dict(each) for each in news if set(each) != {DIRECTIVE}]
-    made = list(olds)
-    for index, new in enumerate(news):
+    if any(set(each) == {DIRECTIVE} and _directive(each, path) == "replace" for each in patches):
+        return [dict(each) for each in patches if set(each) != {DIRECTIVE}]
+    made = list(existing)
+    for index, new in enumerate(patches):
         at = f"{path}[{index}]"
         key = next((each for each in keys if each in new), None)
         if key is None:
             raise ConfigError(f"the element needs the field {' or '.join(keys)}", path=at)
         place = next((place for place, old in enumerate(made) if old.get(key) == new[key]), None)
-        if _way(new, at) == "delete":
+        if _directive(new, at) == "delete":
             if place is not None:
                 del made[place]
         elif place is None:
@@ -84,8 +84,8 @@ def _merged_list(olds: Sequence[Any], news: Sequence[Any], keys: tuple[str, ...]
     return made
 
 
-def _way(patch: Mapping[str, Any], path: str) -> str:
-    way = patch.get(DIRECTIVE, "merge")
-    if way not in WAYS:
-        raise ConfigError(f"{way!r} is not a directive: use merge, replace or delete", path=f"{path}.{DIRECTIVE}")
-    return str(way)
+def _directive(patch: Mapping[str, Any], path: str) -> str:
+    directive = patch.get(DIRECTIVE, "merge")
+    if directive not in DIRECTIVES:
+        raise ConfigError(f"{directive!r} is not a directive: use merge, replace or delete", path=f"{path}.{DIRECTIVE}")
+    return str(directive)

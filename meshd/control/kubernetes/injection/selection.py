@@ -68,8 +68,8 @@ def injection_skip_reason(pod: Mapping[str, Any], namespace: str = "") -> str:
     if where in IGNORED:
         return f"the namespace {where} belongs to Kubernetes"
     # The label is the newer setting and takes precedence.
-    said = part(pod, "metadata", "labels", INJECT) or part(pod, "metadata", "annotations", INJECT)
-    if said == "false":
+    setting = part(pod, "metadata", "labels", INJECT) or part(pod, "metadata", "annotations", INJECT)
+    if setting == "false":
         return f"its setting is {INJECT}: false"
     # The annotation with the status proves nothing, because people copy it from running pods.
     if any(part(each, "name") == TOKEN for each in part(find_container(part(pod, "spec"), PROXY), "volumeMounts")):

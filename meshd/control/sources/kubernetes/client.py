@@ -31,8 +31,6 @@ from meshd.net.backoff import Backoff
 from meshd.net.clients.http import ClientContext, StreamingServiceClient
 from meshd.net.clients.service import ResponseTooLargeError, Service, ServiceError
 
-# Requests to a Kubernetes API server with the present credential.
-
 T = TypeVar("T")
 SECONDS = 1.0
 SLACK = 10 * SECONDS
@@ -54,12 +52,12 @@ class ApiServer:
 
     Args:
         service: Returns the address and the present credential.
-        world: What a client needs.
+        client_context: The network, resolver and clocks for requests.
     """
 
-    def __init__(self, service: Callable[[], Service], world: ClientContext) -> None:
+    def __init__(self, service: Callable[[], Service], client_context: ClientContext) -> None:
         self._service = service
-        self._world = world
+        self._client_context = client_context
         # All mutable state: the client with the last credential; None before the first request. Furthermore the number of
         # running watches, the time of the last object from the server, and whether its start has taken long enough.
         self._current: Service | None = None
@@ -79,8 +77,7 @@ class ApiServer:
         return "the API server" if self._current is None else self._current.name
 
     async def ask(self, kind: type[T], path: str) -> T:
-        """See ``ServiceClient.ask``."""
-        return await self._fresh().ask(kind, path)
+        return await self._current_client().ask(kind, path)
 
     async def exchange(
         self, method: str, path: str, value: object = None, kind: str = JSON, warn: Callable[[str], None] | None = None
@@ -101,7 +98,7 @@ class ApiServer:
         if value is not None:
             headers.append(("content-type", kind))
             body = json.dumps(value).encode()
-        response = await self._fresh().request(method, path, headers=headers, body=body)
+        response = await self._current_client().request(method, path, headers=headers, body=body)
         if warn is not None:
             for each in response.headers.get_all(b"warning"):
                 if found := _WARNING.match(each.decode("utf-8", "replace")):
@@ -119,7 +116,7 @@ class ApiServer:
         began = trio.current_time()
         while True:
             try:
-                await self._fresh().request("GET", READY)
+                await self._current_client().request("GET", READY)
             except ServiceError as error:
                 # Older servers do not have this check, and some allow it only for certain users.
                 if error.status in {FORBIDDEN, MISSING}:
@@ -149,15 +146,15 @@ class ApiServer:
             ServiceError: the request failed.
         """
         path = resource.list_path(after, most)
-        answer = await self._fresh().request("GET", path, headers=[("accept", "application/json")])
+        answer = await self._current_client().request("GET", path, headers=[("accept", "application/json")])
         page = self._read(answer.body)
         metadata = page.get("metadata")
         # An empty list may be null, but it is never left out.
         items = page.get("items", ...) or []
         if not isinstance(metadata, dict) or not isinstance(items, list) or not all(map(_is_object, items)):
-            raise self.nonsense("a list without metadata or items")
+            raise self.invalid_response("a list without metadata or items")
         if not metadata.get("resourceVersion"):
-            raise self.nonsense("a list without a version")
+            raise self.invalid_response("a list without a version")
         self._served_at = trio.current_time()
         return items, str(metadata["resourceVersion"]), str(metadata.get("continue") or "")
 
@@ -184,7 +181,7 @@ class ApiServer:
             if kind == "ERROR" and isinstance(value, dict):
                 raise self._watch_error(value)
             if not isinstance(kind, str) or not _is_object(value):
-                raise self.nonsense("an event without an object")
+                raise self.invalid_response("an event without an object")
             take(kind, value)
 
         accepted = False
@@ -196,7 +193,7 @@ class ApiServer:
             answered()
 
         try:
-            await self._fresh().follow(
+            await self._current_client().follow(
                 resource.watch_path(version, seconds), read, lasts=seconds + SLACK, answered=accept
             )
         finally:
@@ -214,7 +211,7 @@ class ApiServer:
             retry_after=float(after) if isinstance(after, int) else 0.0,
         )
 
-    def nonsense(self, what: str) -> ServiceError:
+    def invalid_response(self, what: str) -> ServiceError:
         """Return the error for a response that does not come from an API server."""
         return ServiceError(
             self.name, f"sends {what}", hint="check that the URL is the address of a Kubernetes API server"
@@ -224,12 +221,12 @@ class ApiServer:
         try:
             value = json.loads(text)
         except (ValueError, RecursionError) as error:
-            raise self.nonsense("something that is not JSON") from error
+            raise self.invalid_response("something that is not JSON") from error
         if not isinstance(value, dict):
-            raise self.nonsense("JSON that is not an object")
+            raise self.invalid_response("JSON that is not an object")
         return value
 
-    def _fresh(self) -> StreamingServiceClient:
+    def _current_client(self) -> StreamingServiceClient:
         try:
             service = self._service()
         except (ConfigError, OSError) as error:
@@ -238,7 +235,7 @@ class ApiServer:
         if self._client is None or service != self._current:
             # Running requests continue: the server checked their credential when they began.
             self.close()
-            self._current, self._client = service, StreamingServiceClient(service, self._world)
+            self._current, self._client = service, StreamingServiceClient(service, self._client_context)
         return self._client
 
 
@@ -318,7 +315,7 @@ class ResourceWatcher:
         self._verb = "list"
         while True:
             try:
-                version, seen = await self._pages()
+                version, objects = await self._pages()
                 break
             except ResponseTooLargeError:
                 if self._page == 1:
@@ -327,25 +324,25 @@ class ResourceWatcher:
                 # the list begins again.
                 self._page = max(1, self._page // 10)
         self._version = version
-        self.objects.replace(self.resource, seen)
+        self.objects.replace(self.resource, objects)
         self.known.set()
         self.changed()
 
     async def _pages(self) -> tuple[str, dict[str, ObjectVersion]]:
         """Return the version of a complete list, and its objects."""
-        seen: dict[str, ObjectVersion] = {}
+        objects: dict[str, ObjectVersion] = {}
         after = ""
         while True:
             items, version, after = await self.server.page(self.resource, after, self._page)
             for item in items:
                 where, made = self.objects.make(self.resource, item)
-                seen[where] = made
+                objects[where] = made
                 # Handling a page takes a tenth of a second. Requests of proxies must not wait for all pages.
                 await trio.lowlevel.checkpoint()
-            if len(seen) > MOST:
+            if len(objects) > MOST:
                 raise self._too_many()
             if not after:
-                return version, seen
+                return version, objects
 
     async def _watch(self) -> None:
         self._verb = "watch"
@@ -354,7 +351,7 @@ class ResourceWatcher:
             self._version,
             self._take,
             seconds=self.rng.randint(SHORTEST, LONGEST),
-            answered=self._well,
+            answered=self._recovered,
         )
 
     def _take(self, event: str, value: dict[str, Any]) -> None:
@@ -367,7 +364,7 @@ class ResourceWatcher:
         if event != "BOOKMARK":
             self.changed()
 
-    def _well(self) -> None:
+    def _recovered(self) -> None:
         self._silent_since = self._refused_since = None
         if self.objects.tell(self.resource, ""):
             self.changed()
@@ -424,18 +421,18 @@ class ResourceWatcher:
 
     async def _refused(self, error: ServiceError) -> None:
         """Keep the known objects of this type. The other types are not affected."""
-        trouble = str(error)
+        problem = str(error)
         if error.status == FORBIDDEN:
             group = self.resource.group or "the core group"
-            trouble = (
+            problem = (
                 f'meshd has no right to {self._verb} {self.resource.name} of {group}: grant "list" and "watch" on them '
                 "to its service account (with a ClusterRole)"
             )
         if self.resource.keeps_out and self._never_listed:
             raise ConfigError(
-                f"{trouble}. They contain access policies, and without them the mesh would allow callers that they deny"
+                f"{problem}. They contain access policies, and without them the mesh would allow callers that they deny"
             )
-        if self.objects.tell(self.resource, trouble):
+        if self.objects.tell(self.resource, problem):
             self.changed()
         self.known.set()
         self._version = ""

@@ -22,31 +22,29 @@ from meshd.config.model.discovery.kubernetes import WORKLOAD_NAME, controller_of
 from meshd.config.yaml.document import Key
 from meshd.control.store.changes import UNKNOWN, ConfigurationHistory
 
-# Reduces pods and nodes to the fields that a mesh uses.
-
 METADATA: Final = ("name", "namespace", "labels", "creationTimestamp")
 ANNOTATIONS: Final = ("istio.io/", "meshd.dev/")
 """The prefixes of annotations that are used."""
 
 
-def _chosen(value: Any, names: Iterable[str]) -> dict[str, Any]:
+def _select(value: Any, names: Iterable[str]) -> dict[str, Any]:
     return {name: value[name] for name in names if name in value} if isinstance(value, Mapping) else {}
 
 
 def _container(container: Any) -> dict[str, Any]:
-    return _chosen(container, ("name", "image", "ports", "restartPolicy")) | _user(container)
+    return _select(container, ("name", "image", "ports", "restartPolicy")) | _user(container)
 
 
 def _user(value: Any) -> dict[str, Any]:
     """The analysis warns about applications that run as the sidecar's user."""
-    user = _chosen(_chosen(value, ("securityContext",)).get("securityContext"), ("runAsUser",))
+    user = _select(_select(value, ("securityContext",)).get("securityContext"), ("runAsUser",))
     return {"securityContext": user} if user else {}
 
 
 def _pod(value: Mapping[str, Any]) -> dict[str, Any]:
     metadata, spec, status = (value.get(part) or {} for part in ("metadata", "spec", "status"))
     annotations = metadata.get("annotations") or {}
-    kept = {name: said for name, said in annotations.items() if any(part in name for part in ANNOTATIONS)}
+    kept = {name: text for name, text in annotations.items() if any(part in name for part in ANNOTATIONS)}
     listed = {
         part: [_container(each) for each in spec.get(part) or ()]
         for part in ("containers", "initContainers")
@@ -54,19 +52,19 @@ def _pod(value: Mapping[str, Any]) -> dict[str, Any]:
     }
     # A pod that is being deleted gets no more requests, whatever its last probe returned (as in Istio).
     conditions = () if metadata.get("deletionTimestamp") else status.get("conditions") or ()
-    ready = [_chosen(each, ("type", "status")) for each in conditions if _chosen(each, ("type",)) == {"type": "Ready"}]
+    ready = [_select(each, ("type", "status")) for each in conditions if _select(each, ("type",)) == {"type": "Ready"}]
     return {
-        "metadata": _chosen(metadata, METADATA) | ({"annotations": kept} if kept else {}),
-        "spec": _chosen(spec, ("serviceAccountName", "nodeName", "hostNetwork", "hostname")) | _user(spec) | listed,
-        "status": _chosen(status, ("phase", "podIP")) | {"conditions": ready},
+        "metadata": _select(metadata, METADATA) | ({"annotations": kept} if kept else {}),
+        "spec": _select(spec, ("serviceAccountName", "nodeName", "hostNetwork", "hostname")) | _user(spec) | listed,
+        "status": _select(status, ("phase", "podIP")) | {"conditions": ready},
     }
 
 
 def _node(value: Mapping[str, Any]) -> dict[str, Any]:
     metadata = value.get("metadata") or {}
-    found = [_chosen(each, ("type", "address")) for each in (value.get("status") or {}).get("addresses") or ()]
+    found = [_select(each, ("type", "address")) for each in (value.get("status") or {}).get("addresses") or ()]
     # Gateways may be reachable at nodes with certain labels.
-    return {"metadata": _chosen(metadata, METADATA), "status": {"addresses": found}}
+    return {"metadata": _select(metadata, METADATA), "status": {"addresses": found}}
 
 
 TRIMMED: Final[Mapping[str, Callable[[Mapping[str, Any]], dict[str, Any]]]] = {"Pod": _pod, "Node": _node}
@@ -85,10 +83,10 @@ def add_cluster_suffix(kind: str, value: dict[str, Any], mark: str) -> dict[str,
     match kind:
         case "Pod":
             labels = metadata.get("labels") or {}
-            maker = {WORKLOAD_NAME: controller_of(str(metadata.get("name")), labels)}
+            workload = {WORKLOAD_NAME: controller_of(str(metadata.get("name")), labels)}
             spec = value["spec"]
             node = {"nodeName": f"{spec['nodeName']}.{mark}"} if spec.get("nodeName") else {}
-            return value | {"metadata": renamed | {"labels": maker | labels}, "spec": spec | node}
+            return value | {"metadata": renamed | {"labels": workload | labels}, "spec": spec | node}
         case "Node" | "WorkloadEntry":
             return value | {"metadata": renamed}
         case "EndpointSlice":
@@ -107,7 +105,7 @@ def _marked(endpoint: dict[str, Any], mark: str) -> dict[str, Any]:
 
 # The objects of an API server as texts: their user-written content and their addresses.
 
-SAID: Final = ("name", "namespace", "labels", "annotations")
+USER_METADATA: Final = ("name", "namespace", "labels", "annotations")
 """User-written fields of the metadata. Kubernetes writes all others."""
 _FIRST: Final = {kind.name: kind.group for kind in reversed((*KINDS, *FOREIGN_KINDS))}
 
@@ -142,7 +140,7 @@ def author_of(metadata: Mapping[str, Any]) -> str:
 
 def user_written_content(value: Mapping[str, Any]) -> dict[str, Any]:
     """Return the user-written content of an object, without the notes of Kubernetes and its controllers."""
-    metadata = {name: each for name, each in value["metadata"].items() if name in SAID and each}
+    metadata = {name: each for name, each in value["metadata"].items() if name in USER_METADATA and each}
     annotations = {name: each for name, each in metadata.pop("annotations", {}).items() if name != LAST_APPLIED}
     if annotations:
         metadata["annotations"] = annotations

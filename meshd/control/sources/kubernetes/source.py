@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from functools import partial
@@ -43,12 +43,11 @@ from meshd.errors import ConfigError
 from meshd.net.clients.http import ClientContext
 from meshd.net.clients.service import Service, ServiceError
 
-# Stores the objects of a cluster, for a control plane that starts while the API server does not respond.
+log = logging.getLogger(__name__)
 
-logger = logging.getLogger(__name__)
 
 SECONDS = 1.0
-RECALL: Final = 15 * SECONDS
+RESTORE_DELAY: Final = 15 * SECONDS
 """Time after the start. ``control/sources/merger.py`` waits twice as long for a source."""
 SAVE: Final = 5 * SECONDS
 """Time between a change and the write of the file."""
@@ -69,29 +68,29 @@ class ClusterObjectCache:
 
     file: Path
     wall_clock: Callable[[], float]
-    work: Callable[[Callable[[], Any]], Awaitable[Any]]
+    work: RunSync
     # All mutable state: since when the cluster is awaited, whether objects were published, and whether there are
     # changes.
     _since: float | None = attrs.field(default=None, init=False)
-    _heard: bool = attrs.field(default=False, init=False)
-    _news: trio.Event = attrs.field(factory=trio.Event, init=False)
+    _responded: bool = attrs.field(default=False, init=False)
+    _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
 
-    def heard(self) -> None:
+    def mark_responded(self) -> None:
         """Record that the cluster has responded."""
-        self._heard = True
-        self._news.set()
+        self._responded = True
+        self._changed.set()
 
     async def keep(self, objects: Objects) -> None:
         """Write the objects after every change, until cancelled."""
         while True:
-            await self._news.wait()
+            await self._changed.wait()
             await trio.sleep(SAVE)
-            self._news = trio.Event()
-            said = {"at": self.wall_clock(), "objects": objects.texts()}
+            self._changed = trio.Event()
+            stored = {"at": self.wall_clock(), "objects": objects.texts()}
             try:
-                await self.work(partial(self._write, said))
+                await self.work(partial(self._write, stored))
             except (OSError, ConfigError) as error:
-                logger.warning(
+                log.warning(
                     "the objects of a cluster cannot be stored for a restart",
                     extra={"file": str(self.file), "error": str(error)},
                 )
@@ -100,37 +99,35 @@ class ClusterObjectCache:
         """Publish the stored objects if the cluster does not respond in time."""
         now = trio.current_time()
         self._since = now if self._since is None else self._since
-        await trio.sleep(max(0.0, self._since + RECALL - now))
-        said = None if self._heard else await self.work(self._read)
-        if said is None or self._heard or not 0 <= self.wall_clock() - said["at"] < OLDEST:
+        await trio.sleep(max(0.0, self._since + RESTORE_DELAY - now))
+        stored = None if self._responded else await self.work(self._read)
+        if stored is None or self._responded or not 0 <= self.wall_clock() - stored["at"] < OLDEST:
             return
         # This happens only once, because published objects stay in force.
-        self._heard = True
-        objects.recall(said["objects"])
+        self._responded = True
+        objects.recall(stored["objects"])
         found = objects.read()
-        then = datetime.fromtimestamp(said["at"], UTC).strftime("%Y-%m-%d %H:%M:%SZ")
+        then = datetime.fromtimestamp(stored["at"], UTC).strftime("%Y-%m-%d %H:%M:%SZ")
         message = f"the API server has not responded since the control plane started: its objects from {then} are used"
         finding = Finding(CANNOT_BE_READ, Level.WARNING, message, origin=Origin(found.name))
         publish(attrs.evolve(found, findings=(finding, *found.findings)))
 
-    def _write(self, said: dict[str, Any]) -> None:
+    def _write(self, stored: dict[str, Any]) -> None:
         files.ensure_directory(self.file.parent)
-        files.write(self.file, json.dumps(said).encode())
+        files.write(self.file, json.dumps(stored).encode())
 
     def _read(self) -> dict[str, Any] | None:
         try:
             data = files.read(self.file, limit=MOST)
-            said = None if data is None else json.loads(data)
-            if said is None or (isinstance(said["at"], float) and isinstance(said["objects"], list)):
-                return said
+            stored = None if data is None else json.loads(data)
+            if stored is None or (isinstance(stored["at"], float) and isinstance(stored["objects"], list)):
+                return stored
         except (OSError, ValueError, KeyError, TypeError, RecursionError) as error:
-            logger.warning(
+            log.warning(
                 "the stored objects of a cluster cannot be read", extra={"file": str(self.file), "error": str(error)}
             )
         return None
 
-
-# All objects of an API server that a mesh uses, published completely after every change.
 
 DISCOVERY = 10 * SECONDS
 """Time between two checks for new kinds. Definitions are rarely added, and several at once."""
@@ -146,7 +143,6 @@ T = TypeVar("T")
 
 class _Changes(ManualWatcher):
     async def wait_change(self) -> None:
-        """See ``Watcher``."""
         await super().wait_change()
         await trio.sleep(QUIET)
 
@@ -156,7 +152,7 @@ class KubernetesSource:
 
     Args:
         service: Returns the API server with its present credential.
-        world: What a client needs.
+        client_context: The network, resolver and clocks for requests.
         settled: Adds resources from outside the store, such as a MeshConfig in a file.
         name: The name as a source.
         watched: The kinds to read.
@@ -169,7 +165,7 @@ class KubernetesSource:
     def __init__(
         self,
         service: Callable[[], Service],
-        world: ClientContext,
+        client_context: ClientContext,
         settled: Callable[[Store], Store] = lambda store: store,
         *,
         name: str = NAME,
@@ -182,7 +178,7 @@ class KubernetesSource:
         work: RunSync = inline,
     ) -> None:
         self._service = service
-        self._world = world
+        self._client_context = client_context
         self._watched = watched
         self._memory = memory
         # All mutable state: the known objects, which are kept between runs, so that unchanged ones are not parsed
@@ -191,19 +187,21 @@ class KubernetesSource:
         self._changes = _Changes()
         self._save = None if last_good is None else last_good.save
         self._work = work
-        self._files = FileSource(settled(self.objects), lambda: self._changes, run_sync=self._do, after=self._save)
-        self._patience = 0.0
+        self._files = FileSource(
+            settled(self.objects), lambda: self._changes, run_sync=self._run_sync, after=self._save
+        )
+        self._frozen_until = 0.0
         self.name = self.objects.name
 
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
-        """See ``Source``. Nothing is published before every resource type was listed."""
+        """Nothing is published before every resource type was listed."""
         memory = self._memory
         if memory is None:
             await self._follow(publish)
             return
 
         def take(found: SourceSet) -> None:
-            memory.heard()
+            memory.mark_responded()
             publish(found)
 
         # An error of the server ends all tasks, and the next run starts them again.
@@ -214,17 +212,15 @@ class KubernetesSource:
 
     @property
     def looking(self) -> bool:
-        """See ``FileSource``."""
         return self._files.looking
 
     def look(self) -> None:
-        """See ``FileSource``."""
         self._files.look()
 
     @contextmanager
     def gathering(self) -> Iterator[None]:
         """Publish all configuration changes within this block together, unless it takes too long."""
-        self._patience = trio.current_time() + MOST_HELD
+        self._frozen_until = trio.current_time() + MOST_HELD
         self.objects.freeze()
         try:
             yield
@@ -232,32 +228,37 @@ class KubernetesSource:
             self.objects.thaw()
             self._changes.changed()
 
-    async def _do(self, function: Callable[[], T], /) -> T:
+    async def _run_sync(self, function: Callable[[], T], /) -> T:
         """Read the objects directly, because other tasks change them. Only saving uses a thread."""
         if function is self._save:
             return await self._work(function)
-        if trio.current_time() >= self._patience:
+        if trio.current_time() >= self._frozen_until:
             self.objects.thaw()
         return await inline(function)
 
     async def _follow(self, publish: Callable[[SourceSet], None]) -> None:
-        server = ApiServer(self._service, self._world)
+        server = ApiServer(self._service, self._client_context)
         try:
             await server.wait_ready()
             async with trio.open_nursery() as resources_nursery:
-                crew = _Crew(
-                    server, self._watched, self.objects, self._changes.changed, self._world.rng, resources_nursery
+                watchers = _Watchers(
+                    server,
+                    self._watched,
+                    self.objects,
+                    self._changes.changed,
+                    self._client_context.rng,
+                    resources_nursery,
                 )
-                await crew.look()
-                await crew.wait_known()
-                resources_nursery.start_soon(crew.keep_looking)
+                await watchers.discover()
+                await watchers.wait_known()
+                resources_nursery.start_soon(watchers.keep_discovering)
                 await self._files.run(publish)
         finally:
             server.close()
 
 
 @attrs.define(eq=False)
-class _Crew:
+class _Watchers:
     """The tasks that follow the resource types."""
 
     server: ApiServer
@@ -275,10 +276,10 @@ class _Crew:
         served = {resource.family: resource for resource in await _discover(self.server, self.watched)}
         for family, resource in served.items():
             if family not in self._followed:
-                one = self._followed[family] = ResourceWatcher(
+                watcher = self._followed[family] = ResourceWatcher(
                     resource, self.server, self.objects, self.changed, self.rng
                 )
-                self.nursery.start_soon(self._follow, one)
+                self.nursery.start_soon(self._follow, watcher)
         now = trio.current_time()
         self._missing = {
             family: self._missing.get(family, now) for family in self.objects.families if family not in served
@@ -291,7 +292,7 @@ class _Crew:
             self.objects.forget(family)
             self.changed()
 
-    async def keep_looking(self) -> None:
+    async def keep_discovering(self) -> None:
         """Check regularly."""
         while True:
             await trio.sleep(DISCOVERY)
@@ -304,16 +305,16 @@ class _Crew:
         for each in tuple(self._followed.values()):
             await each.known.wait()
 
-    async def _follow(self, one: ResourceWatcher) -> None:
-        await one.run()
-        del self._followed[one.resource.family]
+    async def _follow(self, watcher: ResourceWatcher) -> None:
+        await watcher.run()
+        del self._followed[watcher.resource.family]
 
 
 async def _discover(server: ApiServer, watched: tuple[Kind, ...]) -> tuple[Resource, ...]:
     groups = await server.ask(GroupList, "apis")
     if not groups.groups:
         # Every server has groups of its own.
-        raise server.nonsense("no groups of types")
+        raise server.invalid_response("no groups of types")
     return select_watchable_resources(
         [
             (group, version, await server.ask(ApiResourceList, base(group, version)))

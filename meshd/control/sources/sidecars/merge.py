@@ -26,14 +26,12 @@ from meshd.control.sources.sidecars.workloads import ORIGIN, drop_redeclared_ser
 from meshd.net.address import Address
 from meshd.protocol.snapshot.diff import Replaced
 
-# Connects the instances of registries with their sidecars.
-
 _OF_SIDECAR: Final = (INBOUND_PORT, APP_PORT, LAST_CHOICE)
 NO_SIDECAR: Final = "its sidecar is not running, and callers do not use plain text for this service"
 
 
 def join_sidecars(
-    merged: tuple[Document, ...], here: Collection[str], kept: IncrementalCache, history: SidecarHistory | None = None
+    merged: tuple[Document, ...], here: Collection[str], cache: IncrementalCache, history: SidecarHistory | None = None
 ) -> tuple[Document, ...]:
     """Return the resources, with instances that are reached through their sidecars, or not at all.
 
@@ -41,7 +39,7 @@ def join_sidecars(
         merged: All resources.
         here: The addresses of the control plane's machine. Sidecars on this machine have registered from loopback,
             and a development agent of a registry also reports only a loopback address.
-        kept: The cache of earlier results. Pass the same one every time.
+        cache: The cache of earlier results. Pass the same one every time.
         history: The services that need sidecars. It learns the present ones.
     """
     history = history or SidecarHistory()
@@ -54,7 +52,7 @@ def join_sidecars(
     # A later entry replaces an earlier one: the application may have got a new sidecar after a crash.
     registered = sorted(filter(_is_sidecar, merged), key=lambda each: LAST_CHOICE not in each.annotations)
     sidecars = {_place(each, here, port): each for port in (INBOUND_PORT, APP_PORT) for each in registered}
-    kept.turn()
+    cache.turn()
     joined: dict[int, Document] = {}
     closed: dict[str, list[str]] = {}
     for host, instances in services.items():
@@ -63,9 +61,9 @@ def join_sidecars(
         history.learn(host, found.keys() - without, without)
         for instance in instances:
             if (sidecar := found[instance.name]) is not None:
-                joined[id(instance)] = kept.call(_behind, instance, sidecar)
+                joined[id(instance)] = cache.call(_behind, instance, sidecar)
             elif history.needs_sidecar(host, instance.name) and instance.resource.labels.get(TLS_MODE) != "disabled":
-                joined[id(instance)] = kept.call(_closed, instance)
+                joined[id(instance)] = cache.call(_closed, instance)
                 if not instance.status:
                     # An instance that is still starting fails its checks, and is no reason for a finding.
                     address = Address(instance.resource.address, int(instance.annotations[APP_PORT]))
@@ -111,13 +109,11 @@ def _closed(instance: Document) -> Document:
     return attrs.evolve(instance, annotations=annotations, status=unhealthy_status(NO_SIDECAR))
 
 
-# Keeps the sidecars of pods that were not injected. An injected pod has a label that requires mutual TLS.
-
-
 def keep_pod_sidecars(merged: tuple[Document, ...], history: SidecarHistory) -> tuple[Document, ...]:
     """Return the resources, and the last registration of each pod whose sidecar has stopped.
 
     The cluster decides whether such a pod gets requests. Callers then try the port of the sidecar, and another pod.
+    Injected pods need no such record, because their label requires mutual TLS.
     """
     pods = [each for each in merged if each.kind == "Pod"]
     if not pods:
@@ -160,9 +156,6 @@ def _stopped_sidecars(pod: Pod, service_account: str, missing: Collection[Sideca
         )
 
 
-# Connects the resources of all sources: sidecars with their services, groups, instances and pods.
-
-
 class SidecarMergeCache:
     """The cache for one control plane."""
 
@@ -175,7 +168,7 @@ class SidecarMergeCache:
         self._forgotten = 0
         self._addresses: Collection[str] = ()
         self._machines: Collection[str] = ()
-        self._followed = IncrementalResults(self._join, self._mended)
+        self._followed = IncrementalResults(self._join, self._update)
 
     def of(self, merged: tuple[Document, ...], here: Collection[str]) -> tuple[Document, ...]:
         """Return the resources of a mesh.
@@ -186,7 +179,7 @@ class SidecarMergeCache:
         """
         if (self._here, self._forgotten) != (here, self._history.forgotten):
             self._here, self._forgotten = here, self._history.forgotten
-            self._followed = IncrementalResults(self._join, self._mended)
+            self._followed = IncrementalResults(self._join, self._update)
         return self._followed.of(merged)
 
     def _join(self, merged: tuple[Document, ...]) -> tuple[Document, ...]:
@@ -200,16 +193,16 @@ class SidecarMergeCache:
         self._machines = {machine_of(address, self._here) for address in watched}
         return (*joined, *closing) if closing else joined
 
-    def _mended(self, documents: tuple[Document, ...], news: Replaced[Document]) -> tuple[Document, ...] | None:
+    def _update(self, documents: tuple[Document, ...], replaced: Replaced[Document]) -> tuple[Document, ...] | None:
         """Most resources do not affect others, and are simply replaced."""
-        written = (address for each in chain.from_iterable(news) for address in written_addresses(each))
+        written = (address for each in chain.from_iterable(replaced) for address in written_addresses(each))
         if any(machine_of(address, self._here) in self._machines for address in written):
             return None
-        alone = all(_stands_alone(each, self._addresses) for each in chain.from_iterable(news))
-        return replace_objects(documents, news) if alone else None
+        alone = all(_is_independent(each, self._addresses) for each in chain.from_iterable(replaced))
+        return replace_objects(documents, replaced) if alone else None
 
 
-def _stands_alone(document: Document, sidecar_addresses: Collection[str]) -> bool:
+def _is_independent(document: Document, sidecar_addresses: Collection[str]) -> bool:
     if _is_plain_pod(document):
         return str(document.status.get("podIP")) not in sidecar_addresses
     if document.kind == "WorkloadEntry":

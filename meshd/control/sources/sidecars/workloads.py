@@ -66,8 +66,8 @@ class Workload:
     @property
     def address(self) -> str:
         """Its address for callers. Other machines cannot use a loopback address."""
-        said = self.registration
-        return self.home if self.home and self.at_home else said.address
+        registration = self.registration
+        return self.home if self.home and self.at_home else registration.address
 
     @property
     def at_home(self) -> bool:
@@ -77,14 +77,14 @@ class Workload:
     @property
     def labels(self) -> tuple[tuple[str, str], ...]:
         """Its labels: the configured ones, ``app`` if there is none, and those that identify it."""
-        said = self.registration
+        registration = self.registration
         # Its group may set another value.
-        labels = {"app": said.service} if said.service and not said.group else {}
-        labels |= dict(said.labels)
-        if said.kind == "sidecar":
+        labels = {"app": registration.service} if registration.service and not registration.group else {}
+        labels |= dict(registration.labels)
+        if registration.kind == "sidecar":
             labels[TLS_MODE] = "istio"
-            if said.service:
-                labels[SERVICE_LABEL] = said.service
+            if registration.service:
+                labels[SERVICE_LABEL] = registration.service
         return tuple(sorted(labels.items()))
 
     @property
@@ -102,29 +102,31 @@ class Workload:
     @property
     def serves(self) -> bool:
         """Whether callers can reach it."""
-        said = self.registration
-        called = said.service or said.group
-        return said.kind == "sidecar" and bool(called and said.address and said.inbound_port and said.app_port)
+        registration = self.registration
+        called = registration.service or registration.group
+        return registration.kind == "sidecar" and bool(
+            called and registration.address and registration.inbound_port and registration.app_port
+        )
 
 
-def documents(workloads: Iterable[Workload], kept: IncrementalCache | None = None) -> tuple[Document, ...]:
+def documents(workloads: Iterable[Workload], cache: IncrementalCache | None = None) -> tuple[Document, ...]:
     """Return the resources of these workloads, ordered by name.
 
     Args:
         workloads: All registered and silent proxies, the longest silent first.
-        kept: The cache of earlier results. Pass the same one every time.
+        cache: The cache of earlier results. Pass the same one every time.
     """
-    kept = kept or IncrementalCache()
-    kept.turn()
+    cache = cache or IncrementalCache()
+    cache.turn()
     services: dict[tuple[str, str, str], list[Workload]] = {}
     for workload in sorted(_reachable(workloads), key=lambda each: (each.namespace, each.node, each.service_account)):
         if workload.serves:
             # A workload with only a group belongs to the services that select the group.
-            said = workload.registration
-            services.setdefault((workload.namespace, said.service, "" if said.service else said.group), []).append(
-                workload
-            )
-    return tuple(made for _, members in sorted(services.items()) for made in kept.call(_of_service, *members))
+            registration = workload.registration
+            services.setdefault(
+                (workload.namespace, registration.service, "" if registration.service else registration.group), []
+            ).append(workload)
+    return tuple(made for _, members in sorted(services.items()) for made in cache.call(_of_service, *members))
 
 
 def _reachable(workloads: Iterable[Workload]) -> Iterator[Workload]:
@@ -217,24 +219,24 @@ def restore_generated_services(merged: tuple[Document, ...], registered: Iterabl
     return drop_redeclared_services((*merged, *missing))
 
 
-def join_groups(merged: tuple[Document, ...], kept: IncrementalCache | None = None) -> tuple[Document, ...]:
+def join_groups(merged: tuple[Document, ...], cache: IncrementalCache | None = None) -> tuple[Document, ...]:
     """Return the resources, with the settings of their WorkloadGroups in the registered workloads.
 
     Args:
         merged: All resources.
-        kept: The cache of earlier results. Pass the same one every time.
+        cache: The cache of earlier results. Pass the same one every time.
     """
     groups = {(each.namespace, each.name): each for each in merged if each.kind == "WorkloadGroup"}
     if not groups:
         return merged
-    kept = kept or IncrementalCache()
-    kept.turn()
+    cache = cache or IncrementalCache()
+    cache.turn()
 
     def joined(document: Document) -> Document:
         if document.origin != ORIGIN or document.kind != "WorkloadEntry":
             return document
         group = groups.get((document.namespace, document.annotations.get(GROUP, "")))
-        return document if group is None else kept.call(entry_in_group, document, group.resource)
+        return document if group is None else cache.call(entry_in_group, document, group.resource)
 
     return tuple(joined(document) for document in merged)
 
@@ -277,8 +279,8 @@ def _ports(members: Sequence[Workload]) -> tuple[_Port, ...]:
     ordered = tuple(port for _, port in sorted(ports.items()))
     if not protocols <= {"", "http"}:
         return ordered
-    said = "" if "http" in protocols else ANY_HTTP
-    return (*ordered, _Port(HTTP_PORT, "http", members[0].registration.app_port, said))
+    app_protocol = "" if "http" in protocols else ANY_HTTP
+    return (*ordered, _Port(HTTP_PORT, "http", members[0].registration.app_port, app_protocol))
 
 
 def _number(member: Workload) -> int:
@@ -291,24 +293,24 @@ def unhealthy_status(reason: str) -> Map[str, Any]:
 
 
 def _entry(workload: Workload, ports: tuple[_Port, ...], *, called: bool, last_choice: bool) -> Document:
-    said = workload.registration
+    registration = workload.registration
     labels = Map({WORKLOAD_LABEL: workload.name} | dict(workload.labels))
     own = [port for port in ports if port.number in (HTTP_PORT, _number(workload))]
-    annotations = {INBOUND_PORT: str(said.inbound_port), APP_PORT: str(said.app_port)}
+    annotations = {INBOUND_PORT: str(registration.inbound_port), APP_PORT: str(registration.app_port)}
     if last_choice:
         annotations[LAST_CHOICE] = "true"
     if workload.hostname:
         annotations[HOSTNAME] = workload.hostname
-    if said.group:
-        annotations[GROUP] = said.group
+    if registration.group:
+        annotations[GROUP] = registration.group
     status: Map[str, Any] = Map()
     if not called:
         annotations[HEALTH_CHECKED] = "true"
-        status = unhealthy_status(said.trouble)
+        status = unhealthy_status(registration.trouble)
     return Document.of(
         WorkloadEntry(
             address=workload.address,
-            ports=Map({port.name: said.app_port for port in own}),
+            ports=Map({port.name: registration.app_port for port in own}),
             labels=labels,
             serviceAccount=workload.service_account,
         ),

@@ -90,14 +90,14 @@ def findings_in(error: ServiceError, written: WrittenResource) -> tuple[Finding,
     if typed := _TYPED.search(message):
         causes = [(typed[1], typed[2])]
     return tuple(
-        finding_at_field(written, REFUSED, parse_path(field.lstrip(".")), f"the cluster rejects the resource: {said}")
-        for field, said in causes or [("", message)]
+        finding_at_field(written, REFUSED, parse_path(field.lstrip(".")), f"the cluster rejects the resource: {text}")
+        for field, text in causes or [("", message)]
     )
 
 
-def warned(written: WrittenResource, said: Iterable[str]) -> Iterator[Finding]:
+def warned(written: WrittenResource, warnings: Iterable[str]) -> Iterator[Finding]:
     """Return findings for the warnings of the server and its webhooks."""
-    for message in dict.fromkeys(said):
+    for message in dict.fromkeys(warnings):
         # The warnings of our own webhook are already known here, with their lines.
         if not _OURS.search(message):
             yield finding_at_field(written, WARNED, (), f"the cluster warns: {message}", Level.WARNING)
@@ -119,10 +119,10 @@ def _shown(path: Path) -> str:
 
 def _status(error: ServiceError) -> dict[str, Any]:
     try:
-        said = json.loads(error.body)
+        status = json.loads(error.body)
     except (ValueError, RecursionError):
         return {}
-    return said if isinstance(said, dict) else {}
+    return status if isinstance(status, dict) else {}
 
 
 def _causes(status: dict[str, Any]) -> Iterator[dict[str, Any]]:

@@ -19,7 +19,7 @@ from meshd.config.yaml.document import Path
 MANAGER: Final = "meshd"
 """The control plane's name in ``managedFields``."""
 _APPLY: Final = "Apply"
-_ABOUT: Final = ("f:labels", "f:annotations")
+_USER_METADATA: Final = ("f:labels", "f:annotations")
 
 Tree = Mapping[str, Any]
 
@@ -107,10 +107,10 @@ def _body(entry: Mapping[str, Any], *, whole: bool) -> Tree:
     fields: Tree = entry.get("fieldsV1") or {}
     body = {name: each for name, each in fields.items() if name not in {"f:metadata", "f:status"}}
     if whole:
-        about = {name: each for name, each in (fields.get("f:metadata") or {}).items() if name in _ABOUT}
-        notes = {name: each for name, each in about.pop("f:annotations", {}).items() if name != f"f:{LAST_APPLIED}"}
-        about |= {"f:annotations": notes} if notes else {}
-        body |= {"f:metadata": about} if about else {}
+        metadata = {name: each for name, each in (fields.get("f:metadata") or {}).items() if name in _USER_METADATA}
+        notes = {name: each for name, each in metadata.pop("f:annotations", {}).items() if name != f"f:{LAST_APPLIED}"}
+        metadata |= {"f:annotations": notes} if notes else {}
+        body |= {"f:metadata": metadata} if metadata else {}
     return body
 
 
@@ -138,12 +138,12 @@ def _named(item: Any, like: str) -> str:
     return ",".join(f"{key}={item.get(key)}" for key in (part.partition("=")[0] for part in like.split(",")))
 
 
-def _missing(theirs: Tree, ours: Tree, above: Path = ()) -> Iterator[Path]:
+def _missing(theirs: Tree, ours: Tree, prefix: Path = ()) -> Iterator[Path]:
     """Yield the paths that exist only in the first tree."""
     for name, below in theirs.items():
         if name == ".":
             continue
-        path = (*above, _step(name))
+        path = (*prefix, _step(name))
         if name not in ours:
             yield from _missing(below, {}, path) if _holds_fields(below) else (path,)
         elif ours[name]:
@@ -156,12 +156,12 @@ def _holds_fields(tree: Tree) -> bool:
 
 
 def _step(name: str) -> str | int:
-    mark, _, said = name.partition(":")
+    mark, _, rest = name.partition(":")
     if mark == "i":
-        return int(said)
+        return int(rest)
     if mark == "k":
-        return ",".join(f"{key}={value}" for key, value in json.loads(said).items())
-    return said
+        return ",".join(f"{key}={value}" for key, value in json.loads(rest).items())
+    return rest
 
 
 def _joined(one: Tree, other: Tree) -> dict[str, Any]:

@@ -63,8 +63,6 @@ from meshd.control.store.plan import (
 from meshd.errors import MeshdError
 from meshd.net.clients.service import ServiceError
 
-# Reads and writes one object of a Kubernetes API server, also as a dry run.
-
 Value = Mapping[str, Any]
 APPLY, PATCH = "application/apply-patch+yaml", "application/json-patch+json"
 MOST_TRIES: Final = 5
@@ -75,11 +73,11 @@ MOST_TRIES: Final = 5
 class PlannedObjectWrite:
     """A planned write of an object.
 
-    ``value``: the value to apply; None: delete the object. ``there``: the object when the change was planned.
+    ``value``: the value to apply; None: delete the object. ``existing``: the object when the change was planned.
     """
 
     value: Value | None
-    there: Value | None
+    existing: Value | None
     force: bool = False
     adopt: frozenset[str] = frozenset()
     """Owners whose fields meshd takes over first, so that the apply removes the fields that ``value`` does not have."""
@@ -98,7 +96,7 @@ class Place:
         """Return the object in a list, or an empty list. This needs only the right to list, not the right to get."""
         return (await self._list({"fieldSelector": f"metadata.name={self.key.name}"}))[0]
 
-    async def fetch_beside(self) -> list[Value]:
+    async def fetch_collection(self) -> list[Value]:
         """Return all objects of its kind and namespace."""
         found, after = await self._list({"limit": str(PAGE)})
         while after:
@@ -107,7 +105,7 @@ class Place:
         return found
 
     async def _list(self, query: dict[str, str]) -> tuple[list[Value], str]:
-        found = await self.server.exchange("GET", f"{self.beside}?{urlencode(query)}")
+        found = await self.server.exchange("GET", f"{self.collection}?{urlencode(query)}")
         # The server leaves these fields out in lists.
         kind = {"apiVersion": self.resource.api_version, "kind": self.key.kind}
         return [kind | each for each in found.get("items") or ()], str(found["metadata"].get("continue") or "")
@@ -133,52 +131,52 @@ class Place:
             metadata |= {"labels": wanted.get("labels"), "annotations": notes | wanted.get("annotations", {})}
         return await self.server.exchange("PUT", self._path(dry=True), {**value, "metadata": metadata})
 
-    async def remove(self, there: Value, *, dry: bool = False) -> None:
+    async def remove(self, existing: Value, *, dry: bool = False) -> None:
         """Delete the object if it has not changed. A dry run only checks that the same object still exists."""
-        seen = {name: there["metadata"][name] for name in (("uid",) if dry else ("uid", "resourceVersion"))}
+        seen = {name: existing["metadata"][name] for name in (("uid",) if dry else ("uid", "resourceVersion"))}
         # The server ignores the query of a request with a body.
         await self.server.exchange(
             "DELETE", self._object, {"preconditions": seen, **({"dryRun": ["All"]} if dry else {})}
         )
 
-    async def carry_out(self, act: PlannedObjectWrite) -> str:
+    async def carry_out(self, write: PlannedObjectWrite) -> str:
         """Write or delete the object. Return the digest of the new object ("" if there is none).
 
         Raises:
-            Overtaken: the object has changed since the change was planned.
+            ConcurrentChange: the object has changed since the change was planned.
             ServiceError: the server rejected the request.
         """
-        there = act.there
+        existing = write.existing
         for _ in range(MOST_TRIES):
             try:
-                return await self._once(act, there)
+                return await self._once(write, existing)
             except ServiceError as error:
-                if error.status == MISSING and act.value is None:
+                if error.status == MISSING and write.value is None:
                     return ""
                 if error.status != CONFLICT or owners_in(error):
                     raise
-            there = next(iter(await self.fetch()), None)
-            if there is None or act.there is None or text_of(there) != text_of(act.there):
+            existing = next(iter(await self.fetch()), None)
+            if existing is None or write.existing is None or text_of(existing) != text_of(write.existing):
                 break
         raise ConcurrentChange(f"{self.key} was changed at the same time: check the latest version, then try again")
 
-    async def _once(self, act: PlannedObjectWrite, there: Value | None) -> str:
-        if act.value is None:
-            if there is not None:
-                await self.remove(there)
+    async def _once(self, write: PlannedObjectWrite, existing: Value | None) -> str:
+        if write.value is None:
+            if existing is not None:
+                await self.remove(existing)
             return ""
-        if there is not None and act.adopt:
-            there = await self._adopt(there, act)
+        if existing is not None and write.adopt:
+            existing = await self._adopt(existing, write)
         # If the object was deleted in the meantime, do not create it again: the deletion was intended. The
         # preconditions ensure this.
-        seen = {name: there["metadata"][name] for name in ("uid", "resourceVersion")} if there else {}
-        value = {**act.value, "metadata": {**act.value["metadata"], **seen}}
-        return digest_of(text_of(await self.apply(value, force=act.force)))
+        seen = {name: existing["metadata"][name] for name in ("uid", "resourceVersion")} if existing else {}
+        value = {**write.value, "metadata": {**write.value["metadata"], **seen}}
+        return digest_of(text_of(await self.apply(value, force=write.force)))
 
-    async def _adopt(self, there: Value, act: PlannedObjectWrite) -> Value:
+    async def _adopt(self, existing: Value, write: PlannedObjectWrite) -> Value:
         """Make meshd the owner of the fields of these owners. The object's values stay the same."""
-        metadata = there["metadata"]
-        owners = taken_over(metadata, self.resource.api_version, act.adopt, whole=act.whole)
+        metadata = existing["metadata"]
+        owners = taken_over(metadata, self.resource.api_version, write.adopt, whole=write.whole)
         patch = [
             {"op": "replace", "path": "/metadata/managedFields", "value": owners},
             {"op": "replace", "path": "/metadata/resourceVersion", "value": metadata["resourceVersion"]},
@@ -186,14 +184,14 @@ class Place:
         return await self.server.exchange("PATCH", self._path(), patch, PATCH)
 
     @property
-    def beside(self) -> str:
+    def collection(self) -> str:
         """The path of all objects of its kind and namespace."""
         within = f"namespaces/{quote(self.key.namespace, safe='')}/" if self.key.namespace else ""
         return f"{base(self.resource.group, self.resource.version)}/{within}{quote(self.resource.name, safe='')}"
 
     @property
     def _object(self) -> str:
-        return f"{self.beside}/{quote(self.key.name, safe='')}"
+        return f"{self.collection}/{quote(self.key.name, safe='')}"
 
     def _path(self, *, dry: bool = False, force: bool = False) -> str:
         query = {"fieldManager": MANAGER, "fieldValidation": "Strict"}
@@ -202,12 +200,10 @@ class Place:
         return f"{self._object}?{urlencode(query)}"
 
 
-# A Kubernetes cluster as a store, changed with server-side apply.
-
 SECONDS = 1.0
-HEARD: Final = 5 * SECONDS
+WATCH_TIMEOUT: Final = 5 * SECONDS
 """How long to wait for the written objects to return through the watch. A webhook may have changed them."""
-LOOK: Final = 0.02 * SECONDS
+CHECK_INTERVAL: Final = 0.02 * SECONDS
 EACH: Final = 10
 """A page of this many objects costs about as much as one object."""
 AT_ONCE: Final = 8
@@ -222,7 +218,7 @@ class Texts(Protocol):
     """The history with the earlier texts."""
 
     def text(self, digest: str) -> bytes | None:
-        """See ``version_history.Memory``."""
+        """Return a text by its digest; None if it is not stored."""
         ...
 
 
@@ -231,7 +227,7 @@ class DryRunStepResult:
     """The server's response to one step of a dry run."""
 
     step: Step
-    act: PlannedObjectWrite | None = None
+    write: PlannedObjectWrite | None = None
     refused: tuple[Finding, ...] = ()
     found: tuple[Finding, ...] = ()
 
@@ -248,7 +244,7 @@ class ClusterStore:
     texts: Texts
     noting: RecordingMemory
     # All mutable state: the objects of the change that is being planned, by address.
-    _there: dict[str, Value] = attrs.field(factory=dict, init=False)
+    _existing: dict[str, Value] = attrs.field(factory=dict, init=False)
 
     @property
     def held(self) -> Held:
@@ -256,51 +252,49 @@ class ClusterStore:
         return self.noting.held
 
     def read_text(self, name: str) -> bytes | None:
-        """See ``ValidatingStore``."""
         digest = self.held.digests.get(name)
         return self.texts.text(digest) if digest else None
 
     def keys_of(self, names: Iterable[str]) -> tuple[Key, ...]:
-        """See ``ValidatingStore``."""
         return tuple(map(key_at, names))
 
     async def present(self, keys: Iterable[Key]) -> Present:
-        """See ``ValidatingStore``."""
         with closing(self.connect()) as server:
             places = [self._place(server, key) for key in dict.fromkeys(keys) if is_of_mesh(key.group)]
             try:
-                found = await _all(list(self._questions(places)))
+                found = await _all(list(self._fetches(places)))
             except ServiceError as error:
                 raise _unwritten(error) from error
-        self._there = {_address(value): value for values in found for value in values}
-        texts = {address: text_of(value) for address, value in self._there.items()}
+        self._existing = {_address(value): value for values in found for value in values}
+        texts = {address: text_of(value) for address, value in self._existing.items()}
         return Present(Held(), address_of, str, texts.get, _not_ours)
 
-    def _questions(self, places: list[Place]) -> Iterator[Callable[[], Awaitable[list[Value]]]]:
+    def _fetches(self, places: list[Place]) -> Iterator[Callable[[], Awaitable[list[Value]]]]:
         """Many objects of one kind are read faster with a list."""
-        beside: dict[str, list[Place]] = {}
+        by_collection: dict[str, list[Place]] = {}
         for place in places:
-            beside.setdefault(place.beside, []).append(place)
-        for some in beside.values():
+            by_collection.setdefault(place.collection, []).append(place)
+        for some in by_collection.values():
             if len(some) * EACH > max(PAGE, self.source.objects.count(some[0].resource.family)):
-                yield some[0].fetch_beside
+                yield some[0].fetch_collection
             else:
                 yield from (place.fetch for place in some)
 
-    async def rehearse(self, plan: Plan, way: ApplyOptions) -> DryRunResult:
-        """See ``ValidatingStore``."""
+    async def rehearse(self, plan: Plan, options: ApplyOptions) -> DryRunResult:
         with closing(self.connect()) as server:
-            tried = await _all([partial(self._try, server, step, way) for step in plan.steps])
+            tried = await _all([partial(self._try, server, step, options) for step in plan.steps])
         steps = tuple(each.step for each in tried)
         changed = {
             step.name: text_of(step.becomes.value) if step.becomes else None
             for step in steps
             if step.action is not Action.UNCHANGED
         }
-        acts = [(each.step.key, each.act) for each in tried if each.act and each.step.action is not Action.UNCHANGED]
+        writes = [
+            (each.step.key, each.write) for each in tried if each.write and each.step.action is not Action.UNCHANGED
+        ]
         return DryRunResult(
             attrs.evolve(plan, steps=steps, texts=changed),
-            partial(self._write, acts),
+            partial(self._write, writes),
             tuple(finding for each in tried for finding in each.refused),
             tuple(finding for each in tried for finding in each.found),
         )
@@ -315,21 +309,21 @@ class ClusterStore:
             raise ChangeNotPossible("not_found", [why])
         return Place(server, resource, key)
 
-    async def _try(self, server: ApiServer, step: Step, way: ApplyOptions) -> DryRunStepResult:
+    async def _try(self, server: ApiServer, step: Step, options: ApplyOptions) -> DryRunStepResult:
         if step.action is Action.UNCHANGED:
             return DryRunStepResult(step)
-        place, there = self._place(server, step.key), self._there.get(step.name)
-        if way.unasked:
+        place, existing = self._place(server, step.key), self._existing.get(step.name)
+        if options.unasked:
             return _untried(step, place, "only editors can do this")
         try:
             if step.after is not None:
-                return await self._try_apply(place, step, step.after, way)
-            assert there is not None
-            await place.remove(there, dry=True)
-            return DryRunStepResult(step, PlannedObjectWrite(None, there))
+                return await self._try_apply(place, step, step.after, options)
+            assert existing is not None
+            await place.remove(existing, dry=True)
+            return DryRunStepResult(step, PlannedObjectWrite(None, existing))
         except ServiceError as error:
             right = right_in(error)
-            if right is not None and way.looking:
+            if right is not None and options.looking:
                 return _untried(step, place, f"meshd has no right to {right}; {HOW}")
             if right is None and error.status == CONFLICT:
                 raise ConcurrentChange(
@@ -341,55 +335,61 @@ class ClusterStore:
             raise _unwritten(error, step.after) from error
 
     async def _try_apply(
-        self, place: Place, step: Step, written: WrittenResource, way: ApplyOptions
+        self, place: Place, step: Step, written: WrittenResource, options: ApplyOptions
     ) -> DryRunStepResult:
-        there = self._there.get(step.name)
+        existing = self._existing.get(step.name)
         wanted = _wanted(written, place)
         conflicts: tuple[Owned, ...] = ()
         warnings: list[str] = []
         try:
             seen = _as_seen(wanted, written)
-            made = await place.apply(seen, force=way.force or way.whole, dry=True, warn=warnings.append)
+            made = await place.apply(seen, force=options.force or options.whole, dry=True, warn=warnings.append)
         except ServiceError as error:
             if not (conflicts := owners_in(error)):
                 raise
             made = await place.apply(wanted, force=True, dry=True, warn=warnings.append)
         left: tuple[Owned, ...] = ()
-        if there is not None and (left := fields_of_other_owners(made["metadata"], whole=way.whole)):
+        if existing is not None and (left := fields_of_other_owners(made["metadata"], whole=options.whole)):
             # The difference includes fields that the server sets itself.
-            alone = await place.try_alone(wanted, made, whole=way.whole)
+            alone = await place.try_alone(wanted, made, whole=options.whole)
             left = differing(left, made, alone)
             made = alone if left else made
         # The server reports conflicts before it adds its default values. Some of them are therefore no real conflicts.
         owners = frozenset(each.owner for each in left)
-        act = PlannedObjectWrite(wanted, there, way.force or way.whole or bool(conflicts), owners, way.whole)
-        changed = [(each, "also writes this field, with another value") for each in differing(conflicts, there, made)]
+        write = PlannedObjectWrite(
+            wanted, existing, options.force or options.whole or bool(conflicts), owners, options.whole
+        )
+        changed = [
+            (each, "also writes this field, with another value") for each in differing(conflicts, existing, made)
+        ]
         changed += [(each, "has written this field, and your resource does not contain it") for each in left]
         found = [
             finding_at_field(written, ANOTHERS, each.path, f"{each.owner} {what}")
             for each, what in changed
-            if not (way.force or way.whole or is_by_hand(each.owner))
+            if not (options.force or options.whole or is_by_hand(each.owner))
         ]
-        return DryRunStepResult(_becoming(step, _written(made, step)), act, found=(*found, *warned(written, warnings)))
+        return DryRunStepResult(
+            _becoming(step, _written(made, step)), write, found=(*found, *warned(written, warnings))
+        )
 
-    async def _write(self, acts: list[tuple[Key, PlannedObjectWrite]]) -> None:
+    async def _write(self, writes: list[tuple[Key, PlannedObjectWrite]]) -> None:
         """Write the objects. Proxies receive all changes together."""
         digests: dict[str, str] = {}
         with closing(self.connect()) as server, self.source.gathering():
 
-            async def carry_out(key: Key, act: PlannedObjectWrite) -> None:
-                digests[address_of(key)] = await self._place(server, key).carry_out(act)
+            async def carry_out(key: Key, write: PlannedObjectWrite) -> None:
+                digests[address_of(key)] = await self._place(server, key).carry_out(write)
 
             try:
-                await _all([partial(carry_out, key, act) for key, act in acts])
+                await _all([partial(carry_out, key, write) for key, write in writes])
             except (ServiceError, ConcurrentChange) as error:
-                trouble = _unwritten(error) if isinstance(error, ServiceError) else error
-                raise (_halfway(trouble, digests) if digests else trouble) from error
-            with trio.move_on_after(HEARD):
+                problem = _unwritten(error) if isinstance(error, ServiceError) else error
+                raise (_partly_written(problem, digests) if digests else problem) from error
+            with trio.move_on_after(WATCH_TIMEOUT):
                 while True:
                     if self.source.objects.says(digests):
                         return
-                    await trio.sleep(LOOK)
+                    await trio.sleep(CHECK_INTERVAL)
 
 
 def _wanted(written: WrittenResource, place: Place) -> Value:
@@ -443,14 +443,14 @@ def _unwritten(error: ServiceError, written: WrittenResource | None = None) -> N
     return NotWritable(f"{where}meshd has no right to {right}: {HOW}; {KUBECTL}")
 
 
-def _halfway(trouble: MeshdError, digests: Mapping[str, str]) -> NotWritable:
+def _partly_written(problem: MeshdError, digests: Mapping[str, str]) -> NotWritable:
     done = [str(key_at(address)) for address in digests]
     more = f" and {len(done) - MOST_TOLD} more" if len(done) > MOST_TOLD else ""
     named = f"{', '.join(done[:MOST_TOLD])}{more}"
-    return NotWritable(f"{trouble}; the control plane had already written {named}, and `meshd rollback` reverts that")
+    return NotWritable(f"{problem}; the control plane had already written {named}, and `meshd rollback` reverts that")
 
 
-async def _all(asked: list[Callable[[], Awaitable[T]]]) -> list[T]:
+async def _all(requests: list[Callable[[], Awaitable[T]]]) -> list[T]:
     """Return all responses in order. After the first error, send no further requests, and raise the error."""
     answers: dict[int, T] = {}
     errors: dict[int, MeshdError] = {}
@@ -461,13 +461,13 @@ async def _all(asked: list[Callable[[], Awaitable[T]]]) -> list[T]:
             if errors:
                 return
             try:
-                answers[index] = await asked[index]()
+                answers[index] = await requests[index]()
             except MeshdError as error:
                 errors[index] = error
 
     async with trio.open_nursery() as nursery:
-        for index in range(len(asked)):
+        for index in range(len(requests)):
             nursery.start_soon(ask, index)
     if errors:
         raise errors[min(errors)]
-    return [answers[index] for index in range(len(asked))]
+    return [answers[index] for index in range(len(requests))]

@@ -15,8 +15,8 @@ import trio
 from meshd.app.control.kubernetes.tokens import AccountReviewer, TokenReviewer
 from meshd.app.kubeconfig import KubeAccess, read_kubeconfig
 from meshd.certs.tls.clients import client_tls
+from meshd.control.api.requests import Refusal, ServiceAccount
 from meshd.control.ca.attestation import KubernetesNode
-from meshd.control.ca.issuer import Refusal, ServiceAccount
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.address import Address
 from meshd.net.clients.http import ClientContext
