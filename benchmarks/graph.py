@@ -103,7 +103,7 @@ async def main(proxies: int) -> None:
             clock.now += pause / proxies
             assert (await desk.hear(request)).status == 204, number
         rounds.append(time.process_time() - began)
-    print(f"{proxies} proxies, {len(desk._memory)} ends of edges, a report every {pause} s")
+    print(f"{proxies} proxies, {len(desk._reports)} ends of edges, a report every {pause} s")
     print(f"  reports take {100 * min(rounds) / pause:.1f} % of a processor, {1e6 * min(rounds) / proxies:.0f} µs each")
     print(f"  {(resident() - before) / 2**20:.0f} MiB are kept after an hour")
     for question in ("seconds=60", "seconds=3600", "seconds=60&history=1"):

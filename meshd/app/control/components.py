@@ -31,8 +31,8 @@ from meshd.config.model.secrets import find_secret
 from meshd.control import discovery
 from meshd.control.api.context import ApiContext
 from meshd.control.api.operator.credentials import OPERATORS, Access, OperatorStore
-from meshd.control.api.proxy.handlers import Handler
 from meshd.control.api.proxy.nodes import Workloads
+from meshd.control.api.requests import Handler
 from meshd.control.api.server import ControlApi
 from meshd.control.audit import AuditLog
 from meshd.control.ca.acme import OrderedCertificates

@@ -26,7 +26,7 @@ from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
-from meshd.control.ca.issuer import Refusal
+from meshd.control.api.requests import Refusal
 from meshd.errors import ConfigError, MeshdError
 from meshd.protocol.messages.proxy import NodeStatus
 

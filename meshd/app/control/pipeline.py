@@ -32,7 +32,7 @@ from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
-from meshd.control.ca.issuer import Refusal
+from meshd.control.api.requests import Refusal
 from meshd.control.registry.proxies import ProxySource
 from meshd.control.registry.status import duplicate_name_findings, findings_of, troubles_of
 from meshd.control.sources.merger import SourceMerger

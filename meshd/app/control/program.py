@@ -45,7 +45,7 @@ from meshd.config.documents.source import Source
 from meshd.control.api.listener import ApiListener, make_tls_handshaker
 from meshd.control.api.operator.console import OperatorApi
 from meshd.control.api.operator.health import Health, check_console
-from meshd.control.ca.issuer import Refusal
+from meshd.control.api.requests import Refusal
 from meshd.control.discovery import runtime_directory
 from meshd.errors import ConfigError, StartError
 from meshd.net.abc import Listener

@@ -12,7 +12,7 @@ import trio
 
 from meshd.app.control import changes as control_changes
 from meshd.config.documents.source import SourceSet
-from meshd.control.ca.issuer import Refusal
+from meshd.control.api.requests import Refusal
 from meshd.errors import ConnectionLost
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.headers import RequestHead

@@ -12,7 +12,7 @@ import trio
 from meshd.certs.spiffe.bundle import write_bundle
 from meshd.certs.spiffe.federation import FederatedTrust, read_federated_roots
 from meshd.config.kinds.mesh.config import CertificateData
-from meshd.control.ca.federation import FIRST_TRIES, Domains, Endpoint
+from meshd.control.ca.federation import FIRST_RETRY_INTERVAL, Domains, Endpoint
 from meshd.errors import ConnectionLost
 from tests.certs.pki import REVIEWS, make_ca
 
@@ -75,14 +75,14 @@ async def test_a_published_bundle_is_kept_fresh(
 ) -> None:
     rig = make()
     rig.domains.adopt((PUBLISHED,))
-    await trio.sleep(2.5 * FIRST_TRIES)
+    await trio.sleep(2.5 * FIRST_RETRY_INTERVAL)
     assert len(rig.publisher.asked) == 3
     assert [vars(each)["error"] for each in caplog.records] == ["nobody is there"], "once, not for each try"
     assert [each.message for each in rig.domains.findings] == [
         "the roots of other.example cannot be fetched: nobody is there"
     ]
     rig.publisher.answer = write_bundle([FIRST.pem], 1, refresh=60)
-    await trio.sleep(FIRST_TRIES)
+    await trio.sleep(FIRST_RETRY_INTERVAL)
     assert rig.roots == {"other.example": FIRST.pem}
     assert rig.domains.findings == ()
     key = {"kty": "EC", "kid": "1", "use": "jwt-svid"}

@@ -93,9 +93,9 @@ async def test_instances_come_fall_ill_and_go(rig: Rig, autojump_clock: MockCloc
 
 
 async def test_questions_wait_and_nothing_is_read_in_vain(rig: Rig, autojump_clock: MockClock) -> None:
-    await trio.sleep(sources_consul.ANYWAY / 2)
+    await trio.sleep(sources_consul.RESYNC_INTERVAL / 2)
     asked = len(rig.consul.upstream.requests)
-    await trio.sleep(10 * sources_consul.ANYWAY)
+    await trio.sleep(10 * sources_consul.RESYNC_INTERVAL)
     assert len(rig.consul.upstream.requests) - asked <= 10 * (2 * 2 + 3), "two that wait, and a reading a minute"
     assert len(rig.merged) == 1
 
@@ -156,7 +156,7 @@ async def test_servers_that_begin_anew_take_nothing_away_before_their_agents_ret
 
 
 async def test_it_is_noticed_whoever_asks_first(rig: Rig, autojump_clock: MockClock) -> None:
-    await trio.sleep(sources_consul.ANYWAY - 3)
+    await trio.sleep(sources_consul.RESYNC_INTERVAL - 3)
     rig.consul.index, rig.consul.services = 3, {"consul": {}}
     asked = len(rig.consul.asked("index="))
     await trio.sleep(5)

@@ -163,7 +163,7 @@ def test_every_object_has_a_file_of_its_own(folder: Folder) -> None:
 def test_a_change_can_have_more_files_than_fit_in_a_small_journal(folder: Folder) -> None:
     long = "/".join(["x" * 200] * 15)
     moves = [{"file": str(folder.root / f"{number}" / long), "staged": "", "before": ABSENT} for number in range(1500)]
-    journal = folder.state / module.NOTE
+    journal = folder.state / module.JOURNAL
     journal.write_text(json.dumps(moves))
     assert journal.stat().st_size > 4 * 1024 * 1024
     with folder.unchanging():

@@ -49,7 +49,7 @@ async def test_what_it_has_seen_is_told_once(control: ControlRig, launch: Launch
     await trio.sleep(100)
     assert not proxy.new
     assert len(reports(control)) == 1, "there was nothing more to tell"
-    (account,) = control.api.graph._memory.accounts
+    (account,) = control.api.graph._reports.accounts
     assert (account.about.source, account.about.target) == ("default/caller-0", "default/reviews-v1")
 
 
@@ -80,7 +80,7 @@ async def test_who_leaves_tells_of_its_last_requests(
     await rig.agent.finish()
     assert not proxy.new
     assert [path for _, path in control.requests[-2:]] == ["/v1/registration", "/v1/signals"]
-    assert (len(control.nodes), len(control.api.graph._memory)) == (0, 1)
+    assert (len(control.nodes), len(control.api.graph._reports)) == (0, 1)
 
 
 @pytest.mark.slow

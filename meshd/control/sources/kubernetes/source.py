@@ -271,7 +271,7 @@ class _Watchers:
     _followed: dict[Family, ResourceWatcher] = attrs.field(factory=dict, init=False)
     _missing: dict[Family, float] = attrs.field(factory=dict, init=False)
 
-    async def look(self) -> None:
+    async def discover(self) -> None:
         """Follow new types, and remove deleted ones."""
         served = {resource.family: resource for resource in await _discover(self.server, self.watched)}
         for family, resource in served.items():
@@ -298,7 +298,7 @@ class _Watchers:
             await trio.sleep(DISCOVERY)
             # If the server does not respond, the tasks that follow the types report this after some time.
             with suppress(ServiceError):
-                await self.look()
+                await self.discover()
 
     async def wait_known(self) -> None:
         """Wait until all readable types have been listed."""

@@ -5,7 +5,7 @@ from importlib import resources
 
 import pytest
 
-from meshd.control.api.operator.console import BELOW, page
+from meshd.control.api.operator.console import PREFIX, page
 from meshd.net.http.headers import Headers
 
 FILES = resources.files("meshd.control").joinpath("console")
@@ -39,7 +39,7 @@ def test_everything_that_is_named_is_there() -> None:
         assert fetch(f"/{path.decode()}")[0] == 200
     for file in FILES.iterdir():
         for module in re.findall(r'(?:from |import\()"\./([^"]+)"', file.read_text(encoding="utf-8")):
-            assert fetch(BELOW + module)[1][b"content-type"] == b"text/javascript; charset=utf-8"
+            assert fetch(PREFIX + module)[1][b"content-type"] == b"text/javascript; charset=utf-8"
 
 
 def test_nothing_comes_from_elsewhere() -> None:

@@ -13,7 +13,7 @@ from meshd.certs.authority import CaMaterial, Subject
 from meshd.certs.x509.crypto import load_certificates, verify_path
 from meshd.control.ca.authority import Authority, Lists, open_authority
 from meshd.control.ca.signing.roots import OwnCa, Roots
-from meshd.control.ca.signing.rotation import ALIVE, ProxiesWithoutRoot, Refused, Report, Reports, Steps
+from meshd.control.ca.signing.rotation import REPORT_TTL, ProxiesWithoutRoot, Refused, Report, Reports, Steps
 from meshd.errors import ConfigError
 from tests.certs.pki import REVIEWS, key_to_pem, load_ca, make_ca, make_crl
 
@@ -91,7 +91,7 @@ def test_proxies_that_do_not_trust_it_yet_are_named(tmp_path: Path, clock: Clock
     with pytest.raises(Refused, match=r"proxies that have not received it yet\. Wait"):
         steps.activate()
     # One that has ended is not waited for, but it is when nobody else can tell.
-    clock.now += ALIVE + 1
+    clock.now += REPORT_TTL + 1
     one.tell(Report(roots=(name,)))
     one.end()
     assert steps.reports.read() == ((Report(roots=(name,)),), False)
