@@ -155,7 +155,7 @@ class ControlRig:
             limits=get("limits", ApiLimits()),  # type: ignore[arg-type]
             explain=get("explain"),  # type: ignore[arg-type]
             calls=get("calls"),  # type: ignore[arg-type]
-            findings=lambda: findings_of(self.publisher.status_headers(node.scope) for node in self.nodes),
+            findings=lambda: findings_of(self.publisher.standing(node.scope) for node in self.nodes),
             count=lambda endpoint, status: self.counted.append((endpoint, status)),
             routes={**self.workloads.routes, **joining.routes, **published.routes},
             machines=self.workloads.rows,
