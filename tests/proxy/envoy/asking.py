@@ -19,7 +19,7 @@ import attrs
 from meshd.exchange import Reply
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.protocol.snapshot.route import Forward
-from meshd.proxy.envoy.filters.chain import FILTER
+from meshd.proxy.envoy.filters.chain import SESSION_FILTER
 from meshd.proxy.http.router import RouteEntry, Selector, Target
 from tests.interop.envoy import FILTERS, http_listener, running
 from tests.proxy.routing import exchange
@@ -35,7 +35,7 @@ ADDED = frozenset(
 TOLD = {"x-cluster": "%UPSTREAM_CLUSTER_RAW%", "x-route": "%ROUTE_NAME%"}
 """What Envoy tells of its choice."""
 
-SESSIONS = {"name": FILTER, "typed_config": {"@type": f"{FILTERS}.http.stateful_session.v3.StatefulSession"}}
+SESSIONS = {"name": SESSION_FILTER, "typed_config": {"@type": f"{FILTERS}.http.stateful_session.v3.StatefulSession"}}
 
 
 @attrs.frozen
