@@ -68,9 +68,9 @@ class SecretMaterial:
 class Keystore:
     """A private directory. Created by ``Keystore.open``, and closed by the caller of that function."""
 
-    def __init__(self, directory: Path, lock: int, estate: TransferableResources) -> None:
+    def __init__(self, directory: Path, lock: int, resources: TransferableResources) -> None:
         self._directory = directory
-        self._estate = estate
+        self._resources = resources
         self._parts = directory / "parts"
         # All mutable state: the lock's descriptor (None: closed), the number of failed writes, and why writing fails now.
         self._lock: int | None = lock
@@ -78,30 +78,30 @@ class Keystore:
         self.problem = ""
 
     @classmethod
-    def open(cls, directory: Path, estate: TransferableResources | None = None) -> Keystore:
+    def open(cls, directory: Path, resources: TransferableResources | None = None) -> Keystore:
         """Open and lock a directory. Create it if it does not exist.
 
         Args:
             directory: The directory.
-            estate: Contains the lock of a previous process, if there is one, and receives ours.
+            resources: Contains the lock of a previous process, if there is one, and receives ours.
 
         Raises:
             ConfigError: it cannot be made private, or another process uses it.
         """
         files.ensure_directory(directory)
         files.ensure_directory(directory / "parts")
-        estate = estate if estate is not None else TransferableResources()
+        resources = resources if resources is not None else TransferableResources()
         name = _lock_name(directory)
-        lock = estate.take_lock(name)
+        lock = resources.take_lock(name)
         if lock is None:
             lock = _lock(directory)
-        estate.hold_lock(name, lock)
-        return cls(directory, lock, estate)
+        resources.hold_lock(name, lock)
+        return cls(directory, lock, resources)
 
     def close(self) -> None:
         """Release the directory. Idempotent."""
         if self._lock is not None:
-            self._estate.drop_lock(_lock_name(self._directory))
+            self._resources.drop_lock(_lock_name(self._directory))
             os.close(self._lock)
             self._lock = None
 

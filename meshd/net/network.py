@@ -276,15 +276,15 @@ class SocketNetwork:
     Args:
         poller: Its ``run`` must be running in a nursery that lasts longer than all connections.
         options: The options of new sockets.
-        estate: Contains sockets from another process, and registers listening ones.
+        resources: Contains sockets from another process, and registers listening ones.
     """
 
     def __init__(
-        self, poller: Poller, options: SocketOptions = SocketOptions(), estate: TransferableResources | None = None
+        self, poller: Poller, options: SocketOptions = SocketOptions(), resources: TransferableResources | None = None
     ) -> None:
         self._poller = poller
         self._options = options
-        self._estate = estate if estate is not None else TransferableResources()
+        self._resources = resources if resources is not None else TransferableResources()
         # The whole mutable state is these counters.
         self._connected = 0
         self._connect_failures = 0
@@ -331,12 +331,12 @@ class SocketNetwork:
         Listeners for one address and for all addresses of a port are possible at the same time. The first gets the
         connections to its address, the second all others.
         """
-        sock = self._estate.take(address)
+        sock = self._resources.take(address)
         opening = None
         if sock is None:
             sock = self._open_listener(address, backlog)
         else:
-            opening = self._estate.opening
+            opening = self._resources.opening
             sock.settimeout(0)
             sock.listen(backlog)
         self._options.apply(sock)
@@ -345,7 +345,7 @@ class SocketNetwork:
         # systemd may have bound all addresses.
         only_local = is_loopback(address.host) and is_everywhere(host)
         listener = SocketListener(sock, own, self._adopt, self._note_overload, opening=opening, only_local=only_local)
-        self._estate.use(BoundSocket(own, sock), listener.close)
+        self._resources.use(BoundSocket(own, sock), listener.close)
         return listener
 
     def _open_listener(self, address: Address, backlog: int) -> socket.socket:
@@ -354,7 +354,7 @@ class SocketNetwork:
         except OSError as error:
             overlapping = [
                 each.sock
-                for each in self._estate.sockets
+                for each in self._resources.sockets
                 if each.address.port == address.port
                 and each.sock.type == socket.SOCK_STREAM
                 and is_everywhere(each.address.host) != is_everywhere(address.host)
@@ -395,13 +395,13 @@ class SocketNetwork:
 
 @asynccontextmanager
 async def open_socket_network(
-    options: SocketOptions = SocketOptions(), estate: TransferableResources | None = None
+    options: SocketOptions = SocketOptions(), resources: TransferableResources | None = None
 ) -> AsyncIterator[SocketNetwork]:
     """A network whose poller runs as long as the block."""
     poller = make_poller()
     async with trio.open_nursery() as nursery:
         await nursery.start(poller.run)
-        yield SocketNetwork(poller, options, estate)
+        yield SocketNetwork(poller, options, resources)
         nursery.cancel_scope.cancel()
 
 

@@ -25,7 +25,7 @@ async def test_a_connection_waits_for_the_successor() -> None:
     """Who connected before the first owner has gone is served by the next one."""
     one, other = (Channel(sock) for sock in socket.socketpair())
     mine, next_one = TransferableResources(), TransferableResources()
-    async with open_socket_network(estate=mine) as before, open_socket_network(estate=next_one) as after:
+    async with open_socket_network(resources=mine) as before, open_socket_network(resources=next_one) as after:
         listener = before.listen(LOOPBACK)
         client = await before.connect(listener.address)
         await client.send(b"hello")
@@ -44,11 +44,11 @@ async def test_a_connection_waits_for_the_successor() -> None:
 
 
 async def test_nothing_is_accepted_before_its_time() -> None:
-    estate = TransferableResources()
-    estate.opening = trio.Event()
+    resources = TransferableResources()
+    resources.opening = trio.Event()
     given = listening()
-    estate.receive([given])
-    async with open_socket_network(estate=estate) as network, trio.open_nursery() as nursery:
+    resources.receive([given])
+    async with open_socket_network(resources=resources) as network, trio.open_nursery() as nursery:
         listener = network.listen(given.address)
         client = await network.connect(given.address)
         accepted = []
@@ -59,7 +59,7 @@ async def test_nothing_is_accepted_before_its_time() -> None:
         nursery.start_soon(accept)
         await wait_all_tasks_blocked()
         assert accepted == []
-        estate.opening.set()
+        resources.opening.set()
         await wait_all_tasks_blocked(0.01)
         assert len(accepted) == 1
         for each in (accepted[0], client, listener):
@@ -67,11 +67,11 @@ async def test_nothing_is_accepted_before_its_time() -> None:
 
 
 async def test_a_listener_may_close_before_its_time() -> None:
-    estate = TransferableResources()
-    estate.opening = trio.Event()
+    resources = TransferableResources()
+    resources.opening = trio.Event()
     given = listening()
-    estate.receive([given])
-    async with open_socket_network(estate=estate) as network, trio.open_nursery() as nursery:
+    resources.receive([given])
+    async with open_socket_network(resources=resources) as network, trio.open_nursery() as nursery:
         listener = network.listen(given.address)
 
         async def accept() -> None:
@@ -85,14 +85,14 @@ async def test_a_listener_may_close_before_its_time() -> None:
 
 def test_every_interface_has_several_names() -> None:
     everywhere, here = listening("0.0.0.0"), listening()
-    estate = TransferableResources()
-    estate.receive([everywhere, here])
-    assert estate.take(Address("", here.address.port)) is None
-    assert estate.take(Address("10.0.0.1", everywhere.address.port)) is None
-    assert estate.take(everywhere.address, socket.SOCK_DGRAM) is None
-    assert estate.take(Address("", everywhere.address.port)) is everywhere.sock
-    assert estate.take(Address("", everywhere.address.port)) is None, "it is taken"
-    estate.close()
+    resources = TransferableResources()
+    resources.receive([everywhere, here])
+    assert resources.take(Address("", here.address.port)) is None
+    assert resources.take(Address("10.0.0.1", everywhere.address.port)) is None
+    assert resources.take(everywhere.address, socket.SOCK_DGRAM) is None
+    assert resources.take(Address("", everywhere.address.port)) is everywhere.sock
+    assert resources.take(Address("", everywhere.address.port)) is None, "it is taken"
+    resources.close()
     assert here.sock.fileno() < 0
     everywhere.sock.close()
 
@@ -100,29 +100,29 @@ def test_every_interface_has_several_names() -> None:
 def test_a_lasting_socket_is_there_again() -> None:
     """What systemd keeps bound cannot be bound anew, so it is kept here too."""
     given = listening(lasting=True)
-    estate = TransferableResources()
-    estate.receive([given])
+    resources = TransferableResources()
+    resources.receive([given])
     for host in ("127.0.0.1", "127.0.0.1", ""):
-        sock = estate.take(Address(host, given.address.port))
+        sock = resources.take(Address(host, given.address.port))
         assert sock is not None
         sock.close()
-    estate.forget()
-    assert estate.sockets == (given,)
-    estate.close()
+    resources.forget()
+    assert resources.sockets == (given,)
+    resources.close()
     assert given.sock.fileno() < 0
 
 
 def test_locks_go_on(tmp_path: Path) -> None:
-    estate = TransferableResources()
+    resources = TransferableResources()
     first, second = (os.open(tmp_path / name, os.O_CREAT | os.O_RDWR) for name in ("a", "b"))
-    estate.receive([], {"a": first, "b": second})
-    assert estate.take_lock("c") is None
-    assert estate.take_lock("a") == first
-    estate.hold_lock("a", first)
-    assert estate.locks == {"a": first}
-    estate.forget()
+    resources.receive([], {"a": first, "b": second})
+    assert resources.take_lock("c") is None
+    assert resources.take_lock("a") == first
+    resources.hold_lock("a", first)
+    assert resources.locks == {"a": first}
+    resources.forget()
     with pytest.raises(OSError, match="Bad file descriptor"):
         os.fstat(second)
-    estate.drop_lock("a")
-    assert estate.locks == {}
+    resources.drop_lock("a")
+    assert resources.locks == {}
     os.close(first)

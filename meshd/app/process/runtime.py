@@ -225,7 +225,7 @@ async def open_dependencies() -> AsyncIterator[ProcessDependencies]:
     """The real environment: the kernel's sockets, trio's clock, the system's random numbers."""
     timers = Timers()
     resources = TransferableResources()
-    async with open_socket_network(estate=resources) as network, trio.open_nursery() as timers_nursery:
+    async with open_socket_network(resources=resources) as network, trio.open_nursery() as timers_nursery:
         # All other parts need the timers, so their crash ends the process.
         timers_nursery.start_soon(timers.run)
         # This is the only place that reads the system time. All other parts get it as an argument.

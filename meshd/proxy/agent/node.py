@@ -86,7 +86,7 @@ class NodeAgent:
         self._world = world
         self._file = file
         self._may_join = prove is not None or bool(config.token)
-        self._keystore = Keystore.open(config.state_dir, world.estate) if config.state_dir is not None else None
+        self._keystore = Keystore.open(config.state_dir, world.resources) if config.state_dir is not None else None
         self._holder = IdentityHolder()
         self._failover = ControlPlaneFailover((config.control, *config.others), config.node)
         self._contact = ControlPlaneConnectionStatus(config, world, self._failover)

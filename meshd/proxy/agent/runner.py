@@ -83,7 +83,7 @@ class Agent:
         """
         self._config = config
         self._world = world
-        self._keystore = Keystore.open(config.state_dir, world.estate) if config.state_dir is not None else None
+        self._keystore = Keystore.open(config.state_dir, world.resources) if config.state_dir is not None else None
         self._state = str(config.state_dir.absolute()) if config.state_dir is not None else ""
         self._holder = IdentityHolder()
         self._enrolment = Enrolment(

@@ -94,7 +94,7 @@ class AgentDependencies:
     rng: Random
     key_maker: KeyMaker
     wall_clock: Callable[[], float]
-    estate: TransferableResources = attrs.field(factory=TransferableResources)
+    resources: TransferableResources = attrs.field(factory=TransferableResources)
     """Resources from the previous process, and for the next one: the lock of the state directory."""
     lender: NodeAgentSocket | None = None
     """The node agent of this machine, which may provide an identity; None: there is none."""

@@ -152,10 +152,10 @@ async def test_proxies_of_this_user_are_found(tmp_path: Path, names: tuple[str, 
             ),
             15000,
         ):
-            estate = TransferableResources()
-            estate.named["admin"] = Address("", port)
+            resources = TransferableResources()
+            resources.named["admin"] = Address("", port)
             node = f"{who.name.partition('-127')[0]}.vm.{port}"
-            nursery.start_soon(Handover(who, estate, lambda node=node: node).run, tmp_path)
+            nursery.start_soon(Handover(who, resources, lambda node=node: node).run, tmp_path)
         await trio.testing.wait_all_tasks_blocked()
         proxies = await find(names, tmp_path)
         assert [proxy.name for proxy in proxies] == found
