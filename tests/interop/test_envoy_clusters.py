@@ -28,7 +28,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse
 from tests.certs.pki import RATINGS, REVIEWS, make_ca, make_crl
 from tests.config.compiler.rendering import compiled
-from tests.config.compiler.test_golden import FOLDER, RULE, scope_of
+from tests.config.compiler.test_snapshot_golden import FOLDER, RULE, scope_of
 from tests.fakes import FakeClient, FakeUpstream
 from tests.interop.agreement.playing import Calling
 from tests.interop.envoy import running

@@ -21,7 +21,7 @@ from meshd.protocol.snapshot.root import AccessLog, Telemetry
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.testing import Mesh
 from tests.config.model.documents import documents
-from tests.config.validation.cases import said
+from tests.config.validation.cases import problem_lines
 from tests.journeys.pages import example
 from tests.programs import answering, running
 from tests.proxy.rig import Rig
@@ -157,7 +157,7 @@ async def test_the_fields_of_the_how_to(nursery: trio.Nursery) -> None:
 
 
 def test_the_collector_of_the_how_to() -> None:
-    assert [each for each in said(COLLECTORS) if not each.startswith("info")] == []
+    assert [each for each in problem_lines(COLLECTORS) if not each.startswith("info")] == []
     logs = told(COLLECTORS).access_logs
     assert logs is not None
     (target,) = logs.client

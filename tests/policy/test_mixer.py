@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.testing import Mesh
-from tests.config.validation.cases import said
+from tests.config.validation.cases import problem_lines
 from tests.corpus import corpus_path
 from tests.journeys.documents import GATEWAY
 
@@ -29,8 +29,8 @@ async def test_denials(mesh: Mesh, form: str) -> None:
     assert (await mesh.call("reviews-v1", "GET http://ratings/")).status == 200
     refused = await mesh.call("reviews-v3", "GET http://ratings/")
     kind = ".denier" if form else ""
-    said = f"PERMISSION_DENIED:denyreviewsv3handler{kind}.default:Not allowed"
-    assert (refused.status, refused.body.decode()) == (403, said)
+    problem_lines = f"PERMISSION_DENIED:denyreviewsv3handler{kind}.default:Not allowed"
+    assert (refused.status, refused.body.decode()) == (403, problem_lines)
 
 
 @pytest.mark.parametrize("form", ["", "-crd"])
@@ -143,7 +143,7 @@ async def test_headers(mesh: Mesh) -> None:
 )
 def test_what_is_refused(document: str, message: str) -> None:
     text = f"apiVersion: config.istio.io/v1alpha2\nmetadata: {{name: x}}\n{document}"
-    assert any(message in each for each in said(text)), said(text)
+    assert any(message in each for each in problem_lines(text)), problem_lines(text)
 
 
 LATER = """

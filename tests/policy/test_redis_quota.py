@@ -28,7 +28,7 @@ from meshd.policy.mixer.filter import make_mixer_filter
 from meshd.protocol.snapshot.matches import Step
 from meshd.protocol.snapshot.mixer_rules import MixerAction, MixerCharge, MixerLimit, MixerRule, MixerRules
 from meshd.testing import Mesh
-from tests.config.validation.cases import said
+from tests.config.validation.cases import problem_lines
 from tests.corpus import corpus_path
 from tests.fake_redis import fake_redis
 from tests.fakes import RawUpstream
@@ -277,4 +277,4 @@ def test_what_is_refused(handler: bool, settings: str, message: str) -> None:
     if handler:
         kind, spec = "handler", f"{{compiledAdapter: redisquota, params: {settings}}}"
     text = f"apiVersion: config.istio.io/v1alpha2\nkind: {kind}\nmetadata: {{name: x}}\nspec: {spec}"
-    assert any(message in each for each in said(text)), said(text)
+    assert any(message in each for each in problem_lines(text)), problem_lines(text)

@@ -180,12 +180,12 @@ def test_who_was_asked_may_read_more_later() -> None:
     def keys(mesh: Mesh) -> str:
         return mesh.jwks if mesh.home else ""
 
-    def said(mesh: Mesh, memo: ResultCache) -> str:
+    def outcome(mesh: Mesh, memo: ResultCache) -> str:
         return f"keys: {memo.call(keys, mesh)}"
 
     memo = ResultCache()
     found = []
     for home, jwks in (("", ""), ("a", ""), ("a", "k"), ("", "k"), ("", ""), ("b", "")):
         memo.turn_to(Mesh(home=home, jwks=jwks))
-        found.append(memo.call(said, memo.seen, memo))
+        found.append(memo.call(outcome, memo.seen, memo))
     assert found == ["keys: ", "keys: ", "keys: k", "keys: ", "keys: ", "keys: "]

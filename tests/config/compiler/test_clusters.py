@@ -16,6 +16,7 @@ from meshd.protocol.snapshot.cluster import (
     HashCookie,
     Hashing,
     HashTable,
+    OutlierDetection,
     TlsMode,
     Tunnel,
 )
@@ -86,7 +87,7 @@ def test_a_rule_without_tls_keeps_automatic_mtls() -> None:
 
 
 @pytest.mark.parametrize(
-    ("said", "expected"),
+    ("given", "expected"),
     [
         ("httpHeaderName: x-user", Hashing(header="x-user")),
         ("httpQueryParameterName: u, minimumRingSize: 7", Hashing(query="u", size=7)),
@@ -101,8 +102,8 @@ def test_a_rule_without_tls_keeps_automatic_mtls() -> None:
         ("httpCookie: {name: c, ttl: 0s}", Hashing(cookie=HashCookie("c", ttl=0))),
     ],
 )
-def test_a_hash_of_the_request(said: str, expected: Hashing) -> None:
-    assert web(f"trafficPolicy: {{loadBalancer: {{consistentHash: {{{said}}}}}}}").hashing == expected
+def test_a_hash_of_the_request(given: str, expected: Hashing) -> None:
+    assert web(f"trafficPolicy: {{loadBalancer: {{consistentHash: {{{given}}}}}}}").hashing == expected
     assert web("trafficPolicy: {loadBalancer: {simple: RANDOM}}").hashing is None
 
 
@@ -288,11 +289,11 @@ def test_keepalives_are_the_rule_s_then_the_mesh_s() -> None:
 
 
 @pytest.mark.parametrize(
-    ("said", "percent", "least", "interval"),
+    ("given", "percent", "least", "interval"),
     [("{}", 20.0, 3, 0.0), ("{percent: 0, minRetryConcurrency: 7, budgetInterval: 10s}", 0.0, 7, 10.0)],
 )
-def test_a_retry_budget(said: str, percent: float, least: int, interval: float) -> None:
-    found = web(f"trafficPolicy: {{retryBudget: {said}}}, subsets: [{{name: a}}]", subset="a").limits
+def test_a_retry_budget(given: str, percent: float, least: int, interval: float) -> None:
+    found = web(f"trafficPolicy: {{retryBudget: {given}}}, subsets: [{{name: a}}]", subset="a").limits
     assert (found.retry_percent, found.least_retries, found.retry_interval) == (percent, least, interval)
     assert ConnectionLimits().retry_percent is None
 
@@ -333,3 +334,83 @@ def test_how_names_are_looked_up_is_the_entry_s_and_the_mesh_s_word() -> None:
     )
     found = cluster(compiled(racing % "DNS"), "outbound|80||api.example.com")
     assert (found.logical_dns, found.dns_refresh) == (True, 0.0)
+
+
+DEFAULTS = OutlierDetection()
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        ("", DEFAULTS),
+        (
+            "consecutive5xxErrors: 7, interval: 5m, baseEjectionTime: 15m",
+            OutlierDetection(7, interval=300, base_ejection_time=900),
+        ),
+        ("consecutive5xxErrors: 0, consecutiveGatewayErrors: 3", OutlierDetection(0, 3)),
+        ("consecutiveGatewayErrors: 0, minHealthPercent: 40", OutlierDetection(min_health_percent=40)),
+        # The old name counts where no new one does.
+        ("consecutiveErrors: 1", OutlierDetection(consecutive_gateway_errors=1)),
+        ("consecutiveErrors: 1, consecutive5xxErrors: 3", OutlierDetection(3)),
+        ("splitExternalLocalOriginErrors: true", OutlierDetection(consecutive_local_errors=5)),
+        (
+            "splitExternalLocalOriginErrors: true, consecutiveLocalOriginFailures: 2",
+            OutlierDetection(consecutive_local_errors=2),
+        ),
+        ("maxEjectionPercent: 0", DEFAULTS),
+        ("maxEjectionPercent: 100", OutlierDetection(max_ejection_percent=100)),
+        ("outlierDetectionHttpErrorCodes: [503, 429, 503]", OutlierDetection(error_codes=(429, 503))),
+    ],
+)
+def test_settings(given: str, expected: OutlierDetection) -> None:
+    assert web(f"trafficPolicy: {{outlierDetection: {{{given}}}}}").outlier_detection == expected
+
+
+def percent(number: int) -> str:
+    return f"outlierDetection: {{maxEjectionPercent: {number}}}"
+
+
+def test_ports_and_subsets_have_their_own() -> None:
+    settings = f"portLevelSettings: [{{port: {{number: 81}}, {percent(20)}}}, {{port: {{number: 443}}}}]"
+    spec = (
+        f"trafficPolicy: {{{percent(10)}, {settings}}}, subsets: [{{name: v1}},"
+        f" {{name: v2, trafficPolicy: {{{percent(30)}}}}}]"
+    )
+    found = {
+        (port, subset): detection.max_ejection_percent
+        if (detection := web(spec, port, subset).outlier_detection)
+        else None
+        for port in (80, 81, 443)
+        for subset in ("", "v1", "v2")
+    }
+    assert found == {
+        (80, ""): 10, (80, "v1"): 10, (80, "v2"): 30,
+        (81, ""): 20, (81, "v1"): 20, (81, "v2"): 30,
+        (443, ""): None, (443, "v1"): None, (443, "v2"): 30,
+    }  # fmt: skip
+
+
+MESH = f"""
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {{name: istio, namespace: istio-system}}
+data:
+  mesh: |
+    defaultTrafficPolicy: {{{percent(50)}}}
+"""
+
+
+def test_the_mesh_s_default_is_for_whom_no_rule_speaks() -> None:
+    snapshot = compiled(
+        SERVICE
+        + "---"
+        + EXTERNAL % "NONE"
+        + MESH
+        + rule("trafficPolicy: {portLevelSettings: [{port: {number: 81}, outlierDetection: {}}]}")
+    )
+    found = {each.port: each.outlier_detection for each in snapshot.clusters if each.service.startswith("web.")}
+    whole = OutlierDetection(max_ejection_percent=50)
+    assert found == {80: whole, 81: DEFAULTS, 443: whole}
+    # Whoever says where it goes is not sent elsewhere.
+    assert cluster(snapshot, "outbound|80||api.example.com").outlier_detection is None

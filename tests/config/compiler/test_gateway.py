@@ -6,13 +6,17 @@ import json
 
 import pytest
 
+from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.chains import ConnectionFacts, select_chain
 from meshd.protocol.snapshot.matching import select_virtual_host
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Forward
 from tests.config.compiler.rendering import GATEWAY, cluster, compiled, endpoints, listener, routes, virtual_host
+from tests.config.model.documents import documents
 from tests.corpus import corpus_path
+from tests.counting import calls
 
 
 def gateway(servers: str, name: str = "gw", namespace: str = "default", selector: str = "istio: ingressgateway") -> str:
@@ -259,8 +263,8 @@ def test_mesh_mtls_is_passed_on_by_its_server_name() -> None:
     }
 
     def chosen(name: str, *protocols: str) -> str:
-        facts = ConnectionFacts(15443, name, "tls", protocols)
-        found = select_chain(listener(snapshot, "0.0.0.0_15443"), facts)
+        connection = ConnectionFacts(15443, name, "tls", protocols)
+        found = select_chain(listener(snapshot, "0.0.0.0_15443"), connection)
         return "" if found is None or found.tcp is None else found.tcp.clusters[0][0]
 
     assert chosen(name, "istio-http/1.1") == name
@@ -339,8 +343,8 @@ def _check_call(snapshot: Snapshot, call: dict[str, object], result: dict[str, s
     assert found is not None
     tls = call.get("TLS") == "tls"
     host = str(call.get("HostHeader", ""))
-    facts = ConnectionFacts(0, host if tls else "", "tls" if tls else "raw_buffer", ("http/1.1",))
-    chain = select_chain(found, facts)
+    connection = ConnectionFacts(0, host if tls else "", "tls" if tls else "raw_buffer", ("http/1.1",))
+    chain = select_chain(found, connection)
     assert chain is not None
     if chain.tcp is not None:
         assert chain.tcp.clusters[0][0] == result["ClusterMatched"]
@@ -381,3 +385,42 @@ spec: {gatewayClassName: meshd, listeners: [{name: http, port: 80, protocol: HTT
     for configuration, labels, ports in ((text, shared, 1), (decided, shared, 0), (decided, own, 1)):
         scope = ProxyAttributes("gateway", "default", labels=labels)
         assert len(compiled(configuration, scope).listeners) == ports
+
+
+def text(count: int) -> str:
+    servers = ", ".join(
+        f"{{port: {{number: 443, name: p{each}, protocol: HTTPS}}, hosts: [h{each}.example.com],"
+        f" tls: {{mode: SIMPLE, credentialName: c{each}}}}}"
+        for each in range(count)
+    )
+    head = f"""
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: {{name: gw}}
+spec: {{selector: {{istio: ingressgateway}}, servers: [{servers}]}}
+"""
+    rules = [
+        f"""
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {{name: v{each}}}
+spec: {{hosts: [h{each}.example.com], gateways: [gw], http: [{{route: [{{destination: {{host: s.example.com}}}}]}}]}}
+"""
+        for each in range(count)
+    ]
+    return "---".join([head, *rules])
+
+
+def work(count: int) -> int:
+    """How many Python functions are called to compile it."""
+    mesh = Mesh.of(documents(text(count)))
+    found = []
+    counted = calls(lambda: found.append(compile_snapshot(mesh, GATEWAY)), builtin=False)
+    assert len(found[0].route_tables) == count
+    return counted
+
+
+@pytest.mark.slow
+def test_twice_as_much_takes_about_twice_as_long() -> None:
+    small, large = work(40), work(160)
+    assert large < small * 4 * 1.3

@@ -1,4 +1,4 @@
-"""What MeshConfig says of a proxy's own side."""
+"""The settings of MeshConfig for the connections that a proxy accepts, and gRPC-Web."""
 
 from __future__ import annotations
 
@@ -7,9 +7,20 @@ import pytest
 from meshd.config.compiler.http import HTTP_10, ConnectionSettings
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.mesh.config import MeshConfig, NormalizationType, ProxyPathNormalization, TLSConfig, TLSProtocol
-from meshd.config.kinds.mesh.proxy_config import ForwardClientCertDetails, ProxyConfig, ProxyHeaders, Topology
+from meshd.config.kinds.mesh.proxy_config import (
+    ForwardClientCertDetails,
+    ProxyConfig,
+    ProxyHeaders,
+    ProxyProtocolConfiguration,
+    Topology,
+)
 from meshd.config.model.proxy import ProxyAttributes
+from meshd.protocol.snapshot.filters import GrpcWeb
 from meshd.protocol.snapshot.listener import HttpManager
+from meshd.protocol.snapshot.root import Snapshot
+from tests.config.compiler.rendering import GATEWAY, compiled
+from tests.config.compiler.test_gateway import gateway
+from tests.config.compiler.test_inbound import SCOPE, WEB
 
 
 def test_istios_defaults() -> None:
@@ -49,7 +60,37 @@ def test_everything_said() -> None:
     assert (edge.least, edge.tls_defaults.cipher_suites) == ("TLSv1_2", ("D",))
 
 
-@pytest.mark.parametrize("said", [ForwardClientCertDetails.UNDEFINED, *ForwardClientCertDetails])
-def test_every_way_to_forward_a_certificate_is_one_that_proxies_know(said: ForwardClientCertDetails) -> None:
-    edge = ConnectionSettings.of(MeshConfig(defaultConfig=ProxyConfig(gatewayTopology=Topology(0, said))))
+@pytest.mark.parametrize("given", [ForwardClientCertDetails.UNDEFINED, *ForwardClientCertDetails])
+def test_every_way_to_forward_a_certificate_is_one_that_proxies_know(given: ForwardClientCertDetails) -> None:
+    edge = ConnectionSettings.of(MeshConfig(defaultConfig=ProxyConfig(gatewayTopology=Topology(0, given))))
     assert edge.gateway_forwarding in {"sanitize", "forward_only", "append_forward", "sanitize_set", "always_forward"}
+
+
+def translating(snapshot: Snapshot) -> set[tuple[str, int]]:
+    """Listeners, and the ports of their chains."""
+    return {
+        (listener.name, chain.match.destination_port)
+        for listener in snapshot.listeners
+        for chain in listener.every_chain
+        if chain.http is not None and GrpcWeb() in chain.http.filters
+    }
+
+
+@pytest.mark.parametrize("protocol", ["GRPC-WEB", "HTTP2", "GRPC"])
+def test_at_a_gateway(protocol: str) -> None:
+    text = gateway(f'{{port: {{number: 80, name: x, protocol: {protocol}}}, hosts: ["*"]}}')
+    assert translating(compiled(text, GATEWAY)) == ({("0.0.0.0_80", 0)} if protocol == "GRPC-WEB" else set())
+
+
+def test_at_a_sidecar() -> None:
+    service = WEB.replace("name: grpc}", "name: grpc-web}")
+    assert translating(compiled(service, SCOPE)) == {("virtualInbound", 60), ("0.0.0.0_60", 0)}
+    assert translating(compiled(service, ProxyAttributes())) == {("0.0.0.0_60", 0)}
+    assert translating(compiled(WEB, SCOPE)) == set()
+
+
+def test_its_presence_counts():
+    assert not ConnectionSettings.of(MeshConfig()).proxy_protocol
+    assert not ConnectionSettings.of(MeshConfig(defaultConfig=ProxyConfig(gatewayTopology=Topology()))).proxy_protocol
+    topology = Topology(proxyProtocol=ProxyProtocolConfiguration())
+    assert ConnectionSettings.of(MeshConfig(defaultConfig=ProxyConfig(gatewayTopology=topology))).proxy_protocol

@@ -40,8 +40,8 @@ spec: {spec}
 
 def chosen(snapshot: Snapshot, port: int, *, tls: bool, protocols: tuple[str, ...] = ()) -> str:
     """``http CLUSTER``, ``tcp CLUSTER``, with ``mtls`` in front when it is terminated; "" when refused."""
-    facts = ConnectionFacts(port, "", "tls" if tls else "raw_buffer", protocols)
-    chain = select_chain(listener(snapshot, "virtualInbound"), facts)
+    connection = ConnectionFacts(port, "", "tls" if tls else "raw_buffer", protocols)
+    chain = select_chain(listener(snapshot, "virtualInbound"), connection)
     if chain is None:
         return ""
     terminated = "mtls " if chain.tls is not None else ""

@@ -188,8 +188,8 @@ def test_a_service_may_permit_only_endpoints_on_the_callers_node() -> None:
 
 
 def test_reported_utilization_replaces_the_shares_of_localities() -> None:
-    said = "weightStabilizationPeriod: 5s, weightUpdatePeriod: 10ms, errorUtilizationPenaltyPercent: 50"
-    used = f"backendUtilization: {{{said}, metricNamesForComputingUtilization: [a]}}"
+    given = "weightStabilizationPeriod: 5s, weightUpdatePeriod: 10ms, errorUtilizationPenaltyPercent: 50"
+    used = f"backendUtilization: {{{given}, metricNamesForComputingUtilization: [a]}}"
     rule = "{from: r1/*, to: {r1/z1/*: 70, r1/z2: 30}}"
     text = mesh(f"loadBalancer: {{{used}, warmup: {{duration: 1m}}, localityLbSetting: {{distribute: [{rule}]}}}}")
     snapshot = compiled(text, at("r1/z5"))
@@ -203,7 +203,7 @@ def test_reported_utilization_replaces_the_shares_of_localities() -> None:
 
 
 @pytest.mark.parametrize(
-    ("said", "expected"),
+    ("given", "expected"),
     [
         ("warmupDurationSecs: 30s", Warmup(30)),
         ("warmup: {duration: 1m}", Warmup(60)),
@@ -211,6 +211,6 @@ def test_reported_utilization_replaces_the_shares_of_localities() -> None:
         ("simple: RANDOM", None),
     ],
 )
-def test_warmup(said: str, expected: Warmup | None) -> None:
-    found: Cluster = cluster(compiled(mesh(f"loadBalancer: {{{said}}}")), WEB)
+def test_warmup(given: str, expected: Warmup | None) -> None:
+    found: Cluster = cluster(compiled(mesh(f"loadBalancer: {{{given}}}")), WEB)
     assert found.warmup == expected

@@ -1,15 +1,23 @@
-"""A server's TLS settings."""
+"""The TLS settings of listeners and clusters, and their references to Secrets."""
 
 from __future__ import annotations
 
 import pytest
 
 from meshd.config.compiler.http import ConnectionSettings
-from meshd.config.compiler.tls import downstream_tls
+from meshd.config.compiler.tls import credential, downstream_tls, secret_refs
+from meshd.config.kinds.fields import Map
+from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.mesh.config import MeshConfig, TLSConfig
 from meshd.config.kinds.mesh.config import TLSProtocol as LeastVersion
 from meshd.config.kinds.networking.proxies import ServerTLSmode, ServerTLSSettings, TLSCertificate, TLSProtocol
+from meshd.config.model.secrets import version
+from meshd.protocol.snapshot.cluster import Cluster, TlsMode
 from meshd.protocol.snapshot.listener import DownstreamTls
+from meshd.protocol.snapshot.root import SecretRef
+from tests.config.compiler.rendering import cluster, compiled
+from tests.config.model.documents import documents
+from tests.config.model.gateway_api.test_routes import INGRESS
 
 FILES = {"serverCertificate": "/c", "privateKey": "/k", "caCertificates": "/ca"}
 
@@ -100,3 +108,227 @@ def test_the_meshs_defaults() -> None:
     assert made(mode=ServerTLSmode.SIMPLE, **FILES) == ("TLSv1_3", ("D",))
     own = {"minProtocolVersion": TLSProtocol.TLSV1_2, "cipherSuites": ("S",)}
     assert made(mode=ServerTLSmode.SIMPLE, **own, **FILES) == ("TLSv1_2", ("S",))
+
+
+TEXT = """
+apiVersion: v1
+kind: Service
+metadata: {name: pay, namespace: shop}
+spec: {ports: [{port: 443, name: secure}, {port: 444, name: other}]}
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: pay, namespace: shop}
+spec:
+  hosts: [pay.example]
+  gateways: [edge]
+  http:
+  - match: [{port: 80}]
+    route: [{destination: {host: pay, port: {number: 443}}, weight: 50}, {destination: {host: pay, port: {number: 444}}, weight: 50}]
+---
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: {name: edge, namespace: shop}
+spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}
+---
+"""
+
+
+def policy(name: str, section: str = "") -> str:
+    target = f"group: '', kind: Service, name: pay{f', sectionName: {section}' if section else ''}"
+    return f"""
+apiVersion: gateway.networking.k8s.io/v1
+kind: BackendTLSPolicy
+metadata: {{name: {name}, namespace: shop}}
+spec: {{targetRefs: [{{{target}}}], validation: {{hostname: {name}.example, wellKnownCACertificates: System}}}}
+---
+"""
+
+
+def rule(policy: str, namespace: str = "shop") -> str:
+    return f"""
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: {{name: pay, namespace: {namespace}}}
+spec: {{host: pay.shop.svc.cluster.local, trafficPolicy: {{{policy}}}}}
+---
+"""
+
+
+def clusters(text: str) -> dict[int, Cluster]:
+    found = compiled(documents(TEXT + text), INGRESS).clusters
+    return {each.port: each for each in found if each.service.startswith("pay.")}
+
+
+@pytest.mark.parametrize(
+    ("text", "names"),
+    [
+        (policy("a"), ("a.example", "a.example")),
+        (policy("a", "secure"), ("a.example", "")),
+        (policy("a") + policy("b", "secure"), ("b.example", "a.example")),
+        (policy("a") + rule("loadBalancer: {simple: RANDOM}"), ("a.example", "a.example")),
+        (policy("a") + rule("loadBalancer: {simple: RANDOM}", "istio-system"), ("a.example", "a.example")),
+        (policy("a") + rule("tls: {mode: SIMPLE, sni: mine}"), ("mine", "mine")),
+        (
+            policy("a") + rule("portLevelSettings: [{port: {number: 443}, tls: {mode: SIMPLE, sni: m}}]"),
+            ("m", "a.example"),
+        ),
+        (policy("a") + rule("portLevelSettings: [{port: {number: 443}}]"), ("a.example", "a.example")),
+    ],
+)
+def test_a_users_rule_counts_more_where_it_speaks_of_tls(text: str, names: tuple[str, str]) -> None:
+    found = clusters(text)
+    simple = {
+        port: each.tls for port, each in found.items() if each.tls is not None and each.tls.mode is TlsMode.SIMPLE
+    }
+    assert tuple(simple[port].sni if port in simple else "" for port in (443, 444)) == names
+    if "RANDOM" in text:
+        assert found[443].balancing.value == "RANDOM"
+
+
+def test_the_reason_names_who_says_it() -> None:
+    found = clusters(policy("a") + rule("loadBalancer: {simple: RANDOM}"))[443]
+    assert found.tls_reason == "BackendTLSPolicy shop/a says SIMPLE"
+    assert found.rules == ("DestinationRule shop/pay", "BackendTLSPolicy shop/a")
+
+
+SERVICE = """
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {ports: [{port: 80, name: http}]}
+"""
+CONFIG = """
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: istio, namespace: istio-system}
+data: {mesh: "enableAutoMtls: false"}
+"""
+
+
+def peers(mode: str, namespace: str = "default", more: str = "") -> str:
+    return f"""
+---
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: {{name: p, namespace: {namespace}}}
+spec: {{{more} mtls: {{mode: {mode}}}}}
+"""
+
+
+def client_rule(mode: str, more: str = "") -> str:
+    return f"""
+---
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: {{name: web}}
+spec: {{host: web, trafficPolicy: {{tls: {{mode: {mode}{more}}}}}}}
+"""
+
+
+def web(*more: str) -> Cluster:
+    return cluster(compiled(SERVICE + "".join(more)), "outbound|80||web.default.svc.cluster.local")
+
+
+def mode_and_reason(found: Cluster) -> tuple[str, str]:
+    return (found.tls.mode.value if found.tls is not None else "plaintext", found.tls_reason)
+
+
+def test_automatic_is_the_ordinary_thing_and_needs_no_reason() -> None:
+    assert mode_and_reason(web()) == ("AUTO", "")
+    assert mode_and_reason(web(peers("STRICT"))) == ("AUTO", "")
+    assert mode_and_reason(web(peers("PERMISSIVE", "istio-system"))) == ("AUTO", "")
+
+
+@pytest.mark.parametrize(
+    ("more", "why"),
+    [
+        (CONFIG, "enableAutoMtls"),
+        (peers("DISABLE"), "PeerAuthentication"),
+        (peers("DISABLE", "istio-system"), "PeerAuthentication"),
+    ],
+)
+def test_why_it_is_plaintext(more: str, why: str) -> None:
+    mode, reason = mode_and_reason(web(more))
+    assert mode == "plaintext"
+    assert why in reason
+
+
+def test_a_policy_for_some_workloads_says_nothing_of_a_service() -> None:
+    assert mode_and_reason(web(peers("DISABLE", more="selector: {matchLabels: {app: web}},"))) == ("AUTO", "")
+    assert mode_and_reason(web(peers("DISABLE", "istio-system") + peers("STRICT"))) == ("AUTO", "")
+
+
+@pytest.mark.parametrize("mode", ["DISABLE", "ISTIO_MUTUAL", "SIMPLE"])
+def test_a_rule_decides_whatever_else_is_said(mode: str) -> None:
+    found = web(CONFIG, peers("DISABLE"), client_rule(mode))
+    expected = "plaintext" if mode == "DISABLE" else mode
+    assert mode_and_reason(found) == (expected, f"DestinationRule default/web says {mode}")
+    assert found.rules == ("DestinationRule default/web",)
+
+
+ENTRY = """
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: {name: e}
+spec:
+  hosts: [e.example.com]
+  location: %s
+  resolution: NONE
+  ports: [{number: 80, name: http}]
+  endpoints: [%s]
+"""
+
+
+@pytest.mark.parametrize(
+    ("location", "endpoints", "mode"),
+    [
+        ("MESH_EXTERNAL", "{address: 10.0.0.1, serviceAccount: a}", "plaintext"),
+        ("MESH_INTERNAL", "", "plaintext"),
+        ("MESH_INTERNAL", "{address: 10.0.0.1, serviceAccount: a}", "AUTO"),
+        ("MESH_INTERNAL", "{address: 10.0.0.1, serviceAccount: a}, {address: 10.0.0.2}", "plaintext"),
+    ],
+)
+def test_where_the_client_chooses_the_endpoint_all_of_them_must_speak_it(
+    location: str, endpoints: str, mode: str
+) -> None:
+    found = cluster(compiled(ENTRY % (location, endpoints)), "outbound|80||e.example.com")
+    assert mode_and_reason(found)[0] == mode
+    assert bool(found.tls_reason) == (mode == "plaintext")
+
+
+@pytest.mark.slow
+def test_the_trust_domains_of_the_mesh() -> None:
+    aliases = CONFIG.replace("enableAutoMtls: false", "trustDomainAliases: [old.example.org]")
+    found = web(aliases)
+    assert found.tls is not None
+    assert found.tls.mode is TlsMode.AUTO
+    assert found.tls.trust_domains == ("cluster.local", "old.example.org")
+
+
+ONE = Secret(data=Map({"tls.crt": "YQ==", "tls.key": "Yg=="}))
+TWO = Secret(data=Map({"tls.crt": "YQ==", "tls.key": "Yw=="}))
+
+
+def test_a_version_changes_with_the_content_alone() -> None:
+    again = Secret(data=Map({"tls.key": "Yg==", "tls.crt": "YQ=="}))
+    assert version(ONE) == version(again)
+    assert version(ONE) != version(TWO)
+    assert version(Secret(stringData=ONE.data)) != version(ONE)
+
+
+def test_references() -> None:
+    secrets = {("gw", "a"): ONE, ("other", "b"): TWO}
+    names = {"kubernetes://a", "kubernetes://a-cacert", "kubernetes://b", "default", "ROOTCA", "", "file-root:/ca"}
+    assert secret_refs(names, "gw", secrets) == (
+        SecretRef("file-root:/ca", ""),
+        SecretRef("kubernetes://a", version(ONE)),
+        SecretRef("kubernetes://a-cacert", version(ONE)),
+        SecretRef("kubernetes://b", ""),
+    )
+
+
+def test_credentials_keep_a_scheme_they_have() -> None:
+    assert credential("a") == "kubernetes://a"
+    assert credential("kubernetes://a") == "kubernetes://a"

@@ -13,8 +13,8 @@ from meshd.config.kinds.fields import Map
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from tests.config.compiler.test_endpoints import BOTH
-from tests.config.compiler.test_golden import FOLDER, RULE, scope_of
 from tests.config.compiler.test_locality import EJECTS, config, mesh, places
+from tests.config.compiler.test_snapshot_golden import FOLDER, RULE, scope_of
 from tests.config.model.documents import documents
 
 RULES = """

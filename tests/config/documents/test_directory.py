@@ -183,9 +183,9 @@ def test_a_link_to_nowhere(tmp_path: Path) -> None:
 
 def test_what_is_not_a_file(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe.yaml")
-    said = [f"{tmp_path}/pipe.yaml: error MD0007: cannot be read: this is not a regular file"]
-    assert messages(store(tmp_path).read()) == said
-    assert messages(store(tmp_path / "pipe.yaml").read()) == said
+    expected = [f"{tmp_path}/pipe.yaml: error MD0007: cannot be read: this is not a regular file"]
+    assert messages(store(tmp_path).read()) == expected
+    assert messages(store(tmp_path / "pipe.yaml").read()) == expected
 
 
 def test_a_missing_path(tmp_path: Path) -> None:
@@ -298,10 +298,10 @@ def test_what_may_not_be_read(tmp_path: Path) -> None:
     finally:
         (root / "closed").chmod(0o755)
     assert result.stderr == ""
-    mend = "cannot be read: permission denied; give the user that runs meshd read permission"
+    hint = "cannot be read: permission denied; give the user that runs meshd read permission"
     assert result.stdout.splitlines() == [
-        f"closed: error MD0007: {mend}",
-        f"locked.yaml: error MD0007: {mend}",
+        f"closed: error MD0007: {hint}",
+        f"locked.yaml: error MD0007: {hint}",
         "('closed', 'closed/', 'locked.yaml')",
         "['good']",
     ]

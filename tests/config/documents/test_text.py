@@ -1,10 +1,22 @@
-"""Objects as somebody wrote them: what is given back is what was given."""
+"""Resources as text and as plain data, and without secret values."""
 
 from __future__ import annotations
 
+import json
+from pathlib import Path
+
 import pytest
 
-from meshd.config.documents.text import WrittenResource, read_written, to_yaml
+from meshd.config.documents.directory import load_paths
+from meshd.config.documents.text import (
+    LAST_APPLIED,
+    WrittenResource,
+    as_object,
+    is_hidden,
+    read_written,
+    to_yaml,
+    without_secrets,
+)
 from meshd.config.yaml.loader import Loader
 
 BLOCK = """\
@@ -71,3 +83,46 @@ def test_a_stamp_is_of_what_is_said_and_not_of_how() -> None:
 
 def test_text_of_several_lines_stays_readable() -> None:
     assert to_yaml({"mesh": "a: 1\nb: 2\n"}) == "mesh: |\n  a: 1\n  b: 2\n"
+
+
+SECRET = {
+    "kind": "Secret",
+    "metadata": {"name": "web", "annotations": {LAST_APPLIED: '{"data": {"tls.key": "c2VjcmV0"}}', "of": "web"}},
+    "data": {"tls.key": "c2VjcmV0", "tls.crt": "Y2VydA=="},
+    "stringData": {"password": "secret"},
+}
+
+
+def test_values_are_hidden_and_names_are_not() -> None:
+    shown = without_secrets(SECRET)
+    assert "c2VjcmV0" not in str(shown)
+    assert "secret" not in str(shown)
+    assert shown["data"] == {"tls.key": "(hidden)", "tls.crt": "(hidden)"}
+    assert shown["metadata"]["annotations"] == {"of": "web"}
+    assert is_hidden(shown)
+    assert not is_hidden(SECRET)
+
+
+def test_a_change_can_be_seen() -> None:
+    after = {**SECRET, "data": {"tls.key": "bmV3", "tls.crt": "Y2VydA=="}}
+    assert without_secrets(after, SECRET)["data"] == {"tls.key": "(hidden, changed)", "tls.crt": "(hidden)"}
+
+
+def test_what_is_no_secret_stays() -> None:
+    service = {"kind": "Service", "metadata": {"name": "web"}}
+    assert without_secrets(service) is service
+    assert not is_hidden(service)
+    assert without_secrets({"kind": "Secret", "data": "broken"})["data"] == "(hidden)"
+
+
+EXAMPLES = Path(__file__).parents[3] / "examples"
+
+
+def test_every_example_is_the_same_when_it_is_read_again() -> None:
+    documents, _ = load_paths([EXAMPLES])
+    assert len(documents) > 20
+    for document in documents:
+        (again,) = Loader().load(json.dumps(as_object(document)), "again")
+        assert again.document is not None, (str(document), again.problems)
+        assert again.document.resource == document.resource
+        assert (again.document.key, again.document.labels) == (document.key, document.labels)

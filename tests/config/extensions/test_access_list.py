@@ -12,11 +12,11 @@ from meshd.protocol.snapshot.encoder import encode
 from meshd.protocol.snapshot.filters import AccessList, AccessLists
 from tests.config.extensions.filters import http_filter
 from tests.config.model.documents import documents
-from tests.config.validation.cases import said, text
+from tests.config.validation.cases import problem_lines, text
 
 
 def problems(spec: str) -> list[str]:
-    return said(text("AccessList", f"{{{spec}}}", api="meshd.dev/v1"))
+    return problem_lines(text("AccessList", f"{{{spec}}}", api="meshd.dev/v1"))
 
 
 @pytest.mark.parametrize(

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.cases import said, text
+from tests.config.validation.cases import problem_lines, text
 
 
 def of(rule: str) -> list[str]:
-    return said(text("HeaderPolicy", f"{{rules: [{{{rule}}}]}}", api="meshd.dev/v1"))
+    return problem_lines(text("HeaderPolicy", f"{{rules: [{{{rule}}}]}}", api="meshd.dev/v1"))
 
 
 @pytest.mark.parametrize(

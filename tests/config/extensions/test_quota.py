@@ -13,11 +13,11 @@ from meshd.protocol.snapshot.filters import Quota, Quotas
 from meshd.protocol.snapshot.limits import Allowance
 from tests.config.extensions.filters import http_filter
 from tests.config.model.documents import documents
-from tests.config.validation.cases import said, text
+from tests.config.validation.cases import problem_lines, text
 
 
 def problems(spec: str) -> list[str]:
-    return said(text("Quota", f"{{{spec}}}", api="meshd.dev/v1"))
+    return problem_lines(text("Quota", f"{{{spec}}}", api="meshd.dev/v1"))
 
 
 @pytest.mark.parametrize(

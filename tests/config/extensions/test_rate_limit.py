@@ -25,11 +25,11 @@ from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.root import Snapshot
 from tests.config.extensions.filters import http_filter
 from tests.config.model.documents import documents
-from tests.config.validation.cases import said, text
+from tests.config.validation.cases import problem_lines, text
 
 
 def problems(limit: str) -> list[str]:
-    return said(text("RateLimit", f"{{limits: [{{{limit}}}]}}", api="meshd.dev/v1"))
+    return problem_lines(text("RateLimit", f"{{limits: [{{{limit}}}]}}", api="meshd.dev/v1"))
 
 
 @pytest.mark.parametrize(
@@ -71,16 +71,16 @@ def test_mistakes(limit: str, message: str) -> None:
 
 def test_a_redis_is_for_limits_that_are_shared() -> None:
     limits = "limits: [{requests: 1, per: second}]"
-    assert said(text("RateLimit", f"{{{limits}, shared: true, redis: 'db:6379'}}", api="meshd.dev/v1")) == []
-    (line,) = said(text("RateLimit", f"{{{limits}, redis: 'db:6379'}}", api="meshd.dev/v1"))
+    assert problem_lines(text("RateLimit", f"{{{limits}, shared: true, redis: 'db:6379'}}", api="meshd.dev/v1")) == []
+    (line,) = problem_lines(text("RateLimit", f"{{{limits}, redis: 'db:6379'}}", api="meshd.dev/v1"))
     assert "Redis is only for shared limits" in line
 
 
 def test_limits_are_needed_and_few() -> None:
-    (line,) = said(text("RateLimit", "{selector: {matchLabels: {a: b}}}", api="meshd.dev/v1"))
+    (line,) = problem_lines(text("RateLimit", "{selector: {matchLabels: {a: b}}}", api="meshd.dev/v1"))
     assert "there are no limits: write limits: [{requests: 100, per: minute}]" in line
     many = ", ".join(["{requests: 1, per: second}"] * 65)
-    (line,) = said(text("RateLimit", f"{{limits: [{many}]}}", api="meshd.dev/v1"))
+    (line,) = problem_lines(text("RateLimit", f"{{limits: [{many}]}}", api="meshd.dev/v1"))
     assert "more than 64 limits" in line
 
 
@@ -88,8 +88,8 @@ def test_the_word_for_a_dry_run() -> None:
     document = text("RateLimit", "{limits: [{requests: 1, per: second}]}", api="meshd.dev/v1")
     tried = document.replace("metadata: {", 'metadata: {annotations: {istio.io/dry-run: "ANSWER"}, ')
     assert tried != document
-    assert said(tried.replace("ANSWER", "true")) == []
-    (line,) = said(tried.replace("ANSWER", "maybe"))
+    assert problem_lines(tried.replace("ANSWER", "true")) == []
+    (line,) = problem_lines(tried.replace("ANSWER", "maybe"))
     assert '"maybe" is neither "true" nor "false"' in line
 
 
@@ -98,7 +98,7 @@ def service(**fields: str) -> list[str]:
     entries = fields.pop("entries", "{key: ip, by: remote.ip}")
     known = {"host": "ratelimit", "port": "8081", "domain": "shop", "descriptors": f"[{{entries: [{entries}]}}]"}
     written = ", ".join(f"{name}: {value}" for name, value in {**known, **fields}.items() if value)
-    return said(text("RateLimit", f"{{service: {{{written}}}}}", api="meshd.dev/v1"))
+    return problem_lines(text("RateLimit", f"{{service: {{{written}}}}}", api="meshd.dev/v1"))
 
 
 def test_a_good_service() -> None:

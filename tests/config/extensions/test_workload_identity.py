@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.cases import said, text
+from tests.config.validation.cases import problem_lines, text
 
 GOOD = "serviceAccount: payments, nodes: [web-1], selectors: {users: [payments]}"
 
 
 def of(spec: str) -> list[str]:
-    return said(text("WorkloadIdentity", f"{{{spec}}}", api="meshd.dev/v1"))
+    return problem_lines(text("WorkloadIdentity", f"{{{spec}}}", api="meshd.dev/v1"))
 
 
 @pytest.mark.parametrize(
@@ -67,6 +67,6 @@ def test_mistakes(spec: str, message: str) -> None:
 
 def test_nobody_else_is_the_control_plane() -> None:
     document = text("WorkloadIdentity", f"{{{GOOD.replace('payments,', 'control,', 1)}}}", api="meshd.dev/v1")
-    assert said(document) == []
-    (line,) = said(document.replace("name: x", "name: x, namespace: meshd-system"))
+    assert problem_lines(document) == []
+    (line,) = problem_lines(document.replace("name: x", "name: x, namespace: meshd-system"))
     assert "this is the identity of the control plane" in line

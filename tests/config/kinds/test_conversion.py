@@ -50,7 +50,7 @@ def converter() -> Converter:
     return Converter()
 
 
-def said(converter: Converter, value: Any, cls: type) -> list[str]:
+def problem_lines(converter: Converter, value: Any, cls: type) -> list[str]:
     """Everything that is said of a value, by level."""
     _, problems = converter.structure(value, cls)
     return [f"{problem.level.lower()} {problem.text}" for problem in problems]
@@ -83,10 +83,10 @@ def test_makes_what_it_reads(converter: Converter) -> None:
 def test_keywords_lose_their_underscore(converter: Converter) -> None:
     policy = made(converter, {"rules": [{"from": [{"source": {"principals": ["*"]}}]}]}, AuthorizationPolicy)
     assert policy.rules[0].from_ == (From(Source(principals=("*",))),)
-    assert said(converter, {"rules": [{"from_": []}]}, AuthorizationPolicy) == [
+    assert problem_lines(converter, {"rules": [{"from_": []}]}, AuthorizationPolicy) == [
         'error rules[0].from_: unknown field; did you mean "from"?'
     ]
-    assert said(converter, {"rules": [{"from": [{"source": {"principals": [1]}}]}]}, AuthorizationPolicy) == [
+    assert problem_lines(converter, {"rules": [{"from": [{"source": {"principals": [1]}}]}]}, AuthorizationPolicy) == [
         "error rules[0].from[0].source.principals[0]: expected text, found the number 1; put it in quotes"
     ]
 
@@ -96,7 +96,7 @@ def test_numbers_or_names(converter: Converter) -> None:
         converter, {"ports": [{"port": 80, "targetPort": "http"}, {"port": 81, "targetPort": 8081}]}, Service
     )
     assert [port.targetPort for port in service.ports] == ["http", 8081]
-    assert said(converter, {"ports": [{"port": 80, "targetPort": 1.5}]}, Service) == [
+    assert problem_lines(converter, {"ports": [{"port": 80, "targetPort": 1.5}]}, Service) == [
         "error ports[0].targetPort: expected a number or a name, found the number 1.5"
     ]
 
@@ -185,7 +185,7 @@ def test_every_mistake_at_once(converter: Converter) -> None:
         "hosts": [1],
         "what": {},
     }
-    assert said(converter, value, VirtualService) == [
+    assert problem_lines(converter, value, VirtualService) == [
         'error http[0].route[0].destination: the field "host" is missing',
         'error http[0].route[0].wieght: unknown field; did you mean "weight"?',
         'error http[0].route[0].weight: expected a whole number, found the text "5"; remove the quotes',
@@ -222,18 +222,18 @@ def test_a_field_with_some_of_its_effect(converter: Converter) -> None:
 
 
 def test_an_unsupported_field_that_is_not_given_is_not_mentioned(converter: Converter) -> None:
-    assert said(converter, {"statPrefix": None}, HTTPMatchRequest) == []
+    assert problem_lines(converter, {"statPrefix": None}, HTTPMatchRequest) == []
 
 
 def test_irrelevant_is_an_info(converter: Converter) -> None:
-    assert said(converter, {"sessionAffinity": "None"}, Service) == [
+    assert problem_lines(converter, {"sessionAffinity": "None"}, Service) == [
         "info sessionAffinity: this field has no effect in a mesh"
     ]
 
 
 def test_nothing_is_an_empty_mapping(converter: Converter) -> None:
     assert made(converter, None, VirtualService) == VirtualService()
-    assert said(converter, None, ServiceEntry) == ['error the field "hosts" is missing']
+    assert problem_lines(converter, None, ServiceEntry) == ['error the field "hosts" is missing']
 
 
 @pytest.mark.parametrize(
@@ -298,7 +298,7 @@ def test_an_empty_match_is_for_everything(converter: Converter) -> None:
 
 
 def test_an_unknown_field_is_told_though_it_is_null(converter: Converter) -> None:
-    assert said(converter, {"exportto": None}, VirtualService) == [
+    assert problem_lines(converter, {"exportto": None}, VirtualService) == [
         'error exportto: unknown field; did you mean "exportTo"?'
     ]
 
@@ -325,7 +325,7 @@ def test_protobuf() -> None:
     assert log.logFormat is not None
     assert log.logFormat.labels == Map({"a": ("%B%", 1)})
     assert hash(config) == hash(converter.structure(value, MeshConfig)[0])
-    assert said(converter, {"trust_domian": 1, "enableAutoMtls": "true"}, MeshConfig) == [
+    assert problem_lines(converter, {"trust_domian": 1, "enableAutoMtls": "true"}, MeshConfig) == [
         'error trust_domian: unknown field; did you mean "trustDomain"?',
         'error enableAutoMtls: expected true or false, found the text "true"; remove the quotes',
     ]

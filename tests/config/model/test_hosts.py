@@ -6,7 +6,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshd.config.model.hosts import covers, domains, literals, narrower, overlaps, resolve, specificity, visible
+from meshd.config.model.hosts import (
+    NameIndex,
+    covers,
+    domains,
+    literals,
+    matches_workload_name,
+    narrower,
+    overlaps,
+    resolve,
+    specificity,
+    visible,
+)
 
 
 @pytest.mark.parametrize(
@@ -100,3 +111,66 @@ def test_narrower_is_covered_by_both(one: str, other: str) -> None:
         assert covers(other, found)
     else:
         assert not overlaps(one, other)
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ("reviews", True),
+        ("reviews-v1", True),
+        ("reviews-v1.web-1", True),
+        ("reviews-v1.web-1.8080.shop", True),
+        ("shop/reviews", True),
+        ("shop/reviews-v1", True),
+        ("reviews.shop", True),
+        ("reviews-v1.shop", True),
+        ("reviews.shop.svc.cluster.local", True),
+        ("rev", False),
+        ("reviews-v", False),
+        ("default/reviews", False),
+        ("reviews.default", False),
+        ("shop/", False),
+        ("", False),
+    ],
+)
+def test_names_that_people_say(typed: str, meant: bool) -> None:
+    assert matches_workload_name(typed, "reviews-v1", "shop", "reviews-v1.web-1.8080") == meant
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ("shop/reviews-v1.web-1.8080.account", True),
+        ("reviews-v1.web-1.8080.account.shop", True),
+        ("spiffe://cluster.local/ns/shop/sa/account", True),
+        ("spiffe://cluster.local/ns/shop/sa/reviews", False),
+        ("spiffe://cluster.local/ns/default/sa/account", False),
+        ("account", False),
+    ],
+)
+def test_names_with_the_service_account(typed: str, meant: bool) -> None:
+    names = ("reviews-v1", "shop", "reviews-v1.web-1.8080")
+    assert matches_workload_name(typed, *names, service_account="account") == meant
+
+
+LABELS = st.sampled_from(["a", "b", "x-a"])
+NAMES = st.lists(LABELS, min_size=1, max_size=3).map(".".join)
+INDEX_HOSTS = st.one_of(NAMES, NAMES.map(lambda name: f"*.{name}"), NAMES.map(lambda name: f"*-{name}"), st.just("*"))
+
+
+@given(st.lists(INDEX_HOSTS, max_size=8), INDEX_HOSTS)
+def test_it_is_comparing_all_with_all(hosts: list[str], asked: str) -> None:
+    index = NameIndex((host, number) for number, host in enumerate(hosts))
+
+    def where(test: object) -> list[int]:
+        return [number for number, host in enumerate(hosts) if test(host)]  # type: ignore[operator]
+
+    assert sorted(index.exact(asked)) == where(lambda host: host == asked and not host.startswith("*"))
+    assert sorted(index.covering(asked)) == where(lambda host: covers(host, asked))
+    assert sorted(index.covered(asked)) == where(lambda host: covers(asked, host))
+    assert sorted(index.overlapping(asked)) == where(lambda host: overlaps(host, asked))
+
+
+def test_the_longest_wildcard_comes_first() -> None:
+    index = NameIndex([("*", 0), ("*.c", 1), ("*.b.c", 2), ("a.b.c", 3)])
+    assert list(index.covering("a.b.c")) == [3, 2, 1, 0]

@@ -1,4 +1,4 @@
-"""WorkloadGroups: what a proxy that names one is compiled as."""
+"""The attributes of a proxy, with the settings of its WorkloadGroup."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from meshd.config.kinds.networking.entries import (
 )
 from meshd.config.kinds.security import Action, AuthorizationPolicy
 from meshd.config.model.mesh import Mesh
-from meshd.config.model.proxy import ProxyAttributes, compile_probe
+from meshd.config.model.proxy import ProxyAttributes, compile_probe, peer_of
 from meshd.config.yaml.document import Document
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.decoder import decode
@@ -78,3 +78,36 @@ def test_its_probe_travels() -> None:
 )
 def test_probes_and_their_defaults(probe: ReadinessProbe, wanted: Probe) -> None:
     assert compile_probe(probe) == wanted
+
+
+def test_labels_are_sorted_so_that_equal_scopes_are_equal() -> None:
+    assert ProxyAttributes(labels=(("b", "2"), ("a", "1"))) == ProxyAttributes(labels=(("a", "1"), ("b", "2")))
+
+
+def test_identity() -> None:
+    assert (
+        ProxyAttributes(namespace="n", service_account="s", trust_domain="t.org").identity == "spiffe://t.org/ns/n/sa/s"
+    )
+
+
+def test_canonical_names() -> None:
+    labels = {"app": "reviews", "version": "v1"}
+    peer = peer_of(labels, workload="reviews-v1", namespace="n", principal="p")
+    assert (peer.workload, peer.canonical_service, peer.canonical_revision) == ("reviews-v1", "reviews", "v1")
+    given = {
+        **labels,
+        "service.istio.io/canonical-name": "canon",
+        "service.istio.io/canonical-revision": "r9",
+        "service.istio.io/workload-name": "deployment",
+    }
+    peer = peer_of(given, workload="reviews-v1", namespace="n", principal="")
+    assert (peer.workload, peer.app, peer.canonical_service, peer.canonical_revision) == (
+        "deployment",
+        "reviews",
+        "canon",
+        "r9",
+    )
+    kubernetes = {"app.kubernetes.io/name": "k", "app.kubernetes.io/version": "v7", **labels}
+    peer = peer_of(kubernetes, workload="", namespace="n", principal="")
+    assert (peer.canonical_service, peer.canonical_revision) == ("k", "v7")
+    assert peer_of({}, workload="w", namespace="n", principal="").canonical_revision == "latest"

@@ -43,15 +43,15 @@ def test_what_is_nearest_counts(documents: tuple[Document, ...], value: str) -> 
 
 
 def test_the_nearest_number_of_workers_counts() -> None:
-    def mesh(*said: int | None) -> Mesh:
+    def mesh(*given: int | None) -> Mesh:
         return Mesh.of(
             Document.of(ProxyConfig(concurrency=number), "c", namespace=namespace)
-            for number, namespace in zip(said, ("istio-system", "default"), strict=True)
+            for number, namespace in zip(given, ("istio-system", "default"), strict=True)
         )
 
     assert [
-        compile_snapshot(mesh(*said), ProxyAttributes()).concurrency
-        for said in ((None, None), (2, None), (2, 3), (2, 0))
+        compile_snapshot(mesh(*given), ProxyAttributes()).concurrency
+        for given in ((None, None), (2, None), (2, 3), (2, 0))
     ] == [0, 2, 3, 0]
 
 

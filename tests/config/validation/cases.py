@@ -20,7 +20,7 @@ def findings(source: str) -> tuple[Finding, ...]:
     return tuple(finding for entry in read_entries(LOADER, source, "f.yaml") for finding in entry.findings)
 
 
-def said(source: str) -> list[str]:
+def problem_lines(source: str) -> list[str]:
     """``error spec.http[0]: ...`` for each finding; codes only where they are not the usual ones."""
     usual = {"IST0106", "IST0133"}
     return [

@@ -1,17 +1,17 @@
-"""LoadBalancerSettings alone."""
+"""Validation of DestinationRules."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.cases import said, text
+from tests.config.validation.cases import problem_lines, text
 
 EJECTS = "outlierDetection: {}"
 
 
 def of(settings: str, beside: str = EJECTS) -> list[str]:
     policy = f"{{loadBalancer: {{{settings}}}, {beside}}}"
-    found = said(text("DestinationRule", f"{{host: a.b, trafficPolicy: {policy}}}"))
+    found = problem_lines(text("DestinationRule", f"{{host: a.b, trafficPolicy: {policy}}}"))
     return [line.replace("spec.trafficPolicy.loadBalancer", "") for line in found if "MD0002" not in line]
 
 
@@ -118,3 +118,170 @@ def test_backend_utilization() -> None:
     assert "warm-up has no effect" in found("", ", warmup: {duration: 1s}")[0]
     distribute = ", localityLbSetting: {distribute: [{from: a, to: {b: 100}}]}"
     assert "the percentages have no effect" in found("", distribute)[0]
+
+
+def rule_of(spec: str) -> list[str]:
+    return problem_lines(text("DestinationRule", f"{{host: reviews, {spec}}}"))
+
+
+def policy(inner: str) -> list[str]:
+    return rule_of(f"trafficPolicy: {{{inner}}}")
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        "subsets: [{name: v1, labels: {version: v1}}, {name: v2, labels: {}}]",
+        "trafficPolicy: {loadBalancer: {simple: ROUND_ROBIN}, tls: {mode: ISTIO_MUTUAL, sni: a.b}}",
+        "trafficPolicy: {tls: {mode: MUTUAL, clientCertificate: /c, privateKey: /k}}",
+        "trafficPolicy: {tls: {mode: SIMPLE, credentialName: c}}, workloadSelector: {matchLabels: {a: b}}",
+        "trafficPolicy: {portLevelSettings: [{port: {number: 80}, connectionPool: {tcp: {maxConnections: 1}}}]}",
+        "trafficPolicy: {connectionPool: {http: {idleTimeout: 1s}, tcp: {connectTimeout: 30ms, idleTimeout: 0s}}}",
+    ],
+)
+def test_good_of_rule(spec: str) -> None:
+    assert rule_of(spec) == []
+
+
+@pytest.mark.parametrize(
+    ("spec", "message"),
+    [
+        ("subsets: [{name: 'v 1'}]", '"v 1" is not a valid subset name'),
+        ("subsets: [{name: v1}, {name: v1}]", 'error spec.subsets[1].name: the subset "v1" is here twice'),
+        ("subsets: [{name: v1, labels: {version: 'a b'}}]", '"a b" is not a valid label value'),
+        ("subsets: [{name: v1, labels: {'a b': x}}]", '"a b" is not a valid label name'),
+        ("workloadSelector: {matchLabels: {a: '*'}}", "a selector cannot have wildcards"),
+        ("exportTo: [., default]", '"default" is here twice'),
+        (
+            "workloadSelector: {matchLabels: {a: b}}, exportTo: ['*']",
+            "a resource with a workloadSelector applies to its own namespace",
+        ),
+        ("exportTo: ['*', '.']", '"*" means all namespaces'),
+    ],
+)
+def test_bad_of_rule(spec: str, message: str) -> None:
+    assert any(message in line for line in rule_of(spec)), rule_of(spec)
+
+
+@pytest.mark.parametrize(
+    ("inner", "message"),
+    [
+        ("portLevelSettings: [{}]", 'portLevelSettings[0]: the field "port.number" is missing'),
+        ("portLevelSettings: [{port: {number: 70000}}]", "70000 is not a port"),
+        (
+            "portLevelSettings: [{port: {number: 1}, outlierDetection: {consecutiveErrors: 1}}]",
+            "warning MD0005 spec.trafficPolicy.portLevelSettings[0].outlierDetection.consecutiveErrors",
+        ),
+        ("portLevelSettings: [{port: {}, connectionPool: {tcp: {maxConnections: 1}}}]", "warning MD0005"),
+        ("portLevelSettings: [{port: {number: 1}}, {port: {number: 1}}]", "warning"),
+        ("connectionPool: {}", "tcp or http is needed"),
+        ("connectionPool: {tcp: {maxConnections: -1}}", "maxConnections: -1 is negative"),
+        ("connectionPool: {tcp: {connectTimeout: 0s}}", "connectTimeout: 0s is too short"),
+        ("connectionPool: {http: {maxRetries: -1}}", "maxRetries: -1 is negative"),
+        ("tls: {mode: MUTUAL}", "MUTUAL needs a client certificate: clientCertificate (a file), or credentialName"),
+        ("tls: {mode: ISTIO_MUTUAL, caCertificates: /x}", "ISTIO_MUTUAL uses the certificate of the workload"),
+        ("tls: {mode: SIMPLE, caCertificates: /x, credentialName: c}", "credentialName and caCertificates cannot both"),
+        (
+            "tls: {mode: SIMPLE, insecureSkipVerify: true, subjectAltNames: [a]}",
+            "has no effect with insecureSkipVerify",
+        ),
+        (
+            "tls: {mode: SIMPLE, credentialName: c}",
+            "warning MD0005 spec.trafficPolicy.tls.credentialName: sidecars ignore",
+        ),
+        ("tls: {mode: SIMPLE, caCrl: /x, credentialName: c}", "credentialName and caCrl cannot both"),
+        ("tls: {mode: SIMPLE, subjectAltNames: ['']}", "the name is empty"),
+    ],
+)
+def test_bad_policies(inner: str, message: str) -> None:
+    assert any(message in line for line in policy(inner)), policy(inner)
+
+
+def test_a_host_is_needed() -> None:
+    assert problem_lines(text("DestinationRule", "{host: ''}")) == [
+        "error spec.host: the host (a domain name) is missing"
+    ]
+    assert problem_lines(text("DestinationRule", "{host: '*.a.b'}")) == []
+
+
+def block_of(policy: str, more: str = "") -> list[str]:
+    found = problem_lines(text("DestinationRule", f"{{host: a.b, trafficPolicy: {{{policy}}}{more}}}"))
+    return [line for line in found if "MD0002" not in line]
+
+
+@pytest.mark.parametrize(
+    "policy",
+    [
+        "connectionPool: {tcp: {idleTimeout: 0s, tcpKeepalive: {time: 1s, interval: 1s}}}",
+        "connectionPool: {http: {http2KeepAlive: {interval: 15s, timeout: 5s}, h2UpgradePolicy: UPGRADE}}",
+        "outlierDetection: {}",
+        "outlierDetection: {splitExternalLocalOriginErrors: true, consecutiveLocalOriginFailures: 5}",
+        "tls: {mode: SIMPLE, sni: outbound_.80_._.a.b, subjectAltNames: [a]}",
+        "tls: {mode: ISTIO_MUTUAL, sni: a.b}",
+        "tunnel: {protocol: POST, targetHost: a.b, targetPort: 80}",
+        "tunnel: {targetHost: 10.0.0.1, targetPort: 80}",
+        "proxyProtocol: {version: V2}",
+        "retryBudget: {percent: 20, budgetInterval: 0s}",
+        "portLevelSettings: [{port: {number: 80}, tls: {mode: DISABLE}}]",
+    ],
+)
+def test_good_of_block(policy: str) -> None:
+    assert block_of(policy) == []
+
+
+@pytest.mark.parametrize(
+    ("policy", "message"),
+    [
+        ("", "the traffic policy is empty"),
+        ("connectionPool: {tcp: {tcpKeepalive: {time: 0s}}}", "tcpKeepalive.time: 0s is too short"),
+        ("connectionPool: {http: {http2KeepAlive: {interval: 1s}}}", "http2KeepAlive: timeout is needed"),
+        ("connectionPool: {http: {http2KeepAlive: {timeout: 1s}}}", "http2KeepAlive: interval is needed"),
+        ("connectionPool: {http: {maxConcurrentStreams: -1}}", "-1 is negative"),
+        ("connectionPool: {http: {idleTimeout: 0s}}", "0s is too short"),
+        ("connectionPool: {http: {h2UpgradePolicy: UPGRADE, useClientProtocol: true}}", "contradicts"),
+        ("outlierDetection: {interval: 0s}", "0s is too short"),
+        ("outlierDetection: {baseEjectionTime: 1.0005s}", "is more precise than a millisecond"),
+        ("outlierDetection: {consecutiveErrors: 5}", "warning spec.trafficPolicy.outlierDetection.consecutiveErrors"),
+        (
+            "outlierDetection: {consecutiveLocalOriginFailures: 5}",
+            "it has an effect only with splitExternalLocalOriginErrors",
+        ),
+        ("outlierDetection: {maxEjectionPercent: 101}", "101 is not a percentage"),
+        ("outlierDetection: {minHealthPercent: -1}", "-1 is not a percentage"),
+        (
+            "outlierDetection: {outlierDetectionHttpErrorCodes: [99]}",
+            "99 is not an HTTP status",
+        ),
+        ("tls: {mode: SIMPLE, sni: 'a b'}", '"a b" is not a valid server name'),
+        ("tls: {mode: SIMPLE, subjectAltNames: ['']}", "the name is empty"),
+        ("tls: {mode: SIMPLE, caCertificates: /a, insecureSkipVerify: true}", "has no effect with insecureSkipVerify"),
+        ("tls: {mode: MUTUAL, credentialName: a, privateKey: /k}", "credentialName and privateKey cannot both"),
+        ("tls: {mode: MUTUAL, privateKey: /k}", "MUTUAL needs a client certificate"),
+        ("tls: {mode: ISTIO_MUTUAL, privateKey: /k}", "warning MD0005 spec.trafficPolicy.tls.privateKey"),
+        ("tls: {mode: DISABLE, credentialName: a}", "credentialName has no effect with DISABLE: no TLS"),
+        ("tls: {mode: SIMPLE, credentialName: 'configmap://other/a'}", "it must be in default"),
+        ("tls: {mode: SIMPLE, credentialName: 'configmap://'}", "is not the name of a ConfigMap"),
+        (
+            "tls: {mode: SIMPLE, credentialName: 'configmap://a'}",
+            "is not the name of a ConfigMap: write configmap://default/NAME",
+        ),
+        ("tunnel: {protocol: GET, targetHost: a.b, targetPort: 80}", '"GET" is not a protocol for tunnels'),
+        ("tunnel: {targetHost: 'a b', targetPort: 0}", '"a b" is not a domain name'),
+        ("tunnel: {targetHost: a.b, targetPort: 0}", "0 is not a port"),
+        ("tunnel: {targetHost: a.b, targetPort: 80}, proxyProtocol: {}", "tunnel and proxyProtocol cannot both"),
+        ("retryBudget: {percent: 101}", "101 is not a percentage"),
+        ("retryBudget: {budgetInterval: -1s}", "the interval is negative"),
+        ("portLevelSettings: [{port: {number: 80}}]", "the policy of the port is empty"),
+        ("portLevelSettings: [{tls: {}}]", 'the field "port.number" is missing'),
+        (
+            "portLevelSettings: [{port: {number: 80}, tls: {}}, {port: {number: 80}, tls: {}}]",
+            "warning MD0005 spec.trafficPolicy.portLevelSettings[1].port: port 80 is here twice",
+        ),
+    ],
+)
+def test_bad_of_block(policy: str, message: str) -> None:
+    assert any(message in line for line in block_of(policy)), block_of(policy)
+
+
+def test_a_credential_counts_with_a_selector() -> None:
+    assert block_of("tls: {mode: SIMPLE, credentialName: a}", ", workloadSelector: {matchLabels: {a: b}}") == []

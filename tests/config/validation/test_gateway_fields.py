@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.test_gateway_api import said
+from tests.config.validation.test_gateway_api import problem_lines
 
 BACKEND = "backendRefs: [{name: a, port: 1%s}]"
 EDIT = "filters: [{type: RequestHeaderModifier, requestHeaderModifier: {%s}}]"
@@ -40,7 +40,7 @@ ASKED = "filters: [{type: ExternalAuth, externalAuth: {%s}}]"
     ],
 )
 def test_values_in_rules(rule: str, wanted: str) -> None:
-    [problem] = [each for each in said("HTTPRoute", f"{{rules: [{{{rule}}}]}}") if each.startswith("Error")]
+    [problem] = [each for each in problem_lines("HTTPRoute", f"{{rules: [{{{rule}}}]}}") if each.startswith("Error")]
     assert wanted in problem
 
 
@@ -76,7 +76,7 @@ def test_values_in_rules(rule: str, wanted: str) -> None:
     ],
 )
 def test_values_of_other_kinds(kind: str, spec: str, wanted: str) -> None:
-    [problem] = said(kind, spec)
+    [problem] = problem_lines(kind, spec)
     assert problem.startswith("Error")
     assert wanted in problem
 
@@ -86,7 +86,7 @@ def test_what_the_definitions_take() -> None:
         "matches: [{path: {type: PathPrefix, value: '/a%20b/c;d=1'}, headers: [{name: X-A, value: b}, {name: x-b, value: c}]}], "
         "backendRefs: [{name: a, namespace: b, group: '', kind: Service, port: 80}]"
     )
-    assert said("HTTPRoute", f"{{hostnames: ['*.a.example', b.example], rules: [{{{rule}}}]}}") == []
+    assert problem_lines("HTTPRoute", f"{{hostnames: ['*.a.example', b.example], rules: [{{{rule}}}]}}") == []
     parents = "{name: a, sectionName: b}, {name: a, sectionName: c}, {name: a, namespace: d}"
-    assert said("HTTPRoute", f"{{parentRefs: [{parents}]}}") == []
-    assert said("GatewayClass", "{controllerName: istio.io/gateway-controller}") == []
+    assert problem_lines("HTTPRoute", f"{{parentRefs: [{parents}]}}") == []
+    assert problem_lines("GatewayClass", "{controllerName: istio.io/gateway-controller}") == []

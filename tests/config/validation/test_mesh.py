@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.cases import said
+from tests.config.validation.cases import problem_lines
 
 HEAD = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: istio, namespace: istio-system}\ndata:\n"
 
 
 def of(part: str, settings: str) -> list[str]:
     lines = "".join(f"    {line}\n" for line in settings.splitlines())
-    found = said(f"{HEAD}  {part}: |-\n{lines}")
+    found = problem_lines(f"{HEAD}  {part}: |-\n{lines}")
     return [line for line in found if "MD0002" not in line and not line.startswith("info")]
 
 
@@ -34,7 +34,9 @@ def test_good(settings: str) -> None:
 
 def test_several_curves_for_servers_outside_the_mesh() -> None:
     [line] = [
-        line for line in said(f"{HEAD}  mesh: 'tlsDefaults: {{ecdhCurves: [X25519, P-256]}}'\n") if "curve" in line
+        line
+        for line in problem_lines(f"{HEAD}  mesh: 'tlsDefaults: {{ecdhCurves: [X25519, P-256]}}'\n")
+        if "curve" in line
     ]
     assert line.startswith(
         "warning MD0002 data.mesh.tlsDefaults.ecdhCurves: for connections to servers outside the mesh"
@@ -42,16 +44,20 @@ def test_several_curves_for_servers_outside_the_mesh() -> None:
 
 
 def test_a_log_format_that_cannot_be_used_is_told() -> None:
-    [line] = [line for line in said(f"{HEAD}  mesh: 'accessLogFormat: \"%NOPE%\"'\n") if "accessLogFormat" in line]
+    [line] = [
+        line for line in problem_lines(f"{HEAD}  mesh: 'accessLogFormat: \"%NOPE%\"'\n") if "accessLogFormat" in line
+    ]
     assert line.startswith("warning MD0002 data.mesh.accessLogFormat: %NOPE% is not supported: expected one of")
     assert line.endswith("; log lines have - for %NOPE%")
-    [line] = [line for line in said(f"{HEAD}  mesh: 'accessLogFormat: \"100%\"'\n") if "accessLogFormat" in line]
+    [line] = [
+        line for line in problem_lines(f"{HEAD}  mesh: 'accessLogFormat: \"100%\"'\n") if "accessLogFormat" in line
+    ]
     assert line.endswith("; log lines use Istio's default format instead")
 
 
 def test_formats_of_providers_are_looked_at() -> None:
     provider = "{name: a, envoyFileAccessLog: {logFormat: {labels: {a: '%NOPE%'}}}}"
-    lines = [line for line in said(f'{HEAD}  mesh: "extensionProviders: [{provider}]"\n') if "%NOPE%" in line]
+    lines = [line for line in problem_lines(f'{HEAD}  mesh: "extensionProviders: [{provider}]"\n') if "%NOPE%" in line]
     assert lines
     assert "extensionProviders[0].envoyFileAccessLog.logFormat: %NOPE% is not supported" in lines[0]
 
@@ -59,7 +65,7 @@ def test_formats_of_providers_are_looked_at() -> None:
 def test_what_services_are_told_is_looked_at() -> None:
     otel = "{name: a, envoyOtelAls: {service: a.b, port: 1, logFormat: {text: '%NO%', labels: {x: '%NOPE%', y: z}}}}"
     envoys = "{name: b, envoyTcpAls: {service: a.b, port: 1, filterStateObjectsToLog: [upstream_peer, mine]}}"
-    found = said(f'{HEAD}  mesh: "extensionProviders: [{otel}, {envoys}]"\n')
+    found = problem_lines(f'{HEAD}  mesh: "extensionProviders: [{otel}, {envoys}]"\n')
     text, label, state = (line.partition("extensionProviders")[2] for line in found if "MD0002" in line)
     assert text.startswith("[0].envoyOtelAls.logFormat: %NO% is not supported")
     assert label.startswith("[0].envoyOtelAls.logFormat.labels.x: %NOPE% is not supported")

@@ -9,7 +9,7 @@ from meshd.config.model.mixer.descriptors import Variety
 from meshd.protocol.snapshot.root import Telemetry
 from meshd.telemetry.metrics.istio import RequestMetrics, TcpMetrics, message_families
 from meshd.telemetry.metrics.prometheus import Registry
-from tests.config.validation.cases import said, text
+from tests.config.validation.cases import problem_lines, text
 from tests.policy.mixer_programs import settings, template
 
 CHECK = template("listing", Variety.CHECK, {"key": (1, "string")}).descriptor
@@ -21,7 +21,7 @@ METRIC = "{{compiledAdapter: prometheus, params: {{metrics: [{{name: a, instance
 
 
 def of(kind: str, spec: str) -> list[str]:
-    return said(text(kind, spec, api="config.istio.io/v1alpha2"))
+    return problem_lines(text(kind, spec, api="config.istio.io/v1alpha2"))
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.problems import MOST_ERRORS, Level
 from meshd.config.validation.registry import validate
 from meshd.config.yaml.loader import Loader
-from tests.config.validation.cases import said, text
+from tests.config.validation.cases import problem_lines, text
 from tests.corpus import corpus_path
 
 ISTIO_KINDS = {kind.name for kind in KINDS if kind.group.endswith("istio.io")}
@@ -25,12 +25,12 @@ ISTIO_KINDS = {kind.name for kind in KINDS if kind.group.endswith("istio.io")}
     ],
 )
 def test_metadata(name: str, metadata: str, message: str) -> None:
-    assert message in said(text("WorkloadEntry", "{address: 1.2.3.4}", name=name, metadata=metadata))[0]
+    assert message in problem_lines(text("WorkloadEntry", "{address: 1.2.3.4}", name=name, metadata=metadata))[0]
 
 
 def test_the_number_of_findings_is_bounded() -> None:
     entries = ", ".join("''" for _ in range(500))
-    lines = said(text("ServiceEntry", f"{{hosts: [a], subjectAltNames: [{entries}]}}"))
+    lines = problem_lines(text("ServiceEntry", f"{{hosts: [a], subjectAltNames: [{entries}]}}"))
     assert len(lines) == MOST_ERRORS
 
 

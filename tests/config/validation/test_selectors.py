@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.cases import said, text
+from tests.config.validation.cases import problem_lines, text
 
 GATEWAY = "group: gateway.networking.k8s.io, kind: Gateway, name: a"
 
 
 def policy(spec: str) -> list[str]:
     source = text("AuthorizationPolicy", f"{{{spec}}}", api="security.istio.io/v1")
-    return [line for line in said(source) if "MD0002" not in line]
+    return [line for line in problem_lines(source) if "MD0002" not in line]
 
 
 @pytest.mark.parametrize(
@@ -68,12 +68,12 @@ def test_bad(spec: str, message: str) -> None:
     ],
 )
 def test_who_sees_it(spec: str, message: str) -> None:
-    found = said(text("DestinationRule", f"{{host: a.b, {spec}}}"))
+    found = problem_lines(text("DestinationRule", f"{{host: a.b, {spec}}}"))
     assert any(message in line for line in found), found
 
 
 def test_good_exports() -> None:
     for listed in ("['*']", "[.]", "[a, b, .]"):
-        assert said(text("DestinationRule", f"{{host: a.b, exportTo: {listed}}}")) == []
-    own = said(text("DestinationRule", "{host: a.b, exportTo: [.], workloadSelector: {matchLabels: {a: b}}}"))
+        assert problem_lines(text("DestinationRule", f"{{host: a.b, exportTo: {listed}}}")) == []
+    own = problem_lines(text("DestinationRule", "{host: a.b, exportTo: [.], workloadSelector: {matchLabels: {a: b}}}"))
     assert [line for line in own if "MD0002" not in line] == []

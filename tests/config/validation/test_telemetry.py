@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.cases import said, text
+from tests.config.validation.cases import problem_lines, text
 
 
 def of(spec: str, kind: str = "Telemetry") -> list[str]:
     api = "telemetry.istio.io/v1" if kind == "Telemetry" else "networking.istio.io/v1beta1"
-    found = said(text(kind, f"{{{spec}}}", api=api))
+    found = problem_lines(text(kind, f"{{{spec}}}", api=api))
     return [line for line in found if "MD0002" not in line and "MD0003" not in line]
 
 
@@ -82,7 +82,11 @@ def test_bad(spec: str, message: str) -> None:
     ],
 )
 def test_what_meshd_has_not(spec: str, message: str) -> None:
-    lines = [line for line in said(text("Telemetry", f"{{{spec}}}", api="telemetry.istio.io/v1")) if "MD0002" in line]
+    lines = [
+        line
+        for line in problem_lines(text("Telemetry", f"{{{spec}}}", api="telemetry.istio.io/v1"))
+        if "MD0002" in line
+    ]
     assert [message in line for line in lines] == [True] * bool(message), lines
 
 

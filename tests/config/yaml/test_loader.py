@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 from typing import Any
 
+import attrs
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -15,8 +17,8 @@ from meshd.config.kinds.networking.proxies import Gateway
 from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import GATEWAY_API, Kind
 from meshd.config.yaml.document import Key
-from meshd.config.yaml.loader import Loader
-from meshd.config.yaml.parser import Limits
+from meshd.config.yaml.loader import Loaded, Loader, ObjectLoader
+from meshd.config.yaml.parser import Limits, parse
 from tests.config.kinds.test_conversion import SHAPES
 
 
@@ -25,7 +27,7 @@ def loader() -> Loader:
     return Loader()
 
 
-def said(loader: Loader, text: str) -> list[str]:
+def problem_lines(loader: Loader, text: str) -> list[str]:
     return [
         f"{loaded.origin_of(problem)} {problem.level.lower()} {problem.code} {loaded.named or '-'}: {problem.text}"
         for loaded in loader.load(text, "f.yaml")
@@ -102,7 +104,7 @@ def test_a_list_is_taken_apart(loader: Loader) -> None:
     assert one.document is not None
     assert str(one.document.origin_of("metadata.name")) == "f.yaml:6:14"
     assert other.document is None
-    assert said(loader, text) == [
+    assert problem_lines(loader, text) == [
         "f.yaml:7:3 error IST0106 -: expected an object with apiVersion and kind, found the number 5"
     ]
 
@@ -121,7 +123,7 @@ def test_a_mistake_costs_only_its_document(loader: Loader) -> None:
 
 def test_the_example_of_the_reference(loader: Loader) -> None:
     text = VIRTUAL_SERVICE.replace("destination: {host: reviews}", "destination: {host: reviews}\n      wieght: 1")
-    assert said(loader, text) == [
+    assert problem_lines(loader, text) == [
         (
             "f.yaml:10:7 error IST0106 VirtualService default/reviews: "
             'spec.http[0].route[0].wieght: unknown field; did you mean "weight"?'
@@ -182,7 +184,7 @@ def test_a_broken_document_still_has_its_name(loader: Loader) -> None:
     ],
 )
 def test_heads_that_say_little(loader: Loader, head: str, message: str) -> None:
-    [line] = said(loader, head)
+    [line] = problem_lines(loader, head)
     assert message in line
 
 
@@ -199,26 +201,26 @@ def test_heads_that_say_little(loader: Loader, head: str, message: str) -> None:
     ],
 )
 def test_metadata(loader: Loader, metadata: str, message: str) -> None:
-    [line] = said(loader, f"apiVersion: v1\nkind: Namespace\nmetadata: {metadata}\n")
+    [line] = problem_lines(loader, f"apiVersion: v1\nkind: Namespace\nmetadata: {metadata}\n")
     assert message in line
 
 
 def test_what_stands_beside_spec(loader: Loader) -> None:
     text = VIRTUAL_SERVICE.replace("spec:", "sepc: {}\nspec:")
-    assert said(loader, text) == [
+    assert problem_lines(loader, text) == [
         'f.yaml:5:1 error IST0106 VirtualService default/reviews: sepc: unknown field; did you mean "spec"?'
     ]
     text = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\nspec: {}\n"
-    assert "spec: unknown field; known here: binaryData, data, immutable" in said(loader, text)[0]
+    assert "spec: unknown field; known here: binaryData, data, immutable" in problem_lines(loader, text)[0]
 
 
 def test_limits_are_the_loaders(loader: Loader) -> None:
-    assert "the file has" in said(Loader(Limits(max_bytes=10)), VIRTUAL_SERVICE)[0]
+    assert "the file has" in problem_lines(Loader(Limits(max_bytes=10)), VIRTUAL_SERVICE)[0]
 
 
 def test_no_message_obeys_a_stranger(loader: Loader) -> None:
     text = json.dumps({"apiVersion": "networking.istio.io/v1", "kind": "Gate\u001b[2Jway\n"})
-    [line] = said(loader, text)
+    [line] = problem_lines(loader, text)
     assert "\x1b" not in line
     assert "\n" not in line
 
@@ -256,21 +258,21 @@ def test_the_same_remark_is_made_once(loader: Loader) -> None:
         "apiVersion: discovery.k8s.io/v1\nkind: EndpointSlice\nmetadata: {name: a}\n"
         f"addressType: IPv4\nendpoints: [{endpoints}]\n"
     )
-    assert [line.partition(": ")[2] for line in said(loader, text)] == [
+    assert [line.partition(": ")[2] for line in problem_lines(loader, text)] == [
         "endpoints[0].hints: this field has no effect in a mesh"
     ]
 
 
 def test_the_number_of_mistakes_is_bounded(loader: Loader) -> None:
     wrong = ", ".join("5" for _ in range(150))
-    lines = said(loader, VIRTUAL_SERVICE.replace("[reviews]", f"[{wrong}]"))
+    lines = problem_lines(loader, VIRTUAL_SERVICE.replace("[reviews]", f"[{wrong}]"))
     assert len(lines) == 101
     assert lines[-1].endswith("there are 50 more mistakes")
 
 
 def test_the_value_of_a_secret_is_never_told(loader: Loader) -> None:
     text = "apiVersion: v1\nkind: Secret\nmetadata: {name: a}\nstringData: {pin: 271828}\ndata: {b: [x31415]}\n"
-    lines = said(loader, text)
+    lines = problem_lines(loader, text)
     assert lines == [
         "f.yaml:4:19 error IST0106 Secret default/a: stringData.pin: expected text; put it in quotes",
         "f.yaml:5:11 error IST0106 Secret default/a: data.b: expected text; put it in quotes",
@@ -282,3 +284,71 @@ def test_base64_in_several_lines() -> None:
     [loaded] = Loader().load(text, "f.yaml")
     assert loaded.document is not None
     assert loaded.document.resource.data == {"tls.crt": "LS0tLS0t"}
+
+
+EXAMPLES = sorted((Path(__file__).parents[3] / "examples").rglob("*.yaml"))
+PLACE = "kubernetes://default/VirtualService/reviews"
+
+
+def plain(loaded: Loaded) -> object:
+    """All but the places."""
+    document = loaded.document
+    return (
+        loaded.key,
+        None if document is None else (document.resource, document.labels, document.annotations, document.status),
+        [attrs.astuple(problem) for problem in loaded.problems],
+    )
+
+
+@pytest.mark.parametrize("file", EXAMPLES, ids=lambda file: file.name)
+def test_it_is_what_a_file_says(file: Path) -> None:
+    text = file.read_text(encoding="utf-8")
+    values = [json.dumps(tree.value) for tree in parse(text).trees]
+    if '"kind": "MeshTest"' in "".join(values):
+        pytest.skip("cases, and no objects")
+    loader = ObjectLoader()
+    found = [each for value in values for each in loader.load(value, PLACE)]
+    assert [plain(each) for each in found] == [plain(each) for each in Loader().load(text, str(file))]
+    assert {str(each.origin) for each in found} <= {PLACE}
+
+
+def test_mistakes_name_the_field_and_no_line() -> None:
+    value = {
+        "apiVersion": "networking.istio.io/v1",
+        "kind": "VirtualService",
+        "metadata": {"name": "reviews"},
+        "spec": {"hosts": ["reviews"], "htp": []},
+    }
+    (loaded,) = ObjectLoader().load(json.dumps(value), PLACE)
+    assert loaded.document is None
+    (problem,) = loaded.problems
+    assert problem.path == ("spec", "htp")
+    assert str(loaded.origin_of(problem)) == PLACE
+
+
+def test_the_settings_of_a_mesh_are_read() -> None:
+    data = {"mesh": "trustDomain: example.org\nrootNamespace: 7\n"}
+    value = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "istio", "namespace": "istio-system"}}
+    (loaded,) = ObjectLoader().load(json.dumps(value | {"data": data}), PLACE)
+    wrong = [problem.path for problem in loaded.problems if problem.level is Level.ERROR]
+    assert wrong == [("data", "mesh", "rootNamespace")]
+    data["mesh"] = "trustDomain: example.org\n"
+    (loaded,) = ObjectLoader().load(json.dumps(value | {"data": data}), PLACE)
+    assert loaded.document is not None
+    assert loaded.document.resource.mesh.trustDomain == "example.org"
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        ("{", "is not valid JSON"),
+        ("[" * 70 + "]" * 70, "more than 64 levels"),
+        ("[" * 100_000 + "]" * 100_000, "more than 64 levels"),
+        ('"' + "x" * 2000 + '"', "but the limit is 1000"),
+    ],
+)
+def test_what_cannot_be_an_object(text: str, words: str) -> None:
+    limits = Limits(max_bytes=1000) if "x" in text else Limits()
+    (loaded,) = ObjectLoader(limits).load(text, PLACE)
+    assert words in loaded.problems[0].message
+    assert loaded.document is None

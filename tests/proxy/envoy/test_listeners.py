@@ -19,7 +19,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.envoy.listeners import captures, placed_chains
 from tests.config.compiler.rendering import compiled
-from tests.config.compiler.test_golden import FOLDER, RULE, scope_of
+from tests.config.compiler.test_snapshot_golden import FOLDER, RULE, scope_of
 
 BOUND = 31006
 """Where listeners are really bound."""

@@ -19,7 +19,7 @@ from meshd.proxy.envoy.resources import LISTENERS, Resources, Translator
 from meshd.telemetry.logs.formatter import JSON_FORMAT, TEXT_FORMAT
 from tests.app.envoy.found import envoy
 from tests.config.compiler.rendering import compiled
-from tests.config.compiler.telemetry.test_logs_log_collectors import MESH, WEB
+from tests.config.compiler.telemetry.test_logs import MESH, WEB
 from tests.proxy.envoy.test_listeners import snapshot_of
 
 MOST = 20_000

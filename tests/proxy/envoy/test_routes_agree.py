@@ -34,8 +34,8 @@ from meshd.proxy.envoy.routes.tables import explicit_proxy, port_of, route_confi
 from meshd.proxy.http.router import Router
 from tests.analysis.explain.test_gateway_api_conformance import NAMED, cases, gateways, mesh_of
 from tests.config.compiler.rendering import GATEWAY, compiled
-from tests.config.compiler.test_bookinfo import NETWORKING, PRODUCTPAGE, bookinfo
-from tests.config.compiler.test_golden import FOLDER, RULE, scope_of
+from tests.config.compiler.test_compiler_bookinfo import NETWORKING, PRODUCTPAGE, bookinfo
+from tests.config.compiler.test_snapshot_golden import FOLDER, RULE, scope_of
 from tests.corpus import ROOT
 from tests.policy.signing import Signer
 from tests.proxy.envoy.asking import Ask, asked, by_envoy, by_meshd

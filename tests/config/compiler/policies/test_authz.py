@@ -11,6 +11,7 @@ from meshd.config.compiler.policies.authz import (
     concerning,
     glob_match,
     path_match,
+    principals,
     string_match,
 )
 from meshd.config.model.mesh import Mesh
@@ -363,3 +364,28 @@ def test_a_header_that_no_request_can_have_never_equals_and_is_always_something_
     port = "{key: destination.port, values: ['80']}"
     found = rule(f"{{when: [{{key: {key}, notValues: [a]}}, {port}]}}", deny=deny)
     assert found == AuthorizationRule(conditions=(Condition("destination.port", (exact("80"),)),))
+
+
+MESH = ("new-td", "old-td", "some")
+
+
+@pytest.mark.parametrize(
+    ("principal", "expected"),
+    [
+        ("*", ("*",)),
+        ("*/ns/a/sa/b", ("*/ns/a/sa/b",)),
+        ("new-td/ns/a/sa/b", ("new-td/ns/a/sa/b", "old-td/ns/a/sa/b", "some/ns/a/sa/b")),
+        ("some/ns/a/sa/b", ("new-td/ns/a/sa/b", "old-td/ns/a/sa/b", "some/ns/a/sa/b")),
+        ("cluster.local/ns/a/sa/b", ("new-td/ns/a/sa/b", "old-td/ns/a/sa/b", "some/ns/a/sa/b")),
+        # One pattern covers two of the names, the third is added.
+        ("*-td/ns/a/sa/b", ("*-td/ns/a/sa/b", "some/ns/a/sa/b")),
+        ("old*/ns/a/sa/b", ("new-td/ns/a/sa/b", "old-td/ns/a/sa/b", "some/ns/a/sa/b")),
+        ("else/ns/a/sa/b", ("else/ns/a/sa/b",)),
+        ("new-td/ns/a", ("new-td/ns/a",)),
+        ("new-td", ("new-td",)),
+        ("new-td/ns/a/sa/b/c", ("new-td/ns/a/sa/b/c",)),
+        ("", ("",)),
+    ],
+)
+def test_names(principal: str, expected: tuple[str, ...]) -> None:
+    assert principals(principal, MESH) == expected

@@ -2,12 +2,28 @@
 
 from __future__ import annotations
 
+import json
+from typing import Any
+
 import pytest
 
+from meshd.config.compiler.routes.http import (
+    INBOUND_DEFAULT,
+    OUTBOUND_DEFAULT,
+    Edits,
+    combine_header_operations,
+    edits,
+    inbound_retry_policy,
+    outbound_retry_policy,
+)
+from meshd.config.kinds.fields import Map
+from meshd.config.kinds.networking.virtual_service import HeaderOperations as Api
+from meshd.config.kinds.networking.virtual_service import Headers, HTTPRetry
 from meshd.protocol.snapshot.filters import Fault, FaultAbort, FaultDelay
-from meshd.protocol.snapshot.matches import MatchKind, Percent, StringMatch
-from meshd.protocol.snapshot.route import DirectResponse, Forward, Redirect, Route
+from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, Percent, StringMatch
+from meshd.protocol.snapshot.route import DirectResponse, Forward, Redirect, RetryPolicy, Route
 from tests.config.compiler.rendering import SIDECAR, compiled, routes, shares, virtual_host
+from tests.corpus import corpus_path
 
 SERVICES = """
 apiVersion: v1
@@ -271,3 +287,140 @@ def test_a_delay_by_the_old_percent() -> None:
     assert isinstance(fault, Fault)
     assert fault.delay is not None
     assert (fault.delay.seconds, fault.delay.percent.per_million) == (2.0, 250_000)
+
+
+def test_nothing() -> None:
+    assert edits(None) == Edits()
+    assert edits(Headers()) == Edits()
+
+
+def test_the_request_line_and_host_are_not_edited() -> None:
+    given = Api(
+        set=Map({"Host": "h", ":path": "/", "X-B": "2", "x-a": "1"}),
+        add=Map({":method": "PUT", "host": "no", "x-c": "3"}),
+        remove=("Host", ":authority", "X-D"),
+    )
+    found = edits(Headers(request=given, response=given))
+    expected = HeaderOperations(remove=("x-d",), set=(("x-a", "1"), ("x-b", "2")), add=(("x-c", "3"),))
+    assert found == Edits(expected, expected, "h")
+
+
+def test_authority_beats_host() -> None:
+    found = edits(Headers(request=Api(set=Map({"host": "one", ":authority": "two"}))))
+    assert found.host == "two"
+
+
+def test_the_second_overwrites_what_the_first_set_or_added() -> None:
+    first = HeaderOperations(remove=("r",), set=(("a", "1"), ("b", "1")), add=(("c", "1"), ("d", "1")))
+    second = HeaderOperations(remove=("r", "s"), set=(("a", "2"), ("c", "2")), add=(("d", "2"),))
+    assert combine_header_operations(first, second) == HeaderOperations(
+        remove=("r", "s"), set=(("b", "1"), ("a", "2"), ("c", "2")), add=(("d", "1"), ("d", "2"))
+    )
+
+
+def test_adding_a_host_rewrites_it_too_but_setting_it_comes_first() -> None:
+    assert edits(Headers(request=Api(add=Map({"host": "added"})))).host == "added"
+    assert edits(Headers(request=Api(set=Map({"Host": "set"}), add=Map({"host": "added"})))).host == "set"
+
+
+def test_an_operator_the_proxy_does_not_know_takes_its_edit_away_and_no_other() -> None:
+    given = Api(set=Map({"x-a": "%NO_SUCH_OPERATOR%", "x-b": "%PROTOCOL%", "x-c": "100%%"}))
+    assert edits(Headers(request=given)).request.set == (("x-b", "%PROTOCOL%"), ("x-c", "100%%"))
+
+
+FIELDS = {"attempts", "perTryTimeout", "retryOn", "retryRemoteLocalities", "retryIgnorePreviousHosts", "backoff"}
+
+
+def retry_of(given: dict[str, Any]) -> HTTPRetry:
+    assert set(given) <= FIELDS
+    seconds: dict[str, Any] = {
+        name: float(given[name].removesuffix("s")) for name in ("perTryTimeout", "backoff") if name in given
+    }
+    return HTTPRetry(**(given | seconds))
+
+
+def in_envoys_words(policy: RetryPolicy) -> dict[str, Any]:
+    """A policy as the corpus says it."""
+    previous = "envoy.retry_host_predicates.previous_hosts"
+    return {
+        "numRetries": policy.attempts,
+        "retryOn": ",".join(policy.on),
+        "retriableStatusCodes": list(policy.status_codes),
+        "hostSelectionRetryMaxAttempts": policy.host_selection_attempts,
+        "retryHostPredicate": [previous] if policy.ignore_previous_hosts else [],
+        "perTryTimeout": f"{policy.per_try_timeout:g}s" if policy.per_try_timeout else None,
+        "backoffBase": f"{policy.base_interval:g}s",
+        "retryPriority": {"name": "envoy.retry_priorities.previous_priorities", "updateFrequency": 2}
+        if policy.remote_localities
+        else None,
+    }
+
+
+def test_istios_cases() -> None:
+    cases = json.loads(corpus_path("expectations/retries.json").read_text())["cases"]
+    checked = 0
+    for case in cases:
+        given = None if case["retries"] is None else retry_of(case["retries"])
+        policy = (
+            inbound_retry_policy(given)
+            if case["direction"] == "inbound"
+            else outbound_retry_policy(given, hashed=case["hashPolicy"])
+        )
+        if case["expect"] is None:
+            assert policy is None, case["name"]
+            continue
+        assert policy is not None, case["name"]
+        found = in_envoys_words(policy)
+        assert {name: found[name] for name in case["expect"]} == case["expect"], case["name"]
+        checked += 1
+    assert checked >= 5
+
+
+def test_defaults() -> None:
+    assert outbound_retry_policy(None) is OUTBOUND_DEFAULT
+    assert outbound_retry_policy(HTTPRetry(attempts=2)) == OUTBOUND_DEFAULT
+    assert inbound_retry_policy(None) is INBOUND_DEFAULT
+    assert inbound_retry_policy(None, grpc=True) is None
+    assert OUTBOUND_DEFAULT.status_codes == ()
+
+
+def test_where_a_hash_picks_the_server_a_further_try_may_meet_it_again() -> None:
+    hashed = outbound_retry_policy(None, hashed=True)
+    assert hashed is not None
+    assert not hashed.ignore_previous_hosts
+    given = outbound_retry_policy(HTTPRetry(attempts=1, retryIgnorePreviousHosts=True), hashed=True)
+    assert given is not None
+    assert given.ignore_previous_hosts
+
+
+def test_no_attempts_turn_retries_off() -> None:
+    assert outbound_retry_policy(HTTPRetry(attempts=0)) is None
+    assert outbound_retry_policy(HTTPRetry(retryOn="5xx")) is None
+    assert inbound_retry_policy(HTTPRetry(attempts=0)) is None
+
+
+@pytest.mark.parametrize(
+    ("text", "on", "codes"),
+    [
+        ("5xx", ("5xx",), ()),
+        ("503", ("retriable-status-codes",), (503,)),
+        (" reset , 503,,429 ", ("reset", "retriable-status-codes"), (503, 429)),
+        ("retriable-status-codes,503", ("retriable-status-codes",), (503,)),
+    ],
+)
+def test_conditions(text: str, on: tuple[str, ...], codes: tuple[int, ...]) -> None:
+    policy = outbound_retry_policy(HTTPRetry(attempts=2, retryOn=text))
+    assert policy is not None
+    assert (policy.on, policy.status_codes) == (on, codes)
+
+
+def test_backoff_grows_tenfold() -> None:
+    policy = outbound_retry_policy(HTTPRetry(attempts=2, backoff=0.1))  # type: ignore[arg-type]
+    assert policy is not None
+    assert (policy.base_interval, policy.max_interval) == (0.1, 1.0)
+
+
+def test_previous_hosts_may_be_tried_again_if_asked() -> None:
+    policy = outbound_retry_policy(HTTPRetry(attempts=2, retryIgnorePreviousHosts=False))
+    assert policy is not None
+    assert not policy.ignore_previous_hosts

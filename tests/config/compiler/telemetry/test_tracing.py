@@ -14,7 +14,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.tracing import Form, Naming, Propagation, Tag, TagKind, Tracing
 from tests.config.compiler.rendering import GATEWAY, compiled
 from tests.config.model.documents import documents as read
-from tests.config.validation.cases import said, text
+from tests.config.validation.cases import problem_lines, text
 
 SIDECAR = ProxyAttributes(labels=(("app", "web"),), app_ports=(8080,), name="web-1")
 HOST = "jaeger.tools.svc.cluster.local"
@@ -39,9 +39,9 @@ OTEL = f"{{name: otel, opentelemetry: {{service: {HOST}, port: 4318, http: {{pat
 ZIPKIN = f"{{name: zip, zipkin: {{service: tools/{HOST}, port: 9411}}}}"
 
 
-def mesh(said: str = "", *providers: str) -> str:
+def mesh(given: str = "", *providers: str) -> str:
     """A mesh with its settings."""
-    settings = f"extensionProviders: [{', '.join(providers or (OTEL, ZIPKIN))}]{', ' if said else ''}{said}"
+    settings = f"extensionProviders: [{', '.join(providers or (OTEL, ZIPKIN))}]{', ' if given else ''}{given}"
     return f"""
 apiVersion: v1
 kind: ConfigMap
@@ -169,11 +169,11 @@ def test_tags() -> None:
 
 
 @pytest.mark.parametrize(
-    "said",
+    "given",
     ["defaultProviders: {tracing: [nobody]}", "defaultProviders: {tracing: [prometheus]}", "enableTracing: true"],
 )
-def test_who_cannot_be_told_is_not(said: str) -> None:
-    assert sent(mesh(said)) is None
+def test_who_cannot_be_told_is_not(given: str) -> None:
+    assert sent(mesh(given)) is None
 
 
 def test_zipkin_and_its_headers() -> None:
@@ -211,8 +211,8 @@ def test_grpc_to_an_address_outside_the_mesh() -> None:
     ],
 )
 def test_what_a_proxy_config_says(address: str, cluster: str) -> None:
-    said = f'zipkin: {{address: "{address}"}}, sampling: 25, maxPathTagLength: 64, customTags: {{a: {{literal: {{value: x}}}}}}'
-    settings = f"defaultConfig: {{meshId: m, tracingServiceName: CANONICAL_NAME_ONLY, tracing: {{{said}}}}}"
+    given = f'zipkin: {{address: "{address}"}}, sampling: 25, maxPathTagLength: 64, customTags: {{a: {{literal: {{value: x}}}}}}'
+    settings = f"defaultConfig: {{meshId: m, tracingServiceName: CANONICAL_NAME_ONLY, tracing: {{{given}}}}}"
     found = sent(mesh(settings))
     assert found is not None
     assert (found.collector.form, found.collector.cluster, found.propagation) == (Form.ZIPKIN, cluster, Propagation.B3)
@@ -225,8 +225,8 @@ def test_what_a_proxy_config_says(address: str, cluster: str) -> None:
 
 
 def test_tls_towards_such_a_collector() -> None:
-    said = 'zipkin: {address: "10.0.0.1:9411"}, tlsSettings: {mode: SIMPLE, sni: z}'
-    snapshot = compiled(mesh(f"defaultConfig: {{tracing: {{{said}}}}}"), SIDECAR)
+    given = 'zipkin: {address: "10.0.0.1:9411"}, tlsSettings: {mode: SIMPLE, sni: z}'
+    snapshot = compiled(mesh(f"defaultConfig: {{tracing: {{{given}}}}}"), SIDECAR)
     (cluster,) = (each for each in snapshot.clusters if each.name == "outbound|9411||10.0.0.1")
     assert cluster.tls is not None
     assert (cluster.tls.mode, cluster.tls.sni) == (TlsMode.SIMPLE, "z")
@@ -244,7 +244,7 @@ def test_its_name_by_opentelemetrys_conventions() -> None:
 
 def test_a_tag_that_cannot_be_made_is_told_of() -> None:
     tag = "{tracing: [{customTags: {a: {formatter: {value: '%NOTHING%'}}}}]}"
-    (line,) = said(text("Telemetry", tag, api="telemetry.istio.io/v1"))
+    (line,) = problem_lines(text("Telemetry", tag, api="telemetry.istio.io/v1"))
     assert "spec.tracing[0].customTags.a.formatter.value: %NOTHING% is not supported" in line
     assert line.endswith("; spans do not get this tag")
 

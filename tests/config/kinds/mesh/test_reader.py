@@ -41,7 +41,7 @@ def load(text: str, loader: Loader | None = None) -> Loaded:
     return loaded
 
 
-def said(loaded: Loaded) -> list[str]:
+def problem_lines(loaded: Loaded) -> list[str]:
     return [f"{loaded.origin_of(problem)} {problem.level.lower()} {problem.text}" for problem in loaded.problems]
 
 
@@ -73,7 +73,7 @@ def test_settings_are_read_and_located() -> None:
 
 def test_mistakes_stand_where_they_are_made() -> None:
     loaded = load(settings("  mesh: |\n    trustDomian: a\n    enableAutoMtls: 5\n    inboundClusterStatName: x\n"))
-    assert said(loaded) == [
+    assert problem_lines(loaded) == [
         'istio.yaml:8:5 error data.mesh.trustDomian: unknown field; did you mean "trustDomain"?',
         "istio.yaml:9:21 error data.mesh.enableAutoMtls: expected true or false, found the number 5",
         "istio.yaml:10:5 warning data.mesh.inboundClusterStatName: meshd does not support this field yet: it has no effect",
@@ -102,7 +102,7 @@ def test_mistakes_stand_where_they_are_made() -> None:
 )
 def test_one_mistake(text: str, message: str) -> None:
     loaded = load(settings(text))
-    [line] = [line for line in said(loaded) if " error " in line]
+    [line] = [line for line in problem_lines(loaded) if " error " in line]
     assert message in line
     assert loaded.document is None
 
@@ -151,7 +151,7 @@ def test_a_file_of_settings() -> None:
     assert str(document.origin_of(("data", "mesh", "connectTimeout"))) == "mesh.yaml:2:1"
     broken = loader.load_settings("networks:\n  a: {endpoint: []}\n", "networks.yaml", "meshNetworks")
     assert broken.document is None
-    assert "networks.yaml:2:7 error data.meshNetworks.networks.a.endpoint: unknown field" in said(broken)[0]
+    assert "networks.yaml:2:7 error data.meshNetworks.networks.a.endpoint: unknown field" in problem_lines(broken)[0]
     assert [problem.level for problem in broken.problems] == [Level.ERROR]
     assert loader.load_settings("a: [", "mesh.yaml", "mesh").document is None
 

@@ -62,8 +62,14 @@ spec:
 PLAIN = SERVICE.replace("ANNOTATIONS", "")
 
 
-def workload(account: str, number: int, **said: object) -> Workload:
-    settings = {"service": "payments", "address": f"10.0.0.{number}", "inbound_port": 15006, "app_port": 9080, **said}
+def workload(account: str, number: int, **attributes: object) -> Workload:
+    settings = {
+        "service": "payments",
+        "address": f"10.0.0.{number}",
+        "inbound_port": 15006,
+        "app_port": 9080,
+        **attributes,
+    }
     return Workload("default", account, f"{account}-{number}", Registration(**settings))  # type: ignore[arg-type]
 
 
@@ -114,8 +120,8 @@ def test_who_serves(text: str, accounts: set[str]) -> None:
 
 def test_a_refusal_says_why_and_what_to_do() -> None:
     found = mesh(PLAIN + GROUP, workload("payments", 1))
-    said = refusal_of(found, workload("frontend", 2, service="shop", labels=(("app", "payments"),)))
-    assert said == (
+    message = refusal_of(found, workload("frontend", 2, service="shop", labels=(("app", "payments"),)))
+    assert message == (
         "frontend may not serve payments.default.svc.cluster.local, because WorkloadGroup default/payments names payments;"
         " start the sidecar with --service-account payments, or create a WorkloadGroup with the service's labels and"
         " serviceAccount: frontend"

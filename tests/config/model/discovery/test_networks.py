@@ -156,8 +156,8 @@ def test_who_joins_does_not_change_what_a_service_is() -> None:
 
 def test_a_service_that_differs_between_clusters_is_told() -> None:
     documents_of = lambda *sets: combine(apply_source_set({}, each) for each in sets).documents  # noqa: E731
-    alike = documents_of(cluster("", "10.96.0.1", "10.1.0.1"), cluster("west", "10.96.0.2", "10.2.0.1"))
-    assert [each for each in analyze(alike) if each.code == "IST0170"] == []
+    same = documents_of(cluster("", "10.96.0.1", "10.1.0.1"), cluster("west", "10.96.0.2", "10.2.0.1"))
+    assert [each for each in analyze(same) if each.code == "IST0170"] == []
     other = documents_of(cluster("", "10.96.0.1", "10.1.0.1"), cluster("west", "None", "10.2.0.1"))
     (finding,) = (each for each in analyze(other) if each.code == "IST0170")
     assert finding.message == "this service differs in west: one is headless"
@@ -167,11 +167,11 @@ def test_a_service_that_differs_between_clusters_is_told() -> None:
 
 def test_descriptions_say_in_which_cluster_somebody_is() -> None:
     sets = cluster("", "10.96.0.1", "10.1.0.1"), cluster("west", "10.96.0.2", "10.1.0.1")
-    world = MeshConfiguration.of(
+    config = MeshConfiguration.of(
         combine(apply_source_set({}, each) for each in sets).documents, complete=True, home="east"
     )
-    (service,) = world.mesh.services
-    assert [(each.address, each.cluster) for each in endpoints_of(world, service)] == [
+    (service,) = config.mesh.services
+    assert [(each.address, each.cluster) for each in endpoints_of(config, service)] == [
         ("10.1.0.1:8080", "east"),
         ("10.1.0.1:8080", "west"),
     ]

@@ -143,8 +143,8 @@ def test_who_sees_fewer_declarations_of_a_host_calls_another_service() -> None:
         metadata: {name: %s, namespace: default}
         spec: {hosts: [a.example.com], exportTo: [%s], ports: [{number: %d, name: x, protocol: HTTP}]}
     """
-    said = (("a", '"*"', 80), ("b", '"."', 81), ("c", "other", 82), ("d", '"~"', 83))
-    mesh = Mesh.of(documents("\n---\n".join(entry % each for each in said)))
+    given = (("a", '"*"', 80), ("b", '"."', 81), ("c", "other", 82), ("d", '"~"', 83))
+    mesh = Mesh.of(documents("\n---\n".join(entry % each for each in given)))
 
     def ports(viewer: str) -> list[int]:
         found = mesh.service("a.example.com", viewer)

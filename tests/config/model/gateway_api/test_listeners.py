@@ -64,9 +64,9 @@ def test_a_gateway_says_whose_listeners_it_takes(allowed: str, namespace: str, t
         )
     )
     assert hosts(text) == {"*.example.com": "cart"} | ({"a.example.com": backend} if taken else {})
-    said = [each.message for each in listeners(AnalyzerContext.of(documents(SERVICES + text)))]
-    assert len(said) == (0 if taken else 1)
-    assert taken or f"accepts no listeners of the namespace {namespace}" in said[0]
+    messages = [each.message for each in listeners(AnalyzerContext.of(documents(SERVICES + text)))]
+    assert len(messages) == (0 if taken else 1)
+    assert taken or f"accepts no listeners of the namespace {namespace}" in messages[0]
 
 
 def test_who_was_there_before_is_not_displaced() -> None:
@@ -80,11 +80,11 @@ def test_who_was_there_before_is_not_displaced() -> None:
         route(name=name, parent=f"kind: ListenerSet, name: more, sectionName: {name}") for name in ("same", "good")
     )
     assert hosts(text) == {"good.example.com": "cart"}
-    facts = AnalyzerContext.of(documents(SERVICES + text))
-    said = [each.message for each in listeners(facts)]
-    assert len(said) == 2
-    assert all("another listener of Gateway shop/edge has port 80" in each for each in said)
-    assert [each.message for each in routes(facts)] == [
+    context = AnalyzerContext.of(documents(SERVICES + text))
+    messages = [each.message for each in listeners(context)]
+    assert len(messages) == 2
+    assert all("another listener of Gateway shop/edge has port 80" in each for each in messages)
+    assert [each.message for each in routes(context)] == [
         'this has no effect: ListenerSet shop/more has no listener "same"'
     ]
 
@@ -163,5 +163,5 @@ def test_without_authorities_that_may_be_used_nobody_is_served() -> None:
     """Never without the check that was asked for."""
     more = frontend(AUTHORITIES % ", namespace: elsewhere")
     assert tls_of(SECURE % ("", ""), more) is None
-    [said] = listeners(AnalyzerContext.of(documents(gateway(SECURE % ("", ""), more=more))))
-    assert "it may not use any of its certificates or CA certificates" in said.message
+    [messages] = listeners(AnalyzerContext.of(documents(gateway(SECURE % ("", ""), more=more))))
+    assert "it may not use any of its certificates or CA certificates" in messages.message

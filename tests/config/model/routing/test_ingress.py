@@ -22,14 +22,14 @@ OURS = CLASS % ("mesh", "istio.io/ingress-controller")
 
 
 def ingress(
-    *paths: str, host: str = "a.com", name: str = "in", more: str = "ingressClassName: mesh", said: str = ""
+    *paths: str, host: str = "a.com", name: str = "in", more: str = "ingressClassName: mesh", given: str = ""
 ) -> str:
     listed = "".join(f"\n    - {{{path}}}" for path in paths)
     return f"""
 ---
 apiVersion: networking.k8s.io/v1
 kind: Ingress
-metadata: {{name: {name}, namespace: shop, annotations: {{{said}}}}}
+metadata: {{name: {name}, namespace: shop, annotations: {{{given}}}}}
 spec:
   {more}
   rules:
@@ -75,8 +75,8 @@ def test_paths(path: str, kind: str, matched: str | None) -> None:
         (OURS + ingress(to("cart", "/")), True),
         (CLASS % ("mesh", "example.com/other") + ingress(to("cart", "/")), False),
         (ingress(to("cart", "/")), False),
-        (ingress(to("cart", "/"), more="tls: []", said="kubernetes.io/ingress.class: istio"), True),
-        (ingress(to("cart", "/"), more="tls: []", said="kubernetes.io/ingress.class: nginx"), False),
+        (ingress(to("cart", "/"), more="tls: []", given="kubernetes.io/ingress.class: istio"), True),
+        (ingress(to("cart", "/"), more="tls: []", given="kubernetes.io/ingress.class: nginx"), False),
         (ingress(to("cart", "/"), more="tls: []"), False),
     ],
 )
@@ -101,7 +101,7 @@ data: {mesh: "{ingressControllerMode: DEFAULT, ingressSelector: door, ingressCla
     text = settings + ingress(to("cart", "/"), more="tls: []")
     assert (served(text, door), served(text)) == ({"http.80": {"a.com": ["cart"]}}, {})
     assert (
-        served(settings + ingress(to("cart", "/"), more="tls: []", said="kubernetes.io/ingress.class: istio"), door)
+        served(settings + ingress(to("cart", "/"), more="tls: []", given="kubernetes.io/ingress.class: istio"), door)
         == {}
     )
 

@@ -1,4 +1,4 @@
-"""How objects of the Gateway API stand, and how that is written beside what others say."""
+"""The status of the objects of the Gateway API."""
 
 from __future__ import annotations
 
@@ -120,8 +120,8 @@ stringData: {tls.crt: -----BEGIN CERTIFICATE-----, tls.key: -----BEGIN PRIVATE K
 )
 def test_what_is_said_of_a_listener(listener: str, expected: str) -> None:
     text = CLASS + DOOR.replace("  - name: https", f"  - {{name: more, {listener}}}\n  - name: https") + SECRET
-    told = (stands(text, "Gateway").listeners or ())[2]
-    assert ", ".join(f"{each.holds} {each.reason}" for each in told.conditions) == expected
+    listener_status = (stands(text, "Gateway").listeners or ())[2]
+    assert ", ".join(f"{each.holds} {each.reason}" for each in listener_status.conditions) == expected
 
 
 @pytest.mark.parametrize(
@@ -200,11 +200,11 @@ def test_a_status_keeps_what_others_wrote_and_since_when_something_holds() -> No
 def test_a_route_that_leaves_is_spoken_of_no_more() -> None:
     found = documents(CLASS + DOOR + SERVICE + route("name: another"))
     assert not [each for each in resource_statuses(found, Mesh.of(found), {}) if each.document.kind == "HTTPRoute"]
-    said = freeze({"parents": [{"controllerName": OWN_CONTROLLER, "parentRef": {"name": "door"}, "conditions": []}]})
-    left = tuple(attrs.evolve(each, status=said) if each.kind == "HTTPRoute" else each for each in found)
+    given = freeze({"parents": [{"controllerName": OWN_CONTROLLER, "parentRef": {"name": "door"}, "conditions": []}]})
+    left = tuple(attrs.evolve(each, status=given) if each.kind == "HTTPRoute" else each for each in found)
     (standing,) = (each for each in resource_statuses(left, Mesh.of(left), {}) if each.document.kind == "HTTPRoute")
     assert not standing.told
-    assert standing.written(thaw(said), "now") == {"parents": []}
+    assert standing.written(thaw(given), "now") == {"parents": []}
 
 
 @pytest.mark.parametrize(
@@ -221,7 +221,82 @@ def test_a_gateway_tells_that_it_accepts_clients_without_a_valid_certificate(fro
         return stands(CLASS + DOOR.replace("  listeners:", tls), "Gateway")
 
     written = status("AllowInsecureFallback").written({}, "now")
-    said = {each["type"]: each["reason"] for each in written["conditions"] if each["status"] == "True"}
-    assert said["InsecureFrontendValidationMode"] == "ConfigurationChanged"
+    given = {each["type"]: each["reason"] for each in written["conditions"] if each["status"] == "True"}
+    assert given["InsecureFrontendValidationMode"] == "ConfigurationChanged"
     later = status("AllowValidOnly").written(written, "later")
     assert "InsecureFrontendValidationMode" not in {each["type"] for each in later["conditions"]}
+
+
+AUTHORITY = """
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: roots}
+data: {ca.crt: "-----BEGIN CERTIFICATE-----"}
+---
+"""
+OK = {"Accepted": "True Accepted", "ResolvedRefs": "True ResolvedRefs"}
+
+
+def policy(
+    name: str = "tls", target: str = "kind: Service, name: web", authority: str = "ConfigMap, name: roots"
+) -> str:
+    return f"""
+apiVersion: gateway.networking.k8s.io/v1
+kind: BackendTLSPolicy
+metadata: {{name: {name}, generation: 4}}
+spec:
+  targetRefs: [{{group: "", {target}}}]
+  validation: {{hostname: web.example.com, caCertificateRefs: [{{group: "", kind: {authority}}}]}}
+---
+"""
+
+
+def statuses(*policies: str, rest: str = SERVICE) -> dict[str, ResourceStatus]:
+    found = documents(CLASS + DOOR + AUTHORITY + rest + route() + "".join(policies))
+    made = resource_statuses(found, Mesh.of(found), {})
+    return {each.document.name: each for each in made if each.document.kind == "BackendTLSPolicy"}
+
+
+@pytest.mark.parametrize(
+    ("authority", "expected"),
+    [
+        ("ConfigMap, name: roots", OK),
+        (
+            "ConfigMap, name: nobody",
+            {"Accepted": "False NoValidCACertificate", "ResolvedRefs": "False InvalidCACertificateRef"},
+        ),
+        ("Secret, name: roots", {"Accepted": "False NoValidCACertificate", "ResolvedRefs": "False InvalidKind"}),
+    ],
+)
+def test_the_certificates_of_a_policy(authority: str, expected: dict[str, str]) -> None:
+    [(gateway, conditions)] = statuses(policy(authority=authority))["tls"].ancestors or ()
+    assert (gateway.namespace, gateway.name) == ("default", "door")
+    assert words(conditions) == expected
+
+
+def test_the_older_of_two_policies_for_a_service_applies() -> None:
+    found = statuses(
+        policy("a"), policy("b"), policy("c", target="kind: Service, name: web, sectionName: http"), rest=NAMED
+    )
+    given = {name: words(conditions) for name, each in found.items() for _, conditions in each.ancestors or ()}
+    assert given == {"a": OK, "b": OK | {"Accepted": "False Conflicted"}, "c": OK}
+
+
+NAMED = SERVICE.replace("port: 80", "port: 80, name: http")
+
+
+def test_a_policy_has_no_status_if_no_route_leads_to_its_service() -> None:
+    assert not statuses(policy(target="kind: Service, name: other"))
+
+
+def test_the_written_status() -> None:
+    written = statuses(policy())["tls"].written({"ancestors": [{"controllerName": "example.com/other"}]}, "now")
+    other, own = written["ancestors"]
+    assert other == {"controllerName": "example.com/other"}
+    assert own["ancestorRef"] == {
+        "group": "gateway.networking.k8s.io",
+        "kind": "Gateway",
+        "name": "door",
+        "namespace": "default",
+    }
+    assert {each["observedGeneration"] for each in own["conditions"]} == {4}

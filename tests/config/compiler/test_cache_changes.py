@@ -17,7 +17,7 @@ from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
-from tests.config.compiler.test_golden import FOLDER, RULE, scope_of
+from tests.config.compiler.test_snapshot_golden import FOLDER, RULE, scope_of
 from tests.config.compiler.test_view import MESHES, SCOPES
 from tests.config.model.documents import documents
 
@@ -67,16 +67,16 @@ def test_nobody_is_left_with_what_was(name: str, at_once: int) -> None:
 
 def edited(document: Document) -> Iterator[Document]:
     """What people change all day: one after the other, the last one as it was."""
-    said = document.resource
-    if isinstance(said, VirtualService):
-        slow = tuple(attrs.evolve(each, timeout=7.0) for each in said.http)
-        elsewhere = tuple(attrs.evolve(each, match=(HTTPMatchRequest(port=9999),)) for each in said.http)
-        for http in (slow, elsewhere, slow, said.http[:1], (), (*slow, HTTPRoute()), said.http):
-            yield attrs.evolve(document, resource=attrs.evolve(said, http=http))
-        yield attrs.evolve(document, resource=attrs.evolve(said, hosts=(*said.hosts, "new.example")))
-    elif isinstance(said, WorkloadEntry):
+    given = document.resource
+    if isinstance(given, VirtualService):
+        slow = tuple(attrs.evolve(each, timeout=7.0) for each in given.http)
+        elsewhere = tuple(attrs.evolve(each, match=(HTTPMatchRequest(port=9999),)) for each in given.http)
+        for http in (slow, elsewhere, slow, given.http[:1], (), (*slow, HTTPRoute()), given.http):
+            yield attrs.evolve(document, resource=attrs.evolve(given, http=http))
+        yield attrs.evolve(document, resource=attrs.evolve(given, hosts=(*given.hosts, "new.example")))
+    elif isinstance(given, WorkloadEntry):
         for address in ("10.9.9.9", "10.0.0.1"):
-            yield attrs.evolve(document, resource=attrs.evolve(said, address=address))
+            yield attrs.evolve(document, resource=attrs.evolve(given, address=address))
     yield document
 
 

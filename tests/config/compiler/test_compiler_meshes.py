@@ -19,7 +19,7 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.net.memory import MemoryNetwork
 from meshd.protocol.snapshot.root import Snapshot
-from tests.config.compiler.test_accepted_runs import (
+from tests.config.compiler.test_compiler_fuzz import (
     BASE,
     CLIENT_TLS,
     DESTINATION,

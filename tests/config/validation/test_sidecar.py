@@ -1,17 +1,19 @@
-"""Sidecar alone."""
+"""Validation of Sidecars."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.cases import said, text
+from tests.config.validation.cases import problem_lines, text
 
 ALL = "egress: [{hosts: ['*/*']}]"
 PORT = "port: {number: 90, protocol: HTTP, name: http}"
 
 
 def of(spec: str) -> list[str]:
-    return [line for line in said(text("Sidecar", f"{{{spec}}}")) if "MD0002" not in line and "MD0003" not in line]
+    return [
+        line for line in problem_lines(text("Sidecar", f"{{{spec}}}")) if "MD0002" not in line and "MD0003" not in line
+    ]
 
 
 @pytest.mark.parametrize(
@@ -89,7 +91,7 @@ def test_bad(spec: str, message: str) -> None:
 
 
 def test_unix_sockets_lead_nowhere_yet() -> None:
-    found = said(text("Sidecar", f"{{ingress: [{{{PORT}, defaultEndpoint: 'unix:///a'}}]}}"))
+    found = problem_lines(text("Sidecar", f"{{ingress: [{{{PORT}, defaultEndpoint: 'unix:///a'}}]}}"))
     assert any("MD0002 spec.ingress[0].defaultEndpoint" in line for line in found), found
-    found = said(text("Sidecar", "{egress: [{port: {protocol: TCP}, bind: 'unix:///a', hosts: ['*/*']}]}"))
+    found = problem_lines(text("Sidecar", "{egress: [{port: {protocol: TCP}, bind: 'unix:///a', hosts: ['*/*']}]}"))
     assert any("MD0002 spec.egress[0].bind" in line for line in found), found

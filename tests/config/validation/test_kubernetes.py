@@ -1,10 +1,10 @@
-"""Service, Endpoints and EndpointSlice alone."""
+"""Validation of Services, Endpoints and EndpointSlices."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.cases import said, text
+from tests.config.validation.cases import problem_lines, text
 
 
 @pytest.mark.parametrize(
@@ -32,7 +32,7 @@ from tests.config.validation.cases import said, text
 )
 def test_service(spec: str, message: str) -> None:
     source = text("Service", spec, api="v1")
-    assert any(message in line for line in said(source)), said(source)
+    assert any(message in line for line in problem_lines(source)), problem_lines(source)
 
 
 @pytest.mark.parametrize(
@@ -45,15 +45,15 @@ def test_service(spec: str, message: str) -> None:
     ],
 )
 def test_good_services(spec: str) -> None:
-    assert said(text("Service", spec, api="v1")) == []
+    assert problem_lines(text("Service", spec, api="v1")) == []
 
 
 def test_endpoints() -> None:
     head = "apiVersion: v1\nkind: Endpoints\nmetadata: {name: a}\n"
-    assert said(head + "subsets: [{addresses: [{ip: 10.0.0.1, nodeName: n}], ports: [{port: 80}]}]\n") == [
+    assert problem_lines(head + "subsets: [{addresses: [{ip: 10.0.0.1, nodeName: n}], ports: [{port: 80}]}]\n") == [
         "info MD0005 subsets[0].addresses[0].nodeName: this field has no effect in a mesh"
     ]
-    assert said(head + "subsets: [{notReadyAddresses: [{ip: x}], ports: [{port: 0}]}]\n") == [
+    assert problem_lines(head + "subsets: [{notReadyAddresses: [{ip: x}], ports: [{port: 0}]}]\n") == [
         'error subsets[0].notReadyAddresses[0].ip: "x" is not an IP address',
         "error subsets[0].ports[0].port: 0 is not a port: 1 to 65535",
     ]
@@ -63,13 +63,15 @@ def test_endpoint_slice() -> None:
     head = "apiVersion: discovery.k8s.io/v1\nkind: EndpointSlice\n"
     labelled = head + "metadata: {name: a, labels: {kubernetes.io/service-name: a}}\n"
     good = "addressType: IPv4\nendpoints: [{addresses: [10.0.0.1], conditions: {ready: true}}]\nports: [{port: 80}]\n"
-    assert said(labelled + good) == []
-    assert said(head + "metadata: {name: a}\n" + good) == [
+    assert problem_lines(labelled + good) == []
+    assert problem_lines(head + "metadata: {name: a}\n" + good) == [
         "warning MD0005 metadata: without the label kubernetes.io/service-name it belongs to no Service"
     ]
-    assert said(labelled + "addressType: IPX\nendpoints: [{addresses: [x]}]\nports: [{port: -1}]\n") == [
+    assert problem_lines(labelled + "addressType: IPX\nendpoints: [{addresses: [x]}]\nports: [{port: -1}]\n") == [
         'error addressType: "IPX" is not IPv4, IPv6 or FQDN',
         'error endpoints[0].addresses[0]: "x" is not an IP address',
         "error ports[0].port: -1 is not a port: 1 to 65535",
     ]
-    assert said(labelled + "addressType: FQDN\nendpoints: [{addresses: ['a b']}]\n")[0].startswith("error endpoints")
+    assert problem_lines(labelled + "addressType: FQDN\nendpoints: [{addresses: ['a b']}]\n")[0].startswith(
+        "error endpoints"
+    )

@@ -20,14 +20,14 @@ SHAPE = Fields(
 )
 
 
-def said(value: object) -> list[str]:
+def problem_lines(value: object) -> list[str]:
     return [problem.text for problem in conform(freeze(value), SHAPE, ("spec",))]
 
 
 def test_good() -> None:
     value = {"name": "abc", "mode": "ON", "number": 9, "items": [{"name": "a"}, {"name": "b"}], "labels": {"a": "b"}}
-    assert said({**value, "config": {"a": [1, {"b": None}]}}) == []
-    assert said({"name": "abc", "mode": None}) == []
+    assert problem_lines({**value, "config": {"a": [1, {"b": None}]}}) == []
+    assert problem_lines({"name": "abc", "mode": None}) == []
 
 
 @pytest.mark.parametrize(
@@ -57,4 +57,4 @@ def test_good() -> None:
     ],
 )
 def test_bad(value: object, message: str) -> None:
-    assert any(message in line for line in said(value)), said(value)
+    assert any(message in line for line in problem_lines(value)), problem_lines(value)

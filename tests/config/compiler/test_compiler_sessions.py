@@ -61,7 +61,7 @@ def test_a_service_s_labels(labels: str, wanted: Session | None) -> None:
 
 
 @pytest.mark.parametrize(
-    ("said", "wanted"),
+    ("given", "wanted"),
     [
         ("sessionName: a, cookieConfig: {}", Session(cookie="a", guarded=True)),
         ("cookie: {name: a, path: /x}, sessionName: b", Session(cookie="a", path="/x", guarded=True)),
@@ -76,8 +76,8 @@ def test_a_service_s_labels(labels: str, wanted: Session | None) -> None:
 @pytest.mark.parametrize(
     ("kind", "match"), [("HTTP", "path: {value: /a}"), ("GRPC", "method: {service: a}")], ids=["http", "grpc"]
 )
-def test_a_rule_s_sessions(kind: str, match: str, said: str, wanted: Session) -> None:
-    first, last = forwards(SERVICES % "" + ROUTE % (kind, match, said))
+def test_a_rule_s_sessions(kind: str, match: str, given: str, wanted: Session) -> None:
+    first, last = forwards(SERVICES % "" + ROUTE % (kind, match, given))
     assert (first.session, last.session) == (wanted, None)
     # Who has a session with a server of cart keeps it.
     assert [(each.cluster.split("|")[3].partition(".")[0], each.weight) for each in first.clusters] == [

@@ -74,8 +74,8 @@ def test_one_workload_has_one_provider() -> None:
 def test_http_asks_about_requests_only_and_grpc_about_connections_too() -> None:
     (only,) = asked(mesh(f"{{name: p, envoyExtAuthzHttp: {{{HTTP}}}}}") + policy(ASK)).values()
     assert (only.grpc, only.timeout, only.error_status, only.cluster) == (False, 600.0, 403, f"outbound|8000||{HOST}")
-    said = f"service: {HOST}, port: 9000, timeout: 1s, includeRequestBodyInCheck: {{maxRequestBytes: 5, packAsBytes: true}}"
-    found = asked(mesh(f"{{name: p, envoyExtAuthzGrpc: {{{said}}}}}") + policy(ASK))
+    given = f"service: {HOST}, port: 9000, timeout: 1s, includeRequestBodyInCheck: {{maxRequestBytes: 5, packAsBytes: true}}"
+    found = asked(mesh(f"{{name: p, envoyExtAuthzGrpc: {{{given}}}}}") + policy(ASK))
     assert {each.cluster for each in found.values()} == {f"outbound|9000||{HOST}"}
     assert (found[True].grpc, found[True].timeout, found[True].most_body, found[True].raw_body) == (True, 1.0, 5, True)
     assert found[False].identity == "spiffe://cluster.local/ns/default/sa/default"
