@@ -32,12 +32,12 @@ _TIMES: Final = ("iat", "nbf", "exp")
 
 
 class BadToken(Exception):
-    """A token is refused. ``words`` is Envoy's message; ``why`` has more details for operators."""
+    """A token is refused. ``message`` is Envoy's message; ``detail`` has more details for operators."""
 
-    def __init__(self, words: str, why: str = "", *, status: int = 401) -> None:
-        super().__init__(words)
-        self.words = words
-        self.why = why
+    def __init__(self, message: str, detail: str = "", *, status: int = 401) -> None:
+        super().__init__(message)
+        self.message = message
+        self.detail = detail
         self.status = status
 
 
@@ -69,8 +69,8 @@ def read_token(text: bytes) -> Token:
     """
     parts = text.split(b".", 3) if len(text) <= LONGEST else []
     if len(parts) != 3 or not all(parts):
-        why = f"it has {len(text)} bytes, more than {LONGEST}" if len(text) > LONGEST else ""
-        raise BadToken("Jwt is not in the form of Header.Payload.Signature with two dots and 3 sections", why)
+        detail = f"it has {len(text)} bytes, more than {LONGEST}" if len(text) > LONGEST else ""
+        raise BadToken("Jwt is not in the form of Header.Payload.Signature with two dots and 3 sections", detail)
     header = _members(parts[0], "header")
     algorithm, key = header.get("alg"), header.get("kid", "")
     if not isinstance(algorithm, str):
@@ -184,5 +184,5 @@ def check_audience(claims: Mapping[str, Any], wanted: Iterable[str]) -> None:
     found = claims.get("aud", [])
     found = [found] if isinstance(found, str) else found
     if not any(audience(each) in wanted for each in found):
-        why = f"the token is for {', '.join(found)[:80] or 'no audience'}"
-        raise BadToken("Audiences in Jwt are not allowed", why, status=403)
+        detail = f"the token is for {', '.join(found)[:80] or 'no audience'}"
+        raise BadToken("Audiences in Jwt are not allowed", detail, status=403)

@@ -58,7 +58,7 @@ def check_svid(token: str, audience: str, keys: Mapping[str, str], *, own: str, 
             raise IdentityError("the token's signature does not match its key")
         check_time(claims, now)
     except BadToken as error:
-        raise IdentityError(f"{error.words}{': ' if error.why else ''}{error.why}") from error
+        raise IdentityError(f"{error.message}{': ' if error.detail else ''}{error.detail}") from error
     audiences = claims.get("aud", [])
     claims["aud"] = [audiences] if isinstance(audiences, str) else audiences
     if audience not in claims["aud"]:

@@ -309,13 +309,13 @@ def _refuse(head: RequestHead, error: BadToken) -> Reply:
     # The query is left out, because it may contain the token.
     path = head.target.partition(b"?")[0][:LONGEST_REALM].replace(b'"', b"%22")
     realm = b"%b://%b%b" % (head.scheme, head.authority.replace(b'"', b""), path)
-    why = b"" if error.words == MISSING else b', error="invalid_token"'
+    why = b"" if error.message == MISSING else b', error="invalid_token"'
     return Reply(
         error.status,
-        error.words.encode(),
+        error.message.encode(),
         headers=((b"www-authenticate", b'Bearer realm="%b"%b' % (realm, why)),),
-        detail=f"jwt_authn_access_denied{{{error.words.replace(' ', '_')}}}",
-        reason=f"{error.words}{': ' if error.why else ''}{text(error.why.encode('utf-8', 'replace'))}",
+        detail=f"jwt_authn_access_denied{{{error.message.replace(' ', '_')}}}",
+        reason=f"{error.message}{': ' if error.detail else ''}{text(error.detail.encode('utf-8', 'replace'))}",
     )
 
 
