@@ -74,7 +74,7 @@ class Question:
     flags: int
     name: str
     kind: int
-    space: int
+    record_class: int
     raw: bytes = attrs.field(repr=False)
     size: int = PLAIN_SIZE
 
@@ -98,10 +98,10 @@ def read_question(message: bytes) -> Question:
     name, at = _read_name(message, HEADER.size)
     if at + 4 > len(message):
         raise Malformed(Code.FORMAT_ERROR)
-    kind, space = struct.unpack_from("!HH", message, at)
+    kind, record_class = struct.unpack_from("!HH", message, at)
     end = at + 4
     size = _udp_size(message, end) if additional else PLAIN_SIZE
-    return Question(ident, flags, name, kind, space, message[HEADER.size : end], size)
+    return Question(ident, flags, name, kind, record_class, message[HEADER.size : end], size)
 
 
 def _read_name(message: bytes, at: int) -> tuple[str, int]:

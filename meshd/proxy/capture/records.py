@@ -268,7 +268,7 @@ def reply_to(
         return Reply("malformed", refusal(message, error.code) if error.code is not None else b"")
     if table is None:
         return Reply("not_ready", refusal(message, Code.SERVER_FAILURE))
-    if question.space != IN or question.kind not in (Kind.A, Kind.AAAA):
+    if question.record_class != IN or question.kind not in (Kind.A, Kind.AAAA):
         return None
     found, alias = _find(question.name, table, search, ndots)
     if found is None:
