@@ -67,7 +67,7 @@ def test_it_is_asked_again_when_its_file_changes(tmp_path: Path) -> None:
     file.write_text(SIMPLE)
     source = Source(str(tmp_path), "rule.py", "adapter", {}, Watchdog())
     assert source.current_code(0.0) is not None
-    source.dismiss("it eats")
+    source.disable("it eats")
     assert source.current_code(10 * CHECK_INTERVAL) is None
     assert source.problem == "it eats"
     file.write_text(SIMPLE + "# mended\n")
