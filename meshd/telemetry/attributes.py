@@ -19,8 +19,6 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.telemetry.cel.compiler import NoValue, Vocabulary, as_text, compile_cel
 from meshd.telemetry.cel.parser import CelError
 
-# The attributes of an exchange for the expressions in Telemetry resources, with Envoy's names.
-
 
 class Ended(NamedTuple):
     """A finished exchange with trio's time and the wall clock at its end.
@@ -106,7 +104,7 @@ def _upstream_port(exchange: Exchange) -> int | None:
 _SOURCE, _SOURCE_PORT = _address(_client)
 _DESTINATION, _DESTINATION_PORT = _address(lambda exchange: exchange.connection.local)
 
-_OF_REQUEST: Final[Mapping[str, Read]] = {
+_REQUEST: Final[Mapping[str, Read]] = {
     "path": lambda exchange: _text(exchange.request.target),
     "url_path": lambda exchange: _text(exchange.request.path),
     "query": lambda exchange: _text(exchange.request.target.partition(b"?")[2]),
@@ -122,7 +120,7 @@ _OF_REQUEST: Final[Mapping[str, Read]] = {
     "size": lambda exchange: exchange.bytes_received,
     "total_size": lambda exchange: exchange.bytes_received + _size(exchange.request.headers),
 }
-_OF_RESPONSE: Final[Mapping[str, Read]] = {
+_RESPONSE: Final[Mapping[str, Read]] = {
     "code": lambda exchange: exchange.status,
     "code_details": lambda exchange: exchange.detail or ("via_upstream" if exchange.upstream_host else None),
     "grpc_status": lambda exchange: exchange.grpc_status if exchange.grpc_status >= 0 else None,
@@ -131,13 +129,13 @@ _OF_RESPONSE: Final[Mapping[str, Read]] = {
     "size": lambda exchange: exchange.bytes_sent,
     "total_size": lambda exchange: exchange.bytes_sent + _size(exchange.response_headers),
 }
-_ENUMERATED: Final = {Direction.INBOUND: 1, Direction.OUTBOUND: 2, Direction.GATEWAY: 2}
+_DIRECTIONS: Final = {Direction.INBOUND: 1, Direction.OUTBOUND: 2, Direction.GATEWAY: 2}
 """``core.v3.TrafficDirection``; Istio's gateways are outbound."""
-_OF_CONFIGURATION: Final[Mapping[str, Read]] = {
+_CONFIGURATION: Final[Mapping[str, Read]] = {
     "cluster_name": _known(lambda exchange: exchange.cluster),
     "route_name": lambda exchange: exchange.route.name if exchange.route is not None else None,
     "virtual_host_name": _known(lambda exchange: exchange.virtual_host),
-    "listener_direction": lambda exchange: _ENUMERATED[exchange.connection.direction],
+    "listener_direction": lambda exchange: _DIRECTIONS[exchange.connection.direction],
     # The part after the name distinguishes the filter chains of one port (``FilterChain.kind``).
     "filter_chain_name": _known(lambda exchange: exchange.connection.chain.partition(" ")[0]),
 }
@@ -235,23 +233,23 @@ def _on(read: Read) -> Callable[[Ended], Any]:
 
 
 def vocabulary(node: Peer) -> Vocabulary:
-    """All attributes by name, as functions of ``FinishedRequestAttributes``.
+    """All attributes by name, as functions of ``Ended``.
 
     Args:
         node: The workload of the proxy.
     """
     metadata = node_metadata(node)
     names = {
-        **{f"request.{name}": _of_request(read) for name, read in _OF_REQUEST.items()},
-        **{f"response.{name}": _of_response(read) for name, read in _OF_RESPONSE.items()},
-        **{f"{room}{name}": read for name, read in _OF_CONFIGURATION.items() for room in ("xds.", "")},
+        **{f"request.{name}": _of_request(read) for name, read in _REQUEST.items()},
+        **{f"response.{name}": _of_response(read) for name, read in _RESPONSE.items()},
+        **{f"{prefix}{name}": read for name, read in _CONFIGURATION.items() for prefix in ("xds.", "")},
         **_OTHERS,
     }
     # Older expressions of Istio use ``node`` instead of ``xds.node``.
     own = {
-        f"{room}{name}": lambda _, value=value: value
+        f"{prefix}{name}": lambda _, value=value: value
         for name, value in {"node.metadata": metadata, "node.id": node.workload, "node.cluster": node.app}.items()
-        for room in ("xds.", "")
+        for prefix in ("xds.", "")
     }
     return {**{name: _on(read) for name, read in names.items()}, **_TIMES, **own}
 

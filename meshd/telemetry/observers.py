@@ -29,15 +29,14 @@ from meshd.telemetry.metrics.prometheus import Registry
 if TYPE_CHECKING:
     from meshd.telemetry.logs.writer import LogWriter
 
-# The queue of finished requests.
 
 BATCH: Final = 64
 """Exchanges in one batch, which takes a third of a millisecond. With half as many, each costs 1 µs more; with twice as
 many, the gain is small."""
-MOST: Final = 4 * BATCH
+MOST_WAITING: Final = 4 * BATCH
 """Number of waiting exchanges at which they are processed immediately, even without a free moment."""
 
-PATIENCE: Final = 0.5
+LONGEST_WAIT: Final = 0.5
 """Maximum seconds that an exchange for a trace collector may wait."""
 
 ReadBatch = Callable[[Sequence[Exchange], float], None]
@@ -51,7 +50,7 @@ class Backlog:
         expect: Called when the first exchange waits again, so that its readers know about it.
     """
 
-    __slots__ = ("_exchanges", "_expect", "_full", "_patience", "_read")
+    __slots__ = ("_exchanges", "_expect", "_full", "_read", "_wait_scope")
 
     def __init__(self, expect: Callable[[], None] = lambda: None) -> None:
         self._expect = expect
@@ -60,24 +59,24 @@ class Backlog:
         self._exchanges: list[Exchange] = []
         self._read: ReadBatch | None = None
         self._full = trio.Event()
-        self._patience = trio.CancelScope()
+        self._wait_scope = trio.CancelScope()
 
-    def keeper(self, read: ReadBatch) -> Callable[[Exchange, float], None]:
+    def collector(self, read: ReadBatch) -> Callable[[Exchange, float], None]:
         """A function that stores the exchanges of one configuration.
 
         Later it calls ``read`` with them, in the order of their ends.
         """
         exchanges, append = self._exchanges, self._exchanges.append
 
-        def keep(exchange: Exchange, now: float) -> None:
+        def enqueue(exchange: Exchange, now: float) -> None:
             exchange.ended = now
             # The lower-case copies of headers for searches use as much memory as the headers, and are rarely needed
             # again. They are released now, so that the next request can use this memory while it is in the processor's
             # caches.
             exchange.request.headers.searchable = None
-            answer = exchange.response_headers
-            if answer is not None:
-                answer.searchable = None
+            headers = exchange.response_headers
+            if headers is not None:
+                headers.searchable = None
             if self._read is not read:
                 # Nothing waits, or only exchanges of another configuration.
                 self.catch_up()
@@ -85,19 +84,19 @@ class Backlog:
                 self._expect()
             append(exchange)
             if not len(exchanges) % BATCH or exchange.trace is not None:
-                self._hurry()
+                self._schedule()
 
-        return keep
+        return enqueue
 
-    def _hurry(self) -> None:
+    def _schedule(self) -> None:
         # Not processed here, because the last response may not have been sent yet (``net/poller.py``).
-        if len(self._exchanges) >= MOST:
+        if len(self._exchanges) >= MOST_WAITING:
             self.catch_up()
         elif len(self._exchanges) >= BATCH:
             self._full.set()
-        elif self._patience.deadline == math.inf:
+        elif self._wait_scope.deadline == math.inf:
             # This needs no task, because the batch is nearly always full earlier.
-            self._patience.deadline = trio.current_time() + PATIENCE
+            self._wait_scope.deadline = trio.current_time() + LONGEST_WAIT
 
     def catch_up(self) -> None:
         """Process all waiting exchanges."""
@@ -112,15 +111,15 @@ class Backlog:
     async def run(self) -> None:
         """Process exchanges until cancelled."""
         while True:
-            with self._patience:
+            with self._wait_scope:
                 while True:
                     await self._full.wait()
                     # By now the last response has been sent.
                     self._full = trio.Event()
                     self.catch_up()
-                    if self._patience.deadline != math.inf:
-                        self._patience.deadline = math.inf
-            self._patience = trio.CancelScope()
+                    if self._wait_scope.deadline != math.inf:
+                        self._wait_scope.deadline = math.inf
+            self._wait_scope = trio.CancelScope()
             self.catch_up()
 
 
@@ -179,7 +178,7 @@ class Observer:
     """Whether it also processes TCP connections."""
 
 
-# Runs the observers of a snapshot.
+# The observers of a snapshot.
 
 _log = logging.getLogger(__name__)
 
@@ -203,26 +202,26 @@ def compile_observers(observers: Iterable[Observer], context: ObserverContext, o
     Raises:
         ConfigError: an observer cannot be created with the settings of the snapshot.
     """
-    made = [(each, observe) for each in observers if (observe := each.make(context)) is not None]
+    created = [(each, observe) for each in observers if (observe := each.make(context)) is not None]
     # All failures are counted, but only the first one of each observer is logged, because every request might cause
     # one.
-    untold = {observe: each.name for each, observe in made}
+    unlogged = {observe: each.name for each, observe in created}
 
     def failed(observe: Observe | Reader) -> None:
         on_bug()
-        name = untold.pop(observe, None)
+        name = unlogged.pop(observe, None)
         if name is not None:
             _log.exception("a bug in an observer: its data for this exchange is lost", extra={"observer": name})
 
     return Observers(
-        _together([observe for _, observe in made], context.backlog, failed),
+        _combine([observe for _, observe in created], context.backlog, failed),
         # TCP connections are few, and end when all data was sent.
-        _together([observe for each, observe in made if each.connections], None, failed, before=context.backlog),
+        _combine([observe for each, observe in created if each.connections], None, failed, before=context.backlog),
     )
 
 
-def _together(
-    made: Sequence[Observe | Reader],
+def _combine(
+    created: Sequence[Observe | Reader],
     backlog: Backlog | None,
     failed: Callable[[Observe | Reader], None],
     before: Backlog | None = None,
@@ -230,13 +229,13 @@ def _together(
     """Combine the observers into one function.
 
     Args:
-        made: The observers.
+        created: The observers.
         backlog: Stores exchanges until they are processed in batches; None: they are processed immediately.
         failed: Called for each failure.
         before: Exchanges that must be processed first.
     """
-    observers = tuple([each for each in made if not isinstance(each, Reader)])
-    readers = tuple([each for each in made if isinstance(each, Reader)])
+    observers = tuple([each for each in created if not isinstance(each, Reader)])
+    readers = tuple([each for each in created if isinstance(each, Reader)])
 
     def read(exchanges: Sequence[Exchange], now: float) -> None:
         for reader in readers:
@@ -244,7 +243,7 @@ def _together(
             for _ in exchanges:
                 try:
                     reader.read(rest, now)
-                except Exception:  # noqa: BLE001 - a bug costs what one observer would note of one exchange
+                except Exception:  # noqa: BLE001 - a bug loses only the data of one observer about one exchange
                     failed(reader)
                 else:
                     break
@@ -255,20 +254,20 @@ def _together(
         exchange.ended = now
         read((exchange,), now)
 
-    keep = backlog.keeper(read) if backlog is not None else read_now
+    enqueue = backlog.collector(read) if backlog is not None else read_now
     if not observers:
-        return keep if readers else _ignore
+        return enqueue if readers else _ignore
 
-    def tell(exchange: Exchange, now: float) -> None:
+    def observe_all(exchange: Exchange, now: float) -> None:
         for observe in observers:
             try:
                 observe(exchange, now)
-            except Exception:  # noqa: BLE001 - a bug of one observer is its own
+            except Exception:  # noqa: BLE001 - a bug in one observer must not affect the others
                 failed(observe)
         if readers:
-            keep(exchange, now)
+            enqueue(exchange, now)
 
-    return tell
+    return observe_all
 
 
 def _ignore(exchange: Exchange, now: float) -> None:

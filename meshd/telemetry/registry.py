@@ -12,8 +12,6 @@ from meshd.telemetry.logs.formatter import log_exchanges
 from meshd.telemetry.metrics.istio import count_requests
 from meshd.telemetry.observers import Observer, ObserverContext, Reader
 
-# Checks whether a proxy uses tracing. Only then the code that creates spans is loaded.
-
 TRACES = "traces"
 """The beginning of the key under which the tracer of a filter chain is kept. The specification of the chain follows."""
 
@@ -28,8 +26,6 @@ def make_trace_observer(context: ObserverContext) -> Reader | None:
 
     return report_spans(specifications, context, os.environ)
 
-
-# The list of observers, which process finished exchanges.
 
 OBSERVERS: tuple[Observer, ...] = (
     Observer("istio-metrics", count_requests, connections=False),

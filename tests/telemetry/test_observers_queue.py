@@ -14,8 +14,8 @@ from meshd.protocol.snapshot.route import DirectResponse
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.observers import (
     BATCH,
-    MOST,
-    PATIENCE,
+    LONGEST_WAIT,
+    MOST_WAITING,
     Backlog,
     Observer,
     ObserverContext,
@@ -48,7 +48,7 @@ class Notes:
 async def test_they_are_read_in_batches_soon_and_in_order(autojump_clock: trio.testing.MockClock) -> None:
     notes, begun = Notes(), []
     backlog = Backlog(lambda: begun.append(1))
-    keep = backlog.keeper(notes.reader("a"))
+    keep = backlog.collector(notes.reader("a"))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(backlog.run)
         for number in range(BATCH - 1):
@@ -63,14 +63,14 @@ async def test_they_are_read_in_batches_soon_and_in_order(autojump_clock: trio.t
         traced = finished()
         traced.trace = RequestTrace(None, None, b"", 0.0)
         keep(traced, BATCH)
-        await trio.sleep(PATIENCE + 0.01)
+        await trio.sleep(LONGEST_WAIT + 0.01)
         assert notes.ends[-1] == BATCH, "a collector is told soon"
         nursery.cancel_scope.cancel()
 
 
 async def test_configurations_take_turns_in_the_order_of_ends() -> None:
     notes, backlog = Notes(), Backlog()
-    old, new = backlog.keeper(notes.reader("old")), backlog.keeper(notes.reader("new"))
+    old, new = backlog.collector(notes.reader("old")), backlog.collector(notes.reader("new"))
     for number, keep in enumerate((old, old, new, old)):
         keep(finished(), number)
     backlog.catch_up()
@@ -79,11 +79,11 @@ async def test_configurations_take_turns_in_the_order_of_ends() -> None:
 
 async def test_they_do_not_pile_up_when_nobody_finds_the_time() -> None:
     notes, backlog = Notes(), Backlog()
-    keep = backlog.keeper(notes.reader("a"))
-    for number in range(MOST):
+    keep = backlog.collector(notes.reader("a"))
+    for number in range(MOST_WAITING):
         assert notes.all == []
         keep(finished(), number)
-    assert len(notes.all) == MOST
+    assert len(notes.all) == MOST_WAITING
 
 
 async def test_a_failure_costs_one_exchange_of_one_reader(caplog: pytest.LogCaptureFixture) -> None:

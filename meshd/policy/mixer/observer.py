@@ -128,7 +128,7 @@ class ReportedMetric:
         if self._family is None and not self._taken:
             kind, name, names, buckets = self._shape
             try:
-                self._family = self._registry.lend(kind, name, self._help, names, buckets)
+                self._family = self._registry.define(kind, name, self._help, names, buckets)
             except ValueError as error:
                 self._taken = True
                 _log.warning(
@@ -140,7 +140,7 @@ class ReportedMetric:
 
     def end(self) -> None:
         """No configuration uses the metric any more."""
-        self._registry.withdraw(*self._shape)
+        self._registry.remove(*self._shape)
 
 
 def _metric(metric: MixerMetric, context: ObserverContext) -> Report:

@@ -75,7 +75,7 @@ class _Calls:
 
 
 @attrs.frozen(eq=False)
-class _Place:
+class _Proxy:
     """The proxy in one configuration."""
 
     node: Peer
@@ -108,7 +108,7 @@ class CallCounter:
         """The observer for one configuration, see ``telemetry/observers.py``."""
         telemetry = context.telemetry
         served = {port.cluster: port.service for port in telemetry.served}
-        return Reader(partial(self._read, _Place(telemetry.node, served)))
+        return Reader(partial(self._read, _Proxy(telemetry.node, served)))
 
     def want(self, names: ComparedNames | None) -> None:
         """Begin or end to count. Kinds with other names are not compared with earlier ones."""
@@ -146,7 +146,7 @@ class CallCounter:
         self._known.clear()
         self._others.clear()
 
-    def _read(self, place: _Place, exchanges: Iterator[Exchange], now: float) -> None:
+    def _read(self, proxy: _Proxy, exchanges: Iterator[Exchange], now: float) -> None:
         names = self.names
         if names is None:
             return
@@ -167,10 +167,10 @@ class CallCounter:
                 key = (*key, *map(request.headers.get, headers))
             if claims:
                 key = (*key, _claims(request, claims))
-            store = known.get(key) or self._compute(place, exchange, names, key)
+            store = known.get(key) or self._compute(proxy, exchange, names, key)
             store(exchange.ended - exchange.started)
 
-    def _compute(self, place: _Place, exchange: Exchange, names: ComparedNames, key: tuple[object, ...]) -> Store:
+    def _compute(self, proxy: _Proxy, exchange: Exchange, names: ComparedNames, key: tuple[object, ...]) -> Store:
         """How to store the duration of a call. It is ignored if there is no time or no space for the kind."""
         others = key[1:]
         if self._computed >= MOST_COMPUTED and others in self._others:
@@ -179,7 +179,7 @@ class CallCounter:
         if len(self._known) >= MOST_KNOWN:
             self._forget()
         self._others.add(others)
-        kind = kind_of(place.node, place.served, exchange, names)
+        kind = kind_of(proxy.node, proxy.served, exchange, names)
         if kind is None:
             self._known[key] = _IGNORE
             return _IGNORE

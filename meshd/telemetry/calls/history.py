@@ -21,7 +21,7 @@ HOUR: Final = 3600
 DAY: Final = 24
 """Hours."""
 MOST_KINDS: Final = 20_000
-LASTS: Final = 7 * DAY * HOUR
+RETENTION: Final = 7 * DAY * HOUR
 """Seconds after its last call for which a kind is kept."""
 MOST_PATHS: Final = 500
 """The maximum number of paths with the same caller, service, method and kind of result."""
@@ -68,7 +68,7 @@ def _joined_by_day(hours: array[int], now: int) -> array[int]:
     """The same numbers, with one pair for each day before the last 24 hours. Pairs that are too old are removed."""
     found = array("Q")
     for hour, count in zip(hours[::2], hours[1::2], strict=True):
-        if hour * HOUR < now * HOUR - LASTS:
+        if hour * HOUR < now * HOUR - RETENTION:
             continue
         if found and hour < now - DAY and found[-2] // DAY == hour // DAY:
             found[-2], found[-1] = hour, found[-1] + count
@@ -109,7 +109,7 @@ class CallRecord:
         """Add calls of one kind."""
         entry = self._entries.get(calls.kind)
         if entry is None:
-            kind = self._fitting(calls.kind)
+            kind = self._kind_to_count(calls.kind)
             entry = self._entries.get(kind)
             if entry is None:
                 if len(self._entries) >= self.most:
@@ -119,7 +119,7 @@ class CallRecord:
                 self._paths[group] = self._paths.get(group, 0) + 1
         entry.add(calls)
 
-    def _fitting(self, kind: CallKind) -> CallKind:
+    def _kind_to_count(self, kind: CallKind) -> CallKind:
         """The kind under which calls of a new kind are counted."""
         full = self._paths.get(_group(kind), 0) >= min(MOST_PATHS, max(1, self.most // 2))
         return attrs.evolve(kind, path=ANY_PATH) if full and kind.path else kind
@@ -140,7 +140,7 @@ class CallRecord:
 
     def forget(self, now: float) -> None:
         """Remove the kinds without a call in the last week."""
-        self._remove([kind for kind, entry in self._entries.items() if entry.last < now - LASTS])
+        self._remove([kind for kind, entry in self._entries.items() if entry.last < now - RETENTION])
 
     def since(self, moment: float = 0.0) -> Iterator[RecordedCalls]:
         """The calls since a moment. The hour of the moment counts completely; durations are those of the whole time.

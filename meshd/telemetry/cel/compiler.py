@@ -23,8 +23,6 @@ from meshd.protocol.snapshot.regex import search
 from meshd.telemetry.cel.parser import CelError, Node, parse
 from meshd.text import similar_names
 
-# The operators and functions of CEL, and the conversion of values to text.
-
 
 class NoValue(Exception):
     """An evaluation has no result: a value is missing or has the wrong type."""
@@ -70,7 +68,7 @@ def _equal(one: Any, other: Any) -> bool:
     return _kind(one) is _kind(other) and bool(one == other)
 
 
-def _among(value: Any, within: Any) -> bool:
+def _contains(value: Any, within: Any) -> bool:
     if isinstance(within, list):
         return any(_equal(value, each) for each in within)
     return find_member(within, value) is not None
@@ -130,7 +128,7 @@ OPERATORS: Final[Mapping[str, Callable[..., Any]]] = {
     "[]": member,
     "==": _equal,
     "!=": lambda one, other: not _equal(one, other),
-    "in": _among,
+    "in": _contains,
     "<": _ordered(operator.lt),
     "<=": _ordered(operator.le),
     ">": _ordered(operator.gt),
@@ -177,7 +175,7 @@ def _size(value: Any) -> int:
     return len(value)
 
 
-def _whole(value: Any) -> int:
+def _to_integer(value: Any) -> int:
     if isinstance(value, bool) or not isinstance(value, int | float | str):
         raise NoValue("the value cannot be converted to an integer")
     try:
@@ -187,7 +185,7 @@ def _whole(value: Any) -> int:
     return int(_calculated(operator.add, int)(found, 0))
 
 
-def _broken(value: Any) -> float:
+def _to_double(value: Any) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float | str):
         raise NoValue("the value cannot be converted to a number")
     try:
@@ -227,9 +225,9 @@ def as_text(value: Any) -> str:
 
 FUNCTIONS: Final[Mapping[str, tuple[int, Callable[..., Any]]]] = {
     "string": (1, as_text),
-    "int": (1, _whole),
-    "uint": (1, _whole),
-    "double": (1, _broken),
+    "int": (1, _to_integer),
+    "uint": (1, _to_integer),
+    "double": (1, _to_double),
     "size": (1, _size),
     "duration": (1, _duration),
 }
@@ -244,7 +242,7 @@ METHODS: Final[Mapping[str, tuple[int, Callable[..., Any]]]] = {
 """The same for methods. The first argument is the value that has the method."""
 
 
-# The compiler that turns a CEL expression into a Python function.
+# The compiler.
 
 Run = Callable[[Any], Any]
 """Computes a value from the subject, for example from a request."""

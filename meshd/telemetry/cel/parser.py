@@ -4,7 +4,7 @@ Source: cel-spec, ``doc/langdef.md``; the precedence of operators is the same as
 
     Expr       = Operands ["?" Operands ":" Expr]
     Operands   = Unary {("||" | "&&" | "<" | "<=" | ">=" | ">" | "==" | "!=" | "in" | "+" | "-" | "*" | "/" | "%")
-    Unary}
+                 Unary}
     Unary      = {"!"} Member | {"-"} Member
     Member     = Primary {"." NAME ["(" [List] ")"] | "[" Expr "]" | "{" [Fields] "}"}
     Primary    = ["."] NAME ["(" [List] ")"] | "(" Expr ")" | "[" [List] "]" | "{" [Pairs] "}" | LITERAL
@@ -63,7 +63,7 @@ _RESERVED: Final = frozenset(
     ]
 )
 _CONSTANTS: Final = {"true": True, "false": False, "null": None}
-_BINDING: Final = {
+_PRECEDENCE: Final = {
     "||": 1,
     "&&": 2,
     **dict.fromkeys(("<", "<=", ">=", ">", "==", "!=", "in"), 3),
@@ -71,7 +71,7 @@ _BINDING: Final = {
     **dict.fromkeys("*/%", 5),
 }
 """The precedence of each operator."""
-_IN_A_ROW: Final = frozenset({"||", "&&", "+"})
+_FLATTENED: Final = frozenset({"||", "&&", "+"})
 """``a || b || c`` becomes one operation with three parts. Thus a long list is not a deep tree."""
 
 
@@ -189,11 +189,11 @@ class _Parser:
     def _operands(self, least: int = 1) -> Node:
         """Parse operands that are joined by operators of the precedence ``least`` or higher."""
         found = self._unary()
-        while self._kind in ("mark", "name") and (binding := _BINDING.get(self._word, 0)) >= least:
+        while self._kind in ("mark", "name") and (precedence := _PRECEDENCE.get(self._word, 0)) >= least:
             operator = self._advance()
-            parts = [found, self._operands(binding + 1)]
-            while operator in _IN_A_ROW and self._take(operator):
-                parts.append(self._operands(binding + 1))
+            parts = [found, self._operands(precedence + 1)]
+            while operator in _FLATTENED and self._take(operator):
+                parts.append(self._operands(precedence + 1))
             found = Node(operator, None, tuple(parts))
         return found
 
@@ -311,10 +311,10 @@ def _unescape(match: re.Match[str]) -> str:
 
 def _read_number(token: str) -> int | float:
     plain = token.rstrip("uU")
-    sixteen = plain[:2].lower() == "0x"
-    if not sixteen and not plain.isdecimal():
+    hexadecimal = plain[:2].lower() == "0x"
+    if not hexadecimal and not plain.isdecimal():
         return float(plain)
-    found = int(plain, 16 if sixteen else 10) if len(plain) <= _MOST_DIGITS else MOST + 1
+    found = int(plain, 16 if hexadecimal else 10) if len(plain) <= _MOST_DIGITS else MOST + 1
     if found > MOST:
         raise CelError(f"the number {plain:.40} does not fit into 64 bits")
     return found

@@ -37,8 +37,6 @@ from meshd.telemetry.logs.operators import LOG_OPERATORS, compile_format_parts, 
 from meshd.telemetry.observers import ObserverContext
 from meshd.telemetry.tracing.headers import read_b3, read_w3c
 
-# Access logs for Envoy's access log service (``envoy.service.accesslog.v3``).
-
 ENVOY_METHOD: Final = "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs"
 
 _METHODS: Final = {
@@ -61,7 +59,7 @@ _FLAGS: Final = {
     )
 }
 """The fields of ``ResponseFlags``. The field for ``UAEX`` is a message."""
-_REFUSED_OUTSIDE: Final = field(13, integer_field(1, 1))
+_UNAUTHORIZED: Final = field(13, integer_field(1, 1))
 _STRUCT: Final = field(1, b"type.googleapis.com/google.protobuf.Struct")
 _STATES: Final[dict[str, Callable[[Exchange], Peer | None]]] = {
     "upstream_peer": lambda exchange: exchange.upstream_peer,
@@ -81,22 +79,20 @@ class Entries:
 
     def __init__(self, collector: LogCollector, node: Peer) -> None:
         self._collector = collector
-        who = (
+        node_message = (
             field(1, collector.node.encode())
             + field(2, f"{node.app or node.workload}.{node.namespace}".encode())
             + field(3, struct(node_metadata(node)))
             + field(6, b"meshd")
         )
-        self._who = field(1, field(1, who) + field(2, collector.log_name.encode()))
-        self._place = 3 if collector.form is LogForm.ENVOY_TCP else 2
+        self._identifier = field(1, field(1, node_message) + field(2, collector.log_name.encode()))
+        self._field_number = 3 if collector.form is LogForm.ENVOY_TCP else 2
 
-    def question(self, told: Sequence[bytes]) -> Question:
-        """See ``batch_sender.Batches``."""
-        message = self._who + field(self._place, b"".join(told))
+    def question(self, items: Sequence[bytes]) -> Question:
+        message = self._identifier + field(self._field_number, b"".join(items))
         return call(self._collector.cluster, self._collector.host, ENVOY_METHOD, message)
 
     def lost(self, answer: Answer, sent: int) -> tuple[int, str]:
-        """See ``batch_sender.Batches``."""
         if answer.head is None:
             return sent, answer.failure
         try:
@@ -112,14 +108,16 @@ def entry_of(collector: LogCollector, node: Peer) -> EncodeEntry:
     states = tuple((name, _STATES[name]) for name in collector.states if name in _STATES)
 
     def connection(exchange: Exchange, now: float, wall: float) -> bytes:
-        moved = integer_field(1, exchange.bytes_received) + integer_field(2, exchange.bytes_sent)
+        byte_counts = integer_field(1, exchange.bytes_received) + integer_field(2, exchange.bytes_sent)
         return field(
-            1, field(1, _common(exchange, now, wall, node.principal) + _told(exchange, states)) + field(2, moved)
+            1,
+            field(1, _common(exchange, now, wall, node.principal) + _filter_data(exchange, states))
+            + field(2, byte_counts),
         )
 
     def request(exchange: Exchange, now: float, wall: float) -> bytes:
         entry = (
-            field(1, _common(exchange, now, wall, node.principal) + _told(exchange, states)),
+            field(1, _common(exchange, now, wall, node.principal) + _filter_data(exchange, states)),
             integer_field(2, _VERSIONS.get(exchange.request.version, 0) if exchange.request.method else 0),
             field(3, _request(exchange, collector.request_headers)),
             field(4, _response(exchange, collector)),
@@ -138,15 +136,15 @@ def _common(exchange: Exchange, now: float, wall: float, own: str) -> bytes:
         field(2, _address(remote.host, remote.port)),
         field(3, _address(connection.local.host, connection.local.port)),
         _tls(connection, own),
-        field(5, _moment(wall - now + exchange.started)),
-        _at(13, exchange.upstream_host),
-        _at(14, exchange.upstream_local),
+        field(5, _timestamp(wall - now + exchange.started)),
+        _address_field(13, exchange.upstream_host),
+        _address_field(14, exchange.upstream_local),
         _text(15, exchange.cluster),
         field(16, b"".join(map(_flag, exchange.flags))) if exchange.flags else b"",
         _text(18, exchange.upstream_failure),
         _text(19, route.name if route is not None else ""),
         field(20, _address(connection.peer.host, connection.peer.port)),
-        field(23, _moment(now - exchange.started)),
+        field(23, _timestamp(now - exchange.started)),
         integer_field(24, exchange.attempts),
         b"" if request else _text(25, exchange.detail),
         _bytes(26, exchange.request_id),
@@ -155,7 +153,7 @@ def _common(exchange: Exchange, now: float, wall: float, own: str) -> bytes:
     return b"".join(parts)
 
 
-def _told(exchange: Exchange, states: Iterable[tuple[str, Callable[[Exchange], Peer | None]]]) -> bytes:
+def _filter_data(exchange: Exchange, states: Iterable[tuple[str, Callable[[Exchange], Peer | None]]]) -> bytes:
     """The part of ``AccessLogCommon`` with the data of filters and the workloads at both ends."""
     metadata = getattr(exchange, "metadata", None)
     parts = [field(17, _map(1, ((name, struct(each)) for name, each in metadata.items())))] if metadata else []
@@ -208,16 +206,16 @@ def _response(exchange: Exchange, collector: LogCollector) -> bytes:
     return b"".join(parts)
 
 
-def _headers(place: int, headers: Headers | None, wanted: Iterable[str]) -> bytes:
+def _headers(number: int, headers: Headers | None, wanted: Iterable[str]) -> bytes:
     """The existing headers among these, by name in lower case."""
     if headers is None:
         return b""
     found = ((name.lower(), headers.get(name.lower().encode())) for name in wanted)
-    return _map(place, ((name, _sound(value)) for name, value in found if value is not None))
+    return _map(number, ((name, _valid_utf8(value)) for name, value in found if value is not None))
 
 
-def _map(place: int, pairs: Iterable[tuple[str, bytes]]) -> bytes:
-    return b"".join([field(place, field(1, name.encode()) + field(2, value)) for name, value in pairs])
+def _map(number: int, pairs: Iterable[tuple[str, bytes]]) -> bytes:
+    return b"".join([field(number, field(1, name.encode()) + field(2, value)) for name, value in pairs])
 
 
 def _tls(connection: ConnectionInfo, own: str) -> bytes:
@@ -239,12 +237,12 @@ def _address(host: str, port: int) -> bytes:
     return field(1, field(2, host.encode()) + integer_field(3, port))
 
 
-def _at(place: int, address: str) -> bytes:
+def _address_field(number: int, address: str) -> bytes:
     host, _, port = address.rpartition(":")
-    return field(place, _address(host.strip("[]"), int(port))) if port.isdecimal() else b""
+    return field(number, _address(host.strip("[]"), int(port))) if port.isdecimal() else b""
 
 
-def _moment(seconds: float) -> bytes:
+def _timestamp(seconds: float) -> bytes:
     """A ``Timestamp`` or a ``Duration``."""
     # A float is not precise enough for nanoseconds of a current time.
     whole_seconds, rest = divmod(max(0, round(seconds * 1e6)), 10**6)
@@ -252,18 +250,18 @@ def _moment(seconds: float) -> bytes:
 
 
 def _flag(flag: str) -> bytes:
-    return _REFUSED_OUTSIDE if flag == "UAEX" else integer_field(_FLAGS[flag], 1)
+    return _UNAUTHORIZED if flag == "UAEX" else integer_field(_FLAGS[flag], 1)
 
 
-def _text(place: int, text: str) -> bytes:
-    return field(place, text.encode("utf-8", "replace")) if text else b""
+def _text(number: int, text: str) -> bytes:
+    return field(number, text.encode("utf-8", "replace")) if text else b""
 
 
-def _bytes(place: int, text: bytes | None) -> bytes:
-    return field(place, _sound(text)) if text else b""
+def _bytes(number: int, text: bytes | None) -> bytes:
+    return field(number, _valid_utf8(text)) if text else b""
 
 
-def _sound(text: bytes) -> bytes:
+def _valid_utf8(text: bytes) -> bytes:
     """Data of a peer as valid text, which this format requires."""
     return text if text.isascii() else text.decode("utf-8", "replace").encode()
 
@@ -286,15 +284,13 @@ class Records:
     def __init__(self, collector: LogCollector, node: Peer) -> None:
         self._collector = collector
         service = node.canonical_service or node.workload
-        told = {"service.name": service, "service.namespace": node.namespace, "log_name": collector.log_name}
-        self._resource = encode_resource({name: value for name, value in told.items() if value})
+        resource = {"service.name": service, "service.namespace": node.namespace, "log_name": collector.log_name}
+        self._resource = encode_resource({name: value for name, value in resource.items() if value})
 
-    def question(self, told: Sequence[bytes]) -> Question:
-        """See ``batch_sender.Batches``."""
-        return call(self._collector.cluster, self._collector.host, OTLP_METHOD, encode_batch(self._resource, told))
+    def question(self, items: Sequence[bytes]) -> Question:
+        return call(self._collector.cluster, self._collector.host, OTLP_METHOD, encode_batch(self._resource, items))
 
     def lost(self, answer: Answer, sent: int) -> tuple[int, str]:
-        """See ``batch_sender.Batches``."""
         if answer.head is None:
             return sent, answer.failure
         try:
@@ -350,7 +346,7 @@ def export_access_logs(
         collector: The settings of the collector.
         layout: The format of the lines in OTLP; "" means Istio's.
         context: The values for observers.
-        compile_format: ``access_log_formatter.compile_format``.
+        compile_format: ``compile_format`` of ``telemetry/logs/formatter.py``.
 
     Raises:
         ConfigError: a format is invalid.

@@ -19,8 +19,6 @@ from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.http.retry_after import retry_after
 from meshd.net.protobuf import BrokenMessage, field, read
 
-# Batches as gRPC calls to a collector, and their results.
-
 TIMEOUT: Final = 10.0
 """Seconds, when a provider has no timeout (the default of OpenTelemetry's exporters)."""
 UNTRACED: Final = (
@@ -93,15 +91,15 @@ def pause_before_retry(answer: Answer, *, grpc: bool) -> float | None:
     """
     if answer.head is None:
         return 0.0
-    demanded = retry_after(answer.head.headers)
+    requested = retry_after(answer.head.headers)
     if not grpc:
-        return demanded if answer.head.status in REPEATED else None
+        return requested if answer.head.status in REPEATED else None
     try:
         raise_for_grpc_status(answer.head.status, answer.trailers, answer.head.headers)
     except CallFailed as error:
-        told = next(filter(None, map(_retry_info, (answer.trailers, answer.head.headers))), 0.0)
-        if error.code in REPEATED_GRPC or (error.code is Code.RESOURCE_EXHAUSTED and told):
-            return max(told, demanded)
+        pause = next(filter(None, map(_retry_info, (answer.trailers, answer.head.headers))), 0.0)
+        if error.code in REPEATED_GRPC or (error.code is Code.RESOURCE_EXHAUSTED and pause):
+            return max(pause, requested)
     return None
 
 
@@ -136,15 +134,15 @@ def _name(name: str) -> bytes:
     return field(1, name.encode("utf-8", "replace"))
 
 
-def attribute(place: int, name: str, value: str) -> bytes:
-    """An attribute with a text value, in the field ``place``."""
+def attribute(number: int, name: str, value: str) -> bytes:
+    """An attribute with a text value, in the field ``number``."""
     # A byte that is not valid UTF-8 is a surrogate here, but the protocol requires valid text.
     text, key = value.encode("utf-8", "replace"), _name(name)
     size = len(text)
     if len(key) + size < 0x7C:
         # A faster version of the code below for the most frequent case, where each length fits into one byte.
-        return b"%c%c%b\x12%c\n%c%b" % (place << 3 | 2, len(key) + size + 4, key, size + 2, size, text)
-    return field(place, key + field(2, field(1, text)))
+        return b"%c%c%b\x12%c\n%c%b" % (number << 3 | 2, len(key) + size + 4, key, size + 2, size, text)
+    return field(number, key + field(2, field(1, text)))
 
 
 def encode_resource(attributes: Mapping[str, str]) -> bytes:
@@ -152,9 +150,9 @@ def encode_resource(attributes: Mapping[str, str]) -> bytes:
     return field(1, b"".join([attribute(1, name, value) for name, value in attributes.items()]))
 
 
-def encode_batch(resource: bytes, told: Iterable[bytes]) -> bytes:
+def encode_batch(resource: bytes, items: Iterable[bytes]) -> bytes:
     """An ``ExportTraceServiceRequest`` or ``ExportLogsServiceRequest``."""
-    return field(1, resource + field(2, _SCOPE + b"".join(told)))
+    return field(1, resource + field(2, _SCOPE + b"".join(items)))
 
 
 def count_rejected_items(answer: bytes, sent: int) -> tuple[int, str]:

@@ -28,18 +28,18 @@ BATCH: Final = 512
 """Maximum number of spans or logs in one batch. Source: OpenTelemetry's batch processors."""
 BATCH_BYTES: Final = MIB
 """Maximum bytes of a batch, because gRPC servers accept no message above 4 MiB. A single item may be longer."""
-PATIENCE: Final = 1.0
+LONGEST_WAIT: Final = 1.0
 """Maximum seconds that an item waits for others."""
-REPEAT: Final = 60.0
+RETRY_PERIOD: Final = 60.0
 """Seconds after the first failure during which failed batches are sent again. Then each batch has one attempt, until the
 collector works again."""
 PAUSES: Final = Backoff(first=0.5, most=5.0)
 """The pauses between the attempts, unless the collector demands longer ones."""
 MOST_PAUSE: Final = 300.0
 """The longest pause in seconds that a collector can demand."""
-SILENCE: Final = 60.0
+LOG_INTERVAL: Final = 60.0
 """Minimum seconds between two log messages."""
-TOGETHER: Final = 32
+ENCODE_BATCH: Final = 32
 """Number of exchanges that are encoded together, which costs less than encoding each one between requests (as in
 ``telemetry/logs/writer.py``)."""
 
@@ -51,7 +51,7 @@ class Kind:
     name: str
     """The plural, for messages."""
     metric: str
-    told: str
+    help: str
     """The help text of the metric."""
     most: int
     """Maximum number of waiting items."""
@@ -72,7 +72,7 @@ EncodeAll = Callable[[Exchange, float, float], bytes | list[bytes]]
 class Batches(Protocol):
     """The protocol of one collector."""
 
-    def question(self, told: Sequence[bytes]) -> Question:
+    def question(self, items: Sequence[bytes]) -> Question:
         """The request with a batch."""
         ...
 
@@ -95,8 +95,8 @@ class Sender:
         self._batches = batches
         self._provider = provider
         self._kind = kind
-        counted = registry.counter(kind.metric, kind.told, ("provider", "outcome"))
-        self._sent, self._lost = counted.labels(provider, "sent"), counted.labels(provider, "lost")
+        outcomes = registry.counter(kind.metric, kind.help, ("provider", "outcome"))
+        self._sent, self._lost = outcomes.labels(provider, "sent"), outcomes.labels(provider, "lost")
         # The whole mutable state: the exchanges to encode; the waiting items; their bytes, including those being sent;
         # the exchange whose connections are used for sending; the state of the task; and the losses since the last log
         # message, with their reason and the time of the next message.
@@ -105,9 +105,9 @@ class Sender:
         self._bytes = 0
         self._latest: Exchange | None = None
         self._enough = trio.Event()
-        self._running = self._asking = self._hurried = False
+        self._running = self._sending = self._finishing = False
         self._ended = trio.Event()
-        self._untold, self._why, self._tell_at = 0, "", 0.0
+        self._unlogged, self._why, self._next_log = 0, "", 0.0
         # Also: since when the collector fails (None: it works), the number of failures since then, and the time before
         # which it wants no request.
         self._failing_since: float | None = None
@@ -119,8 +119,8 @@ class Sender:
         pending.append((encode, exchange, now, wall))
         if not self._running:
             self._start(exchange)
-        elif len(pending) >= TOGETHER:
-            if self._asking:
+        elif len(pending) >= ENCODE_BATCH:
+            if self._sending:
                 # The task is busy, and unencoded exchanges need more memory than their encoded form.
                 self._encode()
             else:
@@ -130,21 +130,21 @@ class Sender:
         pending, self._pending = self._pending, []
         for encode, exchange, now, wall in pending:
             try:
-                told = encode(exchange, now, wall)
-            except Exception:  # noqa: BLE001 - one exchange's bug costs what would be told of it
-                self._fail()
+                encoded = encode(exchange, now, wall)
+            except Exception:  # noqa: BLE001 - a bug loses only the items of one exchange
+                self._log_bug()
                 self._lose(1, "a bug in meshd")
             else:
-                for each in [told] if isinstance(told, bytes) else told:
+                for each in [encoded] if isinstance(encoded, bytes) else encoded:
                     self.add(each, exchange)
 
-    def add(self, told: bytes, exchange: Exchange) -> None:
+    def add(self, encoded: bytes, exchange: Exchange) -> None:
         """Send an item soon. ``exchange``: the exchange that it describes, whose proxy sends the item."""
-        if len(self._waiting) >= self._kind.most or self._bytes + len(told) > MOST_BYTES:
+        if len(self._waiting) >= self._kind.most or self._bytes + len(encoded) > MOST_BYTES:
             self._lose(1, "the collector is slower than the incoming data")
             return
-        self._waiting.append(told)
-        self._bytes += len(told)
+        self._waiting.append(encoded)
+        self._bytes += len(encoded)
         self._latest = exchange
         if not self._running:
             self._start(exchange)
@@ -153,7 +153,7 @@ class Sender:
 
     async def finish(self) -> None:
         """The proxy is ending: send everything immediately. Returns when all data is sent or lost."""
-        self._hurried = True
+        self._finishing = True
         while self._running:
             self._enough.set()
             await self._ended.wait()
@@ -165,15 +165,15 @@ class Sender:
     async def _run(self) -> None:
         try:
             while self._pending or self._waiting:
-                with trio.move_on_after(PATIENCE):
-                    while len(self._waiting) < BATCH and not self._hurried:
+                with trio.move_on_after(LONGEST_WAIT):
+                    while len(self._waiting) < BATCH and not self._finishing:
                         self._enough = trio.Event()
                         await self._enough.wait()
                         self._encode()
                 self._encode()
                 if self._waiting:
                     await self._send()
-                self._tell()
+                self._log_losses()
         finally:
             self._running = False
             self._latest = None
@@ -182,34 +182,34 @@ class Sender:
     def _take(self) -> tuple[list[bytes], int]:
         """The next batch, and its size in bytes."""
         count = size = 0
-        for told in self._waiting[:BATCH]:
-            if count and size + len(told) > BATCH_BYTES:
+        for encoded in self._waiting[:BATCH]:
+            if count and size + len(encoded) > BATCH_BYTES:
                 break
             count += 1
-            size += len(told)
+            size += len(encoded)
         batch, self._waiting = self._waiting[:count], self._waiting[count:]
         return batch, size
 
     async def _send(self) -> None:
         batch, size = self._take()
-        self._asking = True
+        self._sending = True
         try:
-            lost, why = self._batches.lost(await self._ask(self._batches.question(batch)), len(batch))
-        except Exception:  # noqa: BLE001 - a bug costs what was to be told and nothing else
-            self._fail()
+            lost, why = self._batches.lost(await self._send_with_retries(self._batches.question(batch)), len(batch))
+        except Exception:  # noqa: BLE001 - a bug loses only this batch
+            self._log_bug()
             lost, why = len(batch), "a bug in meshd"
         finally:
-            self._asking = False
+            self._sending = False
             self._bytes -= size
         self._sent.inc(len(batch) - lost)
         if lost:
             self._lose(lost, why)
 
-    async def _ask(self, question: Question) -> Answer:
+    async def _send_with_retries(self, question: Question) -> Answer:
         """Send a batch, and repeat it after temporary errors. Return the last response."""
         while True:
             await self._wait_until(self._not_before)
-            last = self._hurried
+            last = self._finishing
             exchange = self._latest
             assert exchange is not None
             answer = await exchange.ask(question)
@@ -225,7 +225,7 @@ class Sender:
                     "a collector does not accept %s; they are sent again for a minute", self._kind.name, extra=fields
                 )
             self._failures += 1
-            late = now - self._failing_since >= REPEAT
+            late = now - self._failing_since >= RETRY_PERIOD
             # The fraction of the clock is different in each proxy, so they do not return at the same time.
             usual = 0.0 if late else PAUSES.after(self._failures, now % 1)
             self._not_before = now + max(usual, min(pause, MOST_PAUSE))
@@ -235,24 +235,24 @@ class Sender:
     async def _wait_until(self, time: float) -> None:
         """Wait, but not while the proxy is ending."""
         with trio.move_on_at(time):
-            while not self._hurried and trio.current_time() < time:
+            while not self._finishing and trio.current_time() < time:
                 self._enough = trio.Event()
                 await self._enough.wait()
 
-    def _fail(self) -> None:
+    def _log_bug(self) -> None:
         extra = {"provider": self._provider}
         _log.exception("a bug while sending to a collector: %s are lost", self._kind.name, extra=extra)
 
     def _lose(self, count: int, why: str) -> None:
         self._lost.inc(count)
-        self._untold += count
+        self._unlogged += count
         self._why = why
 
-    def _tell(self) -> None:
+    def _log_losses(self) -> None:
         now = trio.current_time()
-        if not self._untold or now < self._tell_at:
+        if not self._unlogged or now < self._next_log:
             return
-        self._tell_at = now + SILENCE
-        fields = {"provider": self._provider, self._kind.name: self._untold, "reason": self._why}
-        self._untold = 0
+        self._next_log = now + LOG_INTERVAL
+        fields = {"provider": self._provider, self._kind.name: self._unlogged, "reason": self._why}
+        self._unlogged = 0
         _log.warning("%s were lost, because their collector did not accept them", self._kind.name, extra=fields)

@@ -9,7 +9,7 @@ Only proxies with such calls load this module.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 import attrs
@@ -17,7 +17,7 @@ import attrs
 from meshd.protocol.messages.graph import LONGEST, SERVER, Seen
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import Forward, Route
-from meshd.telemetry.graph.reporter import Told
+from meshd.telemetry.graph.reporter import PendingReport
 from meshd.telemetry.metrics.labels import BLACK_HOLE, BLOCK_ALL
 from meshd.telemetry.recorder.entry import Entry
 from meshd.telemetry.recorder.observer import Recorder
@@ -44,7 +44,7 @@ class UnknownHosts:
     # The whole mutable state: the number of the newest record that an earlier report has used.
     _used: int = attrs.field(default=0, init=False)
 
-    def name(self, told: Sequence[Told]) -> tuple[Told, ...]:
+    def name(self, reports: Sequence[PendingReport]) -> tuple[PendingReport, ...]:
         """Return the rows of a report, those about unknown services divided by host."""
         called: dict[tuple[str, bool], Counter[str]] = {}
         newest = self._used
@@ -58,14 +58,14 @@ class UnknownHosts:
                 if host:
                     called.setdefault((label, not entry.method), Counter())[host] += 1
         self._used = newest
-        return tuple(part for each in told for part in _divided(each, called))
+        return tuple(part for each in reports for part in _divided(each, called))
 
 
-def _divided(told: Told, called: dict[tuple[str, bool], Counter[str]]) -> Iterator[Told]:
-    seen, done = told
+def _divided(reports: PendingReport, called: dict[tuple[str, bool], Counter[str]]) -> Iterator[PendingReport]:
+    seen, done = reports
     hosts = called.get((seen.service, seen.protocol == "tcp")) if is_nameless(seen) else None
     if not hosts:
-        yield told
+        yield reports
         return
     for host, part in divide(seen, hosts):
         yield attrs.evolve(part, service=host), done
@@ -129,8 +129,3 @@ def _host(entry: Entry) -> str:
     elif not text.endswith("]"):
         text = text.rpartition(":")[0] or text
     return "".join(each if each.isprintable() else "?" for each in text)[: LONGEST - len(NO_ROUTE)]
-
-
-def any_nameless(told: Iterable[Told]) -> bool:
-    """Whether a report has rows about unknown services."""
-    return any(is_nameless(seen) for seen, _ in told)

@@ -20,10 +20,10 @@ from meshd.telemetry.metrics.prometheus import OVERFLOW, Counter, Histogram, Nam
 
 SLICE: Final = 100
 """Number of series that are checked in one step."""
-_NEVER_THERE: Final = frozenset(("UH", "UF", "UO", "NR", "NC", "RL", "RLSE", "UAEX", "FI", "OM", "DF"))
+_NOT_SENT_FLAGS: Final = frozenset(("UH", "UF", "UO", "NR", "NC", "RL", "RLSE", "UAEX", "FI", "OM", "DF"))
 """Response flags of requests that the caller's proxy did not send."""
 _DELAYED: Final = "DI"
-_OF_SERVERS: Final = frozenset(("2", "4", "12", "13", "14", "15"))
+_SERVER_FAILURES: Final = frozenset(("2", "4", "12", "13", "14", "15"))
 """gRPC statuses for failures of the server. Source: OpenTelemetry's conventions for RPC."""
 
 _REFUSALS: Final = frozenset(("401", "403", "429"))
@@ -40,7 +40,7 @@ _METRICS: Final = (
     ("istio_tcp_received_bytes_total", TCP_LABELS, "bytes"),
     ("istio_tcp_sent_bytes_total", TCP_LABELS, "bytes"),
 )
-"""The metrics with their usual labels, and the field of ``RecordedReads`` for each. With Telemetry resources, series have their
+"""The metrics with their usual labels, and the field of ``Seen`` for each. With Telemetry resources, series have their
 own labels."""
 
 _BOUNDS: Final = (*TIMES, 2 * TIMES[-1])
@@ -49,9 +49,9 @@ _BOUNDS: Final = (*TIMES, 2 * TIMES[-1])
 Labels = tuple[str, ...] | Named
 Marks = dict[Counter | Histogram, tuple[int, ...]]
 """Earlier values of counters."""
-Who = tuple[str, str, str, str, str, str, bool]
-"""The first fields of ``RecordedReads``."""
-Told = tuple[Seen, Callable[[], None]]
+CallKey = tuple[str, str, str, str, str, str, bool]
+"""The first fields of ``Seen``."""
+PendingReport = tuple[Seen, Callable[[], None]]
 """A report, and the function to call when the control plane has received it."""
 
 
@@ -66,22 +66,22 @@ class _Sum:
     times: list[int] = attrs.field(factory=lambda: [0] * (len(TIMES) + 1))
     marks: Marks = attrs.field(factory=dict)
 
-    def add(self, what: str, grown: Sequence[int], outcome: str) -> None:
+    def add(self, what: str, increase: Sequence[int], outcome: str) -> None:
         if what == "times":
-            self.times = [sum(both) for both in zip(self.times, grown, strict=True)]
+            self.times = [sum(both) for both in zip(self.times, increase, strict=True)]
         elif what == "bytes":
-            self.bytes += grown[0]
+            self.bytes += increase[0]
         else:
-            self.requests += grown[0]
+            self.requests += increase[0]
             if outcome == "failed":
-                self.errors += grown[0]
+                self.errors += increase[0]
             elif outcome == "refused":
-                self.refused += grown[0]
+                self.refused += increase[0]
 
-    def seen(self, who: Who) -> Seen:
+    def seen(self, key: CallKey) -> Seen:
         times = tuple(bound for bound, count in zip(_BOUNDS, self.times, strict=True) if count)
         counts = tuple(filter(None, self.times))
-        return Seen(*who, self.requests, self.errors, self.bytes, times, counts, self.refused)
+        return Seen(*key, self.requests, self.errors, self.bytes, times, counts, self.refused)
 
 
 class ServiceGraphReporter:
@@ -93,9 +93,9 @@ class ServiceGraphReporter:
         # The whole mutable state: the value of each counter in the last report.
         self._marks: Marks = {}
 
-    def look(self) -> Iterator[tuple[Told, ...]]:
+    def look(self) -> Iterator[tuple[PendingReport, ...]]:
         """The new data: empty steps, between which other tasks can run, and then the whole report."""
-        sums: dict[Who, _Sum] = {}
+        sums: dict[CallKey, _Sum] = {}
         present: Marks = {}
         families = {family.name: family for family in self._registry().families}
         for name, names, what in _METRICS:
@@ -104,15 +104,15 @@ class ServiceGraphReporter:
                 now = child.counts if what == "times" else (int(_total(child)),)
                 before = present[child] = self._marks.get(child, (0,) * len(now))
                 if now != before:
-                    who, outcome = _judge(_named(labels, names))
-                    found = sums.setdefault(who, _Sum())
+                    key, outcome = _classify(_named(labels, names))
+                    found = sums.setdefault(key, _Sum())
                     found.add(what, tuple(map(sub, now, before)), outcome)
                     found.marks[child] = now
                 if number % SLICE == SLICE - 1:
                     yield ()
         # Removed series are forgotten.
         self._marks = present
-        yield tuple((found.seen(who), partial(present.update, found.marks)) for who, found in sums.items())
+        yield tuple((found.seen(key), partial(present.update, found.marks)) for key, found in sums.items())
 
 
 def _total(child: Counter | Histogram) -> float:
@@ -125,7 +125,7 @@ def _named(labels: Labels, names: tuple[str, ...]) -> Mapping[str, str]:
     return {name: value[:LONGEST] for name, value in pairs if value not in (UNKNOWN, OVERFLOW)}
 
 
-def _judge(labels: Mapping[str, str]) -> tuple[Who, str]:
+def _classify(labels: Mapping[str, str]) -> tuple[CallKey, str]:
     """The calls of a series, and whether they were ``failed``, ``refused`` or successful ("")."""
     get = labels.get
     protocol, flags = get("request_protocol", "http"), get("response_flags", "-").split(",")
@@ -139,7 +139,7 @@ def _judge(labels: Mapping[str, str]) -> tuple[Who, str]:
     service = get("destination_service") or get("destination_service_name", "")
     secure = get("connection_security_policy") == "mutual_tls" if inbound else bool(principal)
     way = SERVER if inbound else CLIENT
-    if not inbound and not _NEVER_THERE.isdisjoint(flags):
+    if not inbound and not _NOT_SENT_FLAGS.isdisjoint(flags):
         way = LOST
     elif not inbound and _DELAYED in flags:
         way = HELD
@@ -152,4 +152,4 @@ def _outcome(labels: Mapping[str, str], flags: list[str]) -> str:
     status, grpc = labels.get("response_code", "200"), labels.get("grpc_response_status", "")
     if grpc in _GRPC_REFUSALS or status in _REFUSALS:
         return "refused"
-    return "failed" if status[:1] in ("5", "0") or grpc in _OF_SERVERS else ""
+    return "failed" if status[:1] in ("5", "0") or grpc in _SERVER_FAILURES else ""

@@ -32,9 +32,7 @@ if TYPE_CHECKING:
     from meshd.telemetry.observers import Observe, ObserverContext, Read, Reader
 
 
-# A fast renderer for Istio's default access log format, which most proxies use for nearly all requests.
-
-KEPT: Final = 4096
+MOST_CACHED: Final = 4096
 """Maximum number of entries in each cache: for upstream connections, clients, routes and numbers."""
 LONGEST: Final = 1024
 """Maximum bytes of the beginning of a client's head in the cache. All clients together use at most 8 MiB."""
@@ -66,7 +64,6 @@ class IstioLine:
     """
 
     __slots__ = (
-        "_answers",
         "_clients",
         "_general",
         "_moments",
@@ -75,6 +72,7 @@ class IstioLine:
         "_second",
         "_small",
         "_stamp",
+        "_statuses",
         "_upstreams",
     )
 
@@ -83,7 +81,7 @@ class IstioLine:
         # milliseconds of a second and routes, and the last second.
         self._upstreams: dict[tuple[str, str, str], bytes] = {}
         self._clients: dict[bytes, _Client] = {}
-        self._answers: dict[int, bytes] = {}
+        self._statuses: dict[int, bytes] = {}
         self._small = [b"%d " % number for number in range(SMALL)]
         self._numbers: dict[int, bytes] = {}
         # One more entry, because of rounding up.
@@ -107,10 +105,10 @@ class IstioLine:
             epoch: The wall clock when trio's clock was 0.
             lines: Receives the lines. An exchange whose rendering fails has none.
         """
-        first, seen, said, rests = len(lines), list[Exchange](), [b""], [b""]
-        add, see, rest_is = lines.append, seen.append, rests.append
-        small, numbers, moments, answers, upstreams, routes = (
-            self._small, self._numbers, self._moments, self._answers, self._upstreams, self._routes,
+        first, rendered, values, rests = len(lines), list[Exchange](), [b""], [b""]
+        add, add_rendered, add_rest = lines.append, rendered.append, rests.append
+        small, numbers, moments, statuses, upstreams, routes = (
+            self._small, self._numbers, self._moments, self._statuses, self._upstreams, self._routes,
         )  # fmt: skip
         stamp, since_second = self._stamp, epoch - self._second
         try:
@@ -118,7 +116,7 @@ class IstioLine:
                 request, request_id = exchange.request, exchange.request_id
                 service_time = exchange.upstream_service_time_ms
                 started, ended, method = exchange.started, exchange.ended, request.method
-                see(exchange)
+                add_rendered(exchange)
                 if (
                     exchange.detail != "via_upstream" or service_time < 0 or exchange.flags or exchange.remote_host
                     or exchange.upstream_failure or not request_id or not method
@@ -129,12 +127,12 @@ class IstioLine:
                 client = self._clients.get(connection)
                 # (A slice is faster here than ``startswith``.)
                 if client is None or headers.block[: client[1]] != client[0]:
-                    client = self._client(headers, connection, said, known=client is not None)
+                    client = self._client(headers, connection, values, known=client is not None)
                 else:
-                    rest_is(headers.block[client[1] :])
+                    add_rest(headers.block[client[1] :])
                 second = started + since_second
                 if not 0.0 <= second < 0.9995:
-                    stamp = self._turn(epoch + started)
+                    stamp = self._start_second(epoch + started)
                     since_second = epoch - self._second
                     second = started + since_second
                 moment, duration = trunc(second * 1000.0 + 0.5), trunc((ended - started) * 1000.0)
@@ -142,23 +140,23 @@ class IstioLine:
                 status, sent, route = exchange.status, exchange.bytes_sent, exchange.route
                 name = route.name if route is not None else ""
                 target, authority = exchange.original_path or request.target or b"-", request.authority or b"-"
-                usual = status in answers and not exchange.bytes_received and request.version == "HTTP/1.1"
+                usual = status in statuses and not exchange.bytes_received and request.version == "HTTP/1.1"
                 add(b"".join((
                     stamp, moments[moment] or self._moment(moment), method, b" ", target,
-                    answers[status] if usual else self._answer(request.version, status, exchange.bytes_received),
+                    statuses[status] if usual else self._status(request.version, status, exchange.bytes_received),
                     numbers.get(sent) or self._number(sent),
                     small[duration] if 0 <= duration < SMALL else self._number(duration),
                     small[service_time] if service_time < SMALL else self._number(service_time),
-                    client[2], request_id, b'" "', authority, upstreams.get(key) or self._upstream(key, said),
-                    connection, routes.get(name) or self._route(name, said),
+                    client[2], request_id, b'" "', authority, upstreams.get(key) or self._upstream(key, values),
+                    connection, routes.get(name) or self._route(name, values),
                 )))  # fmt: skip
-                said += (method, target, request_id, authority)
+                values += (method, target, request_id, authority)
         finally:
             again = _names_client(rests)
-            if again or b"".join(said).translate(None, _USUAL):
-                self._look_again(seen, epoch, lines, first, again=again)
+            if again or b"".join(values).translate(None, _USUAL):
+                self._render_again(rendered, epoch, lines, first, again=again)
 
-    def _look_again(
+    def _render_again(
         self, exchanges: Iterable[Exchange], epoch: float, lines: list[bytes], first: int, *, again: bool
     ) -> None:
         """Some lines contain unusual characters: render these again with the general renderer.
@@ -173,26 +171,26 @@ class IstioLine:
                 lines[at] = self._general(exchange, exchange.ended, epoch + exchange.ended)
             if again:
                 connection, block = exchange.connection.logged, exchange.request.headers.block
-                opening, size, _ = self._clients.get(connection, _CHANGING)
-                if block[:size] == opening and _names_client((b"", block[size:])):
+                prefix, size, _ = self._clients.get(connection, _CHANGING)
+                if block[:size] == prefix and _names_client((b"", block[size:])):
                     self._clients[connection] = _CHANGING
 
-    def _client(self, headers: Headers, connection: bytes, said: list[bytes], *, known: bool) -> _Client:
+    def _client(self, headers: Headers, connection: bytes, values: list[bytes], *, known: bool) -> _Client:
         """The beginning of a client's head, up to the request id, and the resulting part of the log line."""
-        line_for, agent = headers.find(_FOR) or b"-", headers.find(_AGENT) or b"-"
-        text = b'"%b" "%b" "' % (line_for, agent)
-        if len(self._clients) >= KEPT:
+        forwarded_for, agent = headers.find(_FOR) or b"-", headers.find(_AGENT) or b"-"
+        text = b'"%b" "%b" "' % (forwarded_for, agent)
+        if len(self._clients) >= MOST_CACHED:
             self._clients.clear()
         opening = b"" if known else headers.opening(_ID)
-        usual = not (line_for + agent + connection).translate(None, _USUAL)
+        usual = not (forwarded_for + agent + connection).translate(None, _USUAL)
         size = len(opening)
         kept = usual and 0 < size <= LONGEST and not _names_client((b"", headers.block[size:]))
         self._clients[connection] = (opening, size, text) if kept else _CHANGING
         if not usual:
-            said.append(_UNUSUAL)
+            values.append(_UNUSUAL)
         return opening, size, text
 
-    def _turn(self, moment: float) -> bytes:
+    def _start_second(self, moment: float) -> bytes:
         self._second = trunc(moment + 0.0005)
         self._stamp = datetime.fromtimestamp(self._second, UTC).strftime("[%Y-%m-%dT%H:%M:%S.").encode()
         return self._stamp
@@ -202,34 +200,34 @@ class IstioLine:
         return text
 
     def _number(self, number: int) -> bytes:
-        if len(self._numbers) >= KEPT:
+        if len(self._numbers) >= MOST_CACHED:
             self._numbers.clear()
         text = self._numbers[number] = b"%d " % number
         return text
 
-    def _answer(self, version: str, status: int, received: int) -> bytes:
+    def _status(self, version: str, status: int, received: int) -> bytes:
         text = b' %b" %d - via_upstream - "-" %d ' % (version.encode(), status, received)
         if not received and version == "HTTP/1.1" and 100 <= status < 1000:
-            self._answers[status] = text
+            self._statuses[status] = text
         return text
 
-    def _upstream(self, key: tuple[str, str, str], said: list[bytes]) -> bytes:
+    def _upstream(self, key: tuple[str, str, str], values: list[bytes]) -> bytes:
         host, cluster, local = map(_encoded, key)
         text = b'" "%b" %b %b ' % (host, cluster, local)
         if (host + cluster + local).translate(None, _USUAL):
-            said.append(_UNUSUAL)
+            values.append(_UNUSUAL)
             return text
-        if len(self._upstreams) >= KEPT:
+        if len(self._upstreams) >= MOST_CACHED:
             self._upstreams.clear()
         self._upstreams[key] = text
         return text
 
-    def _route(self, name: str, said: list[bytes]) -> bytes:
+    def _route(self, name: str, values: list[bytes]) -> bytes:
         text = b" %b\n" % _encoded(name)
         if text[:-1].translate(None, _USUAL):
-            said.append(_UNUSUAL)
+            values.append(_UNUSUAL)
             return text
-        if len(self._routes) >= KEPT:
+        if len(self._routes) >= MOST_CACHED:
             self._routes.clear()
         self._routes[name] = text
         return text
@@ -294,7 +292,7 @@ _MAX_DEPTH: Final = 16
 
 
 def log_exchanges(context: ObserverContext) -> Observe | Reader | None:
-    """See ``telemetry/registry.py``."""
+    """The observer that writes the access logs; None if they are disabled."""
     settings, writer = context.telemetry.access_log, context.log_writer
     if not settings.enabled:
         return None

@@ -23,8 +23,6 @@ from meshd.errors import ConfigError, ResponseFlag
 from meshd.exchange import Exchange
 from meshd.net.address import Address
 
-# Formats the start time of an exchange for access logs.
-
 
 def clock() -> Callable[[float], str]:
     """A function that converts seconds since the epoch to UTC with milliseconds, ``2016-04-15T20:17:00.310Z``."""

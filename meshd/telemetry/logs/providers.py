@@ -18,9 +18,9 @@ from meshd.telemetry.observers import Observe, ObserverContext, Read, Reader, is
 
 Render = Callable[..., bytes]
 Compile = Callable[..., Render]
-"""``access_log_formatter.compile_format``."""
+"""``formatter.compile_format``."""
 MakeReader = Callable[[Render, LogWriter, Callable[[], float]], Read]
-"""``access_log_formatter.read_by``."""
+"""``formatter.make_log_reader``."""
 
 
 @attrs.frozen(eq=False)
@@ -36,7 +36,7 @@ class _Target:
 
 
 def make_configured_log_observer(
-    wanted: BothAccessLogs,
+    logs: BothAccessLogs,
     context: ObserverContext,
     writer: LogWriter | None,
     compile_format: Compile,
@@ -52,7 +52,7 @@ def make_configured_log_observer(
             for each in side
             if writer is not None or each.collector is not None
         )
-        for side in (wanted.client, wanted.server)
+        for side in (logs.client, logs.server)
     )
     if not client and not server:
         return None
@@ -105,7 +105,7 @@ def _holds(condition: Run, ended: Ended) -> bool:
 def _target(target: LogTarget, context: ObserverContext, writer: LogWriter | None, compile_format: Compile) -> _Target:
     condition = _condition(target.condition, context)
     if target.collector is not None:
-        # Loaded here because few meshes have conditions.
+        # Loaded here because few meshes have log collectors.
         from meshd.telemetry.collectors.logs import export_access_logs
 
         return _Target(*export_access_logs(target.collector, target.layout, context, compile_format), condition)
@@ -116,13 +116,13 @@ def _target(target: LogTarget, context: ObserverContext, writer: LogWriter | Non
     make = partial(compile_format, settings, omit_empty=target.omit_empty)
     render = context.kept.find(("access-log", settings, target.omit_empty), make)
     if target.path:
-        path, leave = target.path, partial(_leave, writer, target.path)
-        writer = context.kept.find(("access-log-file", path), partial(writer.beside, path), leave)
+        path, close = target.path, partial(_close_file, writer, target.path)
+        writer = context.kept.find(("access-log-file", path), partial(writer.for_file, path), close)
     return _Target(render, writer.append_later, condition, writer)
 
 
-def _leave(writer: LogWriter, path: str, _: LogWriter) -> None:
-    writer.leave(path)
+def _close_file(writer: LogWriter, path: str, _: LogWriter) -> None:
+    writer.close_file(path)
 
 
 def _condition(text: str, context: ObserverContext) -> Run | None:

@@ -21,12 +21,10 @@ import trio
 
 from meshd.errors import StartError
 
-# The destinations of access log lines: files and file descriptors of this machine.
-
 _LINE_FEED = 10
 _NOT_WAITING: Final = getattr(os, "RWF_NOWAIT", 0)
 """Linux's flag for a single write that never waits. It does not change the descriptor, which other programs may share."""
-_NOT_SO: Final = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS, errno.ESPIPE})
+_UNSUPPORTED: Final = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS, errno.ESPIPE})
 """Errors of kernels that do not support the flag: for terminals, and for pipes before Linux 6.4."""
 
 
@@ -88,7 +86,7 @@ class _Descriptor:
         try:
             self._write_at_once(data)
             if self._done < len(data):
-                await trio.to_thread.run_sync(self._write_patiently, data, abandon_on_cancel=True)
+                await trio.to_thread.run_sync(self._write_blocking, data, abandon_on_cancel=True)
         finally:
             if self._done:
                 self._broken_line = self._done < len(data) and data[self._done - 1] != _LINE_FEED
@@ -117,12 +115,12 @@ class _Descriptor:
         except BlockingIOError:
             pass
         except OSError as error:
-            if error.errno in _NOT_SO:
+            if error.errno in _UNSUPPORTED:
                 return False
             raise
         return True
 
-    def _write_patiently(self, data: bytes) -> None:
+    def _write_blocking(self, data: bytes) -> None:
         """Write all data in a thread, and wait as long as necessary."""
         rest = memoryview(data)
         while self._done < len(data):
@@ -140,12 +138,24 @@ class _Descriptor:
         pass
 
 
-class _File(_Descriptor):
-    """A log file that is opened for appending, and opened again after a rotation."""
+class _OwnFile(_Descriptor):
+    """A file that the sink opens and closes itself."""
 
     def __init__(self, path: str) -> None:
         super().__init__(-1)
         self._path = path
+
+    def close(self) -> None:
+        if self._descriptor >= 0:
+            os.close(self._descriptor)
+            self._descriptor = -1
+
+
+class _File(_OwnFile):
+    """A log file that is opened for appending, and opened again after a rotation."""
+
+    def __init__(self, path: str) -> None:
+        super().__init__(path)
         self._stale = False
 
     def open(self) -> None:
@@ -170,21 +180,12 @@ class _File(_Descriptor):
     def reopen(self) -> None:
         self._stale = True
 
-    def close(self) -> None:
-        if self._descriptor >= 0:
-            os.close(self._descriptor)
-            self._descriptor = -1
 
-
-class _NamedFile(_Descriptor):
+class _NamedFile(_OwnFile):
     """A file for a path in a resource. It is opened for its first line, and again when the path has another file."""
 
-    def __init__(self, path: str) -> None:
-        super().__init__(-1)
-        self._path = path
-
     async def write(self, data: bytes) -> None:
-        if self._descriptor < 0 or not self._is_there():
+        if self._descriptor < 0 or not self._is_current_file():
             # Opening a pipe without a reader would block, so it is an error.
             flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NONBLOCK
             fresh = os.open(self._path, flags, 0o640)
@@ -192,17 +193,12 @@ class _NamedFile(_Descriptor):
             self._descriptor, self._broken_line = fresh, False
         await super().write(data)
 
-    def _is_there(self) -> bool:
+    def _is_current_file(self) -> bool:
         try:
             found, own = Path(self._path).stat(), os.fstat(self._descriptor)
         except OSError:
             return False
         return (found.st_dev, found.st_ino) == (own.st_dev, own.st_ino)
-
-    def close(self) -> None:
-        if self._descriptor >= 0:
-            os.close(self._descriptor)
-            self._descriptor = -1
 
 
 # Buffers access log lines, with limited memory, and writes them without delaying requests.
@@ -263,7 +259,7 @@ class LogWriter:
         self._lines: list[bytes] = []
         self._pending: list[tuple[Callable[..., bytes], tuple[object, ...]]] = []
         self._size = 0
-        self._some = trio.Event()
+        self._not_empty = trio.Event()
         self._enough = trio.Event()
         self._batch = trio.Event()
         self._written = 0
@@ -277,8 +273,8 @@ class LogWriter:
         self._nursery: trio.Nursery | None = None
         self._ended = trio.CancelScope()
 
-    def beside(self, path: str) -> LogWriter:
-        """The writer for another file. Each path has a single one; ``leave`` ends it.
+    def for_file(self, path: str) -> LogWriter:
+        """The writer for another file. Each path has a single one; ``close_file`` ends it.
 
         It runs, is flushed and is closed together with this one. The file is opened for its first line, and opened
         again after a rotation. If there are too many files, this writer is returned instead.
@@ -292,14 +288,14 @@ class LogWriter:
             )
             return self
         sink = named_sink(path)
-        made = self._files[path] = LogWriter(
+        writer = self._files[path] = LogWriter(
             sink, flush_bytes=self._flush_bytes, flush_interval=self._flush_interval, limit=self._limit
         )
         if self._nursery is not None:
-            self._nursery.start_soon(made.run)
-        return made
+            self._nursery.start_soon(writer.run)
+        return writer
 
-    def leave(self, path: str) -> None:
+    def close_file(self, path: str) -> None:
         """This file gets no more lines. The existing ones are written."""
         found = self._files.pop(path, None)
         if found is None:
@@ -322,14 +318,14 @@ class LogWriter:
 
     def expect(self) -> None:
         """``catch_up`` will add lines, so it must be called soon."""
-        self._some.set()
+        self._not_empty.set()
 
-    def append_later(self, render: Callable[..., bytes], *given: object) -> None:
+    def append_later(self, render: Callable[..., bytes], *arguments: object) -> None:
         """Add a line that ``render(*given)`` returns. It is rendered soon, together with others."""
         pending = self._pending
         if not pending:
-            self._some.set()
-        pending.append((render, given))
+            self._not_empty.set()
+        pending.append((render, arguments))
         # Not rendered here, because the last response may not have been sent yet (``net/poller.py``).
         if len(pending) == BATCH:
             self._batch.set()
@@ -341,15 +337,15 @@ class LogWriter:
         if self._batch.is_set():
             self._batch = trio.Event()
         try:
-            lines = [render(*given) for render, given in pending]
-        except Exception:  # noqa: BLE001 - one line's bug costs that line: the others are rendered again, one by one
+            lines = [render(*arguments) for render, arguments in pending]
+        except Exception:  # noqa: BLE001 - a bug loses only one line: the others are rendered again, one by one
             lines = [line for each in pending if (line := self._attempt(*each))]
         self.extend(lines)
 
-    def _attempt(self, render: Callable[..., bytes], given: tuple[object, ...]) -> bytes:
+    def _attempt(self, render: Callable[..., bytes], arguments: tuple[object, ...]) -> bytes:
         """Render a line; b"" when this fails."""
         try:
-            return render(*given)
+            return render(*arguments)
         except Exception:  # noqa: BLE001 - as above
             self._dropped += 1
             if not self._broken:
@@ -375,7 +371,7 @@ class LogWriter:
 
     def _take(self, lines: Sequence[bytes], size: int) -> None:
         if not self._lines:
-            self._some.set()
+            self._not_empty.set()
         self._lines += lines
         self._size += size
         if self._size >= self._flush_bytes:
@@ -402,7 +398,7 @@ class LogWriter:
 
     async def _keep_flushing(self) -> None:
         while True:
-            await self._some.wait()
+            await self._not_empty.wait()
             with trio.move_on_after(self._flush_interval):
                 await self._enough.wait()
             await self.flush()
@@ -419,8 +415,8 @@ class LogWriter:
             self.catch_up()
             self._render()
             lines, self._lines, self._size = self._lines, [], 0
-            if self._some.is_set():
-                self._some, self._enough = trio.Event(), trio.Event()
+            if self._not_empty.is_set():
+                self._not_empty, self._enough = trio.Event(), trio.Event()
             if not lines:
                 return
             try:

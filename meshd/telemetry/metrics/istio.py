@@ -38,8 +38,6 @@ if TYPE_CHECKING:
     from meshd.telemetry.metrics.overrides import Side
 
 
-# Removes series that the configuration no longer has.
-
 REPORTERS: Final = ("source", "destination")
 """The values of the first label, ``reporter``, for a client and a server."""
 
@@ -95,12 +93,12 @@ class MessageCounter:
 
     def pass_on(self, data: bytes) -> bytes:
         """Count the messages in a piece of the body. Returns the piece unchanged."""
-        seen = self._head + data if self._head else data
-        at, end, count = self._left, len(seen), 0
+        buffer = self._head + data if self._head else data
+        at, end, count = self._left, len(buffer), 0
         while at + _PREFIX <= end:
-            at += _PREFIX + _read_length(seen, at)[0]
+            at += _PREFIX + _read_length(buffer, at)[0]
             count += 1
-        self._head = seen[at:] if at < end else b""
+        self._head = buffer[at:] if at < end else b""
         self._left = max(0, at - end)
         self.count += count
         if count and self._series is not None:
@@ -138,32 +136,32 @@ class TcpSeries:
 
 
 def count_requests(context: ObserverContext) -> Reader | None:
-    """See ``telemetry/registry.py``."""
+    """The observer that counts requests in Istio's metrics; None if they are disabled."""
     telemetry = context.telemetry
     if not telemetry.metrics:
         return None
     requests = RequestMetrics(context.registry, telemetry, context.clusters)
     if telemetry.measures is not None:
-        return _count_chosen(context, telemetry.measures, requests)
+        return _count_with_overrides(context, telemetry.measures, requests)
     for family in (*requests.families, *tcp_families(context.registry), *message_families(context.registry)):
         for reporter in REPORTERS:
             keep_series(context.kept, family, reporter)
     return Reader(requests.read)
 
 
-def _count_chosen(context: ObserverContext, measures: BothMeasures, requests: RequestMetrics) -> Reader | None:
+def _count_with_overrides(context: ObserverContext, measures: BothMeasures, requests: RequestMetrics) -> Reader | None:
     # Loaded here because few meshes change Istio's metrics.
-    from meshd.telemetry.metrics.overrides import ChosenRequests, Side, by_side
+    from meshd.telemetry.metrics.overrides import OverriddenRequests, Side, by_side
 
     node, sides = context.telemetry.node, []
-    growing = (*tcp_families(context.registry), *message_families(context.registry))
-    connections = [(family, TCP_LABELS) for family in growing]
+    families = (*tcp_families(context.registry), *message_families(context.registry))
+    connections = [(family, TCP_LABELS) for family in families]
     for reporter, each in zip(REPORTERS, (measures.client, measures.server), strict=True):
         side = Side(each, [(family, REQUEST_LABELS) for family in requests.families], node)
         for shape in (*side.shapes, *Side(each, connections, node).shapes):
             if shape is not None:
-                keep_series(context.kept, shape.family, reporter if shape.tells_side else "", shape.names)
-        chosen = requests.read if side.usual else ChosenRequests(side, requests.labels, context.wall_clock).read
+                keep_series(context.kept, shape.family, reporter if shape.has_reporter else "", shape.names)
+        chosen = requests.read if side.usual else OverriddenRequests(side, requests.labels, context.wall_clock).read
         sides.append(None if each.disabled else chosen)
     return by_side(*sides)
 
@@ -176,7 +174,7 @@ class RequestMetrics:
     """``istio_requests_total`` and the related metrics for one snapshot."""
 
     def __init__(self, registry: Registry, telemetry: Telemetry, clusters: Iterable[Cluster]) -> None:
-        self._ends = PeerLabels(telemetry, clusters)
+        self._peer_labels = PeerLabels(telemetry, clusters)
         self._total = registry.counter("istio_requests_total", "Requests that the proxy processed.", REQUEST_LABELS)
         self._duration = registry.histogram(
             "istio_request_duration_milliseconds",
@@ -233,10 +231,10 @@ class RequestMetrics:
                 series.response_bytes.observe_all(sent)
 
     def _resolve(self, key: tuple[object, ...], exchange: Exchange) -> RequestSeries:
-        if len(self._series) >= KEPT:
+        if len(self._series) >= MOST_CACHED:
             # This only clears a cache. The metrics themselves are in their families.
             self._series.clear()
-        labels = self._made(exchange)
+        labels = self._compute_labels(exchange)
         series = self._series[key] = RequestSeries(
             total=self._total.labels(*labels),
             duration=self._duration.labels(*labels),
@@ -250,19 +248,19 @@ class RequestMetrics:
         key = (exchange.cluster or intended_cluster(exchange), _DISTINCT(exchange), tuple(exchange.flags))
         found = self._labels.get(key)
         if found is None:
-            if len(self._labels) >= KEPT:
+            if len(self._labels) >= MOST_CACHED:
                 self._labels.clear()
-            found = self._labels[key] = self._made(exchange)
+            found = self._labels[key] = self._compute_labels(exchange)
         return found
 
-    def _made(self, exchange: Exchange) -> tuple[str, ...]:
+    def _compute_labels(self, exchange: Exchange) -> tuple[str, ...]:
         return (
-            *self._ends.labels(exchange),
+            *self._peer_labels.labels(exchange),
             "grpc" if exchange.grpc else "http",
             str(exchange.status),
             str(exchange.grpc_status) if exchange.grpc and exchange.grpc_status >= 0 else "",
             _flags(exchange),
-            self._ends.security(exchange),
+            self._peer_labels.security(exchange),
         )
 
 
@@ -280,7 +278,7 @@ _DISTINCT: Final = attrgetter(
 )
 """The values on which the labels depend, besides the cluster."""
 
-KEPT: Final = 20_000
+MOST_CACHED: Final = 20_000
 """Maximum number of remembered combinations for each snapshot, because upstream addresses and peers change."""
 
 
@@ -308,7 +306,7 @@ def message_families(registry: Registry) -> tuple[Family[Counter], ...]:
     )
 
 
-class _Growing:
+class _LiveCounters:
     """Counters of one snapshot that grow during a connection or call. Observers only see exchanges at their end."""
 
     def __init__(
@@ -318,20 +316,20 @@ class _Growing:
         telemetry: Telemetry,
         clusters: Iterable[Cluster],
     ) -> None:
-        self._ends = PeerLabels(telemetry, clusters)
+        self._peer_labels = PeerLabels(telemetry, clusters)
         # Without metrics in the configuration, the counters are not part of the registry.
         self._families = families(registry if telemetry.metrics else Registry())
-        self._chosen: dict[bool, Side] = {}
+        self._sides: dict[bool, Side] = {}
         if telemetry.measures is not None:
             from meshd.telemetry.metrics.overrides import Side
 
             usual = [(family, TCP_LABELS) for family in self._families]
             for inbound, measures in ((False, telemetry.measures.client), (True, telemetry.measures.server)):
-                self._chosen[inbound] = Side(measures, usual, telemetry.node)
+                self._sides[inbound] = Side(measures, usual, telemetry.node)
 
     def children(self, exchange: Exchange, protocol: str) -> tuple[Counter, ...]:
-        labels = (*self._ends.labels(exchange), protocol, _flags(exchange), self._ends.security(exchange))
-        side = self._chosen.get(exchange.connection.direction is Direction.INBOUND)
+        labels = (*self._peer_labels.labels(exchange), protocol, _flags(exchange), self._peer_labels.security(exchange))
+        side = self._sides.get(exchange.connection.direction is Direction.INBOUND)
         if side is None:
             return tuple([family.labels(*labels) for family in self._families])
         return side.counters(exchange, labels)
@@ -348,7 +346,7 @@ class TcpMetrics:
         endpoints: Iterable[EndpointGroup] = (),
     ) -> None:
         """``endpoints`` are used to identify callers."""
-        self._growing = _Growing(tcp_families, registry, telemetry, clusters)
+        self._counters = _LiveCounters(tcp_families, registry, telemetry, clusters)
         self._callers = Callers(endpoints)
 
     def series(self, exchange: Exchange) -> TcpSeries:
@@ -356,7 +354,7 @@ class TcpMetrics:
         connection = exchange.connection
         if connection.direction is Direction.INBOUND and exchange.downstream_peer is None:
             exchange.downstream_peer = self._callers.find(connection.principal, connection.peer.host)
-        opened, closed, received, sent = self._growing.children(exchange, "tcp")
+        opened, closed, received, sent = self._counters.children(exchange, "tcp")
         return TcpSeries(opened=opened, closed=closed, received=received, sent=sent)
 
     def count_failed(self, exchange: Exchange) -> None:
@@ -376,7 +374,7 @@ class MessageMetrics:
     """
 
     def __init__(self, registry: Registry, telemetry: Telemetry, clusters: Iterable[Cluster]) -> None:
-        self._growing = _Growing(message_families, registry, telemetry, clusters)
+        self._counters = _LiveCounters(message_families, registry, telemetry, clusters)
         self._usual = telemetry.measures is None
         # The whole mutable state: the metrics by the values that distinguish calls, and the last entry that was used.
         self._series: dict[tuple[object, ...], tuple[Counter, ...]] = {}
@@ -386,7 +384,7 @@ class MessageMetrics:
     def series(self, exchange: Exchange) -> tuple[Counter, ...]:
         """The metrics for a call whose server is known: for request and response messages."""
         if not self._usual:
-            return self._growing.children(exchange, "grpc")
+            return self._counters.children(exchange, "grpc")
         connection = exchange.connection
         key: tuple[object, ...] = (
             exchange.cluster, tuple(exchange.flags), exchange.upstream_host, exchange.upstream_mtls,
@@ -397,8 +395,8 @@ class MessageMetrics:
         if key != self._last_key:
             found = self._series.get(key)
             if found is None:
-                if len(self._series) >= KEPT:
+                if len(self._series) >= MOST_CACHED:
                     self._series.clear()
-                found = self._series[key] = self._growing.children(exchange, "grpc")
+                found = self._series[key] = self._counters.children(exchange, "grpc")
             self._last_key, self._last = key, found
         return self._last

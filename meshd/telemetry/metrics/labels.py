@@ -16,9 +16,15 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Telemetry
 from meshd.protocol.snapshot.route import Forward
 
-# Finds the workload of a TCP client by its identity, because TCP connections transfer no metadata.
-
-_AGREED: Final = ("workload", "namespace", "app", "version", "canonical_service", "canonical_revision", "cluster")
+_COMMON_FIELDS: Final = (
+    "workload",
+    "namespace",
+    "app",
+    "version",
+    "canonical_service",
+    "canonical_revision",
+    "cluster",
+)
 
 
 class Callers:
@@ -42,9 +48,9 @@ class Callers:
             return None
         if self._known is None:
             self._known = self._by_identity()
-        places = self._known.get(principal, {})
-        near = dict.fromkeys(peer for place, peer in places if place == host)
-        return _common(tuple(near or dict.fromkeys(peer for _, peer in places)))
+        endpoints = self._known.get(principal, {})
+        near = dict.fromkeys(peer for address, peer in endpoints if address == host)
+        return _common(tuple(near or dict.fromkeys(peer for _, peer in endpoints)))
 
     def _by_identity(self) -> dict[str, dict[tuple[str, Peer], None]]:
         found: dict[str, dict[tuple[str, Peer], None]] = {}
@@ -61,9 +67,11 @@ def _common(peers: tuple[Peer, ...]) -> Peer | None:
     """When several workloads are possible, use the name of their service."""
     if len(peers) < 2:
         return peers[0] if peers else None
-    agreed = {name: values.pop() for name in _AGREED if len(values := {getattr(peer, name) for peer in peers}) == 1}
-    workload = agreed.get("workload") or agreed.get("canonical_service") or peers[0].principal.rpartition("/")[2]
-    return Peer(**{**agreed, "workload": workload}, principal=peers[0].principal)
+    common = {
+        name: values.pop() for name in _COMMON_FIELDS if len(values := {getattr(peer, name) for peer in peers}) == 1
+    }
+    workload = common.get("workload") or common.get("canonical_service") or peers[0].principal.rpartition("/")[2]
+    return Peer(**{**common, "workload": workload}, principal=peers[0].principal)
 
 
 # The labels of Istio's metrics that describe the two ends of a request.
@@ -79,7 +87,7 @@ ENDS: Final = (
     "destination_canonical_revision", "destination_service_name", "destination_service_namespace",
     "destination_cluster",
 )  # fmt: skip
-_NOBODY: Final = Peer()
+_UNKNOWN_PEER: Final = Peer()
 REQUEST_LABELS: Final = (
     *ENDS,
     "request_protocol",
@@ -107,10 +115,10 @@ class PeerLabels:
         connection = exchange.connection
         inbound = connection.direction is Direction.INBOUND
         if inbound:
-            source, destination, secure = exchange.downstream_peer or _NOBODY, self._node, connection.mtls
+            source, destination, secure = exchange.downstream_peer or _UNKNOWN_PEER, self._node, connection.mtls
             source_principal, destination_principal = connection.principal, self._node.principal
         else:
-            source, destination, secure = self._node, exchange.upstream_peer or _NOBODY, exchange.upstream_mtls
+            source, destination, secure = self._node, exchange.upstream_peer or _UNKNOWN_PEER, exchange.upstream_mtls
             source_principal, destination_principal = self._node.principal, destination.principal
         services, unnamed = (self._served, destination.canonical_service) if inbound else (self._called, "")
         known = services.get(exchange.cluster or intended_cluster(exchange), ("", unnamed, ""))

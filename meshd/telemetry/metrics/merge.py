@@ -67,7 +67,7 @@ class WorkerMetrics:
     def reports(self) -> Iterator[bytes]:
         """The changes, in steps between which other tasks can run. A step may be empty."""
         rows = _Rows()
-        looked = 0
+        checked = 0
         for family in self._registry.families:
             children: Mapping[tuple[str, ...] | Named, Counter | Histogram] = family.children
             for values, child in list(children.items()):
@@ -78,21 +78,21 @@ class WorkerMetrics:
                         self._families[family] = len(self._families)
                         bounds, finer = (child.bounds, child.finer) if isinstance(child, Histogram) else ((), ())
                         what = (family.kind, family.name, family.help, family.label_names)
-                        rows.families.append((*what, bounds, finer, family.lent is not None))
+                        rows.families.append((*what, bounds, finer, family.configured is not None))
                     number = self._series[child] = len(self._series)
                     rows.series.append((self._families[family], values))
-                self._look(number, child, rows)
-                looked += 1
-                if looked % SLICE_SERIES == 0:
+                self._add_changes(number, child, rows)
+                checked += 1
+                if checked % SLICE_SERIES == 0:
                     yield rows.encode()
                     rows = _Rows()
         yield rows.encode()
 
-    def _look(self, number: int, child: Counter | Histogram, rows: _Rows) -> None:
+    def _add_changes(self, number: int, child: Counter | Histogram, rows: _Rows) -> None:
         if isinstance(child, Histogram):
-            grown = child.take()
-            if grown is not None:
-                rows.buckets.append((number, *grown))
+            increase = child.take()
+            if increase is not None:
+                rows.buckets.append((number, *increase))
         elif isinstance(child, Gauge):
             value = child.read()
             if value != self._gauges.get(child):
@@ -103,7 +103,7 @@ class WorkerMetrics:
 
 
 @attrs.frozen
-class _Told:
+class _Names:
     """The families and series that one process has named so far."""
 
     families: list[Any] = attrs.field(factory=list)
@@ -116,7 +116,7 @@ class Totals:
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
         # The whole mutable state: the names from each process, and the values of its gauges.
-        self._told: dict[int, _Told] = {}
+        self._names: dict[int, _Names] = {}
         self._gauges: dict[Counter, dict[int, float]] = {}
         self._highest: set[Counter] = set()
 
@@ -131,31 +131,31 @@ class Totals:
         Raises:
             ConfigError: the report is invalid.
         """
-        told = self._told.setdefault(process, _Told())
+        names = self._names.setdefault(process, _Names())
         try:
             families, series, numbers, buckets = json.loads(report)
-            told.families.extend(self._family(*each) for each in families)
+            names.families.extend(self._family(*each) for each in families)
             for family, values in series:
-                self._name(told, family, values)
+                self._name(names, family, values)
             for number, value in numbers:
-                self._count(process, told.series[number], value)
+                self._count(process, names.series[number], value)
             for number, counts, total in buckets:
-                _histogram(told.series[number]).add(counts, total)
+                _histogram(names.series[number]).add(counts, total)
         except (ValueError, TypeError, IndexError, RecursionError) as error:
             raise ConfigError(f"the report of metrics is invalid: {error!s:.200}") from error
 
     def forget(self, process: int) -> None:
         """A process has ended: keep its counters, and remove its gauges."""
-        self._told.pop(process, None)
+        self._names.pop(process, None)
         for gauge, values in self._gauges.items():
             if values.pop(process, None) is not None:
-                self._show(gauge, values)
+                self._set_gauge(gauge, values)
 
     def _family(self, kind: str, name: str, text: str, labels: list[str], *more: Any) -> Any:
-        buckets, finer, lent = more
+        buckets, finer, configured = more
         registry = self._registry
-        if lent:
-            return registry.lend(kind, name, text, tuple(labels), tuple(buckets))
+        if configured:
+            return registry.define(kind, name, text, tuple(labels), tuple(buckets))
         match kind:
             case "counter":
                 return registry.counter(name, text, tuple(labels))
@@ -165,11 +165,11 @@ class Totals:
                 return registry.histogram(name, text, tuple(labels), buckets=buckets, finer=finer)
         raise ValueError(kind)
 
-    def _name(self, told: _Told, family: int, values: list[Any]) -> None:
-        found = told.families[family]
+    def _name(self, names: _Names, family: int, values: list[Any]) -> None:
+        found = names.families[family]
         own = len(values) != len(found.label_names) or isinstance(next(iter(values), ""), list)
         child = found.named(tuple((str(name), str(value)) for name, value in values)) if own else found.labels(*values)
-        told.series.append(child)
+        names.series.append(child)
         if found.name in HIGHEST:
             self._highest.add(child)
 
@@ -177,13 +177,13 @@ class Totals:
         if isinstance(child, Gauge):
             values = self._gauges.setdefault(child, {})
             values[process] = value
-            self._show(child, values)
+            self._set_gauge(child, values)
         elif isinstance(child, Counter):
             child.inc(value)
         else:
             raise TypeError(value)
 
-    def _show(self, gauge: Counter, values: dict[int, float]) -> None:
+    def _set_gauge(self, gauge: Counter, values: dict[int, float]) -> None:
         assert isinstance(gauge, Gauge)
         gauge.set(max(values.values(), default=0) if gauge in self._highest else sum(values.values()))
 

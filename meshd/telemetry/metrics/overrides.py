@@ -18,11 +18,11 @@ from meshd.protocol.snapshot.root import Measures, Tag
 from meshd.telemetry.attributes import Ended, vocabulary
 from meshd.telemetry.cel.compiler import NoValue, Run, Vocabulary, as_text, compile_cel
 from meshd.telemetry.cel.parser import CelError
+from meshd.telemetry.metrics.labels import UNKNOWN
 from meshd.telemetry.metrics.prometheus import Counter, Family, Histogram
 from meshd.telemetry.observers import Read, Reader, is_server_side
 
-UNKNOWN: Final = "unknown"
-KEPT: Final = 4096
+MOST_CACHED: Final = 4096
 """Maximum number of remembered combinations of labels for each side and snapshot."""
 LONGEST: Final = 256
 """Maximum characters of a label from an expression, because clients may choose the value, and there are thousands of
@@ -59,7 +59,7 @@ class Shape:
         return (*kept, *(name for name, number in self.tags if name not in self.usual and number is not None))
 
     @property
-    def tells_side(self) -> bool:
+    def has_reporter(self) -> bool:
         """Whether the label ``reporter`` has its usual value."""
         return self.tags is None or all(name != "reporter" for name, _ in self.tags)
 
@@ -77,7 +77,7 @@ class Shape:
 
 
 class Side:
-    """The metrics of one side: a ``RegexParts`` for each metric that is not disabled."""
+    """The metrics of one side: a ``Shape`` for each metric that is not disabled."""
 
     def __init__(
         self,
@@ -140,7 +140,7 @@ def _value(text: str, known: Vocabulary) -> Callable[[Ended], str]:
     return value
 
 
-class ChosenRequests:
+class OverriddenRequests:
     """The metrics of requests on one side, when some have changes."""
 
     def __init__(
@@ -163,7 +163,7 @@ class ChosenRequests:
         key = (self._labels(exchange), self._side.values(ended))
         series = self._series.get(key)
         if series is None:
-            if len(self._series) >= KEPT:
+            if len(self._series) >= MOST_CACHED:
                 # This only clears a cache.
                 self._series.clear()
             series = self._series[key] = self._side.children(*key)

@@ -24,8 +24,6 @@ from typing import Final, Generic, TypeVar, cast
 
 from meshd.errors import ConfigError
 
-# Formats numbers and texts for Prometheus' text format.
-
 
 def number(value: float) -> str:
     """The value of a sample."""
@@ -80,11 +78,11 @@ def overflow_label_values(
         names: The label names of the family.
         labels: The values of the series, or its own names and values.
     """
-    told: dict[str, str] = {}
+    values: dict[str, str] = {}
     for at, each in enumerate(labels):
         name, value = each if isinstance(each, tuple) else (names[at], each)
-        told[name] = value
-    return tuple([_coarse(name, told.get(name, "")) for name in names])
+        values[name] = value
+    return tuple([_coarse(name, values.get(name, "")) for name in names])
 
 
 def _coarse(name: str, value: str) -> str:
@@ -94,7 +92,7 @@ def _coarse(name: str, value: str) -> str:
     return value if value in _FEW.get(name, ()) else OVERFLOW
 
 
-# Counters, gauges and histograms, and their Prometheus text format.
+# The metrics.
 
 SERIES_LIMIT: Final = 10_000
 """Maximum number of series in a family. Istio's more than twenty labels have many combinations, and Prometheus becomes
@@ -158,27 +156,27 @@ class Gauge(Counter):
 class Histogram:
     """Counts observations by bucket, with their sum and number."""
 
-    __slots__ = ("_bounds", "_counts", "_spelt", "total")
+    __slots__ = ("_bound_texts", "_bounds", "_counts", "total")
 
-    def __init__(self, bounds: Sequence[float], spelt: Sequence[str]) -> None:
+    def __init__(self, bounds: Sequence[float], bound_texts: Sequence[str]) -> None:
         """All ``bounds`` must be floats, because comparing a float with an int takes five times as long.
 
         Buckets with the text "" are not on the page. Their observations are part of the next bucket there.
         """
         self._bounds = bounds
-        self._spelt = spelt
+        self._bound_texts = bound_texts
         self._counts = [0] * (len(bounds) + 1)
         self.total: float = 0
 
     @property
     def bounds(self) -> tuple[float, ...]:
         """The upper bounds of the buckets on the page, without infinity."""
-        return tuple(bound for bound, spelt in zip(self._bounds, self._spelt, strict=False) if spelt)
+        return tuple(bound for bound, text in zip(self._bounds, self._bound_texts, strict=False) if text)
 
     @property
     def finer(self) -> tuple[float, ...]:
         """The bounds that are not on the page."""
-        return tuple(bound for bound, spelt in zip(self._bounds, self._spelt, strict=False) if not spelt)
+        return tuple(bound for bound, text in zip(self._bounds, self._bound_texts, strict=False) if not text)
 
     def observe(self, value: float) -> None:
         """Count one observation."""
@@ -233,10 +231,10 @@ class Histogram:
     def samples(self) -> Iterator[tuple[str, str, float]]:
         """(suffix, extra label, value) for each line."""
         running = 0
-        for spelt, count in zip(self._spelt, self._counts, strict=True):
+        for text, count in zip(self._bound_texts, self._counts, strict=True):
             running += count
-            if spelt:
-                yield "_bucket", spelt, running
+            if text:
+                yield "_bucket", text, running
         yield "_sum", "", self.total
         yield "_count", "", running
 
@@ -256,10 +254,10 @@ class Family(Generic[Child]):
         "_on_overflow",
         "_template",
         "_texts",
+        "configured",
         "help",
         "kind",
         "label_names",
-        "lent",
         "name",
     )
 
@@ -270,8 +268,8 @@ class Family(Generic[Child]):
         self.help = text
         self.label_names = label_names
         self.kind = kind
-        self.lent: tuple[float, ...] | None = None
-        """The buckets, for a family that a configuration defines (``Registry.lend``)."""
+        self.configured: tuple[float, ...] | None = None
+        """The buckets, for a family that a configuration defines (``Registry.define``)."""
         self._make: Callable[[], Child] = make
         self._limit = limit
         self._template = ",".join(f'{name}="%s"' for name in label_names)
@@ -397,10 +395,10 @@ class Registry:
         if list(bounds) != sorted(set(bounds)) or not bounds:
             raise ConfigError(f"the buckets of {name} must increase: {bounds}")
         floats = tuple(sorted({*map(float, bounds), *finer}))
-        spelt = (*(bound_text(bound) if bound in bounds else "" for bound in floats), "+Inf")
-        return self._family(name, text, labels, kind="histogram", make=lambda: Histogram(floats, spelt))
+        bound_texts = (*(bound_text(bound) if bound in bounds else "" for bound in floats), "+Inf")
+        return self._family(name, text, labels, kind="histogram", make=lambda: Histogram(floats, bound_texts))
 
-    def lend(
+    def define(
         self, kind: str, name: str, text: str, labels: tuple[str, ...], buckets: tuple[float, ...] = ()
     ) -> Family[Counter] | Family[Gauge] | Family[Histogram]:
         """A family that a configuration defines. It replaces an earlier one of a configuration with the same name.
@@ -417,9 +415,9 @@ class Registry:
         """
         known = self._families.get(name)
         if known is not None:
-            if known.lent is None:
+            if known.configured is None:
                 raise ValueError(f"{name} is one of meshd's own metrics: choose another name")
-            if (known.kind, known.label_names, known.lent) == (kind, labels, buckets):
+            if (known.kind, known.label_names, known.configured) == (kind, labels, buckets):
                 return known
             del self._families[name]
         family: Family[Counter] | Family[Gauge] | Family[Histogram]
@@ -427,13 +425,13 @@ class Registry:
             family = self.histogram(name, text, labels, buckets=buckets)
         else:
             family = self.gauge(name, text, labels) if kind == "gauge" else self.counter(name, text, labels)
-        family.lent = buckets
+        family.configured = buckets
         return family
 
-    def withdraw(self, kind: str, name: str, labels: tuple[str, ...], buckets: tuple[float, ...] = ()) -> None:
+    def remove(self, kind: str, name: str, labels: tuple[str, ...], buckets: tuple[float, ...] = ()) -> None:
         """Remove a family that no configuration defines any more. A newer one with the same name stays."""
         known = self._families.get(name)
-        if known is not None and (known.kind, known.label_names, known.lent) == (kind, labels, buckets):
+        if known is not None and (known.kind, known.label_names, known.configured) == (kind, labels, buckets):
             del self._families[name]
 
     @property

@@ -18,7 +18,7 @@ _PREFIX: Final = "envoy_vhost_route_upstream_rq"
 
 
 def count_routes(context: ObserverContext) -> Observe:
-    """See ``telemetry/registry.py``."""
+    """The observer that counts the requests of routes with a ``stat_prefix``."""
     registry = context.registry
     classes = registry.counter(f"{_PREFIX}_xx", "Responses by class.", (*_ROUTE, "envoy_response_code_class"))
     codes = registry.counter(_PREFIX, "Responses by status.", (*_ROUTE, "envoy_response_code"))

@@ -34,7 +34,7 @@ class Entry:
     answer: bytes
     """The response's header lines."""
     reason: str
-    # The other fields are as in ``ControlPlaneRequest``.
+    # The other fields are as in ``Exchange``.
     connection: ConnectionInfo
     started: float
     request_id: bytes
@@ -58,3 +58,8 @@ class Entry:
     bytes_received: int
     bytes_sent: int
     allowed_by: str
+
+
+def readable(value: bytes) -> str:
+    """Recorded bytes as text, with escapes for invalid UTF-8."""
+    return value.decode("utf-8", "backslashreplace")

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from meshd.protocol.snapshot.matches import Direction
-from meshd.telemetry.recorder.entry import Entry
+from meshd.telemetry.recorder.entry import Entry, readable
 
 VIA_UPSTREAM: Final = "via_upstream"
 """The detail of responses that the proxy forwarded."""
@@ -32,21 +32,23 @@ def application_reason(entry: Entry, others: Iterable[Entry]) -> str:
         entry: The request.
         others: All records of this proxy, newest first.
     """
-    said = f"the application at {entry.upstream_host} sent this response, not meshd"
-    received, sent = _meanwhile(entry, others)
+    reason = f"the application at {entry.upstream_host} sent this response, not meshd"
+    received, sent = _concurrent_requests(entry, others)
     # With IDs of other requests that the application received, it has passed on the header.
     own = [each for each in sent if received.get(each.request_id, math.inf) > each.started]
     if not own or any(each.request_id == entry.request_id for each in sent):
-        return f"{said}: read its log"
-    named = ", ".join(f"{_text(each.request_id)[:SHORT_ID]} ({_text(each.authority)})" for each in own[:MOST_NAMED])
+        return f"{reason}: read its log"
+    named = ", ".join(
+        f"{readable(each.request_id)[:SHORT_ID]} ({readable(each.authority)})" for each in own[:MOST_NAMED]
+    )
     more = ", ..." if len(own) > MOST_NAMED else ""
     return (
-        f"{said}. It did not pass on the header x-request-id: its requests in this time have other IDs ({named}{more})."
+        f"{reason}. It did not pass on the header x-request-id: its requests in this time have other IDs ({named}{more})."
         " Pass on this header, so that `meshd why` finds them"
     )
 
 
-def _meanwhile(entry: Entry, others: Iterable[Entry]) -> tuple[dict[bytes, float], list[Entry]]:
+def _concurrent_requests(entry: Entry, others: Iterable[Entry]) -> tuple[dict[bytes, float], list[Entry]]:
     """The times of received requests by ID, and the requests that the application sent while it worked on this one."""
     received: dict[bytes, float] = {}
     sent: list[Entry] = []
@@ -56,7 +58,3 @@ def _meanwhile(entry: Entry, others: Iterable[Entry]) -> tuple[dict[bytes, float
         elif each.method and entry.started <= each.started <= entry.ended:
             sent.append(each)
     return received, sent
-
-
-def _text(value: bytes) -> str:
-    return value.decode("utf-8", "backslashreplace")

@@ -18,16 +18,16 @@ from meshd.errors import ConfigError
 from meshd.protocol.messages.quota import CREDENTIALS
 from meshd.protocol.snapshot.route import Origin
 from meshd.telemetry.logs.operators import clock
-from meshd.telemetry.recorder.entry import Entry
+from meshd.telemetry.recorder.entry import Entry, readable
 from meshd.telemetry.recorder.hints import application_reason, sent_error
 from meshd.telemetry.recorder.observer import Recorder
 
 MASK: Final = "***"
-_SOUNDS: Final = r"auth|cookie|token|secret|passw|pwd|api-?_?key|access-?_?key|credential|session|signature|jwt|csrf"
-_HIDDEN: Final = re.compile(rf"{_SOUNDS}|[-_]key$", re.IGNORECASE)
-_OPEN: Final = frozenset({"www-authenticate", "proxy-authenticate", "sec-websocket-key"})
+_SENSITIVE: Final = r"auth|cookie|token|secret|passw|pwd|api-?_?key|access-?_?key|credential|session|signature|jwt|csrf"
+_SECRET_HEADER: Final = re.compile(rf"{_SENSITIVE}|[-_]key$", re.IGNORECASE)
+_NOT_SECRET: Final = frozenset({"www-authenticate", "proxy-authenticate", "sec-websocket-key"})
 """Names that only look like those of secrets."""
-_TOLD: Final = re.compile(rf"{_SOUNDS}|code|sig|key", re.IGNORECASE)
+_SECRET_PARAMETER: Final = re.compile(rf"{_SENSITIVE}|code|sig|key", re.IGNORECASE)
 """Names of secret parameters in a query or a form, where names are shorter."""
 # Clients choose these texts, so the expressions must read each character only a few times (hence ``*+``).
 _MEMBER: Final = re.compile(r"([?&;\s])([^?&;=\s]++)=([^&;#\s\"']++)")
@@ -122,7 +122,7 @@ def _records(recorder: Recorder, wanted: Wanted, offset: float) -> Iterator[dict
         # The records are in the order of their ends.
         if entry.ended + offset < wanted.since or found >= wanted.limit or size > MOST_BYTES:
             return
-        if _fits(entry, wanted):
+        if _matches(entry, wanted):
             record = _record(entry, offset, show(entry.started + offset))
             if record["id"].startswith(wanted.id) or record["trace"].startswith(wanted.id):
                 if wanted.id and not entry.reason and sent_error(entry):
@@ -138,7 +138,7 @@ def entries(recorder: Recorder) -> Iterator[Entry]:
     return (Entry(*fields) for fields in recorder.newest_first())
 
 
-def _fits(entry: Entry, wanted: Wanted) -> bool:
+def _matches(entry: Entry, wanted: Wanted) -> bool:
     status = str(entry.status)
     if wanted.status and status != wanted.status and f"{status[0]}xx" != wanted.status:
         return False
@@ -146,7 +146,7 @@ def _fits(entry: Entry, wanted: Wanted) -> bool:
         # Most records do not match, so they need not be converted.
         return False
     path = entry.original_path or entry.target
-    return not wanted.path or (bool(entry.method) and _text(path).startswith(wanted.path))
+    return not wanted.path or (bool(entry.method) and readable(path).startswith(wanted.path))
 
 
 def _record(entry: Entry, offset: float, began: str) -> dict[str, Any]:
@@ -155,7 +155,7 @@ def _record(entry: Entry, offset: float, began: str) -> dict[str, Any]:
     origin = route.origin if route is not None else Origin()
     return {
         "number": entry.number,
-        "id": mask(_text(entry.request_id)),
+        "id": mask(readable(entry.request_id)),
         "trace": _trace(request),
         "began": began,
         "ended": round(entry.ended + offset, 6),
@@ -167,10 +167,10 @@ def _record(entry: Entry, offset: float, began: str) -> dict[str, Any]:
         "local": str(connection.local),
         "listener": connection.listener,
         "chain": connection.chain,
-        "method": _text(entry.method),
-        "authority": mask(_text(entry.authority)) if entry.method else connection.server_name,
-        "path": mask(_text(entry.original_path or entry.target)),
-        "sent_path": mask(_text(entry.target)),
+        "method": readable(entry.method),
+        "authority": mask(readable(entry.authority)) if entry.method else connection.server_name,
+        "path": mask(readable(entry.original_path or entry.target)),
+        "sent_path": mask(readable(entry.target)),
         "protocol": entry.protocol if entry.method else "",
         "status": entry.status,
         "grpc_status": entry.grpc_status,
@@ -224,24 +224,25 @@ def mask(text: str) -> str:
 
 def _without_value(member: re.Match[str]) -> str:
     before, name, _ = member.groups()
-    return f"{before}{name}={MASK}" if _TOLD.search(name) else member[0]
+    return f"{before}{name}={MASK}" if _SECRET_PARAMETER.search(name) else member[0]
 
 
 def _without_compared(compared: re.Match[str]) -> str:
     before, name, between, _ = compared.groups()
-    return f"{before}{name}{between}{MASK}" if _TOLD.search(name) else compared[0]
+    return f"{before}{name}{between}{MASK}" if _SECRET_PARAMETER.search(name) else compared[0]
 
 
 def is_secret(name: str) -> bool:
     """Whether the value of a header is always hidden, by its name in lower case."""
-    return name in CREDENTIALS or (name not in _OPEN and _HIDDEN.search(name) is not None)
+    return name in CREDENTIALS or (name not in _NOT_SECRET and _SECRET_HEADER.search(name) is not None)
 
 
 def _headers(block: bytes, secrets: tuple[bytes, ...]) -> list[list[str]]:
-    named = {_text(name).lower() for name in secrets}
-    found = ((_text(name).lower(), value) for name, value in _LINE.findall(block))
+    named = {readable(name).lower() for name in secrets}
+    found = ((readable(name).lower(), value) for name, value in _LINE.findall(block))
     return [
-        [name, MASK if name in named or is_secret(name) else mask(_text(value.rstrip(b" \t")))] for name, value in found
+        [name, MASK if name in named or is_secret(name) else mask(readable(value.rstrip(b" \t")))]
+        for name, value in found
     ]
 
 
@@ -252,7 +253,3 @@ def _trace(headers: list[list[str]]) -> str:
         if len(parts) > part and len(parts[part]) > 1:
             return parts[part]
     return ""
-
-
-def _text(value: bytes) -> str:
-    return value.decode("utf-8", "backslashreplace")

@@ -31,11 +31,11 @@ SHORT: Final = 256
 LONG: Final = 8192
 """Bytes above which the texts of a record are shortened, so that long heads of one client do not replace all other
 records."""
-WELL_LASTS: Final = 1.0
+SUCCESS_RETENTION: Final = 1.0
 """Seconds for which successful requests are kept at a high rate, after a first burst that may use the whole space."""
-WRONG_LASTS: Final = 60.0
+FAILURE_RETENTION: Final = 60.0
 """The same for failures. This is enough time to notice and read them."""
-WRONG_SHARE: Final = 0.5
+FAILURE_SHARE: Final = 0.5
 """The share of the space that failures may use."""
 _DIVIDER: Final = b"\0"
 _TEXTS: Final = 7
@@ -43,36 +43,36 @@ _Record = tuple[Any, ...]
 """The size, the number, and the other fields."""
 
 
-class _Shelf:
+class _Ring:
     """Records of one kind, oldest first.
 
     Args:
         most: Maximum bytes of new records in a burst.
-        each: Maximum bytes of new records in every later second.
+        per_second: Maximum bytes of new records in every later second.
     """
 
-    __slots__ = ("_each", "held", "most", "records", "room")
+    __slots__ = ("_per_second", "budget", "most", "records", "size")
 
-    def __init__(self, most: float, each: float) -> None:
+    def __init__(self, most: float, per_second: float) -> None:
         self.most = most
-        self._each = each
+        self._per_second = per_second
         # The whole mutable state: the records, their bytes, and how many more bytes are allowed within this second.
         self.records: deque[_Record] = deque()
-        self.held = 0
-        self.room = most
+        self.size = 0
+        self.budget = most
 
     def pass_time(self, seconds: int) -> None:
         """This number of seconds has passed."""
-        self.room = min(self.most, max(0.0, self.room) + seconds * self._each)
+        self.budget = min(self.most, max(0.0, self.budget) + seconds * self._per_second)
 
     def add(self, record: _Record) -> None:
         self.records.append(record)
-        self.held += record[0]
-        self.room -= record[0]
+        self.size += record[0]
+        self.budget -= record[0]
 
     def drop(self) -> None:
         """Remove the oldest record."""
-        self.held -= self.records.popleft()[0]
+        self.size -= self.records.popleft()[0]
 
 
 class Recorder:
@@ -83,7 +83,7 @@ class Recorder:
         wall_clock: Seconds since the epoch.
     """
 
-    __slots__ = ("_count", "_second", "_wall_clock", "_well", "_wrong", "catch_up", "most")
+    __slots__ = ("_count", "_failures", "_second", "_successes", "_wall_clock", "catch_up", "most")
 
     def __init__(self, most: int, wall_clock: Callable[[], float]) -> None:
         self.most = most
@@ -92,8 +92,8 @@ class Recorder:
         """Called before the records are read."""
         # The whole mutable state: the records of successes and failures, the number of all exchanges, and the second in
         # which the last one was read.
-        self._well = _Shelf(most, most * (1.0 - WRONG_SHARE) / WELL_LASTS)
-        self._wrong = _Shelf(most * WRONG_SHARE, most * WRONG_SHARE / WRONG_LASTS)
+        self._successes = _Ring(most, most * (1.0 - FAILURE_SHARE) / SUCCESS_RETENTION)
+        self._failures = _Ring(most * FAILURE_SHARE, most * FAILURE_SHARE / FAILURE_RETENTION)
         self._count = 0
         self._second = 0
 
@@ -112,41 +112,41 @@ class Recorder:
         if second != self._second:
             # When the clock was set back, no record is removed.
             passed, self._second = max(1, second - self._second), second
-            self._well.pass_time(passed)
-            self._wrong.pass_time(passed)
+            self._successes.pass_time(passed)
+            self._failures.pass_time(passed)
         # These are the newest exchanges. They are processed in smaller batches, when the records are read or there is a
         # pause.
         newest = length_hint(exchanges) < BATCH
-        well, wrong, count = self._well, self._wrong, self._count
+        successes, failures, count = self._successes, self._failures, self._count
         exchange = skipped = None
         try:
             for exchange in exchanges:
                 count += 1
                 failed = exchange.status >= 400 or exchange.flags or exchange.attempts > 1 or exchange.grpc_status > 0
-                shelf = wrong if failed and wrong.room > 0.0 else well
-                if newest or shelf.room > 0.0:
-                    self._add(shelf, _record(count, version, exchange))
+                ring = failures if failed and failures.budget > 0.0 else successes
+                if newest or ring.budget > 0.0:
+                    self._add(ring, _record(count, version, exchange))
                 else:
                     skipped = exchange
         finally:
             self._count = count
         if skipped is not None and skipped is exchange:
             # The latest exchange is always recorded.
-            self._add(well, _record(count, version, skipped))
+            self._add(successes, _record(count, version, skipped))
 
-    def _add(self, shelf: _Shelf, record: _Record) -> None:
-        shelf.add(record)
-        well, wrong = self._well, self._wrong
-        while wrong.held > wrong.most:
-            wrong.drop()
-        while well.held + wrong.held > self.most:
-            (well if well.records else wrong).drop()
+    def _add(self, ring: _Ring, record: _Record) -> None:
+        ring.add(record)
+        successes, failures = self._successes, self._failures
+        while failures.size > failures.most:
+            failures.drop()
+        while successes.size + failures.size > self.most:
+            (successes if successes.records else failures).drop()
 
     def newest_first(self) -> Iterator[_Record]:
-        """All current records as the fields of ``recorded_request_entry.Entry``. New ones may be added during the iteration."""
+        """All current records as the fields of ``Entry``. New ones may be added during the iteration."""
         self.catch_up()
-        shelves = [tuple(reversed(shelf.records)) for shelf in (self._well, self._wrong)]
-        return (_spread(*record) for record in heapq.merge(*shelves, key=itemgetter(1), reverse=True))
+        rings = [tuple(reversed(ring.records)) for ring in (self._successes, self._failures)]
+        return (_entry_fields(*record) for record in heapq.merge(*rings, key=itemgetter(1), reverse=True))
 
 
 def _record(number: int, version: str, exchange: Exchange) -> _Record:
@@ -173,7 +173,7 @@ def _record(number: int, version: str, exchange: Exchange) -> _Record:
     # fmt: on
 
 
-def _spread(size: int, number: int, texts: bytes, ended: float, version: str, *rest: Any) -> _Record:
+def _entry_fields(size: int, number: int, texts: bytes, ended: float, version: str, *rest: Any) -> _Record:
     protocol, secrets, reason, connection, started, *others = rest
     method, target, authority, request_id, original, head, answer = _split(texts)
     return (

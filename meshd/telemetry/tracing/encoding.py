@@ -30,8 +30,6 @@ from meshd.telemetry.collectors.otlp import (
     read_response_message,
 )
 
-# The data of a span, which describes one request or one attempt.
-
 
 @attrs.frozen
 class Span:
@@ -93,7 +91,7 @@ ZIPKIN_PATH: Final = "/api/v2/spans"
 
 def encode_zipkin_span(span: Span, service: str) -> bytes:
     """One span of a service."""
-    told: dict[str, object] = {
+    fields: dict[str, object] = {
         "traceId": span.trace.decode(),
         "id": span.id.decode(),
         "name": span.name,
@@ -105,9 +103,9 @@ def encode_zipkin_span(span: Span, service: str) -> bytes:
         "tags": span.tags,
     }
     if span.parent:
-        told["parentId"] = span.parent.decode()
+        fields["parentId"] = span.parent.decode()
     # A byte that is not valid UTF-8 is a surrogate here. Many JSON parsers refuse these.
-    return json.dumps(told, separators=(",", ":"), ensure_ascii=False).encode("utf-8", "replace")
+    return json.dumps(fields, separators=(",", ":"), ensure_ascii=False).encode("utf-8", "replace")
 
 
 def encode_zipkin_batch(spans: Iterable[bytes]) -> bytes:
@@ -135,7 +133,9 @@ class Batches:
         self._service = resource["service.name"]
         self._resource = encode_resource(resource)
         secret = ((name, environment.get(variable, "")) for name, variable in collector.headers_from_environment)
-        self._own = {name.lower().encode(): value.encode() for name, value in (*collector.headers, *secret) if value}
+        self._headers = {
+            name.lower().encode(): value.encode() for name, value in (*collector.headers, *secret) if value
+        }
 
     def encode(self, span: Span) -> bytes:
         """One encoded span for a batch."""
@@ -143,26 +143,24 @@ class Batches:
             return encode_zipkin_span(span, self._service)
         return encode_otlp_span(span)
 
-    def question(self, told: Sequence[bytes]) -> Question:
-        """See ``batch_sender.Batches``."""
+    def question(self, items: Sequence[bytes]) -> Question:
         collector = self._collector
         timeout = collector.timeout or TIMEOUT
         if collector.form is Form.OTLP_GRPC:
-            message = encode_batch(self._resource, told)
-            method, own = collector.path or OTLP_METHOD, self._own.items()
+            message = encode_batch(self._resource, items)
+            method, own = collector.path or OTLP_METHOD, self._headers.items()
             return call(collector.cluster, collector.host, method, message, metadata=own, timeout=timeout)
-        body = encode_zipkin_batch(told) if collector.form is Form.ZIPKIN else encode_batch(self._resource, told)
+        body = encode_zipkin_batch(items) if collector.form is Form.ZIPKIN else encode_batch(self._resource, items)
         head = RequestHead(
             b"POST",
             (collector.path or _PATHS[collector.form]).encode(),
             collector.host.encode(),
-            Headers.of({**self._own, b"content-type": _TYPES[collector.form], **dict(UNTRACED)}.items()),
+            Headers.of({**self._headers, b"content-type": _TYPES[collector.form], **dict(UNTRACED)}.items()),
             length=len(body),
         )
         return Question(collector.cluster, head, body, timeout)
 
     def lost(self, answer: Answer, sent: int) -> tuple[int, str]:
-        """See ``batch_sender.Batches``."""
         head = answer.head
         if head is None:
             return sent, answer.failure

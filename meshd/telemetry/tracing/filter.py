@@ -11,20 +11,20 @@ from meshd.telemetry.registry import TRACES
 from meshd.telemetry.tracing.tracer import Ids, Tracer
 
 
-class Chance(Protocol):
+class Randomness(Protocol):
     """The source of randomness for ids."""
 
     def random(self) -> float: ...
 
 
-def make_tracer(specification: Tracing, kept: FilterStateClaim, chance: Chance) -> Tracer:
-    """See ``policy/chain.py``. With the entry in ``kept``, ``make_trace_observer`` finds the tracer."""
-    return Tracer(specification, kept.find((TRACES, specification), lambda: Ids(_source(chance))))
+def make_tracer(specification: Tracing, kept: FilterStateClaim, rng: Randomness) -> Tracer:
+    """Create the tracing filter. With the entry in ``kept``, ``make_trace_observer`` finds the tracer."""
+    return Tracer(specification, kept.find((TRACES, specification), lambda: Ids(_source(rng))))
 
 
-def _source(chance: Chance) -> random.Random:
+def _source(rng: Randomness) -> random.Random:
     """A separate source of randomness, so that tracing does not change other random decisions.
 
     Its start value has 106 random bits.
     """
-    return random.Random(f"{chance.random()} {chance.random()}")
+    return random.Random(f"{rng.random()} {rng.random()}")

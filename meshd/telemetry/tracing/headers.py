@@ -61,18 +61,18 @@ def read_b3(headers: Headers) -> PropagatedTraceContext | None:
         if found is None:
             decision = _DECISION.get(value.lower())
             return None if decision is None else PropagatedTraceContext(b"", b"", decision, b3=True)
-        trace, span, said = found.groups()
-        return _sound(trace, span, sampled=None if said is None else _DECISION[said.lower()])
+        trace, span, flag = found.groups()
+        return _validated(trace, span, sampled=None if flag is None else _DECISION[flag.lower()])
     sampled = _DECISION.get((headers.get(b"x-b3-sampled") or b"").lower())
     if headers.get(b"x-b3-flags") == b"1":
         sampled = True
     trace, span = headers.get(b"x-b3-traceid") or b"", headers.get(b"x-b3-spanid") or b""
     if _TRACE_ID.fullmatch(trace) and _SPAN_ID.fullmatch(span):
-        return _sound(trace, span, sampled=sampled)
+        return _validated(trace, span, sampled=sampled)
     return None if sampled is None else PropagatedTraceContext(b"", b"", sampled, b3=True)
 
 
-def _sound(trace: bytes, span: bytes, *, sampled: bool | None) -> PropagatedTraceContext | None:
+def _validated(trace: bytes, span: bytes, *, sampled: bool | None) -> PropagatedTraceContext | None:
     """Ids of zeros are invalid."""
     if not trace.strip(b"0") or not span.strip(b"0"):
         return None
@@ -104,6 +104,6 @@ def write_b3(headers: Headers, trace: bytes, span: bytes, *, sampled: bool, pare
     if single:
         lines = b"b3: %b-%b-%d%b\r\n" % (trace, span, sampled, b"-" + parent if parent else b"")
     else:
-        above = b"x-b3-parentspanid: %b\r\n" % parent if parent else b""
-        lines = b"x-b3-traceid: %b\r\nx-b3-spanid: %b\r\n%bx-b3-sampled: %d\r\n" % (trace, span, above, sampled)
+        parent_line = b"x-b3-parentspanid: %b\r\n" % parent if parent else b""
+        lines = b"x-b3-traceid: %b\r\nx-b3-spanid: %b\r\n%bx-b3-sampled: %d\r\n" % (trace, span, parent_line, sampled)
     headers.append(lines)

@@ -25,8 +25,6 @@ from meshd.telemetry.tracing.encoding import Batches, Span
 from meshd.telemetry.tracing.headers import TRACESTATE
 from meshd.telemetry.tracing.tracer import RequestTrace
 
-# The tags of spans, with Envoy's and Istio's names.
-
 LONGEST: Final = 1024
 """Maximum characters of one value, because clients choose many of them."""
 UNKNOWN: Final = "unknown"
@@ -173,7 +171,7 @@ def _text(value: bytes) -> str:
     return value[:LONGEST].decode("utf-8", "replace")
 
 
-# Creates the spans of finished exchanges. Pure, except that it passes them to a sender.
+# The spans.
 
 LONGEST_NAME: Final = 256
 LONGEST_STATE: Final = 512
@@ -230,14 +228,14 @@ class Reporter:
         return [self._batches.encode(span) for span in self._spans(exchange, trace, wall - now)]
 
     def _spans(self, exchange: Exchange, trace: RequestTrace, epoch: float) -> Iterator[Span]:
-        specification, carried, wall = self._specification, trace.carried, epoch + exchange.ended
+        specification, incoming, wall = self._specification, trace.incoming, epoch + exchange.ended
         tags = self._tags.of_request(exchange, exchange.ended, wall)
         name = specification.operation or operation(exchange, client=specification.client)
-        state = b"" if carried.b3 or not carried.span else exchange.request.headers.get(TRACESTATE) or b""
+        state = b"" if incoming.b3 or not incoming.span else exchange.request.headers.get(TRACESTATE) or b""
         yield Span(
-            carried.trace,
+            incoming.trace,
             trace.span,
-            carried.span,
+            incoming.span,
             name[:LONGEST_NAME],
             client=specification.client,
             began=epoch + exchange.started,
@@ -276,7 +274,7 @@ class Reporter:
         if host := tags.get("upstream_address"):
             tags["peer.address"] = host
         return Span(
-            trace.carried.trace,
+            trace.incoming.trace,
             span,
             trace.span,
             name[:LONGEST_NAME],

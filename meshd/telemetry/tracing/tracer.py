@@ -25,8 +25,6 @@ from meshd.protocol.snapshot.matches import Direction, Recorder, Step
 from meshd.protocol.snapshot.tracing import Propagation, Tracing
 from meshd.telemetry.tracing.headers import PropagatedTraceContext, read_b3, read_w3c, write_b3, write_w3c
 
-# Creates random ids of traces and spans, in batches.
-
 _BATCH: Final = 256
 _TRACE: Final = 32
 _DIGITS: Final = 48
@@ -101,8 +99,7 @@ def reason_for(request_id: bytes, headers: Headers, per_ten_thousand: int) -> by
 
     Args:
         request_id: All proxies with the same percentage decide alike, because they use its first digits. Ids that are
-            not a
-            UUID are never sampled.
+            not a UUID are never sampled.
         headers: A client or an operator may request sampling here.
         per_ten_thousand: How many of ten thousand requests are sampled.
     """
@@ -125,20 +122,20 @@ def set_trace_reason(request_id: bytes, reason: bytes) -> bytes:
     return request_id[:_PLACE] + reason + request_id[_PLACE + 1 :]
 
 
-# The tracing filter: continues or starts a trace, decides about sampling, and sets trace headers.
+# The filter.
 
 MOST_TRIES: Final = 16
 """Maximum number of earlier attempts with their own span. If there are more, the first ones have one."""
 
-KEPT: Final = 4096
+MOST_CACHED: Final = 4096
 LONGEST: Final = 1024
 """Maximum number of connections for which the beginning of the head is cached, and its maximum bytes: 4 MiB in total."""
 
 _TRACED: Final = (b"trace", b"\r\nb3:", b"\r\nx-b3-")
 """Parts of a head that show that it has trace headers."""
 _VERSION_4: Final = ord("4")
-_NOTHING: Final = PropagatedTraceContext(b"", b"", None)
-_QUIET: Final = {
+_NO_CONTEXT: Final = PropagatedTraceContext(b"", b"", None)
+_UNSAMPLED: Final = {
     Propagation.W3C: b"traceparent: 00-%b-%b-00\r\n",
     Propagation.B3: b"x-b3-traceid: %b\r\nx-b3-spanid: %b\r\nx-b3-sampled: 0\r\n",
 }
@@ -171,36 +168,35 @@ class Tracer:
         self._b3 = specification.propagation is not Propagation.W3C
         self._w3c = specification.propagation is not Propagation.B3
         plain = specification.propagates and specification.long_ids
-        self._quiet = _QUIET.get(specification.propagation, b"") if plain else b""
+        self._unsampled = _UNSAMPLED.get(specification.propagation, b"") if plain else b""
         # The whole mutable state: the beginning of heads without trace headers, by connection, up to the request id;
         # and prepared header lines for traces that are not sampled.
-        self._openings: dict[bytes, bytes] = {}
+        self._prefixes: dict[bytes, bytes] = {}
         self._lines: list[bytes] = []
 
     def request(self, exchange: Exchange) -> None:
-        """See ``HeadFilter``."""
         headers, request_id = exchange.request.headers, exchange.request_id
         # Most clients send the same headers in every request, and a comparison takes a third of the time of a search.
-        opening = self._openings.get(exchange.connection.logged)
-        known = opening is not None and headers.block == b"".join((opening, request_id, b"\r\n"))
-        if not known and not self._is_new(exchange, first=opening is None):
-            carried = self._read(headers)
+        prefix = self._prefixes.get(exchange.connection.logged)
+        known = prefix is not None and headers.block == b"".join((prefix, request_id, b"\r\n"))
+        if not known and not self._is_new(exchange, first=prefix is None):
+            incoming = self._read(headers)
             # A trace that is not sampled needs no new ids, so its headers are forwarded unchanged.
-            if carried.sampled is not False:
-                self._trace(exchange, carried)
+            if incoming.sampled is not False:
+                self._trace(exchange, incoming)
             return
         # A faster version of the code below for most requests from outside.
-        if self._quiet and len(request_id) == ID_LENGTH and request_id[14] == _VERSION_4:
+        if self._unsampled and len(request_id) == ID_LENGTH and request_id[14] == _VERSION_4:
             try:
                 unwanted = int(request_id[:8], 16) % WHOLE >= self._share
             except ValueError:
                 unwanted = False
             if unwanted:
                 if not self._lines:
-                    self._lines = self._ids.lines(self._quiet)
+                    self._lines = self._ids.lines(self._unsampled)
                 headers.append(self._lines.pop())
                 return
-        self._trace(exchange, _NOTHING)
+        self._trace(exchange, _NO_CONTEXT)
 
     def _is_new(self, exchange: Exchange, *, first: bool) -> bool:
         """Whether a request has no trace headers. ``first``: store the beginning of its head for the connection."""
@@ -208,14 +204,14 @@ class Tracer:
         if headers.mentions_any(_TRACED):
             return False
         if first:
-            opening, before, _ = headers.render().rpartition(exchange.request_id + b"\r\n")
-            if len(self._openings) >= KEPT:
-                self._openings.clear()
-            self._openings[exchange.connection.logged] = opening if before and len(opening) <= LONGEST else b""
+            prefix, before, _ = headers.render().rpartition(exchange.request_id + b"\r\n")
+            if len(self._prefixes) >= MOST_CACHED:
+                self._prefixes.clear()
+            self._prefixes[exchange.connection.logged] = prefix if before and len(prefix) <= LONGEST else b""
         return True
 
     def response(self, exchange: Exchange, response: ResponseHead) -> None:
-        """See ``HeadFilter``. Responses do not change."""
+        """Responses do not change."""
 
     def explain(self, exchange: Exchange, record: Recorder) -> None:
         """Explain whether this request would be sampled. The explanation itself belongs to no trace."""
@@ -224,33 +220,33 @@ class Tracer:
     def _why(self, exchange: Exchange) -> str:
         """The decision of ``_trace`` in words."""
         request_id, headers = exchange.request_id, exchange.request.headers
-        carried = self._read(headers)
-        believed = self._b3 or exchange.connection.direction is not Direction.GATEWAY
-        if carried.sampled is False:
+        incoming = self._read(headers)
+        trusted = self._b3 or exchange.connection.direction is not Direction.GATEWAY
+        if incoming.sampled is False:
             return "not sampled: its trace headers say so"
-        if carried.sampled and believed:
+        if incoming.sampled and trusted:
             return "sampled: its trace headers say so"
         if is_traced(request_id) or CLIENT_TRACE_ID in headers or FORCE_TRACE in headers:
             return "sampled: a header of the request asks for it"
         share = f"{self._share * 100 / WHOLE:g} %"
         if self._share in (0, WHOLE) or len(request_id) != ID_LENGTH:
             return f"{share} of the requests without a trace are sampled"
-        told = reason_for(request_id, headers, self._share)
-        return f"{'' if told else 'not '}sampled: its x-request-id is {'' if told else 'not '}among the {share}"
+        reason = reason_for(request_id, headers, self._share)
+        return f"{'' if reason else 'not '}sampled: its x-request-id is {'' if reason else 'not '}among the {share}"
 
-    def _trace(self, exchange: Exchange, carried: PropagatedTraceContext) -> None:
+    def _trace(self, exchange: Exchange, incoming: PropagatedTraceContext) -> None:
         """Continue a trace, or start one."""
         wanted = self._decide(exchange) if self.specification.by_request_id else True
         # Clients outside the mesh cannot increase the sampling of a gateway (Envoy 1.40; but B3 headers are accepted
         # even there).
-        believed = self._b3 or exchange.connection.direction is not Direction.GATEWAY
-        sampled = True if carried.sampled and believed else wanted
+        trusted = self._b3 or exchange.connection.direction is not Direction.GATEWAY
+        sampled = True if incoming.sampled and trusted else wanted
         digits = self._ids.take()
-        trace = carried.trace or digits[: 32 if self.specification.long_ids else 16]
-        found = RequestTrace(self, carried._replace(trace=trace), digits[32:], exchange.started)
+        trace = incoming.trace or digits[: 32 if self.specification.long_ids else 16]
+        found = RequestTrace(self, incoming._replace(trace=trace), digits[32:], exchange.started)
         if sampled and self.specification.tries:
             found.upstream = self._ids.span()
-        self.tell(exchange.request.headers, found, sampled=sampled)
+        self.write_headers(exchange.request.headers, found, sampled=sampled)
         if sampled:
             exchange.trace = found
 
@@ -258,21 +254,21 @@ class Tracer:
         """An id for the span of another attempt."""
         return self._ids.span()
 
-    def tell(self, headers: Headers, found: RequestTrace, *, sampled: bool) -> None:
+    def write_headers(self, headers: Headers, found: RequestTrace, *, sampled: bool) -> None:
         """Write the trace headers for the next host."""
         if not self.specification.propagates:
             return
-        carried, span = found.carried, found.upstream
+        incoming, span = found.incoming, found.upstream
         if self._w3c:
-            continued = bool(carried.span) and not carried.b3
-            write_w3c(headers, carried.trace, span, sampled=sampled, continued=continued)
-        if self._b3 or carried.b3:
-            parent = carried.span if span is found.span else found.span
-            write_b3(headers, carried.trace, span, sampled=sampled, parent=parent)
+            continued = bool(incoming.span) and not incoming.b3
+            write_w3c(headers, incoming.trace, span, sampled=sampled, continued=continued)
+        if self._b3 or incoming.b3:
+            parent = incoming.span if span is found.span else found.span
+            write_b3(headers, incoming.trace, span, sampled=sampled, parent=parent)
 
     def _read(self, headers: Headers) -> PropagatedTraceContext:
         first, second = (read_b3, read_w3c if self._w3c else None) if self._b3 else (read_w3c, read_b3)
-        return first(headers) or (second(headers) if second is not None else None) or _NOTHING
+        return first(headers) or (second(headers) if second is not None else None) or _NO_CONTEXT
 
     def _decide(self, exchange: Exchange) -> bool:
         """Decide by the request id, which also passes the decision to the following proxies."""
@@ -289,13 +285,13 @@ class Tracer:
 
 
 class RequestTrace:
-    """The trace of one request: ``ControlPlaneRequest.trace``."""
+    """The trace of one request: ``Exchange.trace``."""
 
-    __slots__ = ("began", "carried", "span", "tracer", "tries", "upstream")
+    __slots__ = ("began", "incoming", "span", "tracer", "tries", "upstream")
 
-    def __init__(self, tracer: Tracer, carried: PropagatedTraceContext, span: bytes, began: float) -> None:
+    def __init__(self, tracer: Tracer, incoming: PropagatedTraceContext, span: bytes, began: float) -> None:
         self.tracer = tracer
-        self.carried = carried
+        self.incoming = incoming
         """The trace in the request headers, with the span of the caller."""
         self.span = span
         self.upstream = span
@@ -308,7 +304,6 @@ class RequestTrace:
     def again(
         self, headers: Headers, host: str, outcome: ResponseHead | Exception | None, ended: float, now: float
     ) -> None:
-        """See ``exchange.trace.Trace``."""
         if self.upstream is self.span:
             return
         status = outcome.status if isinstance(outcome, ResponseHead) else 0
@@ -316,4 +311,4 @@ class RequestTrace:
         if len(self.tries) < MOST_TRIES:
             self.tries.append(Try(self.upstream, self.began, ended, host, status, failure))
         self.began, self.upstream = now, self.tracer.next_span()
-        self.tracer.tell(headers, self, sampled=True)
+        self.tracer.write_headers(headers, self, sampled=True)

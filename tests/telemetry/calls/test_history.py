@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from meshd.errors import ConfigError
 from meshd.protocol.messages.calls import ANY_PATH, CallKind, RecordedCalls
 from meshd.telemetry.calls.file import read_calls, write_calls
-from meshd.telemetry.calls.history import HOUR, LASTS, MOST_PATHS, CallRecord
+from meshd.telemetry.calls.history import HOUR, MOST_PATHS, RETENTION, CallRecord
 
 GET = CallKind("reviews.default.svc.cluster.local", 9080, "cluster.local/ns/default/sa/page", "GET", "/reviews/*")
 NOW = 500_000 * HOUR
@@ -40,7 +40,7 @@ def test_a_week_is_kept_in_little_memory() -> None:
     assert len(entry.hours) // 2 <= 24 + 9
     (found,) = record.since()
     assert 24 * 6 <= found.count <= 24 * 8 + 1
-    record.forget(found.last + LASTS + 1)
+    record.forget(found.last + RETENTION + 1)
     assert not len(record)
 
 

@@ -240,7 +240,7 @@ async def test_a_collector_that_does_not_take_them(nursery, autojump_clock, capl
     for _ in range(3):
         assert (await street.rig.get()).status == 200
     assert trio.current_time() == began, "no request has waited"
-    await trio.sleep(sender.REPEAT + 40)
+    await trio.sleep(sender.RETRY_PERIOD + 40)
     assert (street.count("sent"), street.count("lost")) == (0, 3)
     (line,) = [each for each in caplog.records if "logs were lost" in each.message]
     assert line.logs == 3

@@ -184,7 +184,7 @@ async def test_what_a_collector_rejects_is_counted(nursery, autojump_clock) -> N
 async def test_more_than_may_wait_are_dropped(nursery, autojump_clock, monkeypatch) -> None:
     monkeypatch.setattr(spans, "SPANS", attrs.evolve(sender.SPANS, most=3))
     monkeypatch.setattr(sender, "BATCH", 2)
-    monkeypatch.setattr(sender, "TOGETHER", 1)
+    monkeypatch.setattr(sender, "ENCODE_BATCH", 1)
     street = await Street.open(nursery, tracing())
     street.collector.script(hang())
     for asked in (2, 6):

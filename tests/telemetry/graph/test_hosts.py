@@ -8,7 +8,7 @@ import pytest
 
 from meshd.protocol.messages.graph import CLIENT, LOST, SERVER, Seen
 from meshd.protocol.snapshot.matches import Direction
-from meshd.telemetry.graph.hosts import BLACK_HOLE, MOST_HOSTS, PASSTHROUGH, UnknownHosts, any_nameless, divide
+from meshd.telemetry.graph.hosts import BLACK_HOLE, MOST_HOSTS, PASSTHROUGH, UnknownHosts, divide, is_nameless
 from meshd.telemetry.recorder.observer import Recorder
 from tests.telemetry.metrics.test_istio import exchange
 from tests.telemetry.records import tell
@@ -79,4 +79,4 @@ def test_calls_to_services_stay_as_they_are() -> None:
     known = Seen(CLIENT, "http", service="reviews.default.svc.cluster.local", requests=1)
     served = Seen(SERVER, "http", requests=2)
     assert rig.name(known, served) == {known.service: 1, "": 2}
-    assert not any_nameless([(known, lambda: None), (served, lambda: None)])
+    assert not any(is_nameless(seen) for seen, _ in [(known, lambda: None), (served, lambda: None)])

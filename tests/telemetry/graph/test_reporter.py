@@ -11,7 +11,7 @@ from meshd.exchange import Exchange
 from meshd.protocol.messages.graph import CLIENT, HELD, LOST, SERVER, Seen
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import BothMeasures, Measures, MetricChange, ServedPort, Tag, Telemetry
-from meshd.telemetry.graph.reporter import SLICE, ServiceGraphReporter, Told
+from meshd.telemetry.graph.reporter import SLICE, PendingReport, ServiceGraphReporter
 from meshd.telemetry.metrics.istio import RequestMetrics, TcpMetrics, count_requests
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.observers import ObserverContext, Reader
@@ -34,7 +34,7 @@ class Rig:
         found.flags.extend(flags)
         tell(Reader(self.metrics.read), found, took)
 
-    def look(self) -> list[Told]:
+    def look(self) -> list[PendingReport]:
         return [told for some in self.signals.look() for told in some]
 
     def tell(self) -> set[Seen]:

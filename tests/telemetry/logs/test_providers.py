@@ -88,8 +88,8 @@ async def test_a_file_lives_as_long_as_a_configuration_names_it(tmp_path: Path) 
         observe = log_exchanges(ObserverContext(telemetry, (), Registry(), writer, lambda: 0.0, claim))
         tell(observe, finished(), 100.25)
     claims[0].release()
-    file = writer.beside(str(path))
+    file = writer.for_file(str(path))
     await writer.flush()
     assert path.read_text() == "200\n200\n"
     claims[1].release()
-    assert writer.beside(str(path)) is not file
+    assert writer.for_file(str(path)) is not file

@@ -292,13 +292,13 @@ def contents(folder: Path) -> dict[str, str]:
 async def test_other_files_are_written_beside_and_followed(autojump_clock: object, tmp_path: Path) -> None:
     sink, path = FakeSink(), tmp_path / "errors.log"
     writer = LogWriter(sink)
-    early = writer.beside(str(path))
-    assert writer.beside(str(path)) is early
+    early = writer.for_file(str(path))
+    assert writer.for_file(str(path)) is early
     assert not path.exists()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(writer.run)
         await trio.testing.wait_all_tasks_blocked()
-        late = writer.beside(str(tmp_path / "late.log"))
+        late = writer.for_file(str(tmp_path / "late.log"))
         early.append(b"a\n")
         late.append(b"b\n")
         await trio.sleep(2)
@@ -306,12 +306,12 @@ async def test_other_files_are_written_beside_and_followed(autojump_clock: objec
         early.append(b"c\n")
         await trio.sleep(2)
         early.append(b"d\n")
-        writer.leave(str(path))
+        writer.close_file(str(path))
         await trio.testing.wait_all_tasks_blocked()
         late.append(b"e\n")
         await writer.flush()
         nursery.cancel_scope.cancel()
-    writer.leave(str(tmp_path / "late.log"))
+    writer.close_file(str(tmp_path / "late.log"))
     assert contents(tmp_path) == {
         "errors.log": "c\nd\n",
         "errors.log.1": "a\n",
@@ -322,7 +322,7 @@ async def test_other_files_are_written_beside_and_followed(autojump_clock: objec
 
 async def test_a_pipe_that_nobody_reads_costs_its_lines(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     os.mkfifo(tmp_path / "pipe")
-    writer = LogWriter(FakeSink()).beside(str(tmp_path / "pipe"))
+    writer = LogWriter(FakeSink()).for_file(str(tmp_path / "pipe"))
     writer.append(b"a\n")
     await writer.flush()
     assert writer.statistics().dropped == 1
@@ -331,7 +331,7 @@ async def test_a_pipe_that_nobody_reads_costs_its_lines(tmp_path: Path, caplog: 
 
 def test_files_beside_are_few(caplog: pytest.LogCaptureFixture) -> None:
     writer = LogWriter(FakeSink())
-    files = {id(writer.beside(f"/{number}")) for number in range(MOST_FILES)}
+    files = {id(writer.for_file(f"/{number}")) for number in range(MOST_FILES)}
     assert len(files) == MOST_FILES
-    assert writer.beside("/more") is writer
+    assert writer.for_file("/more") is writer
     assert len(caplog.records) == 1

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from meshd.proxy.engine import Engine
     from meshd.proxy.upstream.endpoint import Ejection
     from meshd.telemetry.graph.hosts import UnknownHosts
-    from meshd.telemetry.graph.reporter import Told
+    from meshd.telemetry.graph.reporter import PendingReport
 
 logger = logging.getLogger(__name__)
 
@@ -191,7 +191,7 @@ class ControlFeed:
         self._call_sender = self._call_sender or CallKindSender(proxy.kinds_of_calls)
         return self._call_sender
 
-    def _calls(self, reporter: ServiceGraphReporter) -> Iterator[tuple[Told, ...]]:
+    def _calls(self, reporter: ServiceGraphReporter) -> Iterator[tuple[PendingReport, ...]]:
         """The new calls. Those to unknown services get their hosts."""
         for calls in reporter.look():
             engine = self._engine()
