@@ -1,4 +1,4 @@
-"""An operator asks what became of a request; proxies answer through their control plane."""
+"""Proxies send recorded requests to an operator through their control plane."""
 
 from __future__ import annotations
 
@@ -11,12 +11,14 @@ import trio
 from trio.testing import MockClock
 
 from meshd.app.proxy.reports import recall
-from meshd.control.api.operator.recorder import SEARCH_TIMEOUT
+from meshd.control.api.operator.recorder import MOST_OPEN, SEARCH_TIMEOUT, WATCH_TIMEOUT
 from meshd.control.api.operator.roles import Role
-from meshd.protocol.messages.proxy import MAX_MESSAGE
+from meshd.protocol.messages.proxy import MAX_MESSAGE, TELLS_HEADER
+from meshd.protocol.messages.recorder import MOST_RECORDS
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.telemetry.recorder.json import entries
-from tests.control.rig import Answer, Client
+from tests.control.api.test_server import ask_operators
+from tests.control.rig import REGISTRATION, Answer, Client, identity_of
 from tests.proxy.agent.rig import LOCAL_SECRET, AgentRig, ControlRig
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import gateway, route
@@ -92,3 +94,166 @@ async def test_an_answer_that_is_too_long_is_cut(
     (found,) = answer.json["proxies"]
     assert 1 <= len(found["requests"]) < 40
     assert len(answer.body) < MAX_MESSAGE
+
+
+async def ask_for_latest(control: ControlRig, credential: str = LOCAL_SECRET, **filters: object) -> Answer:
+    return await Client(control).ask("POST", "/v1/requests", filters, authorization=f"Bearer {credential}")
+
+
+async def serve(control: ControlRig, launch: Launch, nursery: trio.Nursery) -> Rig:
+    """A proxy that has the agent's memory."""
+    agent = launch(token=control.token(), trust_bundle=control.authority.bundle.pem).agent
+    proxy = await Rig.start(nursery, gateway(route(DirectResponse(200, "hi"))))
+    agent.recall = partial(recall, None, proxy.engine)
+    await trio.sleep(10)
+    return proxy
+
+
+def paths(answer: Answer) -> list[str]:
+    return [request["path"] for proxy in answer.json["proxies"] for request in proxy["requests"]]
+
+
+@pytest.mark.slow
+async def test_who_watches_sees_what_has_been_since(
+    control: ControlRig, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    proxy = await serve(control, launch, nursery)
+    await proxy.get("/long-ago")
+    await trio.sleep(100)
+    await proxy.get("/a?token=hush", headers=[(b"cookie", b"hush")])
+    await trio.sleep(1)
+    await proxy.get("/b")
+    began = trio.current_time()
+    answer = await ask_for_latest(control, since=10)
+    assert trio.current_time() - began < 0.1, "the poll that waits is answered at once"
+    assert paths(answer) == ["/b", "/a?token=***"]
+    assert {name: answer.json[name] for name in ("asked", "silent", "older", "more")} == {
+        "asked": 1,
+        "silent": 0,
+        "older": 0,
+        "more": False,
+    }
+    (found,) = answer.json["proxies"]
+    assert (found["name"], found["workload"], found["namespace"]) == ("reviews-1", "reviews-v1", "default")
+    assert [request["number"] for request in found["requests"]] == [3, 2]
+    assert b"hush" not in answer.body
+    assert "headers" not in answer.body.decode()
+
+
+@pytest.mark.slow
+async def test_proxies_apply_the_filters(
+    control: ControlRig, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    proxy = await serve(control, launch, nursery)
+    for path in ("/api/1", "/api/2", "/other"):
+        await proxy.get(path)
+    assert paths(await ask_for_latest(control, path="/api")) == ["/api/2", "/api/1"]
+    assert paths(await ask_for_latest(control, status="5xx")) == []
+    newest = await ask_for_latest(control, limit=1)
+    assert (paths(newest), newest.json["more"]) == (["/other"], True)
+    for name in ("reviews", "reviews-1", "default/reviews", "reviews-1.default"):
+        assert len(paths(await ask_for_latest(control, proxies=[name]))) == 3, name
+    nobody = await ask_for_latest(control, proxies=["ratings"])
+    assert (nobody.status, nobody.code) == (400, "no_proxy")
+    assert "there are: default/reviews" in nobody.json["message"]
+
+
+@pytest.mark.slow
+async def test_many_requests_are_told_as_far_as_one_message_holds_them(
+    control: ControlRig, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    proxy = await serve(control, launch, nursery)
+    for _ in range(MOST_RECORDS + 1):
+        await proxy.get("/" + "a" * 2000)
+    answer = await ask_for_latest(control)
+    assert 10 < len(paths(answer)) < MOST_RECORDS
+    assert answer.json["more"]
+    assert len(answer.body) < MAX_MESSAGE
+
+
+@pytest.mark.slow
+async def test_several_watch_at_once_and_no_more_than_that(
+    control: ControlRig, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    proxy = await serve(control, launch, nursery)
+    await proxy.get("/a")
+    answers: list[Answer] = []
+
+    async def watch() -> None:
+        answers.append(await ask_for_latest(control))
+
+    async with trio.open_nursery() as watching:
+        for _ in range(MOST_OPEN):
+            watching.start_soon(watch)
+    assert [paths(answer) for answer in answers] == [["/a"]] * MOST_OPEN
+    answers.clear()
+    identity = identity_of(control, "ratings")
+    await Client(control, identity).ask("PUT", "/v1/registration", REGISTRATION, meshd_node="silent")
+    async with trio.open_nursery() as watching:
+        for _ in range(MOST_OPEN + 1):
+            watching.start_soon(watch)
+    assert sorted(answer.status for answer in answers) == [200] * MOST_OPEN + [429]
+
+
+@pytest.mark.slow
+async def test_a_proxy_of_an_older_release_is_not_waited_for_and_a_silent_one_not_long(
+    control: ControlRig, autojump_clock: MockClock
+) -> None:
+    client = Client(control, identity_of(control))
+    await client.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="old")
+    await client.ask("GET", "/v1/config", meshd_node="old")
+    began = trio.current_time()
+    answer = (await ask_for_latest(control)).json
+    assert (answer["asked"], answer["silent"], answer["older"]) == (0, 0, 1)
+    assert trio.current_time() == began
+    await client.ask("GET", "/v1/config", meshd_node="old", **{TELLS_HEADER.decode(): "requests"})
+    answer = (await ask_for_latest(control)).json
+    assert (answer["asked"], answer["silent"], answer["older"]) == (1, 1, 0)
+    assert trio.current_time() - began == pytest.approx(WATCH_TIMEOUT, abs=0.1)
+
+
+@pytest.mark.slow
+async def test_looking_is_written_down_once_in_a_while(control: ControlRig, autojump_clock: MockClock) -> None:
+    _, editor = control.operators.add("alice", Role.EDITOR)
+
+    def lines() -> list[str]:
+        return [line for line in (control.state / "audit.log").read_text().splitlines() if "requests_watched" in line]
+
+    for _ in range(3):
+        await ask_for_latest(control, editor, path="/api")
+        await trio.sleep(1)
+    (line,) = lines()
+    assert '"by":"alice","filters":"path=/api"' in line
+    await ask_for_latest(control, editor)
+    assert len(lines()) == 2
+    await trio.sleep(700)
+    await ask_for_latest(control, editor)
+    assert len(lines()) == 3
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        {"status": "good"},
+        {"path": "/é"},
+        {"path": "/" * 257},
+        {"id": "a\r\nb: c"},
+        {"since": -1},
+        {"limit": 0},
+        {"limit": 1001},
+        {"proxies": ["x"] * 17},
+        {"proxies": [""]},
+        {"unknown": 1},
+    ],
+)
+async def test_what_cannot_be_meant_is_refused(control: ControlRig, wrong: Mapping[str, Any]) -> None:
+    answer = await ask_for_latest(control, **wrong)
+    assert (answer.status, answer.code) == (400, "bad_request")
+
+
+async def test_the_console_shows_them_to_editors_alone(control: ControlRig, autojump_clock: MockClock) -> None:
+    _, viewer = control.operators.add("alice", Role.VIEWER)
+    _, editor = control.operators.add("bob", Role.EDITOR)
+    for credential, status in (("", 403), (viewer, 403), (editor, 200)):
+        answer = await ask_operators(control, "/debug/requests", method=b"POST", body=b"{}", credential=credential)
+        assert answer[0] == status

@@ -1,15 +1,27 @@
-"""Which names there are, and where they lead."""
+"""The DNS names of the mesh, the answers for them, and the reasons for wrong ports."""
 
 from __future__ import annotations
 
 import attrs
+import pytest
 
+from meshd.net.address import Address
+from meshd.net.dns.message import Code, Kind, answers, ask
 from meshd.protocol.snapshot.chains import select_listener
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, HttpManager, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.proxy.capture.records import allocate, table_of, with_virtual_listeners
+from meshd.proxy.capture.records import (
+    NameTable,
+    allocate,
+    reply_to,
+    services_like,
+    table_of,
+    unreachable_address_reason,
+    unreachable_port_reason,
+    with_virtual_listeners,
+)
 from meshd.proxy.shared_ports import has_shared_tcp_ports
 
 
@@ -181,3 +193,143 @@ def test_tls_rules_apply_before_the_virtual_address() -> None:
     assert chains_of("api.example.com", rule) == (rule,)
     (chain,) = chains_of("api.example.com", others)
     assert chain.tcp == TcpProxy(((api.name, 1),))
+
+
+TABLE = NameTable({"reviews": ("10.0.0.1", "10.0.0.2", "fd00::1"), "api.example.com": ("240.240.0.1",)})
+SEARCH = ("default.svc.cluster.local", "svc.cluster.local")
+
+
+def test_addresses_of_the_kind_that_was_asked_for() -> None:
+    four, six = (reply_to(ask("reviews", kind), TABLE) for kind in (Kind.A, Kind.AAAA))
+    assert four is not None
+    assert six is not None
+    assert (four.result, four.message[7]) == ("mesh", 2)
+    assert six.message[7] == 1
+    assert answers(four.message, ask("reviews", Kind.A))
+
+
+def test_a_name_without_such_an_address_is_still_a_name() -> None:
+    reply = reply_to(ask("api.example.com", Kind.AAAA), TABLE)
+    assert reply is not None
+    assert reply.message[3] & 0xF == Code.NO_ERROR
+    assert reply.message[7] == 0
+
+
+def test_each_time_another_address_is_the_first() -> None:
+    firsts = set()
+    for turn in range(4):
+        reply = reply_to(ask("reviews", Kind.A), TABLE, turn=turn)
+        assert reply is not None
+        firsts.add(reply.message[-20:-16])
+    assert len(firsts) == 2
+
+
+@pytest.mark.parametrize("domain", SEARCH)
+def test_a_name_that_was_completed_needlessly_is_found(domain: str) -> None:
+    reply = reply_to(ask(f"api.example.com.{domain}", Kind.A), TABLE, SEARCH)
+    assert reply is not None
+    assert reply.message[7] == 2
+    assert b"\x03api\x07example\x03com\0" in reply.message
+
+
+def test_a_name_that_nobody_would_complete_is_itself() -> None:
+    """With ``ndots:1`` a resolver asks for ``shop.eu`` before it tries ``shop.eu.example.org``."""
+    table = NameTable({"shop": ("10.0.0.1",), "shop.eu": ("10.0.0.1",)})
+    search = ("example.org",)
+    assert reply_to(ask("shop.example.org", Kind.A), table, search, ndots=1) is not None
+    assert reply_to(ask("shop.eu.example.org", Kind.A), table, search, ndots=1) is None
+    assert reply_to(ask("shop.eu.example.org", Kind.A), table, search, ndots=2) is not None
+
+
+@pytest.mark.parametrize(
+    "message",
+    [ask("example.org", Kind.A), ask("reviews", 15), ask("reviews", Kind.A)[:-2] + b"\0\3", ask("x.reviews", Kind.A)],
+)
+def test_all_else_is_for_others(message: bytes) -> None:
+    assert reply_to(message, TABLE, SEARCH) is None
+
+
+def test_odd_labels_are_for_others() -> None:
+    assert reply_to(ask("reviews", Kind.A)[:12] + b"\x03a.b\0\0\1\0\1", TABLE) is None
+    assert reply_to(ask("reviews", Kind.A)[:12] + b"\x01\xff\0\0\1\0\1", TABLE) is None
+
+
+def test_without_a_configuration_nobody_is_told_that_a_name_is_none() -> None:
+    reply = reply_to(ask("reviews", Kind.A), None)
+    assert reply is not None
+    assert reply.result == "not_ready"
+    assert reply.message[3] & 0xF == Code.SERVER_FAILURE
+
+
+def test_what_cannot_be_read_is_told_so() -> None:
+    reply = reply_to(ask("reviews", Kind.A)[:-1], TABLE)
+    assert reply is not None
+    assert (reply.result, reply.message[3] & 0xF) == ("malformed", Code.FORMAT_ERROR)
+    nothing = reply_to(b"x", TABLE)
+    assert nothing is not None
+    assert nothing.message == b""
+
+
+def service_cluster(service: str, port: int, *, external: bool = False, subset: str = "") -> Cluster:
+    name, _, rest = service.partition(".")
+    return Cluster(
+        f"outbound|{port}|{subset}|{service}",
+        service=service,
+        service_name=name if rest.endswith("svc.cluster.local") else service,
+        service_namespace=rest.partition(".")[0],
+        port=port,
+        subset=subset,
+        external=external,
+    )
+
+
+CLUSTERS = (
+    service_cluster("db.default.svc.cluster.local", 5432),
+    service_cluster("db.default.svc.cluster.local", 80),
+    service_cluster("db.default.svc.cluster.local", 7, subset="v1"),
+    service_cluster("api.example.com", 443, external=True),
+    Cluster("PassthroughCluster"),
+)
+
+
+@pytest.mark.parametrize("host", ["db", "DB.", "db.default", "db.default.svc", "db.default.svc.cluster.local"])
+def test_by_every_name(host: str) -> None:
+    assert unreachable_port_reason(CLUSTERS, host, 9999, "default").endswith(
+        "without a port 9999; its ports are 80, 5432"
+    )
+
+
+def test_a_port_of_bytes_wants_one_of_its_own_here() -> None:
+    assert "--bind db:5432=:PORT" in unreachable_port_reason(CLUSTERS, "db", 5432, "default")
+
+
+@pytest.mark.parametrize(
+    ("host", "namespace"),
+    [("db", "elsewhere"), ("d", "default"), ("db.def", "default"), ("api.example.com", "default"), ("", "default")],
+)
+def test_who_is_none_of_the_mesh_s(host: str, namespace: str) -> None:
+    assert unreachable_port_reason(CLUSTERS, host, 9999, namespace) == ""
+
+
+def test_a_made_up_address_is_never_dialled() -> None:
+    virtual = {"db.default.svc.cluster.local": "240.240.1.1"}
+    assert unreachable_address_reason(CLUSTERS, virtual, Address("240.240.1.1", 443)).endswith(
+        "without a port 443; its ports are 7, 80, 5432"
+    )
+    assert "the request names another host" in unreachable_address_reason(CLUSTERS, virtual, Address("240.240.1.1", 80))
+    assert unreachable_address_reason(CLUSTERS, virtual, Address("240.240.1.2", 80)) == "", (
+        "some networks use such addresses"
+    )
+
+
+@pytest.mark.parametrize(
+    ("host", "told"),
+    [
+        ("reviewz", "; services of the mesh like it: reviews.default"),
+        ("REVEWS", "; services of the mesh like it: reviews.default"),
+        ("api.example.org", ""),
+        ("other", ""),
+    ],
+)
+def test_a_name_that_leads_nowhere_is_told_with_services_like_it(host: str, told: str) -> None:
+    assert services_like((*CLUSTERS, service_cluster("reviews.default.svc.cluster.local", 80)), host) == told

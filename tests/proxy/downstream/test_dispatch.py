@@ -1,21 +1,35 @@
-"""Captured connections: whose they are, where they go on to, and that none goes round in a circle."""
+"""The selection of listeners and filter chains for new connections, and the drain of removed chains."""
 
 from __future__ import annotations
+
+from contextlib import suppress
 
 import attrs
 import pytest
 import trio
+import trio.testing
 
+from meshd.app.proxy.sources.plain import plain_snapshot
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.address import Address
+from meshd.net.http.headers import RequestHead
 from meshd.net.memory import MemoryNetwork, Wire
-from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND, select_listener
-from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup
-from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
+from meshd.net.proxy_protocol import render
+from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND, select_listener, server_first_ports
+from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup, Peer
+from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, Source
+from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, HttpManager, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import REMEMBERED, REMEMBERED_FOR, OwnConnections
+from meshd.proxy.envoy import listeners
+from meshd.proxy.envoy.context import EnvoySockets, TranslationContext
+from meshd.proxy.envoy.values import duration
+from meshd.proxy.limits import ProxyLimits
+from tests.config.compiler.rendering import SIDECAR, compiled
+from tests.fakes import RawUpstream, answer, read_answer
 from tests.proxy.rig import Rig
+from tests.proxy.snapshots import assemble, forward, gateway, route, table
 
 PASSTHROUGH = "PassthroughCluster"
 OUTBOUND = Address("127.0.0.1", 15001)
@@ -249,3 +263,362 @@ def test_own_connections_are_forgotten():
     for port in range(REMEMBERED):
         own.note(Address("10.0.0.1", port), there, 10.0)
     assert not own.contains(here, there, 10.0)
+
+
+A = "10.0.0.1:9080"
+GRACE = 5.0
+LIMITS = ProxyLimits(drain_timeout=GRACE)
+
+
+def snapshot(chain: FilterChain, version: str):
+    listener = Listener("0.0.0.0_80", 80, Direction.GATEWAY, (chain,))
+    return assemble((listener,), (table(route(forward("a")), name="t"),), ["a"], {"a": [A]}, version=version)
+
+
+def http(name: str, version: str):
+    return snapshot(FilterChain(name, http=HttpManager(route_table="t")), version)
+
+
+def opaque(name: str, version: str):
+    return snapshot(FilterChain(name, tcp=TcpProxy((("a", 1),))), version)
+
+
+async def test_an_idle_connection_is_closed_when_the_time_is_over(nursery, autojump_clock):
+    rig = await Rig.start(nursery, http("one", "1"), limits=LIMITS)
+    client = await rig.client.connection(rig.address())
+    await trio.testing.wait_all_tasks_blocked()
+    rig.apply(http("two", "2"))
+    await trio.sleep(GRACE - 0.1)
+    assert not client.is_closed(), "a request may be on its way"
+    await trio.sleep(0.2)
+    assert client.is_closed()
+
+
+async def test_a_connection_whose_chain_stays_stays(nursery, autojump_clock):
+    rig = await Rig.start(nursery, http("one", "1"), limits=LIMITS)
+    await rig.upstream(A, "app")
+    client = await rig.client.connection(rig.address())
+    await trio.testing.wait_all_tasks_blocked()
+    rig.apply(http("one", "2"))
+    await trio.sleep(GRACE + 1)
+    stream = client.open()
+    await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
+    assert (await read_answer(stream)).body == b"app"
+    stream.finish()
+    assert not client.is_closed()
+
+
+async def test_a_chain_of_the_same_name_that_treats_connections_otherwise_is_another(nursery, autojump_clock):
+    rig = await Rig.start(nursery, http("one", "1"), limits=LIMITS)
+    client = await rig.client.connection(rig.address())
+    await trio.testing.wait_all_tasks_blocked()
+    rig.apply(opaque("one", "2"))
+    await trio.sleep(GRACE + 0.1)
+    assert client.is_closed()
+
+
+async def test_chains_of_one_name_are_told_apart_by_what_they_match(nursery, autojump_clock):
+    chains = (
+        FilterChain("one", FilterChainMatch(application_protocols=("http/1.1",)), http=HttpManager(route_table="t")),
+        FilterChain("one", tcp=TcpProxy((("b", 1),))),
+    )
+    listener = Listener("0.0.0.0_80", 80, Direction.GATEWAY, chains)
+    clusters = {"a": [A], "b": ["10.0.0.2:1"]}
+    whole = assemble((listener,), (table(route(forward("a")), name="t"),), ["a", "b"], clusters, version="1")
+    rig = await Rig.start(nursery, whole, limits=LIMITS)
+    await rig.upstream(A, "app")
+    assert (await rig.get()).body == b"app"
+
+    async def greet(connection, raw):
+        await connection.send(b"bytes for " + await connection.receive())
+        connection.close()
+
+    await nursery.start(RawUpstream(greet).run, rig.network, Address("10.0.0.2", 1))
+    connection = await rig.network.connect(rig.address())
+    await connection.send(b"\x00you")
+    assert await connection.receive() == b"bytes for \x00you"
+
+
+async def test_an_exchange_under_way_ends_by_itself(nursery, autojump_clock):
+    rig = await Rig.start(nursery, http("one", "1"), limits=LIMITS)
+    await rig.upstream(A, "slow", answer(delay=60))
+    got = []
+
+    async def get() -> None:
+        got.append(await rig.get())
+
+    nursery.start_soon(get)
+    await trio.sleep(1)
+    rig.apply(http("two", "2"))
+    await trio.sleep(59.5)
+    assert [each.body for each in got] == [b"slow"]
+
+
+async def test_opaque_connections_are_cut(nursery, autojump_clock):
+    async def listen(connection, raw):
+        while await connection.receive():
+            pass
+
+    rig = await Rig.start(nursery, opaque("one", "1"), limits=LIMITS)
+    await nursery.start(RawUpstream(listen).run, rig.network, Address.parse(A))
+    connection = await rig.network.connect(rig.address())
+    await connection.send(b"hello")
+    await trio.testing.wait_all_tasks_blocked()
+    rig.apply(http("one", "2"))
+    await trio.sleep(GRACE - 0.1)
+    assert connection.receive_nowait() is None
+    with pytest.raises(ConnectionLost):
+        await connection.receive()
+    assert trio.current_time() == pytest.approx(GRACE)
+    assert rig.engine.open_connections() == 0
+
+
+async def test_who_was_shaking_hands_meanwhile_is_not_forgotten(nursery, autojump_clock):
+    rig = await Rig.start(nursery, http("one", "1"), limits=LIMITS)
+    client = await rig.client.connection(rig.address())
+    # Applied before the connection's task has run at all, or while it looked at the first bytes.
+    rig.apply(http("two", "2"))
+    await trio.sleep(GRACE + 0.2)
+    rig.apply(http("three", "3"))
+    await trio.sleep(GRACE + 0.2)
+    assert client.is_closed()
+
+
+async def test_a_policy_that_arrives_during_the_handshake_applies_to_the_first_request(nursery, autojump_clock):
+    def detecting(version: str, *filters: Authorization):
+        chains = (
+            FilterChain(
+                "one",
+                FilterChainMatch(application_protocols=("http/1.1",)),
+                http=HttpManager(route_table="t", filters=filters),
+            ),
+            FilterChain("one", tcp=TcpProxy((("a", 1),))),
+        )
+        listener = Listener("0.0.0.0_80", 80, Direction.GATEWAY, chains)
+        return assemble((listener,), (table(route(forward("a")), name="t"),), ["a"], {"a": [A]}, version=version)
+
+    rig = await Rig.start(nursery, detecting("1"), limits=LIMITS)
+    await rig.upstream(A, "app")
+    connection = await rig.network.connect(rig.address())
+    # The proxy has read a part of the request, and cannot choose the filter chain yet.
+    await connection.send(b"GET")
+    await trio.testing.wait_all_tasks_blocked()
+    rig.apply(detecting("2", Authorization(allow=())))
+    for rest in (b" / HTTP/1.1\r\nhost: x\r\n\r\n", b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"):
+        await connection.send(rest)
+        assert (await connection.receive()).startswith(b"HTTP/1.1 403 ")
+
+
+ASK = b"GET / HTTP/1.0\r\nHost: example.com\r\n"
+AGAIN = b"Connection: keep-alive\r\n"
+
+
+async def say(rig: Rig, address: Address, text: bytes) -> bytes:
+    """All that comes back until the other end closes."""
+    connection = await rig.network.connect(address)
+    await connection.send(text)
+    heard = b""
+    while data := await connection.receive():
+        heard += data
+    connection.close()
+    return heard
+
+
+async def served(nursery, answer: bytes, **http: object) -> Rig:
+    """A gateway before a backend that says the same to every request."""
+
+    async def talk(connection, raw) -> None:
+        while await connection.receive():
+            await connection.send(answer)
+
+    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}, http=http))
+    await nursery.start(RawUpstream(talk).run, rig.network, Address.parse(A))
+    return rig
+
+
+async def test_it_is_refused(nursery, autojump_clock):
+    rig = await served(nursery, b"")
+    assert (await say(rig, rig.address(), ASK + b"\r\n")).startswith(b"HTTP/1.1 426 Upgrade Required\r\n")
+
+
+CHUNKED = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n3\r\ndef\r\n0\r\n\r\n"
+WHOLE = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
+
+
+@pytest.mark.parametrize("more", [b"", AGAIN])
+async def test_an_answer_without_a_length_ends_with_the_connection(nursery, autojump_clock, more):
+    rig = await served(nursery, CHUNKED, accept_http_10=True)
+    head, _, body = (await say(rig, rig.address(), ASK + more + b"\r\n")).partition(b"\r\n\r\n")
+    assert head.startswith(b"HTTP/1.0 200 OK\r\n")
+    assert b"transfer-encoding" not in head
+    assert b"connection: close" in head
+    assert body == b"abcdef"
+
+
+async def test_connections_are_kept_for_those_who_ask(nursery, autojump_clock):
+    rig = await served(nursery, WHOLE, accept_http_10=True)
+    heard = await say(rig, rig.address(), (ASK + AGAIN + b"\r\n") * 2 + ASK + b"\r\n")
+    assert (heard.count(b"connection: keep-alive"), heard.count(b"connection: close")) == (2, 1)
+
+
+async def test_where_http_is_only_found_its_bytes_pass(nursery, autojump_clock):
+    rig = await Rig.start(nursery, plain_snapshot(Address("127.0.0.1", 8080), Peer()))
+    seen = []
+
+    async def talk(connection, raw) -> None:
+        seen.append(await connection.receive())
+        await connection.send(b"HTTP/1.0 200 OK\r\n\r\nbye")
+        await connection.aclose()
+
+    await nursery.start(RawUpstream(talk).run, rig.network, Address("127.0.0.1", 8080))
+    assert await say(rig, rig.address("virtualInbound"), ASK + b"\r\n") == b"HTTP/1.0 200 OK\r\n\r\nbye"
+    assert seen == [ASK + b"\r\n"]
+    # An explicit proxy has nowhere else to send them.
+    refused = await say(rig, rig.address("virtualOutbound"), ASK + b"\r\n")
+    assert refused.startswith(b"HTTP/1.1 426 ")
+    assert b"ISTIO_META_HTTP10 allows it" in refused
+
+
+GET = b"GET / HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"
+CLIENT, HERE = Address("203.0.113.7", 40000), Address("198.51.100.1", 80)
+
+
+def behind_a_balancer(**more: object) -> Snapshot:
+    snapshot = gateway(route(forward("c")), endpoints={"c": [A]}, **more)
+    return attrs.evolve(
+        snapshot, listeners=tuple(attrs.evolve(each, proxy_protocol=True) for each in snapshot.listeners)
+    )
+
+
+async def talk(rig: Rig, data: bytes) -> bytes:
+    connection = await rig.network.connect(rig.address())
+    await connection.send(data)
+    got = b""
+    with suppress(ConnectionLost):
+        while piece := await connection.receive():
+            got += piece
+    connection.close()
+    return got
+
+
+@pytest.mark.parametrize("version", ["V1", "V2"])
+async def test_the_client_is_who_it_says(nursery, autojump_clock, version):
+    rig = await Rig.start(nursery, behind_a_balancer())
+    backend = await rig.upstream(A)
+    assert (await talk(rig, render(version, CLIENT, HERE) + GET)).startswith(b"HTTP/1.1 200")
+    assert backend.requests[0].headers.get(b"x-forwarded-for") == b"203.0.113.7"
+    (line,) = await rig.logs()
+    assert line["downstream_remote_address"] == str(CLIENT)
+
+
+async def test_a_health_check_is_the_balancers_own(nursery, autojump_clock):
+    rig = await Rig.start(nursery, behind_a_balancer())
+    backend = await rig.upstream(A)
+    assert (await talk(rig, b"PROXY UNKNOWN\r\n" + GET)).startswith(b"HTTP/1.1 200")
+    assert backend.requests[0].headers.get(b"x-forwarded-for") == b"127.0.0.1"
+
+
+@pytest.mark.parametrize("data", [GET, b"PROXY TCP4 nonsense\r\n" + GET, b"PROXY TCP4 1.2.3.4"])
+async def test_without_a_header_nobody_is_served(nursery, autojump_clock, data):
+    rig = await Rig.start(nursery, behind_a_balancer(), limits=ProxyLimits(sniff_timeout=5))
+    backend = await rig.upstream(A)
+    assert await talk(rig, data) == b""
+    assert trio.current_time() <= 5
+    assert backend.requests == []
+    assert 'reason="proxy_protocol"} 1' in rig.metrics()
+
+
+async def test_a_silent_balancer_is_not_waited_for_long(nursery, autojump_clock):
+    rig = await Rig.start(nursery, behind_a_balancer(), limits=ProxyLimits(sniff_timeout=5))
+    assert await talk(rig, b"P") == b""
+    assert trio.current_time() == pytest.approx(5)
+
+
+async def test_sources_are_the_clients(nursery, autojump_clock):
+    rig = await Rig.start(nursery, behind_a_balancer(), limits=ProxyLimits(connections_per_source=1))
+    await rig.upstream(A)
+    held = await rig.network.connect(rig.address())
+    await held.send(render("V2", CLIENT, HERE))
+    await trio.testing.wait_all_tasks_blocked()
+    assert await talk(rig, render("V2", CLIENT, HERE) + GET) == b""
+    assert 'reason="source_limit"} 1' in rig.metrics()
+    other = Address("203.0.113.8", 1)
+    assert (await talk(rig, render("V2", other, HERE) + GET)).startswith(b"HTTP/1.1 200")
+    held.close()
+    for client in (CLIENT, other, CLIENT):
+        await trio.testing.wait_all_tasks_blocked()
+        assert (await talk(rig, render("V2", client, HERE) + GET)).startswith(b"HTTP/1.1 200")
+
+
+@pytest.mark.parametrize(
+    ("source", "status"),
+    [
+        (Source(ip_blocks=("127.0.0.1",)), b"200"),
+        (Source(ip_blocks=("203.0.113.7",)), b"403"),
+        (Source(remote_ip_blocks=("203.0.113.7",)), b"200"),
+        (Source(remote_ip_blocks=("127.0.0.1",)), b"403"),
+    ],
+)
+async def test_policies_tell_the_balancer_from_the_client(nursery, autojump_clock, source, status):
+    allow = Authorization(
+        allow=(AuthorizationPolicy("ns[default]-policy[p]", (AuthorizationRule(sources=(source,)),)),)
+    )
+    rig = await Rig.start(nursery, behind_a_balancer(filters=(allow,)))
+    await rig.upstream(A)
+    assert (await talk(rig, render("V1", CLIENT, HERE) + GET)).startswith(b"HTTP/1.1 " + status)
+
+
+APPLICATION = Address("127.0.0.1", 7000)
+
+
+def sidecar(port_name: str, mode: str = "PERMISSIVE") -> Snapshot:
+    documents = f"""
+{{apiVersion: v1, kind: Service, metadata: {{name: db}}, spec: {{selector: {{app: db}}, ports: [{{name: {port_name}, port: 7000}}]}}}}
+---
+{{apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {{name: default}}, spec: {{mtls: {{mode: {mode}}}}}}}
+"""
+    return compiled(documents, attrs.evolve(SIDECAR, app_ports=(7000,), labels=(("app", "db"),)))
+
+
+async def seconds_until_connected(nursery: trio.Nursery, snapshot: Snapshot, sent: bytes) -> float:
+    rig = await Rig.start(nursery, snapshot)
+    listener = rig.network.listen(APPLICATION)
+    client = await rig.network.connect(rig.address("virtualInbound"))
+    began = trio.current_time()
+    if sent:
+        await client.send(sent)
+    server = await listener.accept()
+    seconds = trio.current_time() - began
+    if sent:
+        assert await server.receive() == sent
+    await server.send(b"220 ready")
+    assert await client.receive() == b"220 ready"
+    return seconds
+
+
+@pytest.mark.parametrize(
+    ("port_name", "sent", "seconds"),
+    [("tcp", b"", 1), ("tcp", b"PING", 0), ("tcp", b"\x16\x03", 15), ("other", b"", 15)],
+    ids=["silent", "like the beginning of HTTP", "the beginning of TLS", "not declared"],
+)
+async def test_the_wait_for_the_first_bytes(nursery, autojump_clock, port_name, sent, seconds) -> None:
+    assert await seconds_until_connected(nursery, sidecar(port_name), sent) == pytest.approx(seconds, abs=0.01)
+
+
+async def test_a_sidecar_without_a_mesh_does_not_wait(nursery, autojump_clock) -> None:
+    assert await seconds_until_connected(nursery, plain_snapshot(APPLICATION, Peer(), "tcp"), b"") == 0
+
+
+@pytest.mark.parametrize(("mode", "ports"), [("PERMISSIVE", {7000}), ("STRICT", set()), ("DISABLE", set())])
+def test_only_permissive_ports_have_the_short_wait(mode: str, ports: set[int]) -> None:
+    (listener,) = (each for each in sidecar("tcp", mode).listeners if each.name == "virtualInbound")
+    assert server_first_ports(listener) == ports
+
+
+@pytest.mark.parametrize(("port_name", "timeout"), [("tcp", 1.0), ("other", 15.0), ("http", 15.0)])
+def test_envoy_gets_the_short_wait(port_name: str, timeout: float) -> None:
+    snapshot = sidecar(port_name)
+    (inbound,) = (each for each in snapshot.listeners if each.name == "virtualInbound")
+    tables, clusters = ({each.name: each for each in part} for part in (snapshot.route_tables, snapshot.clusters))
+    context = TranslationContext(EnvoySockets("/run/envoy"), [].append, tables, snapshot.listeners, clusters)
+    assert listeners.listener(inbound, "", 15006, context)["listener_filters_timeout"] == duration(timeout)

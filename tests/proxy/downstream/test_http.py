@@ -1,29 +1,34 @@
-"""CONNECT at the outbound port: what follows is treated as a connection that was captured on its way there."""
+"""HTTP connections of clients: CONNECT, upgrades, half-closed connections and injected resets."""
 
 from __future__ import annotations
+
+from contextlib import suppress
 
 import attrs
 import pytest
 import trio
+import trio.testing
 
 from meshd.app.proxy.sources.plain import plain_snapshot
-from meshd.errors import ConnectionLost
+from meshd.errors import ConnectionLost, MeshdError, ResponseFlag, UpstreamError
 from meshd.net.address import Address
+from meshd.net.http import headers
 from meshd.net.http.abc import ClientConnection, ClientStream
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.h2.client import connect_h2
-from meshd.net.http.headers import RequestHead
+from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.memory import StaticResolver
 from meshd.protocol.snapshot.cluster import Cluster
+from meshd.protocol.snapshot.filters import Fault, FaultAbort
 from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
-from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.matches import Direction, Percent
 from meshd.protocol.snapshot.root import AccessLog, Snapshot, Telemetry
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.capture.records import allocate
 from meshd.proxy.limits import ProxyLimits
-from tests.fakes import RawUpstream
+from tests.fakes import RawUpstream, answer
 from tests.proxy.rig import Rig
-from tests.proxy.snapshots import NODE, assemble, gateway, outbound, route
+from tests.proxy.snapshots import NODE, assemble, cluster, forward, gateway, outbound, route
 
 THERE = "192.0.2.1:443"
 
@@ -214,3 +219,191 @@ async def test_tunnels_count_as_connections(nursery, autojump_clock) -> None:
     first.finish()
     await trio.testing.wait_all_tasks_blocked()
     assert (await connect(rig, THERE))[0] == 200
+
+
+A = "10.0.0.1:9080"
+GET = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
+POST = b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\nhi"
+
+
+async def talk(rig: Rig, data: bytes, *, end: bool) -> bytes:
+    connection = await rig.network.connect(rig.address())
+    await connection.send(data)
+    if end:
+        await connection.send_eof()
+    got = b""
+    with suppress(ConnectionLost), trio.move_on_after(30):
+        while piece := await connection.receive():
+            got += piece
+    connection.close()
+    return got
+
+
+async def rig_with_backend(nursery):
+    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+
+    async def slow(stream, received):
+        await trio.sleep(1)
+        await answer(200, b"done")(stream, received)
+
+    return rig, await rig.upstream(A, behaviour=slow)
+
+
+async def test_a_client_that_has_said_all_gets_its_answers(nursery, autojump_clock):
+    rig, _ = await rig_with_backend(nursery)
+    for size in (1, 2):
+        assert (await talk(rig, GET * size, end=True)).count(b"HTTP/1.1 200 OK\r\n") == size
+    assert [line["response_code"] for line in await rig.logs()] == [200, 200, 200]
+    assert trio.current_time() == 3
+
+
+async def test_a_client_that_has_gone_is_not_waited_for(nursery, autojump_clock):
+    rig, _ = await rig_with_backend(nursery)
+    connection = await rig.network.connect(rig.address())
+    await connection.send(GET)
+    await trio.sleep(0.5)
+    connection.close()
+    await trio.testing.wait_all_tasks_blocked()
+    [line] = await rig.logs()
+    assert (line["response_code"], line["response_flags"]) == (0, "DC")
+    assert trio.current_time() == 0.5
+
+
+async def test_others_are_not_harmed_by_an_end_behind_a_body(nursery, autojump_clock):
+    rig, backend = await rig_with_backend(nursery)
+    assert (await talk(rig, POST, end=True)).count(b"HTTP/1.1 ") <= 1
+    assert (await rig.get()).status == 200
+    assert [request.body for request in backend.requests if request.method == b"POST"] in ([], [b"hi"])
+
+
+async def test_an_unfinished_body_reaches_nobody_as_a_whole_one(nursery, autojump_clock):
+    rig, backend = await rig_with_backend(nursery)
+    assert b"200" not in await talk(rig, POST[:-1], end=True)
+    assert not any(request.whole for request in backend.requests)
+
+
+async def test_one_blank_line_before_a_request_is_forgiven_and_more_are_not(nursery, autojump_clock):
+    rig, _ = await rig_with_backend(nursery)
+    assert (await talk(rig, b"\r\n" + GET, end=False)).startswith(b"HTTP/1.1 200")
+    assert (await talk(rig, b"\r\n\r\n" + GET, end=False)).startswith(b"HTTP/1.1 400")
+
+
+ALWAYS = Percent(1_000_000)
+ENHANCE_YOUR_CALM = 11
+
+
+async def test_a_stream_is_reset_and_its_connection_lives(nursery, autojump_clock) -> None:
+    reset = route(forward("c"), "/reset", filters=(Fault(abort=FaultAbort(ALWAYS, http2_error=ENHANCE_YOUR_CALM)),))
+    rig = await Rig.start(nursery, gateway(reset, route(forward("c")), endpoints={"c": [A]}))
+    backend = await rig.upstream(A)
+    with pytest.raises(UpstreamError, match="ENHANCE_YOUR_CALM"):
+        await rig.get("/reset", http2=True)
+    assert (await rig.get("/", http2=True)).status == 200
+    assert len(backend.requests) == 1
+    (cut, whole) = await rig.logs()
+    assert cut["response_flags"] == ResponseFlag.FAULT_INJECTED
+    assert (cut["response_code"], cut["response_code_details"]) == (0, "fault_filter_abort")
+    assert whole["response_flags"] == "-"
+
+
+async def test_over_http1_the_connection_ends(nursery, autojump_clock) -> None:
+    reset = route(forward("c"), filters=(Fault(abort=FaultAbort(ALWAYS, http2_error=7)),))
+    rig = await Rig.start(nursery, gateway(reset, endpoints={"c": [A]}))
+    with pytest.raises(MeshdError):
+        await rig.get("/")
+    (cut,) = await rig.logs()
+    assert (cut["response_flags"], cut["response_code"]) == ("FI", 0)
+
+
+SWITCH = b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n"
+
+
+async def ask(rig: Rig, upgrade: bytes = b"websocket") -> tuple[int, str]:
+    """Over HTTP/2: status and the reason given."""
+    client = await connect_h2(await rig.network.connect(rig.address()), rig.nursery, timers=rig.timers)
+    stream = client.open()
+    await stream.send_head(RequestHead(b"GET", b"/", b"h", Headers(), upgrade=upgrade), end=False)
+    head = await stream.receive_head()
+    stream.finish()
+    return head.status, (head.headers.get(b"x-meshd-reason") or b"").decode()
+
+
+async def started_with_upgrades(nursery, reply) -> Rig:
+    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+
+    async def behave(connection, raw) -> None:
+        head = await raw.read_head(connection)
+        key = next(line for line in head.split(b"\r\n") if line.startswith(headers.KEY)).partition(b": ")[2]
+        await connection.send(reply(headers.websocket_accept(key)))
+        await connection.receive()
+
+    await nursery.start(RawUpstream(behave).run, rig.network, Address.parse(A))
+    return rig
+
+
+@pytest.mark.parametrize(
+    ("reply", "status"),
+    [
+        (lambda proof: b"%bsec-websocket-accept: %b\r\n\r\n" % (SWITCH, proof), 101),
+        (lambda _: SWITCH + b"sec-websocket-accept: x\r\n\r\n", 502),
+        (lambda _: SWITCH + b"\r\n", 502),
+        (lambda _: b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n", 501),
+        (lambda _: b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n", 400),
+    ],
+)
+async def test_over_http2_only_a_server_that_has_understood_says_yes(nursery, autojump_clock, reply, status) -> None:
+    rig = await started_with_upgrades(nursery, reply)
+    found, reason = await ask(rig)
+    assert found == status
+    assert reason == ("UPE" if status == 502 else "")
+
+
+async def test_a_lost_client_of_an_upgrade_does_not_look_done(nursery, autojump_clock) -> None:
+    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    ends: list[str] = []
+
+    async def behave(connection, raw) -> None:
+        await raw.read_head(connection)
+        await connection.send(SWITCH + b"\r\n")
+        try:
+            while await connection.receive():
+                pass
+            ends.append("whole")
+        except ConnectionLost:
+            ends.append("cut")
+
+    await nursery.start(RawUpstream(behave).run, rig.network, Address.parse(A))
+    connection = await rig.network.connect(rig.address())
+    await connection.send(b"GET / HTTP/1.1\r\nHost: h\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n")
+    assert (await connection.receive()).startswith(b"HTTP/1.1 101 ")
+    await connection.send(b"half")
+    await trio.testing.wait_all_tasks_blocked()
+    connection.abort(ConnectionLost("gone"))
+    await trio.testing.wait_all_tasks_blocked()
+    assert ends == ["cut"]
+
+
+async def test_what_an_http1_client_only_offers_is_ignored(nursery, autojump_clock) -> None:
+    """The request goes on without the offer, and the connection lives on."""
+    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    backend = await rig.upstream(A)
+    connection = await rig.network.connect(rig.address())
+    for _ in range(2):
+        await connection.send(b"GET / HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: TLS/1.2\r\n\r\n")
+        answer = await connection.receive()
+        assert answer.startswith(b"HTTP/1.1 200 ")
+        assert b"connection: close" not in answer
+    assert b"upgrade" not in backend.requests[0].headers
+
+
+async def test_an_http2_client_that_demands_another_protocol_is_refused(nursery, autojump_clock) -> None:
+    rig = await started_with_upgrades(nursery, lambda _: b"")
+    assert (await ask(rig, b"connect-udp"))[0] == 403
+
+
+async def test_a_backend_without_rfc_8441_is_told_of(nursery, autojump_clock) -> None:
+    """Its HTTP/2 takes no upgrades."""
+    clusters = [cluster("c", http2=True)]
+    rig = await Rig.start(nursery, gateway(route(forward("c")), clusters=clusters, endpoints={"c": [A]}))
+    await rig.upstream(A)
+    assert await ask(rig) == (502, "UPE")

@@ -1,13 +1,24 @@
-"""An application says for one request how long to wait and how often to try."""
+"""Retries and timeouts: override headers, gRPC deadlines, and connections that were closing."""
 
 from __future__ import annotations
 
-import pytest
+from collections.abc import Callable
 
+import h2.events
+import pytest
+import trio
+import trio.testing
+
+from meshd.errors import ConnectionLost
+from meshd.net.address import Address
+from meshd.net.http.h2.frames import goaway_frame
+from meshd.net.http.headers import GRPC_TIMEOUT, Headers, RequestHead, read_grpc_timeout, write_grpc_timeout
 from meshd.protocol.snapshot.route import RetryPolicy
-from tests.fakes import answer, hang
+from meshd.proxy.limits import ProxyLimits
+from tests.fakes import RawUpstream, answer, echo, hang, pieces, read_answer
+from tests.net.http.h2.peers import Peer
 from tests.proxy.rig import Rig
-from tests.proxy.snapshots import forward, gateway, outbound, route
+from tests.proxy.snapshots import cluster, forward, gateway, outbound, route
 
 A = "10.0.0.1:9080"
 RETRIED = RetryPolicy(attempts=2, on=("5xx",))
@@ -92,3 +103,262 @@ async def test_what_a_rate_limit_answers_is_tried_again_only_when_asked(nursery,
     backend = await rig.upstream(A, behaviour=answer(status, headers=[(b"x-envoy-ratelimited", b"true")]))
     assert (await get(rig)).status == status
     assert len(backend.requests) == tries
+
+
+GRPC = (b"content-type", b"application/grpc")
+
+
+@pytest.mark.parametrize(
+    ("value", "seconds"),
+    [(b"2H", 7200), (b"3M", 180), (b"10S", 10), (b"250m", 0.25), (b"500000u", 0.5), (b"99999999n", 0.099999999)],
+)
+def test_units(value: bytes, seconds: float) -> None:
+    assert read_grpc_timeout(Headers.of([(GRPC_TIMEOUT, value)])) == pytest.approx(seconds)
+
+
+@pytest.mark.parametrize("value", [b"", b"S", b"1", b"123456789S", b"-1S", b"1.5S", b"1 S", b"1s"])
+def test_what_is_no_timeout_is_none(value: bytes) -> None:
+    assert read_grpc_timeout(Headers.of([(GRPC_TIMEOUT, value)])) is None
+    assert read_grpc_timeout(Headers()) is None
+
+
+@pytest.mark.parametrize(
+    ("milliseconds", "value"),
+    [(1, b"1m"), (99_999_999, b"99999999m"), (100_000_000, b"100000S"), (10**15, b"99999999S")],
+)
+def test_what_a_server_is_told_fits(milliseconds: int, value: bytes) -> None:
+    headers = Headers.of([(GRPC_TIMEOUT, b"1H")])
+    write_grpc_timeout(headers, milliseconds)
+    assert headers.get_all(GRPC_TIMEOUT) == [value]
+
+
+async def call(rig: Rig, given: bytes):
+    return await rig.client.post(rig.address(), "/s/m", b"x", headers=[GRPC, (GRPC_TIMEOUT, given)])
+
+
+async def test_the_callers_deadline_is_its_status(nursery, autojump_clock) -> None:
+    rig = await Rig.start(nursery, gateway(route(forward("c", timeout=9.0)), endpoints={"c": [A]}))
+    backend = await rig.upstream(A, behaviour=hang())
+    start = trio.current_time()
+    got = await call(rig, b"2S")
+    assert trio.current_time() - start == pytest.approx(2.0)
+    assert (got.status, got.header("grpc-status"), got.header("grpc-message")) == (200, "4", "upstream request timeout")
+    assert backend.requests[0].headers.get(GRPC_TIMEOUT) == b"2000m"
+    # The route's own time is up: Envoy calls that UNAVAILABLE.
+    start = trio.current_time()
+    got = await call(rig, b"1H")
+    assert trio.current_time() - start == pytest.approx(9.0)
+    assert got.header("grpc-status") == "14"
+    assert backend.requests[1].headers.get(GRPC_TIMEOUT) == b"9000m"
+
+
+async def test_a_further_try_has_what_is_left(nursery, autojump_clock) -> None:
+    policy = RetryPolicy(attempts=1, on=("unavailable",), base_interval=0.0)
+    rig = await Rig.start(nursery, gateway(route(forward("c", retry=policy)), endpoints={"c": [A]}))
+    backend = await rig.upstream(A)
+    unavailable = answer(200, b"", [GRPC, (b"grpc-status", b"14")])
+
+    async def late(stream, received) -> None:
+        await trio.sleep(3)
+        await unavailable(stream, received)
+
+    backend.script(late, answer(200, b"", [GRPC, (b"grpc-status", b"0")]))
+    assert (await call(rig, b"10S")).header("grpc-status") == "0"
+    told = [seen.headers.get(GRPC_TIMEOUT) for seen in backend.requests]
+    assert told[0] == b"10000m"
+    assert 6900 <= int(told[1][:-1]) <= 7000
+
+
+async def test_a_deadline_cuts_an_answer_that_has_begun(nursery, autojump_clock) -> None:
+    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    await rig.upstream(A, behaviour=pieces([b"a"] * 10, gap=1.0))
+    with pytest.raises(ConnectionLost):
+        await call(rig, b"3S")
+
+
+async def test_others_are_not_asked_how_long_they_wait(nursery, autojump_clock) -> None:
+    rig = await Rig.start(nursery, gateway(route(forward("c", timeout=5.0)), endpoints={"c": [A]}))
+    backend = await rig.upstream(A)
+    got = await rig.get(headers=[(GRPC_TIMEOUT, b"1m")])
+    assert got.status == 200
+    assert backend.requests[0].headers.get(GRPC_TIMEOUT) == b"1m"
+
+
+B = "10.0.0.2:9080"
+OK = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
+
+
+async def serving(rig: Rig, behave) -> RawUpstream:
+    backend = RawUpstream(behave)
+    await rig.nursery.start(backend.run, rig.network, Address.parse(A))
+    return backend
+
+
+def closing_after(answers: int, after: float = 0.0):
+    """Answer so many requests of a connection, and end it when the next one comes."""
+
+    async def behave(connection, backend: RawUpstream) -> None:
+        for _ in range(answers):
+            await backend.read_head(connection)
+            await connection.send(OK)
+        await backend.read_head(connection)
+        await trio.sleep(after)
+
+    return behave
+
+
+@pytest.mark.parametrize(
+    ("method", "answers", "after", "statuses", "connections"),
+    [
+        ("GET", 1, 0.1, [200, 200, 200], 3),
+        ("GET", 1, 2.0, [200, 503, 200], 2),
+        ("POST", 1, 0.1, [200, 503, 200], 2),
+        ("GET", 0, 0.1, [503, 503, 503], 3),
+    ],
+    ids=["saved", "it was worked on", "it may have been executed", "a first request is answered or has failed"],
+)
+async def test_a_connection_that_ends_between_two_requests(
+    nursery, autojump_clock, method, answers, after, statuses, connections
+):
+    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    backend = await serving(rig, closing_after(answers, after))
+    assert [(await rig.client.request(rig.address(), method, "/")).status for _ in range(3)] == statuses
+    assert backend.connections == connections
+    assert rig.engine.upstreams["c"].usage.connections <= 1
+
+
+async def test_a_stream_beyond_the_server_s_last_is_sent_again(nursery, autojump_clock):
+    async def behave(connection, _backend: RawUpstream) -> None:
+        peer = Peer(connection, client=False)
+        async with trio.open_nursery() as running:
+            running.start_soon(peer.run)
+            await peer.start()
+            await peer.wait_for(h2.events.RequestReceived, 1)
+            peer.h2.send_headers(1, [(b":status", b"200")], end_stream=True)
+            await peer.flush()
+            await peer.wait_for(h2.events.RequestReceived, 3)
+            await connection.send(goaway_frame(1, 0))
+
+    snapshot = gateway(route(forward("c")), clusters=[cluster("c", http2=True)], endpoints={"c": [A]})
+    rig = await Rig.start(nursery, snapshot)
+    backend = await serving(rig, behave)
+    assert [(await rig.client.post(rig.address(), "/", b"order")).status for _ in range(3)] == [200, 200, 200]
+    assert backend.connections == 3
+
+
+def gone(rig: Rig) -> None:
+    rig.apply(gateway(route(forward("c")), endpoints={"c": [B]}, version="2"))
+
+
+def left_alone(rig: Rig) -> None:
+    upstream = rig.engine.upstreams["c"]
+    next(host for host in upstream.hosts.values() if host.name == A).healthy = False
+    upstream.review()
+
+
+@pytest.mark.parametrize("leave", [gone, left_alone])
+async def test_who_stands_in_line_at_a_host_that_leaves_goes_to_another(
+    nursery, autojump_clock, leave: Callable[[Rig], None]
+):
+    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    rig.network.silent.add("10.0.0.1")
+    await rig.upstream(B)
+    answers = []
+
+    async def ask() -> None:
+        answers.append(await rig.client.post(rig.address(), "/", b"order"))
+
+    async with trio.open_nursery() as asking:
+        asking.start_soon(ask)
+        asking.start_soon(ask)
+        await trio.sleep(1)
+        rig.apply(gateway(route(forward("c")), endpoints={"c": [A, B]}, version="1b"))
+        leave(rig)
+    assert [got.status for got in answers] == [200, 200]
+    assert answers[1].at < 1.1
+    assert rig.engine.upstreams["c"].usage.pending == 0
+
+
+async def test_a_long_body_that_no_server_has_been_given_can_go_to_another(nursery, autojump_clock):
+    retry = RetryPolicy(attempts=5, on=("connect-failure",))
+    snapshot = gateway(route(forward("c", retry=retry)), endpoints={"c": [A, B]})
+    rig = await Rig.start(nursery, snapshot, limits=ProxyLimits(replay_bytes=4))
+    backend = await rig.upstream(B)
+    for _ in range(5):
+        client = await rig.client.connection(rig.address())
+        stream = client.open()
+        await stream.send_head(RequestHead(b"POST", b"/", b"x", length=10), b"12345", end=False)
+        await trio.sleep(1)
+        await stream.send(b"67890", end=True)
+        assert (await read_answer(stream)).status == 200
+        stream.finish()
+    assert [got.body for got in backend.requests] == [b"1234567890"] * 5
+
+
+@pytest.mark.parametrize(
+    ("budget", "under_way", "tries"),
+    [
+        ({"retry_percent": 20.0}, 0, 3),
+        ({"retry_percent": 20.0, "least_retries": 0}, 3, 1),
+        ({"retry_percent": 20.0, "least_retries": 0}, 5, 3),
+        ({"retry_percent": 0.0, "least_retries": 0, "max_retries": 9}, 5, 1),
+        ({"retry_percent": 20.0, "least_retries": 0, "retry_interval": 10.0}, 0, 1),
+    ],
+)
+async def test_retries_are_a_share_of_what_is_under_way(nursery, autojump_clock, budget, under_way, tries):
+    retry = RetryPolicy(attempts=2, on=("5xx",))
+    snapshot = gateway(route(forward("c", retry=retry)), clusters=[cluster("c", **budget)], endpoints={"c": [A]})
+    rig = await Rig.start(nursery, snapshot)
+    backend = await rig.upstream(A, behaviour=hang())
+    async with trio.open_nursery() as others:
+        for _ in range(under_way):
+            others.start_soon(rig.get)
+        await trio.testing.wait_all_tasks_blocked()
+        backend.script(*[answer(503)] * 3)
+        assert (await rig.get()).status == 503
+        assert len(backend.requests) - under_way == tries
+        others.cancel_scope.cancel()
+    if tries == 1:
+        assert "UO" in str((await rig.logs())[0]["response_flags"])
+
+
+async def test_a_budget_may_look_back(nursery, autojump_clock):
+    retry = RetryPolicy(attempts=1, on=("5xx",))
+    budget = cluster("c", retry_percent=20.0, least_retries=0, retry_interval=10.0)
+    rig = await Rig.start(nursery, gateway(route(forward("c", retry=retry)), clusters=[budget], endpoints={"c": [A]}))
+    backend = await rig.upstream(A)
+    for _ in range(5):
+        await rig.get()
+        await trio.sleep(1)
+    backend.script(answer(503))
+    assert (await rig.get()).status == 200
+    await trio.sleep(11)
+    backend.script(answer(503))
+    assert (await rig.get()).status == 503
+
+
+@pytest.mark.parametrize(
+    ("reason", "statuses"),
+    [(b"URX,UF; the application is not there", {200}), (b"UC; it broke off", {200, 503}), (b"UO", {200, 503})],
+)
+async def test_a_proxy_that_does_not_reach_its_application_is_as_good_as_unreachable(
+    nursery, autojump_clock, reason, statuses
+):
+    snapshot = gateway(route(forward("c", retry=RetryPolicy())), endpoints={"c": [A, B]})
+    rig = await Rig.start(nursery, snapshot)
+    await rig.upstream(A, behaviour=answer(503, headers=[(b"x-meshd-reason", reason)]))
+    await rig.upstream(B)
+    assert {(await rig.client.post(rig.address(), "/", b"order")).status for _ in range(20)} == statuses
+    # What may be done twice is asked of another one, too, when an application was told to end and did so at once.
+    if b"UC" in reason:
+        assert {(await rig.get()).status for _ in range(20)} == {200}
+
+
+async def test_a_body_is_sent_again_to_a_server_that_answers_while_it_reads(nursery, autojump_clock):
+    retry = RetryPolicy(attempts=1, on=("5xx",))
+    rig = await Rig.start(nursery, gateway(route(forward("c", retry=retry)), endpoints={"c": [A]}))
+    backend = await rig.upstream(A, behaviour=echo())
+    backend.script(answer(503))
+    sent = bytes(range(256)) * 1000
+    with trio.fail_after(5):
+        assert (await rig.client.post(rig.address(), "/", sent)).body == sent

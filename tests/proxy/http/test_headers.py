@@ -1,9 +1,11 @@
-"""Who asks, as headers say it."""
+"""The forwarding headers and request ids."""
 
 from __future__ import annotations
 
 import hashlib
+import random
 import ssl
+import uuid
 from urllib.parse import unquote
 
 import attrs
@@ -15,7 +17,7 @@ from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import Direction
-from meshd.proxy.http.headers import ForwardingHeaders, client_cert_entry
+from meshd.proxy.http.headers import ForwardingHeaders, RequestIds, client_cert_entry
 
 PEER = Address("203.0.113.9", 4711)
 GATEWAY = HttpManager(use_remote_address=True, forward_client_cert="sanitize_set")
@@ -240,3 +242,19 @@ def test_a_trusted_proxy_says_nothing_of_the_mesh():
     said = [(b"x-envoy-internal", b"true"), (b"x-meshd-peer-metadata", b"w=a"), (b"x-forwarded-client-cert", b"URI=x")]
     head = introduce(attrs.evolve(GATEWAY, trusted_hops=1), said)
     assert not {name for name, _ in said} & {name for name, _ in head.headers.items()}
+
+
+def test_they_are_version_4_uuids_and_never_the_same():
+    ids = RequestIds(random.Random(7))
+    made = [ids.take().decode() for _ in range(1000)]
+    assert len(set(made)) == 1000
+    for text in made:
+        parsed = uuid.UUID(text)
+        assert str(parsed) == text
+        assert parsed.version == 4
+        assert parsed.variant == uuid.RFC_4122
+
+
+def test_the_same_randomness_gives_the_same_ids():
+    one, other = RequestIds(random.Random(7)), RequestIds(random.Random(7))
+    assert [one.take() for _ in range(300)] == [other.take() for _ in range(300)]

@@ -1,4 +1,4 @@
-"""Who is picked when priorities, localities, age or health count, in a cluster of hosts that nobody connects to."""
+"""The choice of a host by priority, locality, age and health, also while these change."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from collections.abc import Sequence
 import attrs
 import pytest
 import trio
+import trio.testing
 
 from meshd.errors import UpstreamError
 from meshd.protocol.snapshot.cluster import (
@@ -21,9 +22,14 @@ from meshd.protocol.snapshot.cluster import (
     Warmup,
     Zones,
 )
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.upstream.balancer import LeastRequest
 from meshd.proxy.upstream.hosts import Members
 from meshd.proxy.upstream.weights import levels_of, slow_start_factor
+from tests.fakes import answer
+from tests.proxy.rig import Rig
+from tests.proxy.snapshots import cluster, endpoint, forward, gateway, route
 
 C = Cluster("c", outlier_detection=OutlierDetection())
 ROUND = attrs.evolve(C, balancing=Balancing.ROUND_ROBIN)
@@ -171,3 +177,89 @@ def test_a_second_try_goes_to_the_other_host_though_the_dead_one_is_never_busy()
     well.active = 7
     assert {cluster.pick(None, [dead], tries=1) for _ in range(50)} == {well}
     assert cluster.pick(None, [dead, well], tries=1) in (dead, well)
+
+
+HOSTS = [f"10.0.0.{at}:80" for at in range(1, 6)]
+HASHING = [
+    None,
+    Hashing(header="x-user", size=8),
+    Hashing(header="x-user"),
+    Hashing(header="x-user", table=HashTable.MAGLEV, size=53),
+]
+
+
+def anything(rng: random.Random, version: int) -> Snapshot:
+    """Some of the hosts, in a cluster of any kind."""
+    endpoints = [
+        endpoint(
+            host,
+            locality=rng.choice("ab"),
+            priority=rng.choice([0, 0, 1]),
+            locality_weight=rng.choice([0, 0, 3]),
+            weight=rng.randint(1, 3),
+        )
+        for host in rng.sample(HOSTS, rng.randint(1, 5))
+    ]
+    kind = cluster(
+        "c",
+        hashing=rng.choice(HASHING),
+        balancing=rng.choice(list(Balancing)),
+        warmup=rng.choice([None, Warmup(5)]),
+        zones=rng.choice([None, Zones("a", (("a", 1), ("b", 1)), 1)]),
+        outlier_detection=OutlierDetection(max_ejection_percent=100),
+    )
+    return gateway(route(forward("c")), clusters=[kind], endpoints={"c": endpoints}, version=str(version))
+
+
+@pytest.mark.parametrize(
+    "seed",
+    [*range(3), *(pytest.param(at, marks=pytest.mark.slow if at < 40 else pytest.mark.long) for at in range(3, 200))],
+)
+async def test_requests_go_to_who_is_there_and_well(nursery, autojump_clock, seed: int) -> None:
+    rng = random.Random(seed)
+    rig = await Rig.start(nursery, anything(rng, 0))
+    for host in HOSTS:
+        await rig.upstream(host)
+    for step in range(1, 40):
+        upstream = rig.engine.upstreams["c"]
+        match rng.randrange(6):
+            case 0 | 1:
+                rig.apply(anything(rng, step))
+            case 2:
+                for host in upstream.hosts.values():
+                    host.healthy = rng.random() < 0.6
+                upstream.review()
+            case 3:
+                await trio.testing.wait_all_tasks_blocked()
+            case _:
+                well = {host.name for host in upstream.hosts.values() if host.healthy}
+                answer = await rig.get(headers=[(b"x-user", b"%d" % rng.randrange(50))])
+                assert answer.body.decode() in well if well else answer.status == 503
+
+
+HERE, THERE = "10.0.0.1:80", "10.0.1.1:80"
+PLACES = {"c": [endpoint(HERE, locality="r/a"), endpoint(THERE, locality="r/b", priority=1)]}
+
+
+async def test_requests_go_elsewhere_while_the_first_choice_is_ejected(nursery, autojump_clock) -> None:
+    ejecting = OutlierDetection(consecutive_5xx=2, max_ejection_percent=100)
+    clusters = [cluster("c", outlier_detection=ejecting)]
+    rig = await Rig.start(nursery, gateway(route(forward("c")), clusters=clusters, endpoints=PLACES))
+    ill, well = await rig.upstream(HERE, behaviour=answer(500)), await rig.upstream(THERE)
+    assert [(await rig.get()).status for _ in range(4)] == [500, 500, 200, 200]
+    assert (len(ill.requests), len(well.requests)) == (2, 2)
+
+
+async def test_the_last_try_is_made_elsewhere_when_the_route_says_so(nursery, autojump_clock) -> None:
+    async def tried(version: str, **more: bool) -> int:
+        retry = RetryPolicy(attempts=2, on=("5xx",), **more)
+        rig.apply(gateway(route(forward("c", retry=retry)), endpoints=PLACES, version=version))
+        return (await rig.get()).status
+
+    rig = await Rig.start(nursery)
+    await rig.upstream(HERE, behaviour=answer(500))
+    well = await rig.upstream(THERE)
+    assert await tried("1") == 500
+    assert await tried("2", remote_localities=True) == 200
+    assert await tried("3", remote_localities=True, ignore_previous_hosts=False) == 200
+    assert len(well.requests) == 2

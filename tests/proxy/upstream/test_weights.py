@@ -1,11 +1,11 @@
-"""Envoy's documented numbers: priorities and localities."""
+"""Priorities, localities and panic mode, with Envoy's documented numbers."""
 
 from __future__ import annotations
 
 import pytest
 
 from meshd.protocol.snapshot.cluster import Cluster, OutlierDetection
-from meshd.proxy.upstream.weights import locality_share, priority_shares, shares_elsewhere
+from meshd.proxy.upstream.weights import locality_share, panics, priority_shares, shares_elsewhere
 
 PANICKY = Cluster("c", outlier_detection=OutlierDetection(min_health_percent=50))
 
@@ -51,3 +51,26 @@ def test_a_request_goes_where_it_has_not_been() -> None:
 def test_localities_of_weights_1_and_2(healthy: int, percent: int) -> None:
     x, y = locality_share(1, healthy, 100), locality_share(2, 100, 100)
     assert round(100 * x / (x + y)) == percent
+
+
+@pytest.mark.parametrize(
+    ("threshold", "priorities", "expected"),
+    [
+        (0, [(0, 4)], [False]),
+        (50, [(2, 4)], [False]),
+        (50, [(1, 4)], [True]),
+        (50, [(0, 0)], [True]),
+        # 3 of 4 can take all of the load.
+        (100, [(3, 4)], [False]),
+        (100, [(7, 10)], [True]),
+        # A second priority that takes what the first cannot.
+        (50, [(1, 4), (4, 4)], [False, False]),
+        (50, [(1, 4), (1, 4)], [True, True]),
+        (50, [(1, 4), (2, 4)], [False, False]),
+        (50, [(0, 4), (2, 4)], [True, False]),
+    ],
+)
+def test_panic(threshold: int, priorities: list[tuple[int, int]], expected: list[bool]) -> None:
+    cluster = Cluster("c", outlier_detection=OutlierDetection(min_health_percent=threshold))
+    assert list(panics(priorities, cluster)) == expected
+    assert not any(panics(priorities, Cluster("c")))
