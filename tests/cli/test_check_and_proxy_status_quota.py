@@ -1,4 +1,4 @@
-"""``meshd quota``: its arguments and messages. ``tests/app/workers/test_shared_counts.py`` tests its figures."""
+"""``meshd quota``: its arguments and messages. ``tests/app/workers/test_workers_quotas.py`` tests its figures."""
 
 from __future__ import annotations
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.app.envoy.found import envoy
-from tests.app.envoy.test_in_the_mesh import QUIET, WHERE, app, call, outbound, put  # noqa: F401 - a fixture
+from tests.app.envoy.executable import envoy
+from tests.app.envoy.test_envoy_mesh import QUIET, WHERE, app, call, outbound, put  # noqa: F401 - a fixture
 from tests.config.compiler.test_closures import ACCEPTED, RBAC, envoy_filter, login, patch
 from tests.interop.releases import released
 from tests.programs import PATIENCE, finished, running, until

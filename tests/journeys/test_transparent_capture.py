@@ -1,6 +1,6 @@
 """docs/how-to/transparent-capture.md: its rules can be printed, and its flags exist.
 
-What captured connections do, ``tests/app/test_captured_programs.py`` tests.
+What captured connections do, ``tests/app/test_app_capture.py`` tests.
 """
 
 from __future__ import annotations

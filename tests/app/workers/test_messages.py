@@ -2,17 +2,29 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from meshd.app.limits import GATEWAY, SIDECAR
 from meshd.app.workers import messages
-from meshd.app.workers.messages import Order, Report, encode, read_order, read_report
+from meshd.app.workers.messages import (
+    Order,
+    Report,
+    encode,
+    merge_recordings,
+    query_of,
+    read_order,
+    read_report,
+    recorder_path,
+)
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.storage import SecretMaterial
 from meshd.errors import ConfigError
 from meshd.net.address import Address
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.upstream.endpoint import ConsecutiveErrors
+from tests.app.workers.test_program import answering, working
 
 IDENTITY = Identity("spiffe://a/ns/b/sa/c", "chain\n", "key\n", "bundle\n", 1.5, 2.0, "ff")
 BINDINGS = Bindings(
@@ -63,3 +75,36 @@ def test_a_worker_says_only_what_workers_say(data: bytes) -> None:
 
 def test_keys_are_in_no_representation() -> None:
     assert "key" not in repr(messages.Credentials(IDENTITY, ())).replace("key_pem", "")
+
+
+def page(recorded: int, **ended: float) -> bytes:
+    requests = [{"number": at, "id": name, "ended": when} for at, (name, when) in enumerate(ended.items())]
+    return json.dumps({"recorded": recorded, "requests": requests}).encode()
+
+
+def test_a_question_keeps_its_filters() -> None:
+    query = {"path": "/a?b=c&d", "status": "5xx"}
+    assert query_of(recorder_path(query)) == query
+    assert query_of(recorder_path({})) == {}
+
+
+def test_the_newest_of_all_come_first() -> None:
+    merged = merge_recordings([page(7, d=4.0, a=1.0), page(0), page(2, c=3.0, b=2.0)], limit=3)
+    assert merged["recorded"] == 9
+    assert [(each["id"], each["worker"]) for each in merged["requests"]] == [("d", 1), ("c", 3), ("b", 3)]
+
+
+async def test_a_worker_tells_what_it_remembers() -> None:
+    async with working() as boss:
+        await boss.give_socket()
+        await boss.configure(answering("one", "v1"))
+        await boss.confirm(1)
+        await boss.get()
+        await boss.say(messages.AdminRequest(1, recorder_path({"status": "200"})))
+        report, told = await boss.hear()
+        assert report == messages.Page(1)
+        (record,) = json.loads(told)["requests"]
+        assert (record["status"], record["version"]) == (200, "v1")
+        await boss.say(messages.AdminRequest(2, recorder_path({"status": "503"})))
+        _, told = await boss.hear()
+        assert json.loads(told) == {"recorded": 1, "requests": []}

@@ -17,7 +17,7 @@ from meshd.proxy.envoy.context import EnvoyLimits, EnvoySockets, TranslationCont
 from meshd.proxy.envoy.logs import LogPlace, access_loggers
 from meshd.proxy.envoy.resources import LISTENERS, Resources, Translator
 from meshd.telemetry.logs.formatter import JSON_FORMAT, TEXT_FORMAT
-from tests.app.envoy.found import envoy
+from tests.app.envoy.executable import envoy
 from tests.config.compiler.rendering import compiled
 from tests.config.compiler.telemetry.test_logs import MESH, WEB
 from tests.proxy.envoy.test_listeners import snapshot_of

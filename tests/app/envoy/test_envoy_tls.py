@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from meshd.certs.spiffe.svid import Identity
-from tests.app.envoy.found import envoy
-from tests.app.envoy.test_envoy import until
+from tests.app.envoy.executable import envoy
+from tests.app.envoy.test_supervisor import until
 from tests.certs.pki import TestCa, make_ca
 from tests.programs import PATIENCE, Program, running
 

@@ -20,7 +20,7 @@ from meshd.certs.workload_api.server import open_socket
 from meshd.net.address import Address
 from meshd.net.network import open_socket_network
 from meshd.net.timers import Timers
-from tests.app.test_programs import MOST_MEMORY, memory
+from tests.app.test_app_processes import MOST_MEMORY, memory
 from tests.programs import finished, running
 from tests.proxy.agent.machine import RATINGS, REVIEWS, Machine
 from tests.proxy.agent.rig import ControlRig, snapshot

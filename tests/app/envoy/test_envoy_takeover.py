@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.app.envoy.found import envoy
-from tests.app.workers.test_takeover import take_over
+from tests.app.envoy.executable import envoy
+from tests.app.workers.test_workers_takeover import take_over
 
 pytestmark = [
     pytest.mark.slow,

@@ -17,8 +17,8 @@ from typing import Self
 
 import pytest
 
-from tests.app.envoy.found import envoy
-from tests.app.workers.test_workers import get
+from tests.app.envoy.executable import envoy
+from tests.app.workers.test_workers_processes import get
 from tests.ports import free_port
 from tests.programs import PATIENCE, Program, finished, running, until
 

@@ -19,7 +19,7 @@ from pathlib import Path
 import attrs
 import pytest
 
-from tests.app.envoy.found import envoy
+from tests.app.envoy.executable import envoy
 from tests.namespaces import PATH, Namespace, connect, make, reason_against, unmake
 
 pytestmark = pytest.mark.slow

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.app.envoy.found import envoy
-from tests.app.test_captured_programs import SERVERS, Machines, machines
+from tests.app.envoy.executable import envoy
+from tests.app.test_app_capture import SERVERS, Machines, machines
 from tests.namespaces import PATH
 
 __all__ = ["machines"]

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.app.demo.conftest import Demo
+from tests.app.demo.test_demo_policies import ask
 from tests.app.demo.test_launcher import Browser, process_of
-from tests.app.demo.test_policies import ask
 from tests.programs import PATIENCE, finished, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]

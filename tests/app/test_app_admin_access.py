@@ -46,13 +46,13 @@ async def test_an_inbound_side_is_for_others(caplog: pytest.LogCaptureFixture) -
 def test_names_of_the_admin_interface(caplog: pytest.LogCaptureFixture) -> None:
     names = names_of(Address("127.0.0.1", 15000), "box")
     assert names == Names()
-    assert names.take("localhost")
-    assert not names.take("box")
-    assert not names.take("10.0.0.1")
+    assert names.accepts("localhost")
+    assert not names.accepts("box")
+    assert not names.accepts("10.0.0.1")
     assert WARNED not in caplog.text
     names = names_of(Address("0.0.0.0", 15000), "Box")
-    assert all(names.take(host) for host in ("localhost", "box", "10.0.0.1", "fe80::1"))
-    assert not names.take("evil.example")
-    assert not names.take("")
+    assert all(names.accepts(host) for host in ("localhost", "box", "10.0.0.1", "fe80::1"))
+    assert not names.accepts("evil.example")
+    assert not names.accepts("")
     assert WARNED in caplog.text
     assert names_of(None, "box") == Names()
